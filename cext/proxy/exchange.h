@@ -256,6 +256,13 @@ void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *val
 void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edits *edits,
                                const fc_router_match *match);
 
+/* --- transform/location.c ----------------------------------------------------------------------------------------- */
+
+/* Write the public form of a URL from the upstream. Returns false, having written nothing, if no rule applies. */
+bool exchange_put_public_url(fc_text *out, const fc_exchange *ex, fc_slice url);
+/* Rewrite the header line at the end of `out`, which has this `value`, if it is the upstream's Location or Refresh. */
+void exchange_rewrite_location(fc_text *out, const fc_exchange *ex, fc_slice name, fc_slice value);
+
 /* --- transform/cors.c; REQUIRES ex->route->cors ------------------------------------------------------------------- */
 
 size_t exchange_cors_size(const fc_exchange *ex);
@@ -388,8 +395,8 @@ static inline size_t exchange_route_headers_size(const fc_exchange *ex)
 {
     const fc_route *route = ex->route;
     if (FC_LIKELY(!route || (!route->cors && !route->reply_edits)))
-        return 0;
-    return (route->cors ? exchange_cors_size(ex) : 0) +
+        return route ? route->location.growth : 0;
+    return route->location.growth + (route->cors ? exchange_cors_size(ex) : 0) +
            (route->reply_edits ? exchange_edits_size(ex, route->reply_edits) : 0);
 }
 static inline void exchange_put_route_headers(const fc_exchange *ex, uint64_t seen, fc_text *out)

@@ -567,11 +567,12 @@ static bool is_strong_etag(const char *base, const fc_http1_field *field)
            base[field->value.off] == '"';
 }
 
-/* Write the end-to-end response headers and return whether Date was among them. If `route` is NULL, no transforms
+/* Write the end-to-end response headers and return whether Date was among them. If `ex` is NULL, no transforms
  * apply. */
 static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head, bool keep_trailer,
-                       const fc_route *route, bool coded, uint64_t *seen)
+                       const fc_exchange *ex, bool coded, uint64_t *seen)
 {
+    const fc_route *route = ex ? ex->route : NULL;
     bool has_date = false;
     const fc_edits *edits = route ? route->reply_edits : NULL;
     bool own_cors = route && route->cors;
@@ -587,6 +588,7 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
         if (coded && exchange_is_encoding_header(fc_slice_at(base, f->name)))
             continue;
         fc_slice renamed;
+        const char *line = out->p;
         bool weak = coded && is_strong_etag(base, f);
         if (weak && (!edits || exchange_edit(edits, fc_slice_at(base, f->name), seen, &renamed) == FC_ACTION_KEEP))
             put_weak_etag(out, base, f);
@@ -594,6 +596,8 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
             put_edited(out, base, f, edits, seen);
         else
             put_field(out, base, f);
+        if ((f->name.len == strlen("Location") || f->name.len == strlen("Refresh")) && ex && out->p != line)
+            exchange_rewrite_location(out, ex, fc_slice_at(base, f->name), fc_slice_at(base, f->value));
     }
     return has_date;
 }
@@ -614,7 +618,7 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
     fc_proxy *proxy = proxy_of(req);
     put_status_line(out, head->status, fc_slice_at(base, head->reason));
     uint64_t seen = 0;
-    if (!put_fields(out, base, head, ex->reply_chunked && req->head.te_trailers && !ex->response_decoder, ex->route,
+    if (!put_fields(out, base, head, ex->reply_chunked && req->head.te_trailers && !ex->response_decoder, ex,
                     ex->encoder || ex->response_decoder, &seen)) {
         put_header(out, "Date: ", (fc_slice){fc_date_now(&proxy->date), FC_DATE_LEN});
     }

@@ -9,26 +9,7 @@
 #include "fc/proxy/path.h"
 #include "internal.h"
 #include "proxy/exchange.h"
-
-static fc_slice skip(fc_slice s, size_t n) { return (fc_slice){s.p + n, s.n - n}; }
-
-/* Consume and return the text of `rest` up to, but not including, the first character that is in `stops`. */
-static fc_slice take_until(fc_slice *rest, const char *stops)
-{
-    fc_slice taken = {rest->p, 0};
-    while (taken.n < rest->n && !strchr(stops, rest->p[taken.n]))
-        taken.n++;
-    *rest = skip(*rest, taken.n);
-    return taken;
-}
-
-/* Removes the first member from a list and returns it without surrounding whitespace. */
-static fc_slice take_member(fc_slice *list, const char *separators)
-{
-    fc_slice member = take_until(list, separators);
-    *list = skip(*list, list->n > 0);
-    return fc_slice_trim(member);
-}
+#include "proxy/url.h"
 
 /* --- keys --------------------------------------------------------------------------------------------------------- */
 
@@ -224,11 +205,6 @@ void cached_variant_key(fc_exchange *ex, fc_slice names)
 
 /* --- canonical URLs ----------------------------------------------------------------------------------------------- */
 
-typedef struct url_parts {
-    fc_slice scheme, authority, path, query;
-    fc_slice prefix; /* Path prefix that a front proxy stripped (X-Forwarded-Prefix). */
-} url_parts;
-
 typedef struct canonical {
     size_t path_at, query_at, len;
     char text[CACHED_URL_MAX];
@@ -297,56 +273,6 @@ static bool canonical_url(const fc_route_table *table, url_parts parts, canonica
     }
     url->len = fc_text_len(&out);
     return !out.overflow;
-}
-
-/* Splits a URI reference (RFC 3986 appendix B). Absent parts are empty, and the fragment is dropped. */
-static url_parts split_reference(fc_slice text)
-{
-    url_parts parts = {0};
-    fc_slice rest = text, scheme = take_until(&rest, ":/?#");
-    if (fc_slice_starts_with_nocase(rest, ":")) {
-        parts.scheme = scheme;
-        text = skip(rest, 1);
-    }
-    if (fc_slice_starts_with_nocase(text, "//")) {
-        text = skip(text, 2);
-        parts.authority = take_until(&text, "/?#");
-    }
-    parts.path = take_until(&text, "?#");
-    if (fc_slice_starts_with_nocase(text, "?")) {
-        text = skip(text, 1);
-        parts.query = take_until(&text, "#");
-    }
-    return parts;
-}
-
-static url_parts received_url(const fc_http_req *req)
-{
-    return (url_parts){.authority = fc_http_slice(req, req->head.authority),
-                       .path = fc_http_slice(req, req->head.path),
-                       .query = fc_http_slice(req, req->head.query)};
-}
-
-static fc_slice unquoted(fc_slice s) { return s.n >= 2 && s.p[0] == '"' ? (fc_slice){s.p + 1, s.n - 2} : s; }
-
-/* Returns the URL that the client requested, with the host and prefix that a trusted proxy reports. The first value of
- * a header is the one closest to the client, and X-Forwarded-* wins over Forwarded. */
-static url_parts public_url(const fc_http_req *req)
-{
-    url_parts url = received_url(req);
-    if (!exchange_peer_is_trusted(req))
-        return url;
-    fc_slice list = exchange_header(req, (fc_slice){"Forwarded", 9});
-    for (fc_slice element = list.n ? take_member(&list, ",") : list; element.n;) {
-        fc_slice pair = take_member(&element, ";");
-        if (fc_slice_starts_with_nocase(pair, "host="))
-            url.authority = unquoted(skip(pair, 5));
-    }
-    if ((list = exchange_header(req, (fc_slice){"X-Forwarded-Prefix", 18})).n)
-        url.prefix = take_member(&list, ",");
-    if ((list = exchange_header(req, (fc_slice){"X-Forwarded-Host", 16})).n)
-        url.authority = take_member(&list, ",");
-    return url;
 }
 
 /* --- tags --------------------------------------------------------------------------------------------------------- */
@@ -465,7 +391,10 @@ bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
 /* Invalidates the URL in a Location or Content-Location header if it has the host of the request. */
 static void invalidate_reference(fc_exchange *ex, url_parts request, const canonical *origin, fc_slice reference)
 {
-    char merged[CACHED_URL_MAX];
+    char merged[CACHED_URL_MAX], buffer[CACHED_URL_MAX];
+    fc_text rewritten = fc_text_at(buffer, sizeof buffer);
+    if (ex->route->location.enabled && exchange_put_public_url(&rewritten, ex, reference) && !rewritten.overflow)
+        reference = (fc_slice){buffer, fc_text_len(&rewritten)};
     url_parts parts = split_reference(reference);
     /* Resolve a relative path against the request's path (RFC 3986 5.2.2). */
     if (!parts.authority.n && !fc_slice_starts_with_nocase(parts.path, "/")) {

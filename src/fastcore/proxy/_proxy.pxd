@@ -290,6 +290,14 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         signed char br_quality
         bint decompress_requests
         bint decompress_responses
+    enum: FC_ORIGIN_MAX
+    ctypedef struct fc_location_rule:
+        fc_slice upstream, client
+    ctypedef struct fc_location_policy:
+        bint enabled, upstream_tls
+        uint32_t growth, rules_len
+        const fc_location_rule *rules
+        fc_location_rule prefixes
     ctypedef struct fc_mirror:
         const fc_route *route
         uint64_t share
@@ -305,6 +313,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t parts_len
         fc_host_mode host_mode
         fc_slice host
+        fc_location_policy location
         fc_hash_on hash_on
         fc_slice hash_name
         uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms

@@ -293,6 +293,22 @@ class GrpcPolicy:
     first_byte_timeout: float = 0.0
     between_bytes_timeout: float = 0.0
 
+
+@dataclass(frozen=True)
+class LocationRewrite:
+    """Rewriting of the upstream's Location and Refresh headers. Prefixes match whole path segments.
+
+    Attributes:
+        rules: (prefix, replacement) pairs of URLs or paths. The first match applies.
+        prefixes: The (prefix, replacement) pair for the path of any other URL that names the upstream.
+        upstream_tls: Whether the upstream's own URLs start with https.
+    """
+
+    rules: tuple[tuple[str, str], ...] = ()
+    prefixes: tuple[str, str] = ("", "")
+    upstream_tls: bool = False
+
+
 @dataclass(frozen=True)
 class Mirror:
     """Settings for sending copies of a route's requests to a second upstream, whose responses are discarded.
@@ -360,6 +376,7 @@ class Route:
     fixed: FixedResponse | None = None
     split: Split | None = None
     mirror: Mirror | None = None
+    location: LocationRewrite | None = None
     cache: CachePolicy | None = None
     coding: Compression | None = None
     hooks: RouteHooks | None = None

@@ -142,6 +142,22 @@ cdef class _Policies:
         edits.target = target
         return edits
 
+    cdef int location(self, fc_location_policy *out, object spec) except -1:
+        cdef fc_location_rule *rules = <fc_location_rule *>self.allocate(
+            (len(spec.rules) + 1) * sizeof(fc_location_rule)
+        )
+        cdef uint32_t i
+        for i, (prefix, replacement) in enumerate((*spec.rules, spec.prefixes)):
+            rules[i].upstream = self.slice(prefix.rstrip("/"))
+            rules[i].client = self.slice(replacement.rstrip("/"))
+            out.growth = max(out.growth, 2 * <uint32_t>(FC_ORIGIN_MAX + rules[i].client.n))
+        out.enabled = True
+        out.upstream_tls = spec.upstream_tls
+        out.rules = rules
+        out.rules_len = len(spec.rules)
+        out.prefixes = rules[out.rules_len]
+        return 0
+
     cdef const fc_cors *cors(self, object spec) except? NULL:
         cdef fc_cors *cors
         cdef fc_origin *origins

@@ -121,6 +121,8 @@ cdef class _Table:
         if upstream is not None:
             self.references.append(upstream)
             r.upstream = upstream.handle
+            if spec.location is not None:
+                self.policies.location(&r.location, spec.location)
         r.fixed = self.policies.fixed(spec.fixed)
         r.request_edits = self.policies.edits(spec.request_edits, FC_EDIT_REQUEST_HEADERS)
         r.query_edits = self.policies.edits(spec.query_edits, FC_EDIT_QUERY)

@@ -483,6 +483,12 @@ changes(
     max_age="1m",
 )
 changes("routes.0.rewrite", path="/rewritten", strip_prefix="/probe", add_prefix="/v2", host="b.test")
+changes("routes.0.rewrite.location", enabled=False)
+changes(
+    "routes.0.rewrite.location.rules.0",
+    {"routes.0.rewrite.location.rules": [{"from": "/a", "to": "/b"}]},
+    **{"from": "/c", "to": "/d"},
+)
 changes("routes.0.timeouts", first_byte="20s", between_bytes="20s", total="20s")
 changes("routes.0.cache", PROTECTED, per_user=True)
 changes("routes.0.limits", body_bytes=4)

@@ -131,6 +131,23 @@ typedef struct fc_coding_policy {
     bool decompress_responses; /* Decompress responses whose encoding the client does not accept. */
 } fc_coding_policy;
 
+/* Maximum length of "scheme://host:port" in a rewritten Location. */
+#define FC_ORIGIN_MAX 272
+
+/* A URL or path prefix as the upstream writes it and as the client needs it. Neither ends with a slash. */
+typedef struct fc_location_rule {
+    fc_slice upstream, client;
+} fc_location_rule;
+
+/* A route's rewriting of the Location and Refresh headers. */
+typedef struct fc_location_policy {
+    bool enabled, upstream_tls;
+    uint32_t growth; /* Upper bound on the bytes that rewriting adds to both headers. */
+    uint32_t rules_len;
+    const fc_location_rule *rules;
+    fc_location_rule prefixes; /* Applies to the path of a URL that names the upstream, if no rule matches. */
+} fc_location_policy;
+
 /* A route's request mirroring settings. */
 typedef struct fc_mirror {
     const fc_route *route;   /* Copy of the parent route that uses the mirror's upstream. */
@@ -161,6 +178,7 @@ struct fc_route {
     uint32_t parts_len;
     fc_host_mode host_mode;
     fc_slice host; /* The Host value for FC_HOST_LITERAL. */
+    fc_location_policy location;
     fc_hash_on hash_on;
     fc_slice hash_name;
     uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms; /* Timeouts; 0 disables one. */

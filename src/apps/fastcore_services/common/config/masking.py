@@ -80,7 +80,7 @@ SecretUrl = masked_by(mask_url)
 
 def dump(settings: BaseModel, **options: Any) -> dict[str, Any]:
     """Return `settings` as JSON data with the secrets masked. `options` are those of `model_dump`."""
-    return settings.model_dump(mode="json", context=MASK, **options)
+    return settings.model_dump(mode="json", context=MASK, by_alias=True, **options)
 
 
 class _MaskedRecord(logging.LogRecord):

@@ -34,6 +34,7 @@ from fastcore_services.gateway.config.http2 import Http2, Http2OrSwitch
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.config.limits import DEFAULT_KEYS, Names, RateLimit, TableKeys
 from fastcore_services.gateway.config.listeners import HttpsRedirectOrSwitch, Listener, Listeners
+from fastcore_services.gateway.config.location import Location, LocationOrRules
 from fastcore_services.gateway.config.patterns import regex_parameters, rewrite_parameters, template_parameters
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.config.reload import Reload
@@ -297,6 +298,10 @@ class Rewrite(Section):
     """Prefix to add to the path, after `strip_prefix` has been applied."""
     host: RewrittenHost = "preserve"
     """The Host header to send upstream: `preserve` for the client's, `upstream` for the target's, or a literal host."""
+    location: LocationOrRules = Location()
+    """Rewriting of `Location` and `Refresh` in responses, like nginx's `proxy_redirect`: `false`, or a list of rules.
+    By default, URLs that name a target or the rewritten host get the public scheme, host and path prefix.
+    """
 
 
 class RouteTimeouts(Section):
@@ -378,7 +383,7 @@ class Route(Section):
     prefix, position in the file.
     """
     upstream: str | None = None
-    """Name of the upstream to forward to. A route must have exactly one of upstream, split, redirect and respond."""
+    """Name of the upstream to forward to. A route must have one of upstream, split, redirect, respond and static."""
     split: (
         Annotated[Split, BeforeValidator(lambda value: {"shares": value} if isinstance(value, list) else value)] | None
     ) = None

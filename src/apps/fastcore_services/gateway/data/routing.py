@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from fastcore.proxy import Edit, GrpcPolicy, Literal, Mirror, Parameter, Part, Split, Tail, Upstream
+from fastcore.proxy import Edit, GrpcPolicy, Literal, LocationRewrite, Mirror, Parameter, Part, Split, Tail, Upstream
 from fastcore.proxy import Route as EngineRoute
 from fastcore.proxy import RouteAuth as EngineAuth
 from fastcore.proxy import RouteHooks as EngineHooks
@@ -61,6 +61,13 @@ def _pieces(path: str) -> Iterator[Piece]:
     for position, text in enumerate(re.split(r"\{([^{}]*)\}", path)):
         if text:
             yield Parameter(text.removesuffix("*")) if position % 2 else Literal(text)
+
+
+def _location_rewrite(rewrite: Rewrite, *, upstream_tls: bool) -> LocationRewrite | None:
+    if not rewrite.location.enabled:
+        return None
+    rules = tuple((rule.from_, rule.to) for rule in rewrite.location.rules)
+    return LocationRewrite(rules, (rewrite.add_prefix or "", rewrite.strip_prefix or ""), upstream_tls)
 
 
 def upstreams_of(route: Route) -> tuple[str, ...]:
@@ -181,6 +188,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         upstream=dependencies.upstream(route.upstream),
         path=rewritten_path(route),
         host=route.rewrite.host,
+        location=_location_rewrite(route.rewrite, upstream_tls=target.tls is not None),
         hash_on=tuple((target.hash_on or "client_ip").split(":", 1)),
         first_byte_timeout=first_byte(timeouts.first_byte),
         between_bytes_timeout=seconds(overrides.between_bytes, timeouts.between_bytes),

@@ -1,0 +1,51 @@
+"""Settings for rewriting the Location and Refresh headers of upstream responses."""
+
+import re
+from typing import Annotated, Any
+
+from pydantic import AfterValidator, BeforeValidator, Field
+
+from fastcore_services.common.config.base import Section
+
+
+def _url_prefix(value: str) -> str:
+    if not re.match(r"/(?!/)|[a-z][a-z0-9+.-]*://[^/]", value) or re.search(r"[^!-~]|[?#{}\\]", value):
+        raise ValueError(
+            f"{value!r} must be a percent-encoded path such as /app/ or URL such as http://app:8000/, without a query "
+            "or placeholders"
+        )
+    return value
+
+
+UrlPrefix = Annotated[str, Field(max_length=512), AfterValidator(_url_prefix)]
+
+
+class LocationRule(Section):
+    from_: UrlPrefix = Field(alias="from")
+    """The URL or path with which the upstream's value starts. It matches whole segments only."""
+    to: UrlPrefix
+    """The replacement. A path is completed with the scheme and host that the client used."""
+
+
+class Location(Section):
+    enabled: bool = True
+    """Enable rewriting. `location: false` is short for `location: {enabled: false}`."""
+    rules: Annotated[tuple[LocationRule, ...], Field(max_length=64)] = ()
+    """Replacements that are tried in order, before the default one. A rule or a list is short for `{rules: LIST}`."""
+
+
+def _expand(value: Any) -> Any:
+    if isinstance(value, bool):
+        return {"enabled": value}
+    if isinstance(value, dict) and value.keys() & {"from", "to"}:
+        return {"rules": [value]}
+    return {"rules": value} if isinstance(value, list) else value
+
+
+def _check_enabled(location: Location) -> Location:
+    if location.rules and not location.enabled:
+        raise ValueError("rules have no effect with `enabled: false`")
+    return location
+
+
+LocationOrRules = Annotated[Location, BeforeValidator(_expand), AfterValidator(_check_enabled)]
