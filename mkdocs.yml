@@ -78,6 +78,7 @@ nav:
           - gateway/mirroring.md
           - gateway/http2.md
           - gateway/cache.md
+          - gateway/static.md
           - gateway/compression.md
           - gateway/transformations.md
           - gateway/json-transforms.md

@@ -32,6 +32,7 @@ BENCHES = {
     "gateway": ("load.gateway.http1", "Gateway", ["--seconds", "1", "--pairs", "1", "--idle", "500"]),
     "gunicorn": ("load.worker.stock_gunicorn", "Services under stock gunicorn", ["--seconds", "1", "--pairs", "1"]),
     "http2": ("load.gateway.http2", "HTTP/2", ["--seconds", "1", "--pairs", "1"]),
+    "static": ("load.gateway.static", "Static files", ["--seconds", "1", "--pairs", "1"]),
     "policies": ("load.gateway.policies", "Gateway policies", ["--seconds", "1", "--pairs", "1"]),
     "reloads": (
         "load.gateway.reloads",

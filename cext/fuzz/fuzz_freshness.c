@@ -60,6 +60,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         require(!stored || !info.cc.no_store || info.cc.must_understand);
         reuse(&request_info, lifetime, age);
         fc_not_modified(&q, request, info.etag, info.last_modified);
+        fc_precondition_fails(&q, request, info.etag, info.last_modified);
         fc_range_result part = fc_range_of(&q, request, info.etag, info.last_modified_text, 1000, &from, &len);
         require(part != FC_RANGE_PART || (len > 0 && from < 1000 && len <= 1000 - from));
     }

@@ -90,6 +90,11 @@ int fc_http_send_file(fc_http_req *req, int fd, off_t off, size_t n)
     return queued(req, n, req->ended ? -EPIPE : fc_outq_push_file(&req->conn->conn.out, fd, off, n));
 }
 
+int fc_http_send_shared_file(fc_http_req *req, fc_buf *owner, int fd, off_t off, size_t n)
+{
+    return queued(req, n, req->ended ? -EPIPE : fc_outq_push_shared_file(&req->conn->conn.out, owner, fd, off, n));
+}
+
 void fc_http_flush(fc_http_req *req)
 {
     if (!req->ended)

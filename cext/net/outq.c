@@ -27,7 +27,7 @@ static void seg_release(fc_seg *s)
 {
     if (s->buf)
         fc_buf_unref(s->buf);
-    if (s->fd >= 0)
+    else if (s->fd >= 0)
         close(s->fd);
 }
 
@@ -130,6 +130,14 @@ int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n)
     *s = (fc_seg){.off = off, .n = n, .fd = fd};
     q->bytes += n;
     return 0;
+}
+
+int fc_outq_push_shared_file(fc_outq *q, fc_buf *owner, int fd, off_t off, size_t n)
+{
+    int rc = fc_outq_push_file(q, fd, off, n);
+    if (rc == 0)
+        seg_at(q, q->len - 1)->buf = fc_buf_ref(owner);
+    return rc;
 }
 
 void fc_outq_consume(fc_outq *q, size_t n)

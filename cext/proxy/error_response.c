@@ -38,6 +38,11 @@ static const struct {
     [PROBLEM_NOT_CACHED] = {504, "not-cached", "Gateway Timeout", "not_cached"},
     [PROBLEM_VERSION] = {505, "http-version", "HTTP Version Not Supported", "version"},
     [PROBLEM_LOOP] = {508, "loop", "Loop Detected", "loop"},
+    [PROBLEM_NO_FILE] = {404, "no-file", "Not Found", "no_file"},
+    [PROBLEM_FILE_DENIED] = {403, "file-denied", "Forbidden", "file_denied"},
+    [PROBLEM_FILE_ERROR] = {500, "file-error", "Internal Server Error", "file_error"},
+    [PROBLEM_PRECONDITION] = {412, "precondition-failed", "Precondition Failed", "precondition"},
+    [PROBLEM_RANGE] = {416, "range-not-satisfiable", "Range Not Satisfiable", "range"},
     [PROBLEM_HOOK] = {500, "hook-failed", "Internal Server Error", "hook"},
 #define UNAUTHENTICATED(reason, log_code) [PROBLEM_AUTH + reason] = {401, "unauthenticated", "Unauthorized", log_code}
     UNAUTHENTICATED(FC_AUTH_MISSING, "no_credential"),

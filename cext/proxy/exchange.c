@@ -24,6 +24,8 @@ void exchange_finish(fc_exchange *ex)
     if (ex->has_body)
         fc_outq_clear(&ex->body);
     fc_grow_reset(&ex->replay, 0);
+    if (ex->transfer)
+        exchange_static_end(ex);
     if (ex->encoder)
         exchange_encode_free(ex);
     if (ex->response_decoder)
@@ -132,6 +134,10 @@ void exchange_drained(fc_exchange *ex)
 {
     if (ex->response_decoder && exchange_decode_pump(ex) != DECODE_NEEDS_INPUT)
         return;
+    if (ex->state == EX_STATIC) {
+        exchange_static_drain(ex);
+        return;
+    }
     if (ex->state == EX_CACHED) {
         exchange_cache_drain(ex);
         return;
@@ -459,14 +465,9 @@ static void fetch(fc_exchange *ex, const fc_router_match *match)
 
 void exchange_after_request_hook(fc_exchange *ex) { fetch(ex, NULL); }
 
-/* Continue after authentication and rate limits. The request hook runs before the cache lookup, because the hook may
- * deny access. */
-static void forward(fc_exchange *ex, const fc_router_match *match)
+/* The request hook runs before the cache lookup, because the hook may deny access. */
+static void pass_to_upstream(fc_exchange *ex, const fc_router_match *match)
 {
-    if (ex->route->fixed) {
-        exchange_send_direct_response(ex, match);
-        return;
-    }
     ex->mirror_to = ex->route->mirror;
     if (ex->route->split)
         ex->route = exchange_split(ex);
@@ -474,6 +475,17 @@ static void forward(fc_exchange *ex, const fc_router_match *match)
         fetch(ex, match);
     else if (exchange_prepare(ex, match))
         exchange_hook_request(ex);
+}
+
+/* Continue after authentication and rate limits. */
+static void forward(fc_exchange *ex, const fc_router_match *match)
+{
+    if (ex->route->fixed)
+        exchange_send_direct_response(ex, match);
+    else if (ex->route->files)
+        exchange_serve_static(ex, match);
+    else
+        pass_to_upstream(ex, match);
 }
 
 /* Continue after authentication: check the per-user limits, then forward. */
@@ -505,6 +517,7 @@ static void resume_at(fc_exchange *ex, void (*stage)(fc_exchange *ex, const fc_r
 void exchange_resume_auth(fc_exchange *ex) { resume_at(ex, authenticate); }
 void exchange_resume_user_limits(fc_exchange *ex) { resume_at(ex, check_user_limits); }
 void exchange_resume_forward(fc_exchange *ex) { resume_at(ex, forward); }
+void exchange_resume_upstream(fc_exchange *ex) { resume_at(ex, pass_to_upstream); }
 
 /* Handle a CORS preflight with the route that the actual request would match. Returns whether it responded. */
 static bool preflight(fc_exchange *ex)

@@ -17,6 +17,7 @@ enum fc_exchange_state {
     EX_QUOTA,
     EX_CACHE_WAIT,
     EX_CACHED,
+    EX_STATIC,
     EX_HOOK,
     EX_LEASE,
     EX_AWAIT,
@@ -99,7 +100,8 @@ struct fc_exchange {
     struct exchange_mirror *mirror; /* The copy of this request that is being sent to a mirror upstream, or NULL. */
     struct cached_context *cache;   /* NULL if the request does not use the cache. */
     fc_buf *cache_mem;
-    bool background;  /* The exchange has no client, and only refreshes a cache entry. */
+    struct static_transfer *transfer; /* NULL unless a static file is being opened or sent. */
+    bool background;                  /* The exchange has no client, and only refreshes a cache entry. */
     bool invalidates; /* Whether a successful response must invalidate the cache entries for this URL. */
     fc_router_tested tested_headers;
 };
@@ -213,6 +215,11 @@ enum problem {
     PROBLEM_NOT_CACHED,
     PROBLEM_VERSION,
     PROBLEM_LOOP,
+    PROBLEM_NO_FILE,
+    PROBLEM_FILE_DENIED,
+    PROBLEM_FILE_ERROR,
+    PROBLEM_PRECONDITION,
+    PROBLEM_RANGE,
     PROBLEM_HOOK,
     PROBLEM_AUTH, /* First of the authentication errors, one per fc_auth_reason. */
 };
@@ -295,6 +302,16 @@ bool exchange_grpc_abort(fc_exchange *ex, enum problem problem);
 
 void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match);
 
+/* --- static files (static/internal.h) ----------------------------------------------------------------------------- */
+
+/* Respond with a file, or continue with exchange_resume_upstream. REQUIRES ex->route->files. */
+void exchange_serve_static(fc_exchange *ex, const fc_router_match *match);
+/* Send more of the file. This and the next function REQUIRE ex->transfer. */
+void exchange_static_drain(fc_exchange *ex);
+void exchange_static_end(fc_exchange *ex);
+/* Close all static files. REQUIRES: all connections are closed. */
+void proxy_static_stop(fc_proxy *proxy);
+
 /* --- router/slash_redirect.c -------------------------------------------------------------------------------------- */
 
 /* Handle a request that would match a different route with a trailing slash: redirect it to that path if the other
@@ -331,6 +348,10 @@ int exchange_hook_put_body(const fc_exchange *ex, fc_outq *to);
  * requires chunked framing. Decompression sets ex->response_decoder and makes the length unknown. REQUIRES
  * ex->route->coding. */
 void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head);
+/* Return whether the route compresses this response for clients that accept it. REQUIRES ex->route->coding. */
+bool exchange_may_compress(const fc_exchange *ex, const char *base, const fc_http1_head *head);
+/* Parse the request's Accept-Encoding headers. */
+fc_accept_coding exchange_accepted_codings(const fc_exchange *ex);
 /* Write the Content-Encoding and Vary headers. REQUIRES ex->coding_varies. */
 void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out);
 /* Set ex->request_decoder if the request body should be decompressed. Call this before building the request head. */
@@ -494,6 +515,8 @@ void exchange_resume_auth(fc_exchange *ex);
 void exchange_resume_user_limits(fc_exchange *ex);
 /* Resume a suspended exchange that has passed all limits, and forward it. */
 void exchange_resume_forward(fc_exchange *ex);
+/* Forward a request for which the route has no static file. */
+void exchange_resume_upstream(fc_exchange *ex);
 /* Builds the upstream request head in ex->head_out, unless it is already built. On failure, sends the client an error
  * and returns false. */
 bool exchange_prepare(fc_exchange *ex, const fc_router_match *match);

@@ -38,4 +38,15 @@ __attribute__((always_inline)) static inline void put_number_header(fc_text *out
     FC_TEXT_LIT(out, "\r\n");
 }
 
+/* Write the value of Content-Range for `len` bytes, at least one, of a body of `size` bytes. */
+static inline void put_content_range(fc_text *out, uint64_t from, uint64_t len, uint64_t size)
+{
+    FC_TEXT_LIT(out, "bytes ");
+    fc_text_u64(out, from);
+    FC_TEXT_LIT(out, "-");
+    fc_text_u64(out, from + len - 1);
+    FC_TEXT_LIT(out, "/");
+    fc_text_u64(out, size);
+}
+
 #endif

@@ -622,7 +622,8 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
                     ex->encoder || ex->response_decoder, &seen)) {
         put_header(out, "Date: ", (fc_slice){fc_date_now(&proxy->date), FC_DATE_LEN});
     }
-    put_via(out, ex, head->minor);
+    if (!ex->transfer)
+        put_via(out, ex, head->minor);
     if (ex->limit_state)
         exchange_put_limit_headers(ex, out);
     exchange_put_route_headers(ex, seen, out);

@@ -47,6 +47,7 @@ void fc_proxy_stop(fc_proxy *proxy)
     exchange_mirrors_end(proxy);
     fc_http_server_stop(&proxy->server);
     exchange_mirrors_end(proxy);
+    proxy_static_stop(proxy);
     proxy_file_io_stop(proxy);
 }
 

@@ -504,6 +504,24 @@ bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag,
     return has_none_match ? matches : since;
 }
 
+bool fc_precondition_fails(const fc_http1_head *head, const char *base, fc_slice etag, int64_t last_modified)
+{
+    bool has_match = false, matches = false, modified = false;
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value),
+                 member;
+        if (fc_slice_is_nocase(name, "If-Match")) {
+            has_match = true;
+            while (next_member(&value, &member))
+                matches |= fc_slice_is_nocase(member, "*") || (etag.n && fc_slice_equal(member, etag));
+        } else if (fc_slice_is_nocase(name, "If-Unmodified-Since")) {
+            int64_t when = fc_http_date(value);
+            modified = when >= 0 && last_modified > when;
+        }
+    }
+    return has_match ? !matches : modified;
+}
+
 bool fc_confirms(const fc_response_info *r, fc_slice etag, int64_t last_modified)
 {
     /* Ignore the W/ prefix when comparing ETags. nginx and Django add it when they compress a 200 response, but omit it

@@ -602,18 +602,12 @@ void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out)
     const fc_proxy *proxy = proxy_of(ex->req);
     if (use->hit)
         put_number_header(out, "Age: ", use->age);
-    if (use->partial || use->unsatisfiable) {
-        FC_TEXT_LIT(out, "Content-Range: bytes ");
-        if (use->partial) {
-            fc_text_u64(out, use->range_from);
-            FC_TEXT_LIT(out, "-");
-            fc_text_u64(out, use->range_from + use->range_len - 1);
-        } else {
-            FC_TEXT_LIT(out, "*");
-        }
-        FC_TEXT_LIT(out, "/");
-        fc_text_u64(out, use->item.value_len);
+    if (use->partial) {
+        FC_TEXT_LIT(out, "Content-Range: ");
+        put_content_range(out, use->range_from, use->range_len, use->item.value_len);
         FC_TEXT_LIT(out, "\r\n");
+    } else if (use->unsatisfiable) {
+        put_number_header(out, "Content-Range: bytes */", use->item.value_len);
     }
     FC_TEXT_LIT(out, "Cache-Status: "); /* The format is defined in RFC 9211. */
     fc_text_put(out, proxy->settings.name, proxy->name_len);

@@ -581,6 +581,17 @@ fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, 
     return is_ambiguous(&f, rank, flags) ? FC_ROUTER_AMBIGUOUS : FC_ROUTER_FOUND;
 }
 
+bool fc_router_grants_access(const fc_router *r, const fc_router_request *q, uint32_t rank, fc_router_scratch *s)
+{
+    fc_router_match match;
+    fc_router_result result = r->has_guards ? fc_router_find(r, q, &match, s) : FC_ROUTER_NONE;
+    if (result != FC_ROUTER_FOUND)
+        return result == FC_ROUTER_NONE || result == FC_ROUTER_METHOD;
+    const rule *other = r->rules[match.rank];
+    return has_guards_of(&r->entries[rank],
+                         &(entry){.guards = other->access_guards, .guards_len = other->access_guards_len});
+}
+
 bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,
                               fc_router_scratch *s)
 {

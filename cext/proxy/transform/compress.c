@@ -58,7 +58,7 @@ static body_info inspect_body(const fc_exchange *ex, const char *base, const fc_
     return info;
 }
 
-static fc_accept_coding accepted_by(const fc_exchange *ex)
+fc_accept_coding exchange_accepted_codings(const fc_exchange *ex)
 {
     const fc_http1_head *q = &ex->req->head;
     fc_accept_coding accepted = {0};
@@ -72,14 +72,14 @@ static fc_accept_coding accepted_by(const fc_exchange *ex)
  * support no compression, which is true in practice although RFC 9110 12.5.3 would allow any. */
 static bool client_accepts(const fc_exchange *ex, fc_coding coding)
 {
-    fc_accept_coding accepted = accepted_by(ex);
+    fc_accept_coding accepted = exchange_accepted_codings(ex);
     return fc_accept_coding_best(&accepted, 1u << coding) == coding;
 }
 
 static void encode_begin(fc_exchange *ex)
 {
     const fc_coding_policy *policy = ex->route->coding;
-    fc_accept_coding accepted = accepted_by(ex);
+    fc_accept_coding accepted = exchange_accepted_codings(ex);
     uint32_t allowed =
         (policy->gzip_level ? 1u << FC_CODING_GZIP : 0) | (policy->br_quality >= 0 ? 1u << FC_CODING_BR : 0);
     fc_coding coding = ex->req->head.minor ? fc_accept_coding_best(&accepted, allowed) : FC_CODING_IDENTITY;
@@ -91,14 +91,24 @@ static void encode_begin(fc_exchange *ex)
         proxy_of(ex->req)->coders++;
 }
 
+static bool is_compressible(const fc_coding_policy *policy, body_info info, const fc_http1_head *head)
+{
+    return info.compressible && !info.immutable && !info.codings &&
+           !(head->has_length && head->content_length < policy->min_bytes) &&
+           (policy->gzip_level || policy->br_quality >= 0);
+}
+
+bool exchange_may_compress(const fc_exchange *ex, const char *base, const fc_http1_head *head)
+{
+    return is_compressible(ex->route->coding, inspect_body(ex, base, head), head);
+}
+
 void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
     fc_proxy *proxy = proxy_of(ex->req);
     const fc_coding_policy *policy = ex->route->coding;
     body_info info = inspect_body(ex, base, head);
-    bool can_compress = info.compressible && !info.codings &&
-                        !(head->has_length && head->content_length < policy->min_bytes) &&
-                        (policy->gzip_level || policy->br_quality >= 0);
+    bool can_compress = is_compressible(policy, info, head);
     bool can_decompress = policy->decompress_responses && info.codings == 1 && info.coding != FC_CODING_IDENTITY;
     ex->coding_varies = !info.immutable && (can_compress || can_decompress);
     bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&

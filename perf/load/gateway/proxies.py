@@ -75,6 +75,15 @@ def nginx_cache(directory: Path, target: int) -> Service:
     return _nginx(directory, "nginx", rest)
 
 
+def nginx_static(directory: Path, root: Path, name: str, directives: str) -> Service:
+    """Configure nginx to serve the files in `root` and keep them open."""
+    directory.chmod(0o755)  # If root starts nginx, its worker runs as an unprivileged user.
+    rest = f"""\
+    open_file_cache max=1000 inactive=1h; open_file_cache_valid 1h; {directives}
+    server {{ listen 127.0.0.1:PORT backlog=4096; root {root}; }}"""
+    return _nginx(directory, name, rest)
+
+
 def haproxy(directory: Path, target: int, *, access_log: bool) -> Service:
     port = free_port()
     file = directory / "haproxy.cfg"

@@ -290,6 +290,14 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         signed char br_quality
         bint decompress_requests
         bint decompress_responses
+    enum: FC_STATIC_VALUE_MAX
+    ctypedef struct fc_media_type:
+        fc_slice extension, type
+    ctypedef struct fc_static_files:
+        fc_slice directory, file, prefix, index, fallback, cache_control, default_type
+        const fc_media_type *types
+        uint32_t types_len
+        bint precompressed, dotfiles
     enum: FC_ORIGIN_MAX
     ctypedef struct fc_location_rule:
         fc_slice upstream, client
@@ -328,6 +336,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_route_limits *limits
         const fc_route_auth *auth
         const fc_direct_response *fixed
+        const fc_static_files *files
         const fc_edits *request_edits
         const fc_edits *query_edits
         const fc_edits *reply_edits

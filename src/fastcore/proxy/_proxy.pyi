@@ -293,6 +293,29 @@ class GrpcPolicy:
     first_byte_timeout: float = 0.0
     between_bytes_timeout: float = 0.0
 
+@dataclass(frozen=True)
+class StaticFiles:
+    """The files that a route serves. Exactly one of `directory` and `file` must be set.
+
+    Attributes:
+        prefix: The decoded path prefix to remove before looking in `directory`.
+        index: The file name for paths that end with a slash.
+        fallback: The path in `directory` to serve in place of a missing file.
+        types: (extension, Content-Type) pairs. Extensions are in lower case and have no dot.
+        precompressed: Serve NAME.br or NAME.gz in place of NAME if the client accepts it.
+        dotfiles: Serve names that start with a dot. `.well-known` is always served.
+    """
+
+    directory: str = ""
+    file: str = ""
+    prefix: bytes = b""
+    index: str = ""
+    fallback: str = ""
+    cache_control: str = ""
+    types: tuple[tuple[str, str], ...] = ()
+    default_type: str = "application/octet-stream"
+    precompressed: bool = False
+    dotfiles: bool = False
 
 @dataclass(frozen=True)
 class LocationRewrite:
@@ -307,7 +330,6 @@ class LocationRewrite:
     rules: tuple[tuple[str, str], ...] = ()
     prefixes: tuple[str, str] = ("", "")
     upstream_tls: bool = False
-
 
 @dataclass(frozen=True)
 class Mirror:
@@ -327,7 +349,8 @@ class Mirror:
 class Route:
     """Settings for the requests that match one route.
 
-    Exactly one of `upstream`, `fixed` and `split` must be set. Timeouts are in seconds; 0 disables them.
+    Exactly one of `upstream`, `fixed` and `split` must be set, unless the route only serves `files`. Timeouts are in
+    seconds; 0 disables them.
 
     Attributes:
         path: Parts of the rewritten path. None forwards the original path without dot segments.
@@ -347,6 +370,7 @@ class Route:
         query_edits: Transforms of the query parameters.
         reply_edits: Transforms of the response headers.
         fixed: A response to send without contacting an upstream.
+        files: Static files. With `upstream` or `split`, requests for anything else are forwarded.
         split: Distributes the requests over several upstreams.
     """
 
@@ -374,6 +398,7 @@ class Route:
     reply_edits: tuple[Edit, ...] = ()
     cors: Cors | None = None
     fixed: FixedResponse | None = None
+    files: StaticFiles | None = None
     split: Split | None = None
     mirror: Mirror | None = None
     location: LocationRewrite | None = None

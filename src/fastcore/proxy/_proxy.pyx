@@ -117,6 +117,8 @@ CELLS = (
     ("write_timeouts", "Client connections and streams closed because the client read nothing for timeouts.write"),
     ("upstream_failures", "Requests that failed because of the upstream"),
     ("log_dropped_lines", "Access log lines dropped because the disk is slower than the traffic"),
+    ("static_errors", "Requests for static files that could not be read, or that changed during the transfer"),
+    ("static_disk_waits", "Opens and reads of static files that ran on a thread because they might block"),
     ("cache_hits", "Requests served from the response cache"),
     ("cache_misses", "Requests on caching routes that were forwarded to an upstream"),
     ("cache_stale_hits", "Cache hits that served a stale response"),
@@ -182,6 +184,7 @@ cdef uint32_t _count(object value, str name) except? 0xffffffff:
 
 include "hooks.pxi"
 include "upstream.pxi"
+include "static.pxi"
 include "table.pxi"
 
 

@@ -78,11 +78,13 @@ cdef class _Policies:
     cdef list references
     cdef list blocks  # Addresses, as integers, of the C memory blocks that __dealloc__ must free.
     cdef dict providers  # Maps each Credential to the address of its fc_auth_provider, which routes share.
+    cdef dict media_types  # Likewise for each value of StaticFiles.types.
 
     def __cinit__(self):
         self.references = []
         self.blocks = []
         self.providers = {}
+        self.media_types = {}
 
     def __dealloc__(self):
         for block in self.blocks or ():

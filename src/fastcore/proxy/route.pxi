@@ -117,7 +117,8 @@ class Mirror:
 class Route:
     """Settings for the requests that match one route.
 
-    Exactly one of `upstream`, `fixed` and `split` must be set. Timeouts are in seconds; 0 disables them.
+    Exactly one of `upstream`, `fixed` and `split` must be set, unless the route only serves `files`. Timeouts are in
+    seconds; 0 disables them.
 
     Attributes:
         path: Parts of the rewritten path. None forwards the original path without dot segments.
@@ -137,6 +138,7 @@ class Route:
         query_edits: Transforms of the query parameters.
         reply_edits: Transforms of the response headers.
         fixed: A response to send without contacting an upstream.
+        files: Static files. With `upstream` or `split`, requests for anything else are forwarded.
         split: Distributes the requests over several upstreams.
     """
 
@@ -164,6 +166,7 @@ class Route:
     reply_edits: tuple[Edit, ...] = ()
     cors: Cors | None = None
     fixed: FixedResponse | None = None
+    files: "StaticFiles | None" = None
     split: Split | None = None
     mirror: Mirror | None = None
     location: LocationRewrite | None = None

@@ -113,7 +113,12 @@ cdef class _Table:
         cdef fc_path_part *parts
         cdef uint32_t k
         r.name = self.slice(spec.name)
-        if (upstream is not None) + (spec.fixed is not None) + (spec.split is not None) != 1:
+        if spec.files is not None:
+            if spec.fixed is not None or spec.hooks is not None:
+                raise ValueError(f"route {spec.name}: files cannot be combined with a direct response or hooks")
+            r.files = _static_files(self.policies, spec.files)
+        actions = (upstream is not None) + (spec.fixed is not None) + (spec.split is not None)
+        if actions > 1 or (actions == 0 and spec.files is None):
             raise ValueError(
                 f"route {spec.name}: exactly one of upstream, fixed (a direct response) and split (a traffic split) "
                 "must be set"

@@ -482,6 +482,19 @@ changes(
     credentials=True,
     max_age="1m",
 )
+changes(
+    "routes.0.static",
+    {"routes.0.upstream": None, "routes.0.static.directory": "$dir"},
+    directory="$hooks",
+    file=Also("$dir/jwks.json", directory=None),
+    index=False,
+    fallback="/jwks.json",
+    precompressed=True,
+    cache_control="max-age=60",
+    dotfiles=True,
+    types={"json": "text/plain"},
+    default_type="text/plain",
+)
 changes("routes.0.rewrite", path="/rewritten", strip_prefix="/probe", add_prefix="/v2", host="b.test")
 changes("routes.0.rewrite.location", enabled=False)
 changes(

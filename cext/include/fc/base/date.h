@@ -13,6 +13,8 @@ typedef struct fc_date {
     char text[FC_DATE_LEN];
 } fc_date;
 
+/* Format a Unix time, clamped to the years 1970 to 9999, without a NUL terminator. */
+void fc_date_format(int64_t second, char out[FC_DATE_LEN]);
 /* Return the current date as FC_DATE_LEN bytes without a NUL terminator, valid until the next call. */
 const char *fc_date_now(fc_date *cache);
 

@@ -256,6 +256,7 @@ void fc_http_send_continue(fc_http_req *req);
 int fc_http_send(fc_http_req *req, fc_buf *buf, const char *p, size_t n);
 int fc_http_send_copy(fc_http_req *req, const char *p, size_t n);
 int fc_http_send_file(fc_http_req *req, int fd, off_t off, size_t n);
+int fc_http_send_shared_file(fc_http_req *req, fc_buf *owner, int fd, off_t off, size_t n);
 /* Write queued bytes to the socket. Optional within ops->request, after which the server flushes. */
 void fc_http_flush(fc_http_req *req);
 bool fc_http_full(const fc_http_req *req);

@@ -12,13 +12,13 @@
 #include "fc/base/buf.h"
 
 typedef struct fc_seg {
-    fc_buf *buf; /* The buffer that this segment holds a reference to; NULL for static data and files. */
+    fc_buf *buf; /* The buffer that this segment holds a reference to; NULL for static data and owned files. */
     union {
         const char *p;
         off_t off; /* File offset. */
     };
     size_t n;
-    int fd; /* The file to send with sendfile(2) and then close, or -1 for bytes in memory. */
+    int fd; /* The file to send with sendfile(2) and, unless `buf` is set, to close; -1 for bytes in memory. */
 } fc_seg;
 
 #define FC_OUTQ_INLINE 4
@@ -40,6 +40,9 @@ int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n); /* Adds a re
 /* Append `n` bytes of file `fd`, starting at offset `off`. Returns 0 or -ENOMEM. The queue takes ownership of the
  * descriptor only on success. */
 int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n);
+/* Like fc_outq_push_file, but add a reference to `owner` instead of taking the descriptor. The caller must keep the
+ * descriptor open while that reference exists. REQUIRES n > 0. */
+int fc_outq_push_shared_file(fc_outq *q, fc_buf *owner, int fd, off_t off, size_t n);
 /* Append a copy of `n` bytes, using new buffers from `pool`. Returns 0, or -ENOMEM after appending only a part. */
 int fc_outq_push_copy(fc_outq *q, fc_bufpool *pool, const char *p, size_t n);
 /* Append a copy of at most FC_BUF_SMALL bytes. Successive calls fill the same buffer *shared, which is replaced from

@@ -129,6 +129,9 @@ bool fc_may_reuse_on_error(const fc_stored_info *stored);
  * 13.2.2). */
 bool fc_not_modified(const fc_http1_head *request, const char *base, fc_slice etag, int64_t last_modified);
 
+/* Return whether If-Match or If-Unmodified-Since calls for a 412. `etag` must be strong. */
+bool fc_precondition_fails(const fc_http1_head *request, const char *base, fc_slice etag, int64_t last_modified);
+
 /* Return whether a 304 response matches the stored response's `etag` and `last_modified` (RFC 9111 4.3.4). A 304
  * without validators always matches. */
 bool fc_confirms(const fc_response_info *not_modified, fc_slice etag, int64_t last_modified);

@@ -131,6 +131,24 @@ typedef struct fc_coding_policy {
     bool decompress_responses; /* Decompress responses whose encoding the client does not accept. */
 } fc_coding_policy;
 
+#define FC_EXTENSION_MAX 32
+#define FC_STATIC_VALUE_MAX 256 /* Maximum length of a static file's Content-Type or Cache-Control. */
+
+typedef struct fc_media_type {
+    fc_slice extension, type; /* The extension is in lower case and has no dot. */
+} fc_media_type;
+
+/* A route's static files. Unused settings are empty. */
+typedef struct fc_static_files {
+    fc_slice directory, file; /* Exactly one is set. */
+    fc_slice prefix;          /* Removed from the request's path. It is decoded and has no trailing slash. */
+    fc_slice index, fallback; /* A file name, and a path that is relative to `directory`. */
+    fc_slice cache_control, default_type;
+    const fc_media_type *types; /* Sorted by extension. */
+    uint32_t types_len;
+    bool precompressed, dotfiles;
+} fc_static_files;
+
 /* Maximum length of "scheme://host:port" in a rewritten Location. */
 #define FC_ORIGIN_MAX 272
 
@@ -168,6 +186,7 @@ struct fc_route {
      * (`split`). */
     fc_upstream *upstream;
     const fc_direct_response *fixed;
+    const fc_static_files *files; /* Static files, which take precedence over any upstream, or NULL. */
     const fc_split *split;
     const fc_mirror *mirror; /* NULL disables request mirroring. */
     /* The route's request and response hooks, or NULL. They need fc_proxy.hooks to be set. A route with a response hook
@@ -241,6 +260,8 @@ typedef enum fc_proxy_cell {
     /* Counts requests that got an error response or a truncated response because the upstream failed. */
     FC_CELL_UPSTREAM_FAILURES,
     FC_CELL_LOG_DROPPED,
+    FC_CELL_STATIC_ERRORS,
+    FC_CELL_STATIC_DISK_WAITS,
     FC_CELL_CACHE_HITS,
     FC_CELL_CACHE_MISSES,      /* Requests on cached routes that went to the origin. */
     FC_CELL_CACHE_STALE,       /* Stale responses served. */
@@ -322,6 +343,8 @@ struct fc_proxy {
     uint32_t active;                 /* Number of proxied requests in progress. */
     struct exchange_mirror *mirrors; /* List of in-flight mirrored requests. */
     uint32_t mirrors_len;
+    struct static_cache *static_cache; /* Open static files, or NULL before the first. */
+    uint32_t static_abandoned;         /* Running operations on static files whose clients have left. */
     /* This worker's copies of the large cached bodies that it is currently sending to clients. */
     struct cached_body *downloads;
     uint64_t download_bytes; /* Total size of `downloads`. */

@@ -58,7 +58,15 @@ def test_location_equals_that_of_nginx(gateway: Gateway, app: RawUpstream, tmp_p
             proxy_redirect http://old.test/ https://new.test/x/; proxy_redirect / /rules/; proxy_redirect default;
         }}"""
     urls = [own + rest for rest in ("/", "/a?b=/c#d", "/inner/a", "/innermost", "//evil.test", "0/", "@evil.test/")]
-    urls += ["/a", "a", "?a", "http://a.test/a", "http://old.test/a", "http://old.test.evil/", f"https://{app.address}/"]
+    urls += [
+        "/a",
+        "a",
+        "?a",
+        "http://a.test/a",
+        "http://old.test/a",
+        "http://old.test.evil/",
+        f"https://{app.address}/",
+    ]
     with running_nginx(tmp_path, server) as nginx:
         for path in ("/", "/strip/", "/swap/", "/off/", "/rules/"):
             for url in urls:

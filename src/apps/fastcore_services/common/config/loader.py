@@ -257,7 +257,7 @@ def _to_problems(loaded: Loaded[Any], error: ValidationError) -> Iterator[Proble
 
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
-    names = list(known.model_fields) if known else []
+    names = [field.alias or name for name, field in known.model_fields.items()] if known else []
     if known and (replacement := _renamed_keys(known).get(key)):
         return f"this key has been renamed to {replacement}"
     return "unknown key" + (did_you_mean(key, names) or f" (known here: {', '.join(names)})")

@@ -11,6 +11,7 @@ from fastcore_services.common.config.loader import Loaded
 from fastcore_services.common.config.service_settings import ServiceSettings
 from fastcore_services.common.config.tls import check_control_tls
 from fastcore_services.common.config.units import Address, parse_address
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config import provider_keys, validation
 from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.cache import check_cache
@@ -21,6 +22,7 @@ from fastcore_services.gateway.config.limits import RateLimit, check_limit, chec
 from fastcore_services.gateway.config.listeners import check_listeners
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream
 from fastcore_services.gateway.config.route_table import check_table
+from fastcore_services.gateway.config.static import check_static
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
 from fastcore_services.gateway.config.tracing import check_tracing
 
@@ -35,6 +37,10 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
 
     Sections that failed schema validation are skipped, because their errors have already been reported.
     """
+
+    def warn(at: Path, text: str) -> None:
+        loaded.warnings.append(str(loaded.problem(at, text)))
+
     data = loaded.data
     raw_upstreams, raw_routes = _as_dict(data.get("upstreams")), _as_list(data.get("routes"))
     raw_providers = _as_dict(_as_dict(data.get("auth")).get("providers"))
@@ -68,6 +74,8 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     for index, route in routes.items():
         yield from validation.check_route(index, route, defined)
         yield from validation.check_route_transforms(index, route, providers)
+        if route.static is not None:
+            yield from check_static(("routes", index, "static"), route.static, warn)
         if settings:
             yield from check_cache(("routes", index, "cache"), route.cache, settings.cache.memory)
             yield from check_hooks(("routes", index, "hooks"), route.hooks, route.cache is not None)
@@ -77,7 +85,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     yield from validation.check_names(routes)
     yield from _limit_findings(loaded, routes)
     yield from _auth_findings(providers, set(raw_providers), routes, environ)
-    yield from check_table(routes, settings, lambda at, text: loaded.warnings.append(str(loaded.problem(at, text))))
+    yield from check_table(routes, settings, warn)
 
 
 def _auth_findings(

@@ -38,6 +38,7 @@ from fastcore_services.gateway.config.location import Location, LocationOrRules
 from fastcore_services.gateway.config.patterns import regex_parameters, rewrite_parameters, template_parameters
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.config.reload import Reload
+from fastcore_services.gateway.config.static import StaticOrPath
 from fastcore_services.gateway.config.statsd import Statsd
 from fastcore_services.gateway.config.tls import GatewayTls
 from fastcore_services.gateway.config.tracing import Tracing
@@ -400,6 +401,10 @@ class Route(Section):
     """Respond with a redirect: a URL or a mapping."""
     respond: RespondOrText | None = None
     """Send a static response: the body text or a mapping."""
+    static: StaticOrPath | None = None
+    """Serve files: the path of a directory (of a file on an `exact` route), or a mapping. If the route also has
+    `upstream` or `split`, requests for anything but an existing file are forwarded.
+    """
     request_headers: HeaderTransforms | None = None
     """Transforms for request headers. Values are templates with placeholders such as `{user}`, `{client.ip}`,
     `{param.NAME}` and `{header.NAME}`.

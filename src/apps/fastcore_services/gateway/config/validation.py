@@ -42,7 +42,7 @@ UPSTREAM_ONLY_KEYS = (
     "compress",
     "hooks",
 )
-ACTIONS = ("upstream", "split", "redirect", "respond")
+ACTIONS = ("upstream", "split", "redirect", "respond", "static")
 
 
 def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
@@ -75,6 +75,8 @@ def check_route_shape(index: int, raw: Mapping[str, Any]) -> Iterator[Finding]:
     at = ("routes", index)
     for choices in (MATCHERS, ACTIONS):
         given = [key for key in choices if raw.get(key) is not None]
+        if "static" in given and given[0] in ("upstream", "split"):
+            given.remove("static")
         if not given:
             yield at, f"a route needs one of {', '.join(choices)}"
         for key in given[1:]:
@@ -115,8 +117,14 @@ def check_route_transforms(index: int, route: Route, providers: Mapping[str, Pro
         yield from check_parts((*at, "redirect", "to"), parse_template(route.redirect.to), False, placeholder_error)
     if route.upstream is None and route.split is None:
         for key in UPSTREAM_ONLY_KEYS:
-            if key in route.model_fields_set:
+            if key in route.model_fields_set and not (key == "compress" and route.static):
                 yield (*at, key), f"{key} has no effect without an upstream"
+    elif route.static is not None:
+        if route.static.fallback is not None:
+            yield (*at, "static", "fallback"), "fallback cannot be combined with an upstream, which gets missing files"
+        for key in ("hooks", "request_json", "response_json"):
+            if getattr(route, key) is not None:
+                yield (*at, key), f"{key} cannot be combined with `static`, because files bypass it"
 
 
 def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Finding]:

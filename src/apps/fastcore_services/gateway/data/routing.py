@@ -154,6 +154,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         return _mirrored_route(settings, index, route, dependencies)
     if route.split is not None:
         return _split_route(settings, index, route, dependencies)
+    compress = settings.compress if route.compress is None else route.compress
     common: dict[str, Any] = {
         "name": route_name(index, route),
         "body_bytes_max": settings.limits.body_bytes if route.limits.body_bytes is None else route.limits.body_bytes,
@@ -164,6 +165,8 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         "auth": dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
         "reply_edits": reply_edits(settings, route),
         "cors": route.cors.engine() if route.cors else None,
+        "coding": compress.coding() if compress else None,
+        "files": route.static.engine(route.path) if route.static else None,
     }
     if route.upstream is None:
         response = route.redirect or route.respond
@@ -178,7 +181,6 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         limits = seconds(overrides.first_byte, default), seconds(target.retries.per_try_timeout, 0)
         return min(filter(None, limits), default=0)
 
-    compress = settings.compress if route.compress is None else route.compress
     grpc = None
     if calls := target.grpc_settings():
         failures = tuple(map(GRPC_STATUSES.index, calls.failure_statuses))
@@ -201,7 +203,6 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         request_edits=request_edits(route),
         query_edits=tuple(edits_of(route.request_query)),
         cache=route.cache.policy(route_id(route, target, settings.auth.key_parameters)) if route.cache else None,
-        coding=compress.coding() if compress else None,
         hooks=dependencies.hooks(route) if dependencies.hooks is not None and _has_hooks(route) else None,
     )
 

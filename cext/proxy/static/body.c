@@ -1,0 +1,131 @@
+/* Sends the body of a static file as fast as the client reads it.
+ *
+ * The event loop reads only from a window of the file that is known to be in the page cache. It uses sendfile on
+ * cleartext HTTP/1, and otherwise copies, so that a file that shrinks cannot break a shared HTTP/2 connection. */
+#include <errno.h>
+#include <unistd.h>
+
+#include "internal.h"
+
+#define WINDOW_BYTES (2u << 20)
+#define WINDOW_MS 1000
+/* Bytes to send, or to compress, before yielding to other connections. */
+#define SEND_BUDGET (2u << 20)
+#define COMPRESS_BUDGET (64u << 10)
+
+static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
+
+static bool covers_next_byte(fc_exchange *ex, static_window window)
+{
+    uint64_t at = ex->transfer->at;
+    return window.from <= at && at < window.to && fc_loop_now_ms(exchange_loop(ex)) < window.until_ms;
+}
+
+static void confirm_window(fc_exchange *ex)
+{
+    static_transfer *t = ex->transfer;
+    t->resident.until_ms = fc_loop_now_ms(exchange_loop(ex)) + WINDOW_MS;
+    t->file->resident = t->resident;
+}
+
+/* Move the transfer's window to its next byte. Returns false if the window must be prefetched. */
+static bool advance_window(fc_exchange *ex)
+{
+    static_transfer *t = ex->transfer;
+    if (!covers_next_byte(ex, t->resident))
+        t->resident = t->file->resident;
+    if (covers_next_byte(ex, t->resident))
+        return true;
+    t->resident = (static_window){.from = t->at, .to = smaller(t->end, t->at + WINDOW_BYTES)};
+    if (!t->file->handle.content && !static_is_resident(t->file->handle.fd, t->resident.from, t->resident.to))
+        return false;
+    confirm_window(ex);
+    return true;
+}
+
+static void run_prefetch(proxy_file_op *op)
+{
+    static_transfer *t = static_transfer_of(op);
+    t->result = static_prefetch(t->file->handle.fd, t->resident.from, t->resident.to);
+}
+
+static void on_prefetched(fc_exchange *ex, int result)
+{
+    if (result < 0) {
+        static_fail(ex, result);
+        return;
+    }
+    confirm_window(ex);
+    exchange_static_drain(ex);
+}
+
+/* Return whether the file was overwritten or truncated. One that has grown is taken to be appended to, like a log. */
+static bool is_overwritten(const static_handle *handle)
+{
+    struct stat now;
+    if (fstat(handle->fd, &now) < 0 || now.st_size < handle->stat.st_size)
+        return true;
+    return now.st_size == handle->stat.st_size && static_time_ns(now.st_mtim) != static_time_ns(handle->stat.st_mtim);
+}
+
+static int copy_piece(fc_exchange *ex, size_t n)
+{
+    const static_transfer *t = ex->transfer;
+    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, n);
+    if (!buf)
+        return -ENOMEM;
+    ssize_t got = pread(t->file->handle.fd, buf->data, n, (off_t)t->at);
+    int rc = got < 0 ? -errno : (size_t)got < n || is_overwritten(&t->file->handle) ? -ESTALE : 0;
+    if (rc == 0)
+        rc = ex->encoder ? exchange_encode(ex, buf->data, n, FC_ENCODE_MORE) : fc_http_send(ex->req, buf, buf->data, n);
+    fc_buf_unref(buf);
+    return rc;
+}
+
+/* Queue the next bytes of the window. Returns 0 or -errno. */
+static int send_piece(fc_exchange *ex)
+{
+    static_transfer *t = ex->transfer;
+    const static_handle *handle = &t->file->handle;
+    size_t n = smaller(t->end, t->resident.to) - t->at;
+    int rc;
+    if (handle->content) /* Without compression, the content was sent with the head. */
+        rc = exchange_encode(ex, handle->content + t->at, n, FC_ENCODE_MORE);
+    else if (ex->encoder || ex->req->conn->conn.transport)
+        rc = copy_piece(ex, n = smaller(n, FC_BUF_LARGE));
+    else if (t->at && is_overwritten(handle))
+        rc = -ESTALE;
+    else
+        rc = fc_http_send_shared_file(ex->req, t->file->mem, handle->fd, (off_t)t->at, n);
+    t->at += n;
+    return rc;
+}
+
+void exchange_static_drain(fc_exchange *ex)
+{
+    static_transfer *t = ex->transfer;
+    if (t->busy)
+        return;
+    uint64_t yield_at = t->at + (ex->encoder ? COMPRESS_BUDGET : SEND_BUDGET);
+    int rc = 0;
+    while (rc == 0 && t->at < t->end) {
+        if (fc_http_full(ex->req) || t->at >= yield_at)
+            fc_http_flush(ex->req);
+        if (fc_http_full(ex->req))
+            return; /* The drain callback resumes sending. */
+        if (t->at >= yield_at) {
+            fc_loop_timer(exchange_loop(ex), &t->yield, fc_loop_now_ms(exchange_loop(ex)));
+            return;
+        }
+        if (!advance_window(ex)) {
+            fc_http_flush(ex->req);
+            static_run_blocking(ex, run_prefetch, on_prefetched);
+            return;
+        }
+        rc = send_piece(ex);
+    }
+    if (rc < 0 || (ex->encoder && (rc = exchange_end_encoded(ex)) < 0))
+        static_fail(ex, rc);
+    else
+        exchange_end(ex);
+}

@@ -1,0 +1,134 @@
+/* Opens and reads static files. Each operation has a form for the event loop, which uses only the kernel's caches, and
+ * a form for a thread. */
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <linux/openat2.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#include "internal.h"
+
+#ifndef RESOLVE_CACHED /* Linux 5.12 */
+#define RESOLVE_CACHED 0x20
+#endif
+
+/* Without O_NONBLOCK, opening a FIFO would wait for a writer. */
+#define FILE_FLAGS (O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC)
+#define DIRECTORY_FLAGS (O_PATH | O_DIRECTORY | O_CLOEXEC)
+#define SAMPLE_STEP 65536
+#define RENAME_RETRIES 8
+
+static int or_errno(long result) { return result < 0 ? -errno : (int)result; }
+
+static int open_resolving(int directory, const char *path, int flags, uint64_t resolve)
+{
+    struct open_how how = {.flags = (uint64_t)flags, .resolve = resolve};
+    return or_errno(syscall(SYS_openat2, directory, path, &how, sizeof how));
+}
+
+/* Open a path from the configuration, whose symbolic links may lead anywhere. */
+static int open_trusted(const char *path, int flags, bool may_block)
+{
+    return may_block ? or_errno(open(path, flags)) : open_resolving(AT_FDCWD, path, flags, RESOLVE_CACHED);
+}
+
+/* Open a relative path without dot segments, following no symbolic links at all. */
+static int open_by_segments(int root, const char *path)
+{
+    for (int directory = root;;) {
+        char name[NAME_MAX + 1] = {0};
+        size_t n = strcspn(path, "/");
+        int fd = -ENAMETOOLONG;
+        if (n < sizeof name)
+            fd = or_errno(
+                openat(directory, memcpy(name, path, n), O_NOFOLLOW | (path[n] ? DIRECTORY_FLAGS : FILE_FLAGS)));
+        if (directory != root)
+            close(directory);
+        if (fd < 0 || !path[n])
+            return fd;
+        directory = fd;
+        path += n + 1;
+    }
+}
+
+/* The root is opened each time, because it may be a symbolic link that a deployment replaces. */
+static int open_beneath(const char *root, const char *path, bool may_block)
+{
+    int directory = open_trusted(root, DIRECTORY_FLAGS, may_block), fd, retries = may_block ? RENAME_RETRIES : 0;
+    if (directory < 0)
+        return directory;
+    uint64_t resolve = RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS | (may_block ? 0 : RESOLVE_CACHED);
+    do /* The kernel also returns EAGAIN if a rename races with a ".." in a symbolic link. */
+        fd = open_resolving(directory, path, FILE_FLAGS, resolve);
+    while (fd == -EAGAIN && retries--);
+    if (may_block && (fd == -ENOSYS || fd == -EPERM)) /* An old kernel or a seccomp filter lacks openat2. */
+        fd = open_by_segments(directory, path);
+    close(directory);
+    return fd;
+}
+
+static int read_at(int fd, void *p, size_t n, uint64_t at, bool may_block)
+{
+    return or_errno(may_block ? pread(fd, p, n, (off_t)at)
+                              : preadv2(fd, &(struct iovec){p, n}, 1, (off_t)at, RWF_NOWAIT));
+}
+
+static int load(static_handle *handle, bool may_block)
+{
+    if (fstat(handle->fd, &handle->stat) < 0)
+        return -errno;
+    if (!S_ISREG(handle->stat.st_mode))
+        return S_ISDIR(handle->stat.st_mode) ? -EISDIR : -ENOENT;
+    size_t size = (size_t)handle->stat.st_size;
+    if (size > STATIC_INLINE_MAX)
+        return 0;
+    if (!(handle->content = malloc(size + 1)))
+        return -ENOMEM;
+    int got = read_at(handle->fd, handle->content, size, 0, may_block);
+    return got < 0 ? got : (size_t)got < size ? -EAGAIN : 0;
+}
+
+int static_open(const char *root, const char *path, bool may_block, static_handle *out)
+{
+    out->content = NULL;
+    out->fd = *root ? open_beneath(root, path, may_block) : open_trusted(path, FILE_FLAGS, may_block);
+    int rc = out->fd < 0 ? out->fd : load(out, may_block);
+    if (rc == 0)
+        return 0;
+    static_close(out);
+    /* EXDEV is an escape from the root, and ENXIO or ENODEV a socket or device. */
+    if (rc == -ENOTDIR || rc == -ENAMETOOLONG || rc == -ELOOP || rc == -EXDEV || rc == -ENXIO || rc == -ENODEV)
+        return -ENOENT;
+    return may_block || rc == -ENOENT || rc == -EISDIR ? rc : -EAGAIN;
+}
+
+void static_close(static_handle *handle)
+{
+    if (handle->fd >= 0)
+        close(handle->fd);
+    free(handle->content);
+    handle->fd = -1;
+    handle->content = NULL;
+}
+
+/* mincore and cachestat would be exact, but they only report on files that the process owns or may write. */
+bool static_is_resident(int fd, uint64_t from, uint64_t to)
+{
+    char byte;
+    for (uint64_t at = from; at < to; at += SAMPLE_STEP)
+        if (read_at(fd, &byte, 1, at, false) != 1)
+            return false;
+    return read_at(fd, &byte, 1, to - 1, false) == 1;
+}
+
+int static_prefetch(int fd, uint64_t from, uint64_t to)
+{
+    char discarded[32768];
+    for (int got; from < to; from += (uint64_t)got)
+        if ((got = read_at(fd, discarded, sizeof discarded, from, true)) <= 0)
+            return got < 0 ? got : -ESTALE;
+    return 0;
+}

@@ -1,0 +1,241 @@
+/* Maps a request to a static file: the file itself or its directory's index, then the fallback or the upstream, and
+ * finally a precompressed form of the file that was found. */
+#include <errno.h>
+#include <limits.h>
+
+#include "internal.h"
+#include "proxy/percent.h"
+
+#define SUFFIX_LEN 3
+#define PRECOMPRESSED (1u << FC_CODING_GZIP | 1u << FC_CODING_BR)
+
+static const char *const suffixes[FC_CODING_COUNT] = {[FC_CODING_GZIP] = ".gz", [FC_CODING_BR] = ".br"};
+
+static void open_file(fc_exchange *ex);
+
+/* --- paths -------------------------------------------------------------------------------------------------------- */
+
+static fc_slice path_of(const static_transfer *t) { return (fc_slice){t->path.start, fc_text_len(&t->path)}; }
+static fc_slice key_of(const static_transfer *t) { return (fc_slice){t->key, (size_t)(t->path.p - t->key)}; }
+static bool has_upstream(const fc_route *route) { return route->upstream || route->split; }
+
+/* Return whether a decoded path has a dot segment, or a hidden name that the route does not serve. */
+static bool is_hidden(fc_slice path, bool dotfiles)
+{
+    for (const char *p = path.p, *end = p + path.n, *stop; p < end; p = stop + (stop < end)) {
+        if (!(stop = memchr(p, '/', (size_t)(end - p))))
+            stop = end;
+        fc_slice name = {p, (size_t)(stop - p)};
+        if (*p == '.' && (dotfiles ? name.n <= 2 && stop[-1] == '.' : !fc_slice_is_nocase(name, ".well-known")))
+            return true;
+    }
+    return false;
+}
+
+static void put_encoded_path(fc_text *out, fc_slice path)
+{
+    for (size_t i = 0; i < path.n; i++)
+        if (path.p[i] == '/' || percent_is_unreserved((unsigned char)path.p[i]))
+            fc_text_put(out, &path.p[i], 1);
+        else
+            percent_put_escape(out, (unsigned char)path.p[i]);
+}
+
+/* Return whether the decoded `path` followed by `name` belongs to a route with an access check that the route of this
+ * request, which has `rank`, lacks. This overwrites the router's scratch memory. */
+static bool is_protected(fc_exchange *ex, uint32_t rank, fc_slice path, fc_slice name)
+{
+    char buffer[3 * PATH_MAX];
+    fc_text url = fc_text_at(buffer, sizeof buffer);
+    put_encoded_path(&url, path);
+    put_encoded_path(&url, name);
+    fc_router_request q = exchange_router_request(ex);
+    q.path = (fc_slice){buffer, fc_text_len(&url)};
+    return url.overflow || !fc_router_grants_access(ex->table->router, &q, rank, proxy_of(ex->req)->scratch);
+}
+
+static bool has_coding_suffix(fc_slice path)
+{
+    for (int coding = FC_CODING_GZIP; coding <= FC_CODING_BR && path.n > SUFFIX_LEN; coding++)
+        if (fc_slice_is_nocase((fc_slice){path.p + path.n - SUFFIX_LEN, SUFFIX_LEN}, suffixes[coding]))
+            return true;
+    return false;
+}
+
+/* Set the transfer's path from the canonical form of the request's path, which is the one that routes match. Returns
+ * false if it names nothing that may be served. */
+static bool map_path(fc_exchange *ex, const fc_router_match *match)
+{
+    const fc_static_files *files = ex->route->files;
+    static_transfer *t = ex->transfer;
+    char buffer[PATH_MAX];
+    if (match->path.n > sizeof buffer)
+        return false;
+    fc_slice url = {buffer, fc_path_variant(match->path, 0, buffer)};
+    size_t prefix = fc_slice_common_prefix(url, files->prefix);
+    if (prefix < files->prefix.n || (prefix < url.n && url.p[prefix] != '/'))
+        return false;
+    fc_slice name = prefix < url.n ? (fc_slice){url.p + prefix + 1, url.n - prefix - 1} : (fc_slice){".", 1};
+    if (prefix < url.n && is_hidden(name, files->dotfiles))
+        return false;
+    fc_text_slice(&t->path, name);
+    /* An index or a precompressed file has the content of another URL, so it needs that URL's access checks. */
+    if (url.p[url.n - 1] == '/') {
+        fc_text_slice(&t->path, files->index);
+        return files->index.n && !is_protected(ex, match->rank, url, files->index);
+    }
+    t->may_redirect = files->index.n && !has_upstream(ex->route);
+    return !has_coding_suffix(url) ||
+           !is_protected(ex, match->rank, (fc_slice){url.p, url.n - SUFFIX_LEN}, (fc_slice){0});
+}
+
+static fc_slice media_type_of(const fc_static_files *files, fc_slice path)
+{
+    char buffer[FC_EXTENSION_MAX];
+    fc_text lower = fc_text_at(buffer, sizeof buffer);
+    const char *dot = memrchr(path.p, '.', path.n);
+    if (dot)
+        fc_text_lower(&lower, (fc_slice){dot + 1, (size_t)(path.p + path.n - dot - 1)});
+    for (uint32_t low = 0, high = files->types_len; low < high;) {
+        uint32_t middle = (low + high) / 2;
+        int order = fc_slice_compare((fc_slice){buffer, fc_text_len(&lower)}, files->types[middle].extension);
+        if (order == 0)
+            return files->types[middle].type;
+        if (order < 0)
+            high = middle;
+        else
+            low = middle + 1;
+    }
+    return files->default_type;
+}
+
+/* --- outcomes ----------------------------------------------------------------------------------------------------- */
+
+/* Redirect to the directory's canonical path. That has no repeated slash or raw backslash, so it cannot name a host. */
+static void redirect_to_directory(fc_exchange *ex)
+{
+    fc_slice prefix = ex->route->files->prefix, path = path_of(ex->transfer);
+    fc_slice query = fc_http_slice(ex->req, ex->req->head.query);
+    fc_buf *buf = proxy_alloc_response(ex, 256 + 3 * (prefix.n + path.n) + query.n + exchange_route_headers_size(ex));
+    if (!buf)
+        return;
+    fc_text out = fc_text_at(buf->data, buf->cap);
+    FC_TEXT_LIT(&out, "HTTP/1.1 301 Moved Permanently\r\nContent-Length: 0\r\nLocation: ");
+    put_encoded_path(&out, prefix);
+    if (!fc_slice_is_nocase(path, ".")) {
+        FC_TEXT_LIT(&out, "/");
+        put_encoded_path(&out, path);
+    }
+    put_header(&out, query.n ? "/?" : "/", query);
+    proxy_send_response(ex, buf, &out, 301, (fc_slice){NULL, 0});
+}
+
+static void on_missing(fc_exchange *ex)
+{
+    static_transfer *t = ex->transfer;
+    fc_slice fallback = ex->route->files->fallback;
+    if (has_upstream(ex->route)) {
+        exchange_static_end(ex);
+        exchange_resume_upstream(ex);
+    } else if (fallback.n && !t->is_fallback) {
+        t->is_fallback = true;
+        t->may_redirect = false;
+        t->path.p = fc_slice_write(t->path.start, fallback);
+        open_file(ex);
+    } else {
+        proxy_send_error(ex, PROBLEM_NO_FILE, "no file exists at this path", NULL);
+    }
+}
+
+/* Open the best precompressed file that has not been tried, or respond with the original if there is none. */
+static void try_precompressed(fc_exchange *ex)
+{
+    static_transfer *t = ex->transfer;
+    if (ex->route->files->precompressed) {
+        fc_accept_coding accepted = exchange_accepted_codings(ex);
+        t->coding = fc_accept_coding_best(&accepted, PRECOMPRESSED & ~(t->tried_codings | t->file->absent_codings));
+    }
+    if (t->coding == FC_CODING_IDENTITY) {
+        static_respond(ex);
+        return;
+    }
+    t->tried_codings |= 1u << t->coding;
+    fc_text_put(&t->path, suffixes[t->coding], SUFFIX_LEN);
+    open_file(ex);
+}
+
+static void on_found(fc_exchange *ex, static_file *file)
+{
+    static_transfer *t = ex->transfer;
+    static_cache_release(t->proxy, t->file);
+    t->file = file;
+    if (t->coding != FC_CODING_IDENTITY) {
+        static_respond(ex);
+        return;
+    }
+    t->type = media_type_of(ex->route->files, path_of(t));
+    try_precompressed(ex);
+}
+
+static void on_opened(fc_exchange *ex, int result)
+{
+    static_transfer *t = ex->transfer;
+    static_file *file = result == 0 ? static_cache_add(ex->req, key_of(t), &t->opened) : NULL;
+    if (file) {
+        on_found(ex, file);
+    } else if (t->coding != FC_CODING_IDENTITY) {
+        t->file->absent_codings |= 1u << t->coding;
+        t->path.p -= SUFFIX_LEN;
+        try_precompressed(ex);
+    } else if (result == -EISDIR && t->may_redirect) {
+        redirect_to_directory(ex);
+    } else if (result == -EISDIR || result == -ENOENT) {
+        on_missing(ex);
+    } else {
+        static_fail(ex, result ? result : -EMFILE);
+    }
+}
+
+static void run_open(proxy_file_op *op)
+{
+    static_transfer *t = static_transfer_of(op);
+    t->result = static_open(t->key, t->path.start, true, &t->opened);
+}
+
+static void open_file(fc_exchange *ex)
+{
+    static_transfer *t = ex->transfer;
+    static_file *file = static_cache_find(t->proxy, key_of(t));
+    if (file) {
+        on_found(ex, file);
+        return;
+    }
+    *t->path.p = 0;
+    int result = static_open(t->key, t->path.start, false, &t->opened);
+    if (result == -EAGAIN)
+        static_run_blocking(ex, run_open, on_opened);
+    else
+        on_opened(ex, result);
+}
+
+void exchange_serve_static(fc_exchange *ex, const fc_router_match *match)
+{
+    const fc_static_files *files = ex->route->files;
+    const fc_http1_head *head = &ex->req->head;
+    bool reads = head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD;
+    size_t path_max = match->path.n + files->index.n + files->fallback.n + files->file.n + SUFFIX_LEN;
+    if (has_upstream(ex->route) && (!reads || ex->upgrade || !ex->req->body_done)) {
+        exchange_resume_upstream(ex);
+    } else if (!reads) {
+        proxy_send_error(ex, PROBLEM_METHOD, "static files allow only GET and HEAD", "Allow: GET, HEAD\r\n");
+    } else if (!static_transfer_begin(ex, path_max)) {
+        static_fail(ex, -ENOMEM);
+    } else {
+        ex->state = EX_ROUTE;
+        fc_text_slice(&ex->transfer->path, files->file);
+        if (files->file.n || map_path(ex, match))
+            open_file(ex);
+        else
+            on_missing(ex);
+    }
+}

@@ -1,0 +1,134 @@
+"""Settings for serving static files."""
+
+import functools
+import mimetypes
+import pathlib
+import re
+import stat
+from collections.abc import Callable, Iterator
+from typing import Annotated, Any
+from urllib.parse import unquote_to_bytes
+
+from pydantic import AfterValidator, BeforeValidator, Field, ValidationInfo
+
+from fastcore.proxy import StaticFiles
+from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.yaml_source import Path
+
+# Types that Python's built-in table lacks, or that differ between its versions.
+WEB_TYPES = {
+    "apng": "image/apng",
+    "atom": "application/atom+xml",
+    "docx": "application/vnd.openxmlformats-officedocument.wordprocessingml.document",
+    "eot": "application/vnd.ms-fontobject",
+    "flac": "audio/flac",
+    "gz": "application/gzip",
+    "ico": "image/x-icon",
+    "ics": "text/calendar",
+    "js": "text/javascript",
+    "m4a": "audio/mp4",
+    "map": "application/json",
+    "md": "text/markdown",
+    "mjs": "text/javascript",
+    "ogg": "audio/ogg",
+    "otf": "font/otf",
+    "pptx": "application/vnd.openxmlformats-officedocument.presentationml.presentation",
+    "rss": "application/rss+xml",
+    "ts": "video/mp2t",
+    "ttf": "font/ttf",
+    "webp": "image/webp",
+    "woff": "font/woff",
+    "woff2": "font/woff2",
+    "xhtml": "application/xhtml+xml",
+    "xlsx": "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet",
+}
+
+
+@functools.lru_cache
+def _media_types(overrides: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+    # A new MimeTypes instance excludes /etc/mime.types, which differs between servers.
+    built_in = {suffix[1:]: name for suffix, name in mimetypes.MimeTypes().types_map[True].items()}
+    return tuple((built_in | WEB_TYPES | dict(overrides)).items())
+
+
+def _matching(pattern: str, requirement: str) -> AfterValidator:
+    def check(value: str) -> str:
+        if not re.fullmatch(pattern, value) or not value.isprintable():
+            raise ValueError(f"{value!r} must be {requirement}")
+        return value
+
+    return AfterValidator(check)
+
+
+_NAME = r"(?!\.\.?(/|$))[^/]{1,255}"
+LocalPath = Annotated[str, _matching(r".{1,1024}", "a path of 1 to 1024 printable characters")]
+FileName = Annotated[str, _matching(f"({_NAME})?", "a file name such as index.html, or false")]
+InnerPath = Annotated[LocalPath, _matching(f"/?{_NAME}(/{_NAME})*", "a file in the directory, such as /index.html")]
+Extension = Annotated[str, _matching(r"[a-z0-9_+-]{1,32}", "a lower-case extension without a dot, such as html")]
+HeaderValue = Annotated[str, _matching(r"[!-~]([ -~]{0,254}[!-~])?", "a header value of 1 to 256 ASCII characters")]
+ContentType = Annotated[HeaderValue, _matching(r"[\w.+-]+/[\w.+-]+( ?;.*)?", "a media type such as text/html")]
+
+
+class Static(Section):
+    directory: LocalPath | None = None
+    """The directory to serve. The route's `path` is removed from the request's path, as with nginx's `alias`."""
+    file: LocalPath | None = None
+    """A single file to serve for every request of the route, as an alternative to `directory`."""
+    index: Annotated[FileName, BeforeValidator(lambda value: "" if value is False else value)] = "index.html"
+    """The file for paths that end with a slash. `false` disables it, and the redirect that adds the slash."""
+    fallback: InnerPath | None = None
+    """A file in `directory` to serve in place of missing files, for single-page applications. It is sent with
+    `Cache-Control: no-cache`.
+    """
+    precompressed: bool = False
+    """Serve `NAME.br` or `NAME.gz` in place of `NAME` if it exists and the client accepts it."""
+    cache_control: HeaderValue | None = None
+    """The `Cache-Control` header of files, such as `max-age=31536000, immutable`. Errors do not get it."""
+    dotfiles: bool = False
+    """Serve files and directories whose names start with a dot. `.well-known` is always served."""
+    types: Annotated[dict[Extension, ContentType], Field(max_length=2000)] = {}
+    """Additions and overrides for the media types by extension, as in `{txt: "text/plain; charset=utf-8"}`."""
+    default_type: ContentType = "application/octet-stream"
+    """The media type of files with an unknown extension."""
+
+    def engine(self, prefix: str | None) -> StaticFiles:
+        """Return the proxy engine's settings for a route whose `path` is `prefix`."""
+        return StaticFiles(
+            directory=self.directory or "",
+            file=self.file or "",
+            prefix=unquote_to_bytes(prefix or ""),
+            index=self.index,
+            fallback=self.fallback or "",
+            cache_control=self.cache_control or "",
+            types=_media_types(tuple(self.types.items())),
+            default_type=self.default_type,
+            precompressed=self.precompressed,
+            dotfiles=self.dotfiles,
+        )
+
+
+def _expand(value: Any, route: ValidationInfo) -> Any:
+    return {"file" if route.data.get("exact") else "directory": value} if isinstance(value, str) else value
+
+
+StaticOrPath = Annotated[Static, BeforeValidator(_expand)]
+
+
+def check_static(at: Path, static: Static, warn: Callable[[Path, str], None]) -> Iterator[Finding]:
+    """Yield the errors in a `static` section. A missing path is only a warning, because it may be deployed later."""
+    path = static.directory or static.file
+    if path is None or (static.directory and static.file):
+        yield at, "static must have exactly one of directory and file"
+        return
+    if static.file:
+        for key in sorted(static.model_fields_set & {"index", "fallback", "dotfiles"}):
+            yield (*at, key), f"{key} has no effect without `directory`"
+    try:
+        mode = pathlib.Path(path).stat().st_mode
+    except OSError as error:
+        warn(at, f"cannot serve {path}: {error.strerror}")
+        return
+    if static.file and not stat.S_ISREG(mode):
+        yield at, f"{path} must be a regular file; to serve a directory, use `static: {{directory: PATH}}`"
+    if static.directory and not stat.S_ISDIR(mode):
+        yield at, f"{path} must be a directory; to serve one file, use `static: {{file: PATH}}`"
