@@ -13,6 +13,7 @@ static const struct {
     [PROBLEM_BAD_REQUEST] = {400, "bad-request", "Bad Request", "bad_request"},
     [PROBLEM_NO_ROUTE] = {404, "no-route", "Not Found", "no_route"},
     [PROBLEM_METHOD] = {405, "method-not-allowed", "Method Not Allowed", "method"},
+    [PROBLEM_IP_DENIED] = {403, "address-denied", "Forbidden", "ip_filter"},
     [PROBLEM_HEADER_TIMEOUT] = {408, "request-timeout", "Request Timeout", "header_timeout"},
     [PROBLEM_BODY_TIMEOUT] = {408, "request-timeout", "Request Timeout", "body_timeout"},
     [PROBLEM_BODY_TOO_LARGE] = {413, "body-too-large", "Content Too Large", "body_limit"},

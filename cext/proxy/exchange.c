@@ -528,7 +528,8 @@ static bool preflight(fc_exchange *ex)
         !ex->table->routes[match.index].cors)
         return false;
     ex->route = &ex->table->routes[match.index];
-    exchange_preflight(ex, method);
+    if (exchange_check_address(ex, ex->route->ip_filter))
+        exchange_preflight(ex, method);
     return true;
 }
 
@@ -562,6 +563,8 @@ static void on_request(fc_http_req *req)
     fc_router_match match;
     ex->table = proxy->table;
     ex->table->refs++;
+    if (ex->table->ip_filter.n && !exchange_check_address(ex, ex->table->ip_filter))
+        return;
     if (ex->table->has_cors && preflight(ex))
         return;
     fc_router_result result = find_route(ex, NULL, &match);
@@ -572,6 +575,8 @@ static void on_request(fc_http_req *req)
         return;
     }
     ex->route = &ex->table->routes[match.index];
+    if (ex->route->ip_filter.n && !exchange_check_address(ex, ex->route->ip_filter))
+        return;
     uint64_t max = ex->route->body_bytes_max;
     if (max && head->framing == FC_BODY_LENGTH && head->content_length > max) {
         proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);

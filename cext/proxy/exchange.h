@@ -192,6 +192,7 @@ enum problem {
     PROBLEM_BAD_REQUEST,
     PROBLEM_NO_ROUTE,
     PROBLEM_METHOD,
+    PROBLEM_IP_DENIED,
     PROBLEM_HEADER_TIMEOUT,
     PROBLEM_BODY_TIMEOUT,
     PROBLEM_BODY_TOO_LARGE,
@@ -446,6 +447,11 @@ const fc_limit *exchange_rejecting_limit(const fc_exchange *ex);
 const fc_limit *exchange_dry_run_limit(const fc_exchange *ex);
 /* Release concurrency permits and update the limits' metrics. REQUIRES ex->limit_state. */
 void exchange_limit_end(fc_exchange *ex);
+
+/* --- auth/ip_filter.c -------------------------------------------------------------------------------------------- */
+
+/* Check the client's address against an IP filter. Returns false after responding with 403. */
+bool exchange_check_address(fc_exchange *ex, fc_slice filter);
 
 /* --- auth/authenticate.c ------------------------------------------------------------------------------------------ */
 

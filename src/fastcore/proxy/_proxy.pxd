@@ -335,6 +335,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         bint allows_http
         const fc_route_limits *limits
         const fc_route_auth *auth
+        fc_slice ip_filter
         const fc_direct_response *fixed
         const fc_static_files *files
         const fc_edits *request_edits
@@ -351,6 +352,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t routes_len
         const fc_slice *identity_headers
         uint32_t identity_headers_len
+        fc_slice ip_filter
         const fc_slice *secret_parameters
         uint32_t secret_parameters_len
         bint has_cors

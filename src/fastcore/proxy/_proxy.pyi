@@ -393,6 +393,7 @@ class Route:
     allows_http: bool = False
     limits: tuple[str, ...] = ()
     auth: RouteAuth | None = None
+    ip_filter: bytes = b""
     request_edits: tuple[Edit, ...] = ()
     query_edits: tuple[Edit, ...] = ()
     reply_edits: tuple[Edit, ...] = ()
@@ -704,6 +705,7 @@ class Proxy:
         identity_headers: Iterable[str] = (),
         secret_parameters: Iterable[str] = (),
         https_redirect: tuple[int, int] | None = None,
+        ip_filter: bytes = b"",
         maybe_yield: Callable[[], object] | None = None,
     ) -> None:
         """Activate a new route table.

@@ -113,6 +113,7 @@ CELLS = (
     ("upstream_retries", "Requests retried on another endpoint"),
     ("refused_requests", "Requests rejected before routing as malformed or too large"),
     ("unrouted_requests", "Requests that matched no route"),
+    ("ip_denied_requests", "Requests rejected by an IP filter"),
     ("client_aborts", "Requests aborted by a client disconnect or a client timeout"),
     ("write_timeouts", "Client connections and streams closed because the client read nothing for timeouts.write"),
     ("upstream_failures", "Requests that failed because of the upstream"),
@@ -515,7 +516,7 @@ cdef class Proxy:
         self.handle.tracing.spans = &queue.q if queue is not None else NULL
 
     def set_routes(self, Router router, routes, Limits limits=None, *, identity_headers=(), secret_parameters=(),
-                   https_redirect=None, maybe_yield=None):
+                   https_redirect=None, bytes ip_filter=b"", maybe_yield=None):
         """Activate a new route table.
 
         Requests in flight finish on the old table. Once they have finished, calling `sweep` frees the old table and any
@@ -528,6 +529,7 @@ cdef class Proxy:
                 every route.
             secret_parameters: Query parameters whose values must not be logged.
             https_redirect: The status and the port with which to redirect HTTP requests to HTTPS.
+            ip_filter: A result of `compile_ip_filter` that applies to all requests.
             maybe_yield: Called after each route is built, so that the caller can yield to other work.
 
         Raises:
@@ -556,6 +558,7 @@ cdef class Proxy:
                 "use_quotas() before set_routes()"
             )
         table.fill(router, routes, list(identity_headers), list(secret_parameters), self, limits, maybe_yield)
+        table.table.ip_filter = table.policies.bytes_of(ip_filter)
         table.retired = self.retired
         table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)
         self.cells = {route.name: self.cells[route.name] for route in routes if route.name in self.cells}

@@ -134,6 +134,7 @@ class Route:
         ignore_client_abort: Keep waiting for the upstream after the client has left.
         limits: Names of the rate and concurrency limits that apply.
         auth: Authentication requirements. None allows all clients.
+        ip_filter: A result of `fastcore.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
         request_edits: Transforms of the request headers.
         query_edits: Transforms of the query parameters.
         reply_edits: Transforms of the response headers.
@@ -161,6 +162,7 @@ class Route:
     allows_http: bool = False
     limits: tuple[str, ...] = ()
     auth: RouteAuth | None = None
+    ip_filter: bytes = b""
     request_edits: tuple[Edit, ...] = ()
     query_edits: tuple[Edit, ...] = ()
     reply_edits: tuple[Edit, ...] = ()

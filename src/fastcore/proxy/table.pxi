@@ -186,6 +186,7 @@ cdef class _Table:
         r.log = spec.log
         r.allows_http = spec.allows_http
         r.auth = self.policies.auth(spec.auth)
+        r.ip_filter = self.policies.bytes_of(spec.ip_filter)
         return 0
 
 

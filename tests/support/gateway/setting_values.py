@@ -186,6 +186,8 @@ changes(
     prefix="other:",
     max_pending=10,
 )
+changes("ip_filter", allow=["127.0.0.0/8"], deny=["127.0.0.0/8"])
+changes("routes.0", ip_filter={"allow": ["192.0.2.0/24"]})
 changes("auth", memory="32MB", revocations="$own/revocations", max_pending=10)
 PROTECTED = {"routes.0.auth": "keys"}
 changes("auth.providers.keys", PROTECTED, forward=True, cache_ttl="1m", negative_cache_ttl="1s")

@@ -214,6 +214,9 @@ struct fc_route {
     bool allows_http;              /* The route is exempt from the table's HTTPS redirect. */
     const fc_route_limits *limits; /* Rate and concurrency limits, or NULL. */
     const fc_route_auth *auth;     /* NULL for a public route. */
+    /* The denied client addresses, as sorted 17-byte keys that alternately begin and end a half-open range. A key is
+     * the IP version followed by fc_addr.ip, or all zeros for a Unix socket. An empty filter denies nothing. */
+    fc_slice ip_filter;
     /* Transforms of request headers, the query and response headers; each may be NULL. */
     const fc_edits *request_edits, *query_edits, *reply_edits;
     /* The route's cache settings, or NULL to disable caching. Caching also needs fc_proxy.cache to be set. */
@@ -234,6 +237,7 @@ struct fc_route_table {
      * are removed from client requests on all routes. */
     const fc_slice *identity_headers;
     uint32_t identity_headers_len;
+    fc_slice ip_filter; /* Applies before routing. The format is that of fc_route.ip_filter. */
     const fc_slice *secret_parameters; /* query parameters that carry credentials: their values are not logged */
     uint32_t secret_parameters_len;
     bool has_cors; /* At least one route has a CORS policy. */
@@ -255,6 +259,7 @@ typedef enum fc_proxy_cell {
     FC_CELL_ENDPOINT_RETRIES,
     FC_CELL_REFUSED,  /* Counts requests that the HTTP server rejected because of their request line or headers. */
     FC_CELL_UNROUTED, /* Requests that matched no route or had an invalid path. */
+    FC_CELL_IP_DENIED,
     FC_CELL_CLIENT_ABORTS,
     FC_CELL_WRITE_TIMEOUTS, /* clients cut off for not reading */
     /* Counts requests that got an error response or a truncated response because the upstream failed. */

@@ -31,6 +31,7 @@ from fastcore_services.gateway.config.health import (
 )
 from fastcore_services.gateway.config.hooks import Hooks, HookSettings
 from fastcore_services.gateway.config.http2 import Http2, Http2OrSwitch
+from fastcore_services.gateway.config.ip_filter import IpFilter
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.config.limits import DEFAULT_KEYS, Names, RateLimit, TableKeys
 from fastcore_services.gateway.config.listeners import HttpsRedirectOrSwitch, Listener, Listeners
@@ -433,6 +434,8 @@ class Route(Section):
     """Names of the rate limits that every request must pass. The default is `default_rate_limits`; `[]` disables
     them.
     """
+    ip_filter: IpFilter | None = None
+    """Client addresses that may use this route. Clients must also pass the top-level `ip_filter`."""
     auth: RouteAuthOrName | None = None
     """Required authentication: a provider name, a list of names, or a mapping. By default the route is public."""
     importance: Literal["high", "normal", "low"] = "normal"
@@ -502,6 +505,8 @@ class Gateway(ProcessSettings):
     """Maximum number of keys, such as client addresses or users, that all rate limits together can track. A key with
     its full quota available needs no entry. Changing it requires a restart.
     """
+    ip_filter: IpFilter | None = None
+    """Client addresses that may use the data plane. It applies in addition to the `ip_filter` of a route."""
     auth: Auth = Auth()
     """Authentication providers. They apply only to routes that set `auth`."""
     cache: Cache = Cache()

@@ -20,6 +20,7 @@ LIVE = frozenset(
         "control_hosts",
         "audit_log",
         "auth.providers",
+        "ip_filter",
         "access_log.path",
         "limits.body_bytes",
         "timeouts.connect",

@@ -6,6 +6,7 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from fastcore._internal import regex
 from fastcore.proxy.router import RouterBuilder
 from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 from fastcore_services.gateway.config.reachability import find_fallbacks, find_shadows
 from fastcore_services.gateway.config.transforms import edits_of
@@ -32,9 +33,11 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
 def access_guards_of(route: Route) -> set[Hashable]:
     """Return a set with one hashable value for each access check of the route, for comparison with other routes.
 
-    The checks are authentication, required scopes, a request hook and a static error response.
+    The checks are an IP filter, authentication, required scopes, a request hook and a static error response.
     """
     guards: set[Hashable] = set()
+    if table := filter_table(route.ip_filter):
+        guards.add(("ip_filter", table))
     if route.auth is not None:
         guards.add(("auth", frozenset(route.auth.providers)))
         guards.update(("scope", scope) for scope in route.auth.scopes)

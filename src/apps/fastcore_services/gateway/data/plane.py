@@ -24,6 +24,7 @@ from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.listeners import https_redirect_of
+from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import router_of
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics
@@ -306,6 +307,7 @@ class DataPlane:
                 identity_headers=self.auth.claimed if self.auth else (),
                 secret_parameters=[*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
                 https_redirect=https_redirect_of(settings),
+                ip_filter=filter_table(settings.ip_filter),
                 maybe_yield=maybe_yield,
             )
         except BaseException:

@@ -15,6 +15,7 @@ from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.health import Retries, failure_status_codes
 from fastcore_services.gateway.config.listeners import allows_http
+from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.model import Gateway, Rewrite, Route
 from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.config.transforms import edits_of
@@ -163,6 +164,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         "ignore_client_abort": route.ignore_client_abort,
         "limits": limits_of(settings, route),
         "auth": dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
+        "ip_filter": filter_table(route.ip_filter),
         "reply_edits": reply_edits(settings, route),
         "cors": route.cors.engine() if route.cors else None,
         "coding": compress.coding() if compress else None,

@@ -1,0 +1,32 @@
+/* Allow and deny lists of client addresses. */
+#include "proxy/exchange.h"
+
+#define KEY_BYTES 17
+
+static bool permits(fc_slice boundaries, const fc_addr *client)
+{
+    uint8_t key[KEY_BYTES] = {0};
+    if (client->is_ip) {
+        key[0] = client->is_v4 ? 4 : 6;
+        memcpy(key + 1, client->ip, sizeof client->ip);
+    }
+    size_t low = 0, high = boundaries.n / KEY_BYTES;
+    while (low < high) {
+        size_t middle = low + (high - low) / 2;
+        if (memcmp(boundaries.p + middle * KEY_BYTES, key, KEY_BYTES) <= 0)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low % 2 == 0;
+}
+
+bool exchange_check_address(fc_exchange *ex, fc_slice filter)
+{
+    fc_addr client = exchange_client(ex->req);
+    if (permits(filter, &client))
+        return true;
+    count(proxy_of(ex->req), FC_CELL_IP_DENIED, 1);
+    proxy_send_error(ex, PROBLEM_IP_DENIED, "requests from this address are not allowed", NULL);
+    return false;
+}

@@ -1,0 +1,40 @@
+"""Settings for allow and deny lists of client addresses."""
+
+from typing import Annotated, Self
+
+from pydantic import AfterValidator, Field, PrivateAttr, model_validator
+
+from fastcore.proxy.ip_filter import address_range, compile_ip_filter
+from fastcore_services.common.config.base import Listed, Section
+
+
+def _network(value: str) -> str:
+    address_range(value)
+    return value
+
+
+Networks = Annotated[tuple[Annotated[str, AfterValidator(_network)], ...], Listed, Field(max_length=200_000)]
+
+
+class IpFilter(Section):
+    allow: Networks = ()
+    """If set, only these clients are admitted: networks such as 10.0.0.0/8 or fd00::/8, single addresses, or `unix` for
+    Unix sockets.
+    """
+    deny: Networks = ()
+    """Clients that receive 403, even if `allow` includes them."""
+
+    # The table is built during validation, because a long list would block a worker's event loop.
+    _table: bytes = PrivateAttr(b"")
+
+    @model_validator(mode="after")
+    def _compile(self) -> Self:
+        if not self.allow and self.model_fields_set != {"deny"}:
+            raise ValueError("an IP filter must have `allow` or `deny`, and `allow` must not be empty")
+        self._table = compile_ip_filter(self.allow, self.deny)
+        return self
+
+
+def filter_table(settings: IpFilter | None) -> bytes:
+    """Return the proxy engine's form of an IP filter, which is empty if all clients are admitted."""
+    return settings._table if settings else b""

@@ -1,0 +1,51 @@
+"""Compiles allow and deny lists of networks to the sorted table that the proxy searches."""
+
+from collections import Counter
+from collections.abc import Collection
+from ipaddress import ip_network
+
+__all__ = ["address_range", "compile_ip_filter"]
+
+_KEY_BYTES = 17  # The IP version and a 16-byte address. See fc_route.ip_filter.
+_MAPPED = 0xFFFF  # The upper 96 bits of an IPv4-mapped address.
+
+
+def address_range(text: str) -> range:
+    """Return the table keys of a network, a single address or "unix". Raises ValueError if `text` is none of them."""
+    if text == "unix":
+        return range(1)
+    try:
+        network = ip_network("" if "%" in text else text)  # Client addresses have no IPv6 zone.
+    except ValueError:
+        raise ValueError(
+            f"invalid network {text!r}: use a form such as 10.0.0.0/8 (without host bits), 192.0.2.1, fd00::/8 or unix"
+        ) from None
+    first = int(network.network_address) | (_MAPPED << 32 if network.version == 4 else 0)
+    first |= (4 if first >> 32 == _MAPPED else 6) << 128
+    return range(first, first + network.num_addresses)
+
+
+def compile_ip_filter(allow: Collection[str] = (), deny: Collection[str] = ()) -> bytes:
+    """Return a filter that rejects the networks in `deny` and, unless `allow` is empty, all addresses outside it.
+
+    Raises:
+        ValueError: An entry is not valid for `address_range`.
+    """
+    allow_edges, deny_edges = _count_edges(allow), _count_edges(deny)
+    allowing, denying = 0 if allow else 1, 0
+    boundaries: list[bytes] = []
+    for key in sorted({0, *allow_edges, *deny_edges}):
+        allowing += allow_edges[key]
+        denying += deny_edges[key]
+        if (denying > 0 or allowing == 0) != (len(boundaries) % 2 == 1):
+            boundaries.append(key.to_bytes(_KEY_BYTES))
+    return b"".join(boundaries)
+
+
+def _count_edges(networks: Collection[str]) -> Counter[int]:
+    """Map keys to the number of networks that begin there, minus the number that end there."""
+    edges: Counter[int] = Counter()
+    for keys in map(address_range, networks):
+        edges[keys.start] += 1
+        edges[keys.stop] -= 1
+    return edges
