@@ -71,6 +71,7 @@ nav:
           - gateway/listeners.md
           - gateway/tls.md
           - gateway/authentication.md
+          - gateway/forward-auth.md
           - gateway/ip-filter.md
           - gateway/limits.md
           - gateway/health.md

@@ -25,6 +25,20 @@ static fc_auth_found reference_parse(const char *p, size_t n, size_t *from)
                                                                                        : FC_AUTH_AMBIGUOUS;
 }
 
+/* A cookie or query parameter must never override the result for the Authorization header. */
+static void check_other_sources(const fc_http1_head *head, const char *base, fc_auth_found in_header, fc_slice token)
+{
+    static const fc_auth_provider provider = {.cookie = {"t", 1}, .query = {"key", 3}, .forward = true};
+    static char buffer[2 * FC_AUTH_CREDENTIAL_MAX];
+    fc_slice found;
+    fc_auth_found result = fc_auth_find_token(&provider, head, base, buffer, &found);
+    if (result == FC_AUTH_AMBIGUOUS)
+        return;
+    if (in_header == FC_AUTH_AMBIGUOUS || found.n > FC_AUTH_CREDENTIAL_MAX ||
+        (in_header == FC_AUTH_FOUND && (found.n != token.n || memcmp(found.p, token.p, token.n) != 0)))
+        abort();
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -60,9 +74,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         abort();
     if (want == FC_AUTH_FOUND && (found.p != token.p || found.n != token.n))
         abort();
+    check_other_sources(&head, base, want, token);
     if (fc_auth_find(&query, &head, base, &found) == FC_AUTH_FOUND &&
         (found.p < base + head.query.off || found.p + found.n > base + head.query.off + head.query.len ||
-         memcmp(found.p - 4, "key=", 4) != 0))
+         found.p[-1] != '=' ||
+         (!memchr(base + head.query.off, '%', head.query.len) && memcmp(found.p - 4, "key=", 4) != 0)))
         abort();
     return 0;
 }

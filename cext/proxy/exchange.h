@@ -412,20 +412,33 @@ void exchange_mirrors_end(fc_proxy *proxy);
 /* Select a branch of the traffic split and return its route. */
 const fc_route *exchange_split(fc_exchange *ex);
 
-/* Return an upper bound on the header bytes that the route's CORS policy and header transforms add to a response. */
+/* Return the last provider's result. REQUIRES ex->identity. */
+static inline const fc_auth_result *exchange_auth_result(const fc_exchange *ex)
+{
+    return (const void *)ex->identity->data;
+}
+/* Return the Set-Cookie lines of a forward auth service that admitted the request. They bypass the cache. */
+static inline fc_slice exchange_auth_cookies(const fc_exchange *ex)
+{
+    fc_slice fields = ex->identity_fields;
+    return fields.p ? (fc_slice){fields.p + fields.n, exchange_auth_result(ex)->reply_len} : (fc_slice){"", 0};
+}
+
+/* Return an upper bound on the header bytes that CORS, header transforms and forward auth add to a response. */
 static inline size_t exchange_route_headers_size(const fc_exchange *ex)
 {
     const fc_route *route = ex->route;
-    if (FC_LIKELY(!route || (!route->cors && !route->reply_edits)))
+    if (FC_LIKELY(!route || (!route->cors && !route->reply_edits && !ex->identity)))
         return route ? route->location.growth : 0;
-    return route->location.growth + (route->cors ? exchange_cors_size(ex) : 0) +
+    return route->location.growth + exchange_auth_cookies(ex).n + (route->cors ? exchange_cors_size(ex) : 0) +
            (route->reply_edits ? exchange_edits_size(ex, route->reply_edits) : 0);
 }
 static inline void exchange_put_route_headers(const fc_exchange *ex, uint64_t seen, fc_text *out)
 {
     const fc_route *route = ex->route;
-    if (FC_LIKELY(!route || (!route->cors && !route->reply_edits)))
+    if (FC_LIKELY(!route || (!route->cors && !route->reply_edits && !ex->identity)))
         return;
+    fc_text_slice(out, exchange_auth_cookies(ex));
     if (route->cors)
         exchange_put_cors_headers(ex, out);
     if (route->reply_edits)
@@ -460,12 +473,30 @@ bool exchange_check_address(fc_exchange *ex, fc_slice filter);
 bool exchange_authenticate(fc_exchange *ex);
 /* Return whether any auth provider sets this header, in which case clients may not send it on any route. */
 bool exchange_is_identity_header(const fc_route_table *table, fc_slice name);
+
+/* --- auth/forward_auth.c ----------------------------------------------------------------------------------------- */
+
+/* Write the line "METHOD SCHEME HOST TARGET" and the header lines for the auth service. Returns false after responding
+ * with an error. */
+bool exchange_describe_request(fc_exchange *ex, fc_text *out);
+/* Send the response in ex->identity, and end the exchange. */
+void exchange_relay_denial(fc_exchange *ex);
+
+/* --- auth/withhold.c --------------------------------------------------------------------------------------------- */
+
 /* Return whether this header carries a credential that must not be forwarded. REQUIRES ex->route->auth. */
 bool exchange_withholds(const fc_exchange *ex, fc_http_field id, fc_slice name);
 bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name);
 /* Write "?" and the query without the credentials that must not be forwarded. Writes nothing if no parameter
  * remains. */
 void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);
+/* Like exchange_put_query, but omit even the credentials that `route` forwards, as redirects must. `route` may be NULL.
+ */
+void exchange_put_public_query(fc_text *out, const fc_http_req *req, const fc_route *route);
+/* Remove the token cookies from the last header in `out`, which starts at `line` and has the value `cookies`. */
+void exchange_withhold_cookies(fc_text *out, const fc_exchange *ex, char *line, fc_slice cookies);
+/* Return whether a cookie can authenticate a request on this route. REQUIRES ex->route->auth. */
+bool exchange_auth_reads_cookies(const fc_exchange *ex);
 
 /* --- response cache (cache/internal.h) ---------------------------------------------------------------------------- */
 

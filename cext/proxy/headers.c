@@ -115,7 +115,7 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
     const fc_http_req *req = ex->req;
     fc_slice name = fc_slice_at(req->base, field->name);
     if (exchange_is_restricted_header(field->id, name))
-        return !exchange_peer_is_trusted(req);
+        return !exchange_peer_is_trusted(req) || exchange_is_identity_header(ex->table, name);
     return exchange_is_identity_header(ex->table, name) ||
            (request_header_class[field->id] == END_TO_END && req->head.connection_names &&
             named_by_connection(req->base, &req->head, field->id, name));
@@ -485,10 +485,13 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
             continue;
         if (ex->request_decoder && exchange_is_encoding_header(fc_slice_at(req->base, f->name)))
             continue;
+        char *line = out.p;
         if (route->request_edits)
             put_edited(&out, req->base, f, route->request_edits, &seen);
         else
             put_field(&out, req->base, f);
+        if (f->id == FC_FIELD_COOKIE && route->auth)
+            exchange_withhold_cookies(&out, ex, line, fc_slice_at(req->base, f->value));
     }
     if (route->request_edits)
         exchange_put_edits(&out, ex, route->request_edits, seen, match);
@@ -661,6 +664,7 @@ void exchange_build_interim(fc_exchange *ex, const char *base, const fc_http1_he
     put_status_line(out, head->status, fc_slice_at(base, head->reason));
     put_fields(out, base, head, false, NULL, false, NULL);
     if (head->status == 101) {
+        fc_text_slice(out, exchange_auth_cookies(ex));
         put_via(out, ex, head->minor);
         put_upgrade_fields(out, base, head);
         FC_TEXT_LIT(out, "Connection: upgrade\r\n");

@@ -37,6 +37,16 @@ static fc_slice challenge_token(const fc_http_req *req)
     return token;
 }
 
+/* Return the route that the request would match over HTTPS, or NULL. */
+static const fc_route *find_https_route(fc_exchange *ex)
+{
+    fc_router_request q = exchange_router_request(ex);
+    fc_router_match match;
+    q.scheme = scheme_name(true);
+    bool found = fc_router_find(ex->table->router, &q, &match, proxy_of(ex->req)->scratch) == FC_ROUTER_FOUND;
+    return found ? &ex->table->routes[match.index] : NULL;
+}
+
 static void send_redirect(fc_exchange *ex, fc_slice host)
 {
     fc_slice path = fc_http_slice(ex->req, ex->req->head.path), query = fc_http_slice(ex->req, ex->req->head.query);
@@ -52,10 +62,8 @@ static void send_redirect(fc_exchange *ex, fc_slice host)
         fc_text_put(&out, port, (size_t)snprintf(port, sizeof port, ":%u", ex->table->https_port));
     }
     fc_text_slice(&out, path);
-    if (query.n) {
-        FC_TEXT_LIT(&out, "?");
-        fc_text_slice(&out, query);
-    }
+    if (query.n)
+        exchange_put_public_query(&out, ex->req, find_https_route(ex));
     FC_TEXT_LIT(&out, "\r\nContent-Length: 0\r\n");
     proxy_send_response(ex, buf, &out, ex->table->https_redirect_status, (fc_slice){NULL, 0});
 }

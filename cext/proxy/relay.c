@@ -223,7 +223,7 @@ static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head 
         return true; /* Drop a 100 Continue that the client did not ask for. */
     if (req->head.minor == 0)
         return true; /* HTTP/1.0 clients must not receive 1xx responses (RFC 9110 15.2). */
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, head_len + 512);
+    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, head_len + 512 + exchange_auth_cookies(ex).n);
     if (!buf) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return false;

@@ -1,5 +1,6 @@
 /* Lookup of request headers, cookies and query parameters by name, for hashing, limits and transforms. */
 #include "exchange.h"
+#include "fc/proxy/cookie.h"
 
 fc_slice exchange_header(const fc_http_req *req, fc_slice name)
 {
@@ -19,19 +20,6 @@ fc_slice exchange_unique_header(const fc_http_req *req, fc_slice name)
     return count == 1 ? exchange_header(req, name) : (fc_slice){NULL, 0};
 }
 
-/* Return whether to trim `c` from a cookie name or value. Non-ASCII bytes are trimmed too, because upstreams strip
- * Unicode white space. */
-static bool is_padding(char c) { return (uint8_t)c <= ' ' || (uint8_t)c >= 0x80; }
-
-static fc_slice trimmed(const char *p, const char *end)
-{
-    while (p < end && is_padding(*p))
-        p++;
-    while (p < end && is_padding(end[-1]))
-        end--;
-    return (fc_slice){p, (size_t)(end - p)};
-}
-
 /* Return the number of cookies with this name, and store the first one's value. */
 static uint32_t find_cookies(const fc_http_req *req, fc_slice name, fc_slice *first)
 {
@@ -40,14 +28,9 @@ static uint32_t find_cookies(const fc_http_req *req, fc_slice name, fc_slice *fi
         if (req->head.fields[i].id != FC_FIELD_COOKIE)
             continue;
         fc_slice text = fc_http_slice(req, req->head.fields[i].value);
-        for (const char *p = text.p, *end = p + text.n, *stop; p < end; p = stop + (stop < end)) {
-            if (!(stop = memchr(p, ';', (size_t)(end - p))))
-                stop = end;
-            const char *equals = memchr(p, '=', (size_t)(stop - p));
-            fc_slice found = trimmed(p, equals ? equals : p);
-            if (equals && fc_slice_equal(found, name) && count++ == 0)
-                *first = (fc_slice){equals + 1, (size_t)(stop - equals - 1)};
-        }
+        for (fc_cookie cookie; fc_cookie_next(&text, &cookie);)
+            if (fc_slice_equal(cookie.name, name) && count++ == 0)
+                *first = cookie.value;
     }
     return count;
 }
@@ -80,14 +63,7 @@ fc_slice exchange_query(const fc_http_req *req, fc_slice name)
 fc_slice exchange_unique_cookie(const fc_http_req *req, fc_slice name)
 {
     fc_slice value;
-    if (find_cookies(req, name, &value) != 1)
-        return (fc_slice){NULL, 0};
-    value = trimmed(value.p, value.p + value.n);
-    if (value.n < 2 || value.p[0] != '"' || value.p[value.n - 1] != '"')
-        return value;
-    /* Treat a quoted value with backslashes as absent. It is ambiguous, because Python decodes the escapes and other
-     * upstreams do not. */
-    return memchr(value.p, '\\', value.n) ? (fc_slice){NULL, 0} : (fc_slice){value.p + 1, value.n - 2};
+    return find_cookies(req, name, &value) == 1 ? fc_cookie_unquote(value) : (fc_slice){NULL, 0};
 }
 
 fc_slice exchange_unique_query(const fc_http_req *req, fc_slice name)

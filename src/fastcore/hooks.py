@@ -228,11 +228,11 @@ class Request(_Message):
     def text(self) -> bytes:
         """Serialize the request line and headers. Raise ValueError if the path or query is invalid."""
         if not self.path.startswith("/") and self.path != "*":
-            raise ValueError(f"path must begin with '/', not {self.path!r}")
-        if not self.target.isascii() or any(c <= " " or c == "\x7f" or c == "#" for c in self.target):
+            raise ValueError(f"path must begin with '/', not {self.path.partition('?')[0]!r}")
+        if invalid := re.search(r"[^!-~]|#", self.target):
+            # The message omits the target, because its query may hold a token.
             raise ValueError(
-                f"invalid request target {self.target!r}: '#' and characters outside visible ASCII must be "
-                "percent-encoded"
+                f"invalid request target: {invalid[0]!r} at offset {invalid.start()} must be percent-encoded"
             )
         return self._text(f"{self.method} {self.target} {self._version}")
 

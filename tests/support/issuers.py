@@ -21,7 +21,7 @@ DIGEST = hashlib.sha256(KEY.encode()).hexdigest()
 
 
 class Issuer:
-    """Serves a JWK Set and a token introspection endpoint.
+    """Serves a JWK Set, OpenID Connect metadata and a token introspection endpoint.
 
     Attributes:
         mode: "ok", "fail" to respond with 500, or "hang" to delay JWK Set responses until `release` is called.
@@ -41,7 +41,8 @@ class Issuer:
                 issuer.fetches += 1
                 if issuer.mode == "hang":
                     issuer.released.wait(SECONDS)
-                body = json.dumps({"keys": issuer.keys}).encode()
+                is_metadata = self.path == "/realm/.well-known/openid-configuration"
+                body = json.dumps(issuer.metadata if is_metadata else {"keys": issuer.keys}).encode()
                 with contextlib.suppress(OSError):
                     self.send_response(500 if issuer.mode == "fail" else 200)
                     self.send_header("Content-Length", str(len(body)))
@@ -64,6 +65,7 @@ class Issuer:
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self._server.daemon_threads = True
         self.url = f"http://127.0.0.1:{self._server.server_port}/jwks"
+        self.metadata = {"issuer": self.url.replace("/jwks", "/realm/"), "jwks_uri": self.url}
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.01,), daemon=True)
         self._thread.start()
 

@@ -21,6 +21,10 @@ static const char *const reasons[FC_AUTH_REASON_COUNT] = {
     [FC_AUTH_SCOPE] = "the credential lacks a scope that this route requires",
     [FC_AUTH_UNAVAILABLE] = "credential verification is temporarily unavailable",
     [FC_AUTH_BUSY] = "the credential verification queue is full",
+    [FC_AUTH_TOO_LARGE] = "the credential's subject or claims are too large to forward",
+    [FC_AUTH_PASSWORD] = "the user name or password is wrong",
+    [FC_AUTH_LOGIN] = "the auth service requires a login",
+    [FC_AUTH_FORBIDDEN] = "the auth service denied the request",
 };
 
 static void count_auth(const fc_exchange *ex, uint32_t cell)
@@ -30,56 +34,74 @@ static void count_auth(const fc_exchange *ex, uint32_t cell)
         proxy->metrics.row[proxy->auth->cell[cell]]++;
 }
 
-/* Send an authentication error. The challenge has no error code if no credential was sent (RFC 6750 3). The realm and
- * scope names are tokens and need no escaping. */
-static void reject(fc_exchange *ex, fc_auth_reason reason)
+/* Write the challenge for tokens, API keys and certificates. It has no error code if none was sent (RFC 6750 3). The
+ * realm and scope names are tokens and need no escaping. */
+static void put_token_challenge(fc_text *out, const fc_exchange *ex, const char *scheme, fc_auth_reason reason)
 {
     const fc_route_auth *auth = ex->route->auth;
-    enum problem problem = (enum problem)(PROBLEM_AUTH + reason);
-    char lines[1536];
-    fc_text out = fc_text_at(lines, sizeof lines - 1);
-    count_auth(ex, FC_AUTH_CELL_REFUSED + reason);
-    if (reason == FC_AUTH_UNAVAILABLE || reason == FC_AUTH_BUSY) {
-        proxy_send_error(ex, problem, reasons[reason], "Retry-After: 1\r\n");
-        return;
-    }
-    bool takes_bearer = false, takes_key = false;
-    for (uint32_t i = 0; i < auth->providers_len; i++) {
-        takes_bearer |= auth->providers[i]->source == FC_AUTH_BEARER;
-        takes_key |= auth->providers[i]->source != FC_AUTH_CERTIFICATE;
-    }
-    if (takes_bearer)
-        FC_TEXT_LIT(&out, "WWW-Authenticate: Bearer realm=\"");
-    else if (takes_key)
-        FC_TEXT_LIT(&out, "WWW-Authenticate: ApiKey realm=\"");
-    else
-        FC_TEXT_LIT(&out, "WWW-Authenticate: Certificate realm=\"");
-    fc_text_put(&out, proxy_of(ex->req)->settings.name, proxy_of(ex->req)->name_len);
-    FC_TEXT_LIT(&out, "\"");
+    FC_TEXT_LIT(out, "WWW-Authenticate: ");
+    fc_text_put(out, scheme, strlen(scheme));
+    FC_TEXT_LIT(out, " realm=\"");
+    fc_text_put(out, proxy_of(ex->req)->settings.name, proxy_of(ex->req)->name_len);
+    FC_TEXT_LIT(out, "\"");
     if (reason == FC_AUTH_SCOPE)
-        FC_TEXT_LIT(&out, ", error=\"insufficient_scope\"");
+        FC_TEXT_LIT(out, ", error=\"insufficient_scope\"");
     else if (reason != FC_AUTH_MISSING)
-        FC_TEXT_LIT(&out, ", error=\"invalid_token\"");
+        FC_TEXT_LIT(out, ", error=\"invalid_token\"");
     if (reason != FC_AUTH_MISSING) {
-        FC_TEXT_LIT(&out, ", error_description=\"");
-        fc_text_put(&out, reasons[reason], strlen(reasons[reason]));
-        FC_TEXT_LIT(&out, "\"");
+        FC_TEXT_LIT(out, ", error_description=\"");
+        fc_text_put(out, reasons[reason], strlen(reasons[reason]));
+        FC_TEXT_LIT(out, "\"");
     }
     if (auth->scope_text.n && auth->scope_text.n < 1024 && (reason == FC_AUTH_SCOPE || reason == FC_AUTH_MISSING)) {
-        FC_TEXT_LIT(&out, ", scope=\"");
-        fc_text_slice(&out, auth->scope_text);
-        FC_TEXT_LIT(&out, "\"");
+        FC_TEXT_LIT(out, ", scope=\"");
+        fc_text_slice(out, auth->scope_text);
+        FC_TEXT_LIT(out, "\"");
     }
-    FC_TEXT_LIT(&out, "\r\n");
+    FC_TEXT_LIT(out, "\r\n");
+}
+
+static void put_challenges(fc_text *out, const fc_exchange *ex, fc_auth_reason reason)
+{
+    const fc_route_auth *auth = ex->route->auth;
+    const fc_auth_provider *first[FC_AUTH_REQUEST + 1] = {0};
+    for (uint32_t i = auth->providers_len; i-- > 0;)
+        first[auth->providers[i]->source] = auth->providers[i];
+    if (first[FC_AUTH_BASIC] && reason != FC_AUTH_SCOPE) {
+        FC_TEXT_LIT(out, "WWW-Authenticate: Basic realm=\"");
+        fc_text_slice(out, first[FC_AUTH_BASIC]->name);
+        FC_TEXT_LIT(out, "\", charset=\"UTF-8\"\r\n");
+    }
+    const char *scheme = first[FC_AUTH_BEARER]                           ? "Bearer"
+                         : first[FC_AUTH_HEADER] || first[FC_AUTH_QUERY] ? "ApiKey"
+                         : first[FC_AUTH_CERTIFICATE]                    ? "Certificate"
+                                                                         : NULL;
+    if (scheme)
+        put_token_challenge(out, ex, scheme, reason == FC_AUTH_PASSWORD ? FC_AUTH_MISSING : reason);
+}
+
+static void reject(fc_exchange *ex, fc_auth_reason reason)
+{
+    count_auth(ex, FC_AUTH_CELL_REFUSED + reason);
+    if ((reason == FC_AUTH_LOGIN || reason == FC_AUTH_FORBIDDEN) && exchange_auth_result(ex)->status && !ex->grpc) {
+        exchange_relay_denial(ex);
+        return;
+    }
+    char lines[2048];
+    fc_text out = fc_text_at(lines, sizeof lines - 1);
+    if (reason == FC_AUTH_UNAVAILABLE || reason == FC_AUTH_BUSY)
+        FC_TEXT_LIT(&out, "Retry-After: 1\r\n");
+    else
+        put_challenges(&out, ex, reason);
     *out.p = 0;
-    proxy_send_error(ex, problem, reasons[reason], out.overflow ? NULL : lines);
+    proxy_send_error(ex, (enum problem)(PROBLEM_AUTH + reason), reasons[reason], out.overflow ? NULL : lines);
 }
 
 /* Apply the verification result in ex->identity. Returns true if the credential is valid and has the required
  * scopes. */
 static bool apply_result(fc_exchange *ex)
 {
-    const fc_auth_result *v = (const fc_auth_result *)(const void *)ex->identity->data;
+    const fc_auth_result *v = exchange_auth_result(ex);
     fc_auth_reason reason = (fc_auth_reason)v->reason;
     uint64_t wanted = ex->route->auth->scopes;
     if (reason == FC_AUTH_OK && (v->scopes & wanted) != wanted)
@@ -96,16 +118,52 @@ static bool apply_result(fc_exchange *ex)
     return false;
 }
 
-static fc_auth_found find_credential(const fc_auth_provider *provider, fc_http_req *req, fc_slice *credential)
+static fc_auth_found find_credential(const fc_auth_provider *provider, fc_http_req *req, char *buffer,
+                                     fc_slice *credential)
 {
     fc_conn *conn = &req->conn->conn;
     if (provider->source != FC_AUTH_CERTIFICATE)
-        return fc_auth_find(provider, &req->head, req->base, credential);
+        return fc_auth_find_token(provider, &req->head, req->base, buffer, credential);
     if (conn->transport)
         *credential = conn->transport->ops->certificate(conn);
     if (!credential->n)
         return FC_AUTH_ABSENT;
     return credential->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;
+}
+
+/* Suspend the request until `credential` has been verified, or reject it if the queue is full. */
+static void await_verification(fc_exchange *ex, const fc_auth_provider *provider, const unsigned char *key,
+                               fc_slice credential)
+{
+    if (fc_auth_enqueue(proxy_of(ex->req)->auth, &ex->wait, provider, key, credential) < 0) {
+        reject(ex, FC_AUTH_BUSY);
+        return;
+    }
+    count_auth(ex, FC_AUTH_CELL_QUEUED);
+    ex->state = EX_AUTH_WAIT;
+    if (!ex->req->body_done)
+        fc_http_pause(ex->req); /* Do not read more of the body until verification completes. */
+}
+
+/* Write the client's address as a line. The verifier uses it to share its capacity fairly between clients. */
+static void put_client(fc_text *out, const fc_exchange *ex)
+{
+    char text[FC_ADDR_TEXT_MAX];
+    fc_addr client = exchange_client(ex->req);
+    fc_text_put(out, text, fc_addr_text(&client, text));
+    FC_TEXT_LIT(out, "\r\n");
+}
+
+static void await_forward_auth(fc_exchange *ex, const fc_auth_provider *provider, fc_text *out)
+{
+    fc_auth *auth = proxy_of(ex->req)->auth;
+    put_client(out, ex);
+    if (!exchange_describe_request(ex, out))
+        return;
+    unsigned char key[FC_AUTH_KEY_BYTES];
+    auth->requests++;
+    fc_auth_key(auth, provider, (fc_slice){(const char *)&auth->requests, sizeof auth->requests}, key);
+    await_verification(ex, provider, key, (fc_slice){out->start, fc_text_len(out)});
 }
 
 /* Try the remaining providers. Returns true if the request may proceed, or false if it was rejected or is waiting for
@@ -115,42 +173,49 @@ static bool try_providers(fc_exchange *ex)
     fc_http_req *req = ex->req;
     fc_auth *auth = proxy_of(req)->auth;
     const fc_route_auth *wanted = ex->route->auth;
+    char buffer[FC_BUF_LARGE];
     for (; ex->auth_next < wanted->providers_len; ex->auth_next++) {
         const fc_auth_provider *provider = wanted->providers[ex->auth_next];
         unsigned char key[FC_AUTH_KEY_BYTES];
         fc_slice credential = {NULL, 0};
-        fc_auth_found found = find_credential(provider, req, &credential);
+        fc_text out = fc_text_at(buffer, sizeof buffer);
+        if (provider->source == FC_AUTH_REQUEST) {
+            await_forward_auth(ex, provider, &out);
+            return false;
+        }
+        fc_auth_found found = find_credential(provider, req, buffer, &credential);
         if (found == FC_AUTH_ABSENT)
             continue;
+        if (found == FC_AUTH_AMBIGUOUS && provider->source == FC_AUTH_BASIC) {
+            reject(ex, FC_AUTH_PASSWORD);
+            return false;
+        }
         if (found == FC_AUTH_AMBIGUOUS) {
             count_auth(ex, FC_AUTH_CELL_REFUSED + FC_AUTH_MALFORMED);
             proxy_send_error(ex, PROBLEM_BAD_REQUEST, "the credential is malformed or was sent more than once",
                              "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
             return false;
         }
-        if (!ex->identity && !(ex->identity = fc_buf_get(req->server->loop->bufs, FC_AUTH_RESULT_MAX))) {
-            proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
-            return false;
-        }
         fc_auth_key(auth, provider, credential, key);
-        if (fc_auth_lookup(auth, key, ex->identity->data)) {
+        fc_buf *cached = fc_auth_lookup(auth, key);
+        if (cached) {
+            fc_buf_clear(&ex->identity);
+            ex->identity = cached;
             if (apply_result(ex)) {
                 count_auth(ex, FC_AUTH_CELL_CACHE_HITS);
                 return true;
             }
             continue;
         }
-        if (fc_auth_enqueue(auth, &ex->wait, provider, key, credential) < 0) {
-            reject(ex, FC_AUTH_BUSY);
-            return false;
+        if (provider->source == FC_AUTH_BASIC) {
+            put_client(&out, ex);
+            fc_text_slice(&out, credential);
+            credential = (fc_slice){buffer, fc_text_len(&out)};
         }
-        count_auth(ex, FC_AUTH_CELL_QUEUED);
-        ex->state = EX_AUTH_WAIT;
-        if (!req->body_done)
-            fc_http_pause(req); /* Do not read more of the body until verification completes. */
+        await_verification(ex, provider, key, credential);
         return false;
     }
-    if (ex->auth_reason == FC_AUTH_MISSING && !wanted->required) {
+    if ((ex->auth_reason == FC_AUTH_MISSING || ex->auth_reason == FC_AUTH_LOGIN) && !wanted->required) {
         count_auth(ex, FC_AUTH_CELL_ANONYMOUS);
         return true;
     }
@@ -162,7 +227,12 @@ static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
 {
     fc_exchange *ex = FC_CONTAINER_OF(wait, fc_exchange, wait);
     ex->state = EX_ROUTE;
-    memcpy(ex->identity->data, result, sizeof *result + result->subject_len + result->fields_len);
+    fc_buf_clear(&ex->identity);
+    if (!(ex->identity = fc_buf_get(exchange_loop(ex)->bufs, fc_auth_result_size(result)))) {
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+        return;
+    }
+    memcpy(ex->identity->data, result, fc_auth_result_size(result));
     if (apply_result(ex)) {
         exchange_resume_user_limits(ex);
         return;
@@ -186,46 +256,4 @@ bool exchange_is_identity_header(const fc_route_table *table, fc_slice name)
         if (fc_header_name_same(table->identity_headers[i], name))
             return true;
     return false;
-}
-
-bool exchange_withholds(const fc_exchange *ex, fc_http_field id, fc_slice name)
-{
-    const fc_route_auth *auth = ex->route->auth;
-    for (uint32_t i = 0; i < auth->providers_len; i++) {
-        const fc_auth_provider *p = auth->providers[i];
-        if (!p->forward && ((p->source == FC_AUTH_BEARER && id == FC_FIELD_AUTHORIZATION) ||
-                            (p->source == FC_AUTH_HEADER && fc_header_name_same(p->name, name))))
-            return true;
-    }
-    return false;
-}
-
-bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name)
-{
-    const fc_route_auth *auth = ex->route->auth;
-    for (uint32_t i = 0; i < auth->providers_len; i++) {
-        const fc_auth_provider *p = auth->providers[i];
-        if (!p->forward && p->source == FC_AUTH_QUERY && fc_query_equals(name, p->name))
-            return true;
-    }
-    return false;
-}
-
-/* Write the query string without the credentials that must not be forwarded. All other parameters are copied byte for
- * byte, because the upstream may verify a signature over them. */
-void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query)
-{
-    bool first = true;
-    for (bool more = true; more;) {
-        fc_slice name, value;
-        size_t n = fc_query_parameter(query, &name, &value);
-        if (!exchange_withholds_parameter(ex, name)) {
-            fc_text_put(out, first ? "?" : "&", 1);
-            fc_text_put(out, query.p, n);
-            first = false;
-        }
-        more = n < query.n;
-        query.p += n + more;
-        query.n -= n + more;
-    }
 }

@@ -4,8 +4,10 @@
 
 #include "fc/base/slice.h"
 #include "fc/proxy/auth.h"
+#include "fc/proxy/cookie.h"
 #include "fc/proxy/header_name.h"
 #include "fc/proxy/query.h"
+#include "proxy/percent.h"
 
 /* Return whether `s` is a token68 (RFC 9110 11.2), the syntax of bearer tokens. */
 static bool is_token68(fc_slice s)
@@ -30,12 +32,12 @@ static bool is_visible(fc_slice s)
     return s.n > 0;
 }
 
-/* Parse "Bearer <token>". Other schemes yield FC_AUTH_ABSENT. */
-static fc_auth_found parse_bearer(fc_slice value, fc_slice *token)
+/* Parse "<scheme> <token>". Other schemes yield FC_AUTH_ABSENT. */
+static fc_auth_found parse_authorization(fc_slice value, const char *scheme, fc_slice *token)
 {
-    if (!fc_slice_starts_with_nocase(value, "bearer") || (value.n > 6 && value.p[6] != ' '))
+    size_t from = strlen(scheme);
+    if (!fc_slice_starts_with_nocase(value, scheme) || (value.n > from && value.p[from] != ' '))
         return FC_AUTH_ABSENT;
-    size_t from = 6;
     while (from < value.n && value.p[from] == ' ')
         from++;
     *token = (fc_slice){value.p + from, value.n - from};
@@ -54,10 +56,7 @@ static fc_auth_found find_in_query(fc_slice wanted, fc_slice query, fc_slice *cr
             seen++;
             *credential = value;
         }
-    if (!seen)
-        return FC_AUTH_ABSENT;
-    return seen == 1 && is_plain(*credential) && credential->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND
-                                                                                         : FC_AUTH_AMBIGUOUS;
+    return seen > 1 ? FC_AUTH_AMBIGUOUS : seen ? FC_AUTH_FOUND : FC_AUTH_ABSENT;
 }
 
 fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
@@ -65,16 +64,19 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
 {
     unsigned seen = 0;
     fc_auth_found found = FC_AUTH_ABSENT;
-    if (provider->source == FC_AUTH_QUERY)
-        return head->has_query ? find_in_query(provider->name, fc_slice_at(base, head->query), credential)
-                               : FC_AUTH_ABSENT;
+    if (provider->source == FC_AUTH_QUERY) {
+        found = find_in_query(provider->name, fc_slice_at(base, head->query), credential);
+        bool malformed = found == FC_AUTH_FOUND && (!is_plain(*credential) || credential->n > FC_AUTH_CREDENTIAL_MAX);
+        return malformed ? FC_AUTH_AMBIGUOUS : found;
+    }
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
         fc_slice value = fc_slice_at(base, f->value);
-        if (provider->source == FC_AUTH_BEARER) {
+        if (provider->source != FC_AUTH_HEADER) {
             if (f->id != FC_FIELD_AUTHORIZATION)
                 continue;
-            fc_auth_found this = parse_bearer(value, credential);
+            fc_auth_found this =
+                parse_authorization(value, provider->source == FC_AUTH_BASIC ? "basic" : "bearer", credential);
             found = this == FC_AUTH_ABSENT ? found : this;
         } else {
             if (!fc_header_name_same(fc_slice_at(base, f->name), provider->name))
@@ -86,4 +88,52 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
     }
     /* Authorization must not be repeated, even with different schemes (RFC 9110 5.3). */
     return found != FC_AUTH_ABSENT && seen > 1 ? FC_AUTH_AMBIGUOUS : found;
+}
+
+static fc_auth_found find_in_cookies(fc_slice wanted, const fc_http1_head *head, const char *base, fc_slice *value)
+{
+    *value = (fc_slice){NULL, 0};
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        fc_slice header = fc_slice_at(base, head->fields[i].value);
+        for (fc_cookie cookie; head->fields[i].id == FC_FIELD_COOKIE && fc_cookie_next(&header, &cookie);) {
+            if (!fc_query_equals(cookie.name, wanted))
+                continue;
+            /* Some upstreams decode cookie names. Accepting an encoded name would defeat the prefix __Host-. */
+            if (value->p || !fc_slice_equal(cookie.name, wanted) || !(*value = fc_cookie_unquote(cookie.value)).p)
+                return FC_AUTH_AMBIGUOUS;
+        }
+    }
+    return value->n ? FC_AUTH_FOUND : FC_AUTH_ABSENT; /* Applications often empty the cookie at logout. */
+}
+
+/* Decode `value` into `buffer` and make it the *token. Returns false if it is malformed or if *token differs. */
+static bool merge_token(fc_slice value, char buffer[FC_AUTH_CREDENTIAL_MAX], fc_slice *token)
+{
+    fc_slice earlier = *token;
+    size_t at = 0, n = 0;
+    while (at < value.n && n < FC_AUTH_CREDENTIAL_MAX)
+        buffer[n++] = percent_decode_next(value, &at);
+    *token = (fc_slice){buffer, n};
+    return at == value.n && is_token68(*token) && (!earlier.n || fc_slice_equal(earlier, *token));
+}
+
+fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
+                                 char buffer[2 * FC_AUTH_CREDENTIAL_MAX], fc_slice *token)
+{
+    fc_slice value = *token = (fc_slice){NULL, 0};
+    if (fc_auth_find(provider, head, base, token) == FC_AUTH_AMBIGUOUS)
+        return FC_AUTH_AMBIGUOUS;
+    if (provider->query.n) {
+        fc_auth_found found = find_in_query(provider->query, fc_slice_at(base, head->query), &value);
+        if (found == FC_AUTH_AMBIGUOUS || (found == FC_AUTH_FOUND && !merge_token(value, buffer, token)))
+            return FC_AUTH_AMBIGUOUS;
+    }
+    /* An outdated cookie beside an explicit token is harmless, unless the upstream receives it and may trust it. */
+    if (provider->cookie.n && (!token->n || provider->forward)) {
+        fc_auth_found found = find_in_cookies(provider->cookie, head, base, &value);
+        if (found == FC_AUTH_AMBIGUOUS ||
+            (found == FC_AUTH_FOUND && !merge_token(value, buffer + FC_AUTH_CREDENTIAL_MAX, token)))
+            return FC_AUTH_AMBIGUOUS;
+    }
+    return token->n ? FC_AUTH_FOUND : FC_AUTH_ABSENT;
 }

@@ -14,7 +14,8 @@ struct fc_auth_pending {
     fc_auth_wait *waiters;
     uint32_t provider, credential_len;
     bool taken;
-    uint64_t result[FC_AUTH_RESULT_MAX / sizeof(uint64_t)]; /* Stored inline, so that completion never allocates. */
+    fc_auth_class kind;
+    fc_auth_result *result; /* NULL before completion, and if the result could not be allocated. */
     char credential[];
 };
 
@@ -67,6 +68,7 @@ static void remove_pending(fc_auth *auth, fc_auth_pending *pending)
         at = &(*at)->bucket_next;
     *at = pending->bucket_next;
     auth->pending_len--;
+    auth->pending_by_class[pending->kind]--;
 }
 
 void fc_auth_close(fc_auth *auth)
@@ -97,23 +99,27 @@ static bool is_valid_result(const void *p, size_t n)
     if (n < sizeof v || n > FC_AUTH_RESULT_MAX)
         return false;
     memcpy(&v, p, sizeof v);
-    return v.reason < FC_AUTH_REASON_COUNT && n == sizeof v + v.subject_len + v.fields_len;
+    return v.reason < FC_AUTH_REASON_COUNT && n == fc_auth_result_size(&v);
 }
 
-static bool read_from(const fc_cache *table, fc_slice key, uint64_t now_ns, void *out)
+static fc_buf *read_from(const fc_cache *table, fc_slice key, fc_loop *loop)
 {
     fc_cache_item item;
-    return fc_cache_find(table, key, now_ns, &item) == FC_CACHE_FRESH && item.value_len <= FC_AUTH_RESULT_MAX &&
-           fc_cache_read(table, &item, 0, out, item.value_len) && is_valid_result(out, item.value_len);
+    if (fc_cache_find(table, key, loop->now_ns, &item) != FC_CACHE_FRESH || item.value_len > FC_AUTH_RESULT_MAX)
+        return NULL;
+    fc_buf *buf = fc_buf_get(loop->bufs, item.value_len);
+    if (buf &&
+        !(fc_cache_read(table, &item, 0, buf->data, item.value_len) && is_valid_result(buf->data, item.value_len) &&
+          ((const fc_auth_result *)(const void *)buf->data)->expires_s > fc_wall_ns() / FC_NS_PER_S))
+        fc_buf_clear(&buf);
+    return buf;
 }
 
-bool fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *out)
+fc_buf *fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES])
 {
     fc_slice k = {(const char *)key, FC_AUTH_KEY_BYTES};
-    const fc_auth_result *v = out;
-    if (!read_from(auth->verified, k, auth->loop->now_ns, out) && !read_from(auth->refused, k, auth->loop->now_ns, out))
-        return false;
-    return v->expires_s > fc_wall_ns() / FC_NS_PER_S;
+    fc_buf *buf = read_from(auth->verified, k, auth->loop);
+    return buf ? buf : read_from(auth->refused, k, auth->loop);
 }
 
 int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
@@ -121,7 +127,10 @@ int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *p
 {
     fc_auth_pending *pending = find(auth, key);
     if (!pending) {
-        if (auth->pending_len >= auth->pending_max)
+        fc_auth_class kind = provider->source == FC_AUTH_BASIC     ? FC_AUTH_CLASS_PASSWORD
+                             : provider->source == FC_AUTH_REQUEST ? FC_AUTH_CLASS_REQUEST
+                                                                   : FC_AUTH_CLASS_TOKEN;
+        if (auth->pending_by_class[kind] >= auth->pending_max)
             return -EBUSY;
         pending = malloc(sizeof *pending + credential.n);
         if (!pending)
@@ -134,6 +143,8 @@ int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *p
         pending->bucket_next = *bucket(auth, key);
         *bucket(auth, key) = pending;
         auth->pending_len++;
+        pending->kind = kind;
+        auth->pending_by_class[kind]++;
         bool was_empty = !auth->queue;
         *auth->queue_end = pending;
         auth->queue_end = &pending->queue_next;
@@ -180,7 +191,8 @@ bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES],
     fc_auth_pending *pending = find(auth, key);
     if (!pending || !pending->taken || !is_valid_result(result, n))
         return false;
-    memcpy(pending->result, result, n);
+    if ((pending->result = malloc(n)))
+        memcpy(pending->result, result, n);
     remove_pending(auth, pending);
     *auth->completed_end = pending;
     auth->completed_end = &pending->queue_next;
@@ -193,6 +205,7 @@ bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES],
 
 static void notify_waiters(fc_loop *loop, fc_job *job)
 {
+    static const fc_auth_result no_memory = {.reason = FC_AUTH_UNAVAILABLE};
     (void)loop;
     fc_auth *auth = FC_CONTAINER_OF(job, fc_auth, job);
     auth->posted = false;
@@ -204,8 +217,9 @@ static void notify_waiters(fc_loop *loop, fc_job *job)
         fc_auth_wait *wait;
         while ((wait = pending->waiters)) {
             fc_auth_cancel(wait);
-            wait->on_complete(wait, (const fc_auth_result *)(const void *)pending->result);
+            wait->on_complete(wait, pending->result ? pending->result : &no_memory);
         }
+        free(pending->result);
         free(pending);
         pending = next;
     }

@@ -80,7 +80,7 @@ static bool may_identify_user(const fc_exchange *ex, const fc_http1_field *field
 static bool put_user(fc_text *out, const fc_exchange *ex)
 {
     const cached_context *use = ex->cache;
-    const fc_auth_result *result = (const fc_auth_result *)(const void *)ex->identity->data;
+    const fc_auth_result *result = exchange_auth_result(ex);
     if (!ex->subject.n || !(result->user_id[0] | result->user_id[1]))
         return false;
     fc_text_put(out, "", 1); /* No request can contain a NUL byte, and so imitate what follows. */
@@ -190,6 +190,20 @@ static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool for
            exchange_request_header_action(route, name) == FC_ACTION_RENAME;
 }
 
+/* Separate the users of a response that varies on Authorization or Cookie. The upstream cannot know which of these
+ * headers carried the credential. */
+static void mix_credentials(fc_exchange *ex, uint64_t kind, fc_slice name)
+{
+    static const fc_slice authorization = {"Authorization", 13}, cookie = {"Cookie", 6};
+    if (!fc_slice_equal_nocase(name, authorization) && !fc_slice_equal_nocase(name, cookie))
+        return;
+    mix_header(ex, kind, ex->req->base, &ex->req->head, authorization);
+    mix(proxy_of(ex->req)->cache, ex->cache->key, 1, ex->subject);
+    mix(proxy_of(ex->req)->cache, ex->cache->key, 2, ex->identity_fields);
+    if (exchange_auth_reads_cookies(ex))
+        mix_header(ex, kind, ex->req->base, &ex->req->head, cookie);
+}
+
 void cached_variant_key(fc_exchange *ex, fc_slice names)
 {
     cached_context *use = ex->cache;
@@ -200,6 +214,8 @@ void cached_variant_key(fc_exchange *ex, fc_slice names)
         bool forwarded = mix_header(ex, kind, use->forwarded_base, use->forwarded, name);
         if (route_consumes_header(ex, name, forwarded))
             mix_header(ex, kind + 2, ex->req->base, &ex->req->head, name);
+        if (ex->identity_fields.p)
+            mix_credentials(ex, kind + 2, name);
     }
 }
 

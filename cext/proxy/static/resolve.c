@@ -126,7 +126,10 @@ static void redirect_to_directory(fc_exchange *ex)
         FC_TEXT_LIT(&out, "/");
         put_encoded_path(&out, path);
     }
-    put_header(&out, query.n ? "/?" : "/", query);
+    FC_TEXT_LIT(&out, "/");
+    if (query.n)
+        exchange_put_public_query(&out, ex->req, ex->route);
+    FC_TEXT_LIT(&out, "\r\n");
     proxy_send_response(ex, buf, &out, 301, (fc_slice){NULL, 0});
 }
 

@@ -31,9 +31,9 @@ static fc_slice claim_of(const fc_exchange *ex, fc_slice name)
     return (fc_slice){NULL, 0};
 }
 
-/* Evaluate one part of a value template. Addresses and numbers are formatted into `buffer`. */
+/* Evaluate one part of a value template. Addresses, numbers and queries are formatted into `buffer`. */
 static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const fc_router_match *match,
-                        char buffer[FC_ADDR_TEXT_MAX])
+                        char buffer[FC_BUF_LARGE])
 {
     const fc_http_req *req = ex->req;
     switch (part->kind) {
@@ -57,10 +57,12 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
     case FC_VALUE_PATH:
         return fc_http_slice(req, req->head.path);
     case FC_VALUE_QUERY:
-        return fc_http_slice(req, req->head.query);
-    case FC_VALUE_QUERY_TAIL: /* The query string including its leading '?', which is the byte before head.query. */
-        return req->head.has_query ? (fc_slice){req->base + req->head.query.off - 1, req->head.query.len + 1}
-                                   : (fc_slice){NULL, 0};
+    case FC_VALUE_QUERY_TAIL: { /* The tail includes the leading '?'. */
+        fc_text query = fc_text_at(buffer, FC_BUF_LARGE);
+        exchange_put_public_query(&query, req, ex->route);
+        size_t skipped = part->kind == FC_VALUE_QUERY && fc_text_len(&query);
+        return (fc_slice){buffer + skipped, fc_text_len(&query) - skipped};
+    }
     case FC_VALUE_PARAMETER:
         return exchange_query(req, part->text);
     case FC_VALUE_FIELD:
@@ -104,7 +106,7 @@ static bool is_from_url(fc_value_kind kind)
 void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *value, const fc_router_match *match,
                         bool in_query)
 {
-    char buffer[FC_ADDR_TEXT_MAX];
+    char buffer[FC_BUF_LARGE];
     for (uint32_t i = 0; i < value->parts_len; i++) {
         fc_slice part = part_of(ex, &value->parts[i], match, buffer);
         if (in_query && value->parts[i].kind != FC_VALUE_LITERAL)

@@ -120,6 +120,16 @@ static void cache_result(fc_cache *table, const unsigned char *key, const void *
     CHECK(fc_cache_set(table, &entry, false, loop->now_ns) == 1);
 }
 
+static bool look_up(const unsigned char *key, void *out)
+{
+    fc_buf *buf = fc_auth_lookup(&auth, key);
+    if (!buf)
+        return false;
+    memcpy(out, buf->data, fc_auth_result_size((const void *)buf->data));
+    fc_buf_unref(buf);
+    return true;
+}
+
 static void test_cache_returns_only_complete_unexpired_results_of_same_provider(void)
 {
     unsigned char key[FC_AUTH_KEY_BYTES], other[FC_AUTH_KEY_BYTES];
@@ -132,23 +142,23 @@ static void test_cache_returns_only_complete_unexpired_results_of_same_provider(
     fc_loop_touch(loop);
     fc_auth_key(&auth, &one, (fc_slice){"token", 5}, key);
     fc_auth_key(&auth, &two, (fc_slice){"token", 5}, other);
-    CHECK(!fc_auth_lookup(&auth, key, buffer));
+    CHECK(!look_up(key, buffer));
     value.v.expires_s = wall + 100;
     cache_result(&verified, key, &value, n, FC_NS_PER_S);
-    CHECK(fc_auth_lookup(&auth, key, buffer) && memcmp(buffer, &value, n) == 0);
-    CHECK(!fc_auth_lookup(&auth, other, buffer)); /* Providers do not share results. */
-    value.v.expires_s = wall;                     /* Expired by the wall clock, but not in the table. */
+    CHECK(look_up(key, buffer) && memcmp(buffer, &value, n) == 0);
+    CHECK(!look_up(other, buffer)); /* Providers do not share results. */
+    value.v.expires_s = wall;       /* Expired by the wall clock, but not in the table. */
     cache_result(&verified, key, &value, n, FC_NS_PER_S);
-    CHECK(!fc_auth_lookup(&auth, key, buffer));
+    CHECK(!look_up(key, buffer));
     value.v.expires_s = wall + 100;
     cache_result(&verified, key, &value, n - 1, FC_NS_PER_S); /* Truncated result. */
-    CHECK(!fc_auth_lookup(&auth, key, buffer));
+    CHECK(!look_up(key, buffer));
     cache_result(&verified, key, &value, n, 1);
     loop->now_ns += 2; /* Expired by the table's clock. */
-    CHECK(!fc_auth_lookup(&auth, key, buffer));
+    CHECK(!look_up(key, buffer));
     fc_auth_result rejected = {.reason = FC_AUTH_SIGNATURE, .expires_s = wall + 100};
     cache_result(&refused, key, &rejected, sizeof rejected, FC_NS_PER_S);
-    CHECK(fc_auth_lookup(&auth, key, buffer) && ((fc_auth_result *)(void *)buffer)->reason == FC_AUTH_SIGNATURE);
+    CHECK(look_up(key, buffer) && ((fc_auth_result *)(void *)buffer)->reason == FC_AUTH_SIGNATURE);
 }
 
 int main(void)

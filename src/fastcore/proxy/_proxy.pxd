@@ -104,18 +104,20 @@ cdef extern from "fc/proxy/auth.h" nogil:
         FC_AUTH_HEADER
         FC_AUTH_QUERY
         FC_AUTH_CERTIFICATE
+        FC_AUTH_BASIC
+        FC_AUTH_REQUEST
     ctypedef enum fc_auth_cell:
         FC_AUTH_CELL_REFUSED
     ctypedef struct fc_auth_provider:
         uint32_t id
         unsigned char *fingerprint
         fc_auth_source source
-        fc_slice name
+        fc_slice name, cookie, query
         bint forward
     ctypedef struct fc_auth_result:
         uint64_t expires_s, scopes
         uint64_t user_id[2]
-        uint16_t subject_len, fields_len
+        uint16_t subject_len, fields_len, status, reply_len, body_len
         uint8_t reason
     ctypedef struct fc_auth:
         uint32_t pending_len

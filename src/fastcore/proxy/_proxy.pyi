@@ -162,9 +162,12 @@ class Credential:
     Attributes:
         id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
-        source: "bearer", "header", "query" or "certificate".
-        name: Name of the header or query parameter.
+        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth. For the last two,
+            the credential from `Authenticator.take` starts with a line that holds the client's address.
+        name: Name of the header or query parameter, or the realm for "basic".
         forward: Pass the credential on to the upstream.
+        cookie: A cookie that may also carry the "bearer" token.
+        query: A query parameter that may also carry the "bearer" token.
     """
 
     id: int
@@ -172,6 +175,8 @@ class Credential:
     source: str
     name: str = ""
     forward: bool = True
+    cookie: str = ""
+    query: str = ""
 
 @dataclass(frozen=True)
 class RouteAuth:
@@ -190,7 +195,16 @@ class RouteAuth:
     scope_text: str = ""
 
 def pack_auth_result(
-    reason: str, *, expires: float = 0, scopes: int = 0, subject: bytes = b"", fields: bytes = b"", user_id: bytes = b""
+    reason: str,
+    *,
+    expires: float = 0,
+    scopes: int = 0,
+    subject: bytes = b"",
+    fields: bytes = b"",
+    user_id: bytes = b"",
+    status: int = 0,
+    reply: bytes = b"",
+    body: bytes = b"",
 ) -> bytes:
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
@@ -200,6 +214,9 @@ def pack_auth_result(
         scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
         fields: Header lines for the upstream, each ending with CRLF.
+        status: The status of a forward auth denial.
+        reply: Header lines for the client. In a denial, the status line precedes them.
+        body: The body of a denial.
         user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
     Raises:
@@ -366,6 +383,7 @@ class Route:
         ignore_client_abort: Keep waiting for the upstream after the client has left.
         limits: Names of the rate and concurrency limits that apply.
         auth: Authentication requirements. None allows all clients.
+        ip_filter: A result of `fastcore.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
         request_edits: Transforms of the request headers.
         query_edits: Transforms of the query parameters.
         reply_edits: Transforms of the response headers.
@@ -720,6 +738,7 @@ class Proxy:
                 every route.
             secret_parameters: Query parameters whose values must not be logged.
             https_redirect: The status and the port with which to redirect HTTP requests to HTTPS.
+            ip_filter: A result of `compile_ip_filter` that applies to all requests.
             maybe_yield: Called after each route is built, so that the caller can yield to other work.
 
         Raises:

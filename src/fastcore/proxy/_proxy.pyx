@@ -1,6 +1,7 @@
 """The implementation of `fastcore.proxy`. Import these names from that package."""
 
 import os
+import re
 import sys
 from dataclasses import dataclass
 

@@ -4,10 +4,14 @@
 # The possible results of authenticating a request, in the order of the C enum fc_auth_reason. They are also the values
 # of the `reason` label in metrics.
 REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience",
-           "expired", "early", "claim", "unknown", "inactive", "revoked", "scope", "unavailable", "busy")
+           "expired", "early", "claim", "unknown", "inactive", "revoked", "scope", "unavailable", "busy",
+           "too_large", "password", "login", "forbidden")
+
+_HEADER_LINES = re.compile(rb"(?:[^\x00-\x1f\x7f]+\r\n)*")
 
 SOURCES = {
     "bearer": FC_AUTH_BEARER, "header": FC_AUTH_HEADER, "query": FC_AUTH_QUERY, "certificate": FC_AUTH_CERTIFICATE,
+    "basic": FC_AUTH_BASIC, "request": FC_AUTH_REQUEST,
 }
 
 
@@ -18,9 +22,12 @@ class Credential:
     Attributes:
         id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
-        source: "bearer", "header", "query" or "certificate".
-        name: Name of the header or query parameter.
+        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth. For the last two,
+            the credential from `Authenticator.take` starts with a line that holds the client's address.
+        name: Name of the header or query parameter, or the realm for "basic".
         forward: Pass the credential on to the upstream.
+        cookie: A cookie that may also carry the "bearer" token.
+        query: A query parameter that may also carry the "bearer" token.
     """
 
     id: int
@@ -28,6 +35,8 @@ class Credential:
     source: str
     name: str = ""
     forward: bool = True
+    cookie: str = ""
+    query: str = ""
 
 
 @dataclass(frozen=True)
@@ -47,7 +56,8 @@ class RouteAuth:
     scope_text: str = ""
 
 
-def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b"", bytes user_id=b""):
+def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b"", bytes user_id=b"",
+                     status=0, bytes reply=b"", bytes body=b""):
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
     Args:
@@ -56,6 +66,9 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
         scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
         fields: Header lines for the upstream, each ending with CRLF.
+        status: The status of a forward auth denial.
+        reply: Header lines for the client. In a denial, the status line precedes them.
+        body: The body of a denial.
         user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
     Raises:
@@ -63,16 +76,16 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
     """
     cdef fc_auth_result v
     memset(&v, 0, sizeof(v))
-    if len(subject) + len(fields) + sizeof(v) > FC_AUTH_RESULT_MAX:
+    text = subject + fields + reply + body
+    if len(text) + sizeof(v) > FC_AUTH_RESULT_MAX:
         raise ValueError(
-            "the authentication result is too large to cache: its user name and headers total "
-            f"{len(subject) + len(fields)} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(v)}"
+            "the authentication result is too large: its user name, headers and body total "
+            f"{len(text)} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(v)}"
         )
-    lines = fields.removesuffix(b"\r\n").split(b"\r\n")
-    if fields and (not fields.endswith(b"\r\n") or any(b < 32 or b == 127 for line in lines for b in line)):
+    if not (_HEADER_LINES.fullmatch(fields) and _HEADER_LINES.fullmatch(reply)):
         raise ValueError(
-            "the `fields` of an authentication result must be HTTP header lines that end with CRLF and contain no "
-            "control characters"
+            "the `fields` and `reply` of an authentication result must be HTTP header lines that end with CRLF and "
+            "contain no control characters"
         )
     v.reason = REASONS.index(reason)
     v.expires_s = max(0, int(expires))
@@ -82,7 +95,8 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
     memcpy(v.user_id, PyBytes_AS_STRING(user_id), len(user_id))
     v.subject_len = len(subject)
     v.fields_len = len(fields)
-    return (<char *>&v)[:sizeof(v)] + subject + fields
+    v.status, v.reply_len, v.body_len = status, len(reply), len(body)
+    return (<char *>&v)[:sizeof(v)] + text
 
 
 cdef struct owned_auth:

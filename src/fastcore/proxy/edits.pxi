@@ -196,7 +196,9 @@ cdef class _Policies:
         provider.id = credential.id
         memcpy(provider.fingerprint, PyBytes_AS_STRING(credential.fingerprint), 16)
         provider.source = <fc_auth_source><int>SOURCES[credential.source]
-        provider.name = self.bytes_of(credential.name.encode("ascii"))
+        provider.name = self.bytes_of(credential.name.encode())
+        provider.cookie = self.slice(credential.cookie)
+        provider.query = self.slice(credential.query)
         provider.forward = credential.forward
         self.providers[credential] = <size_t>provider
         return provider

@@ -66,7 +66,18 @@ def test_valid_auth_providers_are_accepted() -> None:
         ("introspection: {url: 'https://as.example/i', client_id: a, ca_file: /nowhere}", "/nowhere: No such file"),
         ("jwt: {audience: a, jwks_url: 'https://a/b'}", "issuer"),
         ("jwt: {issuer: i, jwks_url: 'https://a/b'}", "audience"),
-        ("jwt: {issuer: [], audience: a, jwks_url: 'https://a/b'}", "issuer"),
+        ("jwt: {issuer: [], audience: a, discovery: true}", "exactly one issuer"),
+        ("jwt: {issuer: i, audience: a, discovery: true}", "the issuer URL must have the form"),
+        ("jwt: {issuer: 'http://keycloak:8080', audience: a, discovery: true}", "set allow_http"),
+        ("jwt: {issuer: 'https://a', audience: a, discovery: true, jwks_url: 'https://a/b'}", "mutually exclusive"),
+        ("basic: {realm: a}", "must have file or users"),
+        ("basic: {file: /missing}", "No such file"),
+        ("basic: {users: {ann: '$apr1$salt$'}}", "users.ann: the hash must be a complete"),
+        (f"basic: {{users: {{ann: '$2y$31${'.' * 53}'}}}}", "must be at most 17"),
+        ("forward_auth: {url: 'file:///a'}", "the URL must have the form"),
+        ("forward_auth: {url: 'http://a', response_headers: [Content-Length]}", "reserved header"),
+        ("forward_auth: {url: 'http://a', login_url: '/in?rd={url}'}", "placeholders"),
+        ("{forward_auth: {url: 'http://a'}, cache_ttl: 1m}", "no effect with forward_auth"),
         ("api_keys: {header: X-Key, keys: []}", "keys"),
         ("api_keys: {header: X-Key, keys: [{sha256: abc, subject: a}]}", "SHA-256 hash of 64 hex digits"),
         (f"api_keys: {{header: X-Key, keys: [{{sha256: '{DIGEST}', subject: ''}}]}}", "subject"),
@@ -229,3 +240,11 @@ def test_loading_settings_does_not_import_ssl(tmp_path: Path) -> None:
         f"assert load_settings(text={text!r}, environ={{}}).problems == []; sys.exit('ssl' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0
+
+
+def test_allow_http_permits_plain_issuer_urls() -> None:
+    """G30."""
+    assert jwt("jwks_url: 'http://keycloak:8080/certs', allow_http: true") == []
+    assert provider("jwt: {issuer: 'http://keycloak:8080', audience: a, discovery: true, allow_http: true}") == []
+    text = "introspection: {url: 'http://keycloak/i', client_id: a, client_secret_env: S, allow_http: true}"
+    assert provider(text, S="secret") == []

@@ -142,7 +142,7 @@ def test_different_sub_claims_stay_different_after_percent_encoding() -> None:
 
 def test_oversized_or_unencodable_claim_is_rejected() -> None:
     with pytest.raises(CredentialError):
-        header_lines({"X-A": "a"}, {"a": "x" * 3000})
+        header_lines({"X-A": "a"}, {"a": "x" * 17_000})
     with pytest.raises(CredentialError):
         subject_bytes("x" * 257)
     with pytest.raises(CredentialError):

@@ -208,6 +208,10 @@ changes(
     jwks_file=Also("$dir/jwks.json", keys=None),
     algorithms=Also(["EdDSA"], jwks=JWKS, keys=None),
     leeway="1s",
+    discovery=Also(True, issuer=["https://$closed"]),
+    allow_http=Also(True, jwks_url="http://$closed/keys"),
+    cookie="token",
+    query="token",
     issuer=["b"],
     audience=["b"],
     type="at+jwt",
@@ -244,6 +248,9 @@ changes(
     },
     url="https://$closed/other",
     client_id="b",
+    allow_http=Also(True, url="http://$closed/"),
+    cookie="token",
+    query="token",
     client_secret_file="$dir/other-secret",
     client_secret_env=Also("TEST_SECRET", client_secret_file=None),
     ca_file="$dir/ca.pem",
@@ -254,6 +261,25 @@ changes(
     audience=["a"],
     subject="mail",
     scopes="scp",
+)
+changes(
+    "auth.providers.staff.basic",
+    {"auth.providers.staff.basic.users": {}, "routes.0.auth": "staff"},
+    file="/dev/null",
+    users={"ann": "{SHA}GpHWL3ymc5liWkNopqtdSjuqYHM="},
+    realm="Staff",
+)
+changes(
+    "auth.providers.sso.forward_auth",
+    {"auth.providers.sso.forward_auth.url": "http://$other_target/", "routes.0.auth": "sso"},
+    url="http://$closed/",
+    response_headers=["X-Probe"],
+    subject="X-User",
+    login_url="/login",
+    return_parameter=Also("next", login_url="/login"),
+    ca_file=Also("$dir/ca.pem", url="https://$closed/"),
+    timeout="20s",
+    connections=2,
 )
 changes(
     "auth.providers.peers.certificates",

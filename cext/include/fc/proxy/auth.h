@@ -1,6 +1,6 @@
 /* Authentication: credential extraction, a result cache shared by all workers, and a queue of pending verifications.
  *
- * Each credential (a bearer token or API key) is verified once, outside this module. The verifier dequeues it with
+ * Each credential (a token, API key or password) is verified once, outside this module. The verifier dequeues it with
  * fc_auth_dequeue and delivers the result with fc_auth_complete. Results are cached in two shared-memory tables
  * (fc/shm/cache.h), `verified` and `refused`. They are separate so that an attacker who sends invalid credentials
  * cannot evict valid ones.
@@ -17,7 +17,8 @@
  *
  * Invariants
  *  1. A cache hit costs two hashes, one lock-free read and one buffer. It does not enter the Python interpreter.
- *  2. At most `pending_max` distinct credentials are pending. Identical credentials share one verification.
+ *  2. At most `pending_max` distinct credentials of each fc_auth_class are pending. Identical credentials share one
+ *     verification.
  *  3. Every waiter receives exactly one result, unless it cancels with fc_auth_cancel.
  *  4. Expiry is also checked against the wall clock, because the tables' CLOCK_MONOTONIC stops during suspend.
  *
@@ -32,10 +33,10 @@
 #include "fc/shm/cache.h"
 
 #define FC_AUTH_KEY_BYTES 32
-/* Maximum credential size in bytes. With default settings, the size limit for request headers is reached first. */
+/* Maximum credential size in bytes. */
 #define FC_AUTH_CREDENTIAL_MAX 16384u
-/* Maximum size in bytes of a verification result, including its subject and headers. It fits in FC_BUF_SMALL. */
-#define FC_AUTH_RESULT_MAX 3072u
+/* Maximum size in bytes of a verification result, including its subject and headers. It fits in FC_BUF_LARGE. */
+#define FC_AUTH_RESULT_MAX (60u * 1024u)
 
 /* --- credential extraction ---------------------------------------------------------------------------------------- */
 
@@ -44,6 +45,11 @@ typedef enum fc_auth_source {
     FC_AUTH_HEADER,      /* The credential is the value of a configured header, such as X-API-Key. */
     FC_AUTH_QUERY,       /* A query parameter. Its value must not be percent-encoded. */
     FC_AUTH_CERTIFICATE, /* The client certificate that was verified in the TLS handshake. */
+    /* Authorization: Basic, RFC 7617. The verifier receives the client's address, CRLF and the credential. */
+    FC_AUTH_BASIC,
+    /* Forward auth. The verifier receives a description of each request (auth/forward_auth.c), and nothing is cached.
+     */
+    FC_AUTH_REQUEST,
 } fc_auth_source;
 
 typedef enum fc_auth_found {
@@ -57,14 +63,19 @@ typedef struct fc_auth_provider {
     uint32_t id; /* Identifies the provider to the verifier. */
     unsigned char fingerprint[16];
     fc_auth_source source;
-    fc_slice name; /* Header or query parameter name. */
-    bool forward;  /* Whether to forward the credential to the upstream. */
+    fc_slice name;          /* Header or query parameter name, or the realm for FC_AUTH_BASIC. */
+    fc_slice cookie, query; /* Optional further sources of an FC_AUTH_BEARER token. */
+    bool forward;           /* Whether to forward the credential to the upstream. */
 } fc_auth_provider;
 
 /* Extract the provider's credential from a request head. On FC_AUTH_FOUND, *credential points into `base`. The body and
  * trailers are not searched. */
 fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
                            fc_slice *credential);
+/* Like fc_auth_find, but also search provider->query and provider->cookie. A token from these is percent-decoded into
+ * `buffer`. The cookie is a fallback, and otherwise all tokens in the request must be equal. */
+fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
+                                 char buffer[2 * FC_AUTH_CREDENTIAL_MAX], fc_slice *token);
 
 /* --- verification results ----------------------------------------------------------------------------------------- */
 
@@ -87,6 +98,10 @@ typedef enum fc_auth_reason {
     FC_AUTH_SCOPE,       /* The credential is valid but lacks a required scope. */
     FC_AUTH_UNAVAILABLE, /* The provider's keys could not be fetched. */
     FC_AUTH_BUSY,        /* The verification queue is full. */
+    FC_AUTH_TOO_LARGE,   /* The subject or the identity headers exceed their size limit. */
+    FC_AUTH_PASSWORD,    /* The user name or the password is wrong. */
+    FC_AUTH_LOGIN,       /* The forward auth service responded with 401 or a redirect. */
+    FC_AUTH_FORBIDDEN,   /* The forward auth service responded with another 4xx status. */
     FC_AUTH_REASON_COUNT
 } fc_auth_reason;
 
@@ -98,8 +113,17 @@ typedef struct fc_auth_result {
     uint64_t user_id[2];
     uint16_t subject_len, fields_len;
     uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
-    uint8_t zero[3];
+    uint8_t zero[5];
+    /* Forward auth only: the status of a denial, and the sizes of the text for the client, which follows the header
+     * lines for the upstream. The reply consists of header lines, preceded by the status line in a denial. */
+    uint16_t status, reply_len, body_len;
 } fc_auth_result;
+
+/* Return the size of a result together with the text that follows it. */
+static inline size_t fc_auth_result_size(const fc_auth_result *v)
+{
+    return sizeof *v + v->subject_len + v->fields_len + v->reply_len + v->body_len;
+}
 
 /* --- pending verifications ---------------------------------------------------------------------------------------- */
 
@@ -124,11 +148,21 @@ typedef enum fc_auth_cell {
     FC_AUTH_CELL_COUNT = FC_AUTH_CELL_REFUSED + FC_AUTH_REASON_COUNT
 } fc_auth_cell;
 
+/* Slow kinds of verification have their own limit of pending credentials, so that they cannot crowd out the others. */
+typedef enum fc_auth_class {
+    FC_AUTH_CLASS_TOKEN,
+    FC_AUTH_CLASS_PASSWORD,
+    FC_AUTH_CLASS_REQUEST,
+    FC_AUTH_CLASS_COUNT
+} fc_auth_class;
+
 struct fc_auth {
     fc_loop *loop;
     const fc_cache *verified, *refused;
     fc_hash_key key;
     uint32_t pending_max, pending_len, mask;
+    uint32_t pending_by_class[FC_AUTH_CLASS_COUNT];
+    uint64_t requests; /* Counts forward auth requests, to give each one its own key. */
     fc_auth_pending **buckets;
     fc_auth_pending *queue, **queue_end;         /* Credentials that the verifier has not dequeued yet. */
     fc_auth_pending *completed, **completed_end; /* Results to deliver in the next loop iteration. */
@@ -152,11 +186,10 @@ void fc_auth_close(fc_auth *auth);
 /* Compute the cache key for a provider's credential. */
 void fc_auth_key(const fc_auth *auth, const fc_auth_provider *provider, fc_slice credential,
                  unsigned char key[FC_AUTH_KEY_BYTES]);
-/* Copy the cached result for `key` to `out`, which must hold FC_AUTH_RESULT_MAX bytes. Returns false if it is missing
- * or has expired. */
-bool fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *out);
+/* Return a new buffer with the cached result for `key`, or NULL if it is missing or expired, or if allocation fails. */
+fc_buf *fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES]);
 /* Queue a credential for verification and register `wait` for the result. Returns 0, -ENOMEM, or -EBUSY if pending_max
- * other credentials are pending. */
+ * other credentials of its class are pending. */
 int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
                     const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential);
 /* Unregister a waiter. Does nothing if it is not waiting. */

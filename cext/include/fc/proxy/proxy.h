@@ -237,7 +237,7 @@ struct fc_route_table {
      * are removed from client requests on all routes. */
     const fc_slice *identity_headers;
     uint32_t identity_headers_len;
-    fc_slice ip_filter; /* Applies before routing. The format is that of fc_route.ip_filter. */
+    fc_slice ip_filter;                /* Applies before routing. The format is that of fc_route.ip_filter. */
     const fc_slice *secret_parameters; /* query parameters that carry credentials: their values are not logged */
     uint32_t secret_parameters_len;
     bool has_cors; /* At least one route has a CORS policy. */

@@ -45,6 +45,7 @@ routes:
   ip_filter: {{allow: [10.0.0.0/8, 'fd00::/8', '::ffff:192.0.2.0/120', 127.0.0.3], deny: [10.9.0.0/16]}}
   cache: {{default_ttl: 1h}}
   cors: {{origins: ['https://a.test']}}
+- {{path: /files, static: '{Path(__file__).parent}', ip_filter: {{allow: [10.0.0.1]}}}}
 - {{path: /six, respond: ok, ip_filter: {{allow: ['::/0']}}}}
 - {{path: /unix, respond: ok, ip_filter: {{allow: [unix]}}}}
 - {{path: /long, respond: ok, ip_filter: {{allow: {list(map(str, ALLOW))}, deny: {list(map(str, DENY))}}}}}
@@ -70,6 +71,7 @@ def status(gateway: Gateway, path: str, client: str, *lines: str, method: str = 
         ("/admin", "[fd00::1]:80", "fe00::"),
         ("/admin", "8.8.8.8, 10.0.0.1, 127.0.0.1", "10.0.0.1, 8.8.8.8"),
         ("/admin", "10.65.0.1", "10.66.0.1"),
+        (f"/files/{Path(__file__).name}", "10.0.0.1", "10.0.0.2"),
         ("/", "8.8.8.8", "10.66.0.1"),
         ("/six", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff", "8.8.8.8"),
     ],

@@ -23,19 +23,29 @@ LEEWAY_MAX = 300_000
 
 
 def issuer_url(value: str) -> str:
-    """Return `value` if it is an https URL, or an http URL on loopback. Raises ValueError otherwise."""
+    """Return `value` if it is an http or https URL without credentials. Raises ValueError otherwise."""
     parts = split_url(value)
     if parts.scheme not in ("https", "http") or not parts.hostname or "@" in parts.netloc or parts.fragment:
         raise ValueError("the issuer URL must have the form https://issuer.example/path")
-    if parts.scheme == "http" and not parse_address(f"{_bracketed(parts.hostname)}:80").is_loopback:
-        raise ValueError(
-            f"{value!r} must use https; over http, an attacker could impersonate the issuer and forge tokens"
-        )
     return value
 
 
-def _bracketed(host: str) -> str:
-    return f"[{host}]" if ":" in host else host
+def check_https(path: Path, url: str, allow_http: bool) -> Iterator[Finding]:
+    """Yield an error if the issuer URL `url` uses http, unless it is on loopback or `allow_http` is set."""
+    parts = split_url(url)
+    if parts.scheme == "http" and not allow_http and not _is_loopback(parts.hostname or ""):
+        yield (
+            path,
+            f"{masking.mask_url(url)!r} must use https; over http, an attacker could impersonate the issuer and forge "
+            "tokens. On a trusted network, set allow_http",
+        )
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return parse_address(f"[{host}]:80" if ":" in host else f"{host}:80").is_loopback
+    except ValueError:
+        return False
 
 
 class TokenKey(Section):
@@ -70,6 +80,8 @@ class KeySources(Section):
     """File with a JWK Set."""
     jwks_url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl] | None = None
     """URL of the issuer's JWK Set. It must use https, except on loopback. Redirects are not followed."""
+    allow_http: bool = False
+    """Allow fetching keys over plain HTTP from any host. Anyone who can intercept that traffic can forge tokens."""
     jwks_ca_file: str | None = None
     """PEM file with the CAs that verify the server of `jwks_url`. The default is the system's trust store."""
     jwks_refresh: Timeout = 600_000
@@ -88,6 +100,11 @@ class KeySources(Section):
     _documents: tuple[bytes, ...] | None = PrivateAttr(None)
     """The cached contents of `jwks` and `jwks_file`."""
 
+    @property
+    def has_remote_keys(self) -> bool:
+        """Whether keys are downloaded from the issuer."""
+        return self.jwks_url is not None
+
 
 def static_keys(sources: KeySources) -> list[jwk.Key]:
     """Return the JWT verification keys given in the settings `keys`, `jwks` and `jwks_file`.
@@ -99,8 +116,10 @@ def static_keys(sources: KeySources) -> list[jwk.Key]:
 
 def check_sources(path: Path, sources: KeySources, environ: Mapping[str, str]) -> Iterator[Finding]:
     """Read the JWT verification keys in `sources` and yield any errors. `path` is the config section's key path."""
-    if not sources.keys and sources.jwks is None and sources.jwks_file is None and sources.jwks_url is None:
+    if not sources.keys and sources.jwks is None and sources.jwks_file is None and not sources.has_remote_keys:
         yield path, "a verification key is required: set keys, jwks, jwks_file or jwks_url"
+    if sources.jwks_url is not None:
+        yield from check_https((*path, "jwks_url"), sources.jwks_url, sources.allow_http)
     if sources.leeway > LEEWAY_MAX:
         yield (*path, "leeway"), "must not be more than 5m; synchronize the clocks instead"
     if any(name.startswith("HS") for name in sources.algorithms):

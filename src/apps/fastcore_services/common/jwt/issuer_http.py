@@ -1,8 +1,10 @@
-"""HTTP requests to token issuers, for JWK Sets and token introspection."""
+"""HTTP requests to token issuers, for JWK Sets, OpenID Connect discovery and token introspection."""
 
 import urllib.request
 from collections.abc import Callable
 
+from fastcore_services.common.jwt.config import check_https, issuer_url
+from fastcore_services.common.jwt.parser import json_object
 from fastcore_services.common.runtime import http_client
 
 BYTES_MAX = 256 * 1024
@@ -17,13 +19,31 @@ def fetcher(url: str, timeout: float, ca_file: str | None = None) -> Fetch:
     The function raises OSError for any response other than 2xx, including a redirect.
     """
     opener = http_client.opener(url, ca_file)
-    accept = "application/jwk-set+json, application/json"
+    return lambda: _get(opener, url, timeout)
+
+
+def discovering_fetcher(issuer: str, timeout: float, ca_file: str | None, allow_http: bool) -> Fetch:
+    """Return a function that finds the issuer's JWK Set (OpenID Connect Discovery 1.0, section 4) and downloads it.
+
+    Each of the two requests may take `timeout` seconds. The function raises ValueError for untrustworthy metadata.
+    """
+    opener = http_client.opener("https:", ca_file)  # The keys may use https even if the issuer does not.
 
     def fetch() -> bytes:
-        request = urllib.request.Request(url, headers={"Accept": accept})  # noqa: S310
-        return http_client.read(opener, request, timeout, BYTES_MAX)
+        metadata = json_object(_get(opener, f"{issuer.removesuffix('/')}/.well-known/openid-configuration", timeout))
+        if metadata.get("issuer") != issuer:
+            raise ValueError(f"the discovered issuer must be {issuer!r}, not {metadata.get('issuer')!r:.200}")
+        url = issuer_url(str(metadata.get("jwks_uri")))
+        for _, problem in check_https((), url, allow_http):
+            raise ValueError(f"the discovered jwks_uri {problem}")
+        return _get(opener, url, timeout)
 
     return fetch
+
+
+def _get(opener: urllib.request.OpenerDirector, url: str, timeout: float) -> bytes:
+    headers = {"Accept": "application/jwk-set+json, application/json"}
+    return http_client.read(opener, urllib.request.Request(url, headers=headers), timeout, BYTES_MAX)  # noqa: S310
 
 
 def form_poster(url: str, timeout: float, authorization: str, ca_file: str | None = None) -> PostForm:

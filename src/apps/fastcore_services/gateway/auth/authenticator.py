@@ -2,7 +2,7 @@
 
 On a cache miss, the proxy engine parks the request and queues its credential. A greenlet takes the credential from the
 queue, verifies it, caches the result and resumes the waiting requests. JWTs are verified on a background thread. Each
-introspection request and JWKS fetch runs in its own greenlet.
+introspection request and JWKS fetch runs in its own greenlet. Passwords and forward auth requests wait in fair queues.
 """
 
 import hashlib
@@ -26,20 +26,22 @@ from fastcore.shm import Region
 from fastcore_services.common.config.referenced_files import describe_error
 from fastcore_services.common.jwt import jwk
 from fastcore_services.common.jwt.config import static_keys
-from fastcore_services.common.jwt.issuer_http import fetcher
+from fastcore_services.common.jwt.issuer_http import discovering_fetcher, fetcher
 from fastcore_services.common.jwt.jwks import RemoteKeys
 from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date, parse
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.auth.background_thread import BackgroundThread
+from fastcore_services.gateway.auth.basic_verifier import BasicVerifier, PasswordHasher, parse_basic
 from fastcore_services.gateway.auth.certificate_verifier import CertificateVerifier
+from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
 from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, Keys, StaticKeys
 from fastcore_services.gateway.auth.result_cache import AuthResult, AuthResultCache
 from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, KeysNeededError, Verifier
-from fastcore_services.gateway.config.auth import Jwt, Provider, RouteAuth
+from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
@@ -54,7 +56,7 @@ DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jt
 RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
 MAX_REVOCATION_SECONDS = 366 * 86_400.0
 # Version of the format of cached auth results. It is hashed into the cache keys, so raising it invalidates old entries.
-FORMAT = 2
+FORMAT = 3
 
 
 @dataclass(slots=True)
@@ -84,6 +86,9 @@ class AuthService:
     def __init__(self, settings: Gateway, region: Region, metrics: Metrics, prefix: str):
         self._metrics, self._prefix = metrics, prefix
         self._max_pending = settings.auth.max_pending
+        # A fair queue must fill up before the engine's limit is reached, because that limit rejects all clients alike.
+        self._queue_capacity = self._max_pending * 3 // 4
+        self._hasher = PasswordHasher(self._queue_capacity)
         memory = settings.auth.memory
         self.verified = _open_cache(region, "gateway.auth.verified", memory)
         self.refused = _open_cache(
@@ -127,6 +132,7 @@ class AuthService:
             greenlet.kill(block=False)
         if self._thread is not None:
             self._thread.stop()
+        self._hasher.stop()
         for state in self._providers.values():
             if state.remote:
                 state.remote.stop()
@@ -191,7 +197,7 @@ class AuthService:
     @property
     def claimed(self) -> list[str]:
         """The names of the request headers in which any auth provider passes token claims to upstreams."""
-        return sorted({name for state in self._providers.values() for name in state.provider.headers})
+        return sorted({name for state in self._providers.values() for name in state.provider.identity_headers})
 
     # --- Control plane ---
 
@@ -298,6 +304,8 @@ class AuthService:
         # the queue through two reloads, its provider may no longer exist, so reject it.
         if state is None:
             self._refuse(None, key, "unavailable")
+        elif isinstance(state.verifier, BasicVerifier | ForwardVerifier):
+            self._enqueue(state, key, presented)
         elif state.provider.introspection is not None:
             # The `auth.max_pending` setting limits how many of these greenlets run at once.
             gevent.spawn(self._verify_and_complete, (state, key, presented))
@@ -305,6 +313,20 @@ class AuthService:
             self._thread.submit((state, key, presented))
         else:
             self._verify_and_complete((state, key, presented))
+
+    def _enqueue(self, state: ProviderState, key: bytes, presented: bytes) -> None:
+        """Submit a password or a forward auth request to its fair queue. Both start with the client's address."""
+        client, _, rest = presented.partition(b"\r\n")
+        if isinstance(state.verifier, ForwardVerifier):
+            queue, user = state.verifier.queue, ""
+        else:
+            queue, user, presented = self._hasher.queue, parse_basic(rest)[0], rest
+        queue.submit(
+            client.decode(),
+            user,
+            run=lambda: self._verify_and_complete((state, key, presented)),
+            reject=lambda: self._refuse(state, key, "busy"),
+        )
 
     def _verify_and_complete(self, pending: PendingCredential) -> None:
         self._complete(pending, self._verify(pending))
@@ -371,6 +393,10 @@ class AuthService:
             return Introspector(provider.introspection), None
         if provider.certificates is not None:
             return CertificateVerifier(provider.certificates), None
+        if provider.basic is not None:
+            return BasicVerifier(provider.basic, self._hasher), None
+        if provider.forward_auth is not None:
+            return ForwardVerifier(name, provider, self._queue_capacity), None
         if provider.jwt is None:
             assert provider.api_keys is not None
             return ApiKeyVerifier(provider.api_keys), None
@@ -380,11 +406,15 @@ class AuthService:
     def _keys(self, name: str, jwt: Jwt) -> Keys:
         jwk.load_library()
         static = static_keys(jwt)
-        if jwt.jwks_url is None:
+        if jwt.jwks_url is not None:
+            fetch = fetcher(jwt.jwks_url, jwt.jwks_timeout / 1000, jwt.jwks_ca_file)
+        elif jwt.discovery:
+            fetch = discovering_fetcher(jwt.issuer[0], jwt.jwks_timeout / 1000, jwt.jwks_ca_file, jwt.allow_http)
+        else:
             return StaticKeys(jwk.KeySet(static))
         return RemoteKeys(
             name,
-            fetcher(jwt.jwks_url, jwt.jwks_timeout / 1000, jwt.jwks_ca_file),
+            fetch,
             lambda data: _with_static_keys(static, jwk.parse_set(data, jwt.algorithms)),
             refresh=jwt.jwks_refresh / 1000,
             interval=jwt.jwks_interval / 1000,
@@ -412,9 +442,8 @@ def _open_cache(region: Region, section: str, capacity: int, **options: int) -> 
 
 
 def kind_of(provider: Provider) -> str:
-    """Return the provider's type: jwt, introspection, api_keys or certificates."""
-    kinds = ("jwt", "introspection", "api_keys", "certificates")
-    return next(kind for kind in kinds if getattr(provider, kind) is not None)
+    """Return the provider's type, such as jwt or basic."""
+    return next(kind for kind in KINDS if getattr(provider, kind) is not None)
 
 
 def scope_bits(settings: Gateway) -> dict[str, int]:
@@ -436,12 +465,19 @@ def credential(number: int, name: str, provider: Provider, scopes: dict[str, int
         "settings": provider.model_dump(mode="json", exclude={"forward", "cache_ttl", "negative_cache_ttl"}),
         "keys": [key.thumbprint for key in static_keys(provider.jwt)] if provider.jwt else [],
         "scopes": sorted(scopes),
+        "users": provider.basic._hashes if provider.basic else {},
     }
     fingerprint = hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).digest()[:16]
     if provider.certificates is not None:
         return Credential(number, fingerprint, "certificate")
-    if provider.api_keys is None:
-        return Credential(number, fingerprint, "bearer", forward=provider.forward)
+    if provider.basic is not None:
+        return Credential(number, fingerprint, "basic", provider.basic.realm, forward=provider.forward)
+    if service := provider.forward_auth:
+        return Credential(number, fingerprint, "request", forward="Authorization" not in service.response_headers)
+    if tokens := provider.jwt or provider.introspection:
+        cookie, query = tokens.cookie or "", tokens.query or ""
+        return Credential(number, fingerprint, "bearer", forward=provider.forward, cookie=cookie, query=query)
+    assert provider.api_keys is not None
     source = "header" if provider.api_keys.header else "query"
     carrier = provider.api_keys.header or provider.api_keys.query or ""
     return Credential(number, fingerprint, source, carrier, forward=provider.forward)

@@ -67,8 +67,7 @@ class JwtVerifier:
 
     def _validate_claims(self, claims: dict[str, Any], key: Key, now: float) -> Identity:
         settings = self._settings
-        issuer = claims.get("iss")
-        if not isinstance(issuer, str) or issuer not in settings.issuer:
+        if settings.issuer and claims.get("iss") not in settings.issuer:
             raise CredentialError("issuer")
         if settings.audience and not audience_matches(claims.get("aud"), settings.audience):
             raise CredentialError("audience")

@@ -17,7 +17,14 @@ from fastcore import proxy as engine
 from fastcore.sharedcache import SharedCache
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, Revocations, tag, token_tag
-from fastcore_services.gateway.auth.verifiers import Identity, KeysNeededError, Verifier, header_lines, subject_bytes
+from fastcore_services.gateway.auth.verifiers import (
+    DenialError,
+    Identity,
+    KeysNeededError,
+    Verifier,
+    header_lines,
+    subject_bytes,
+)
 from fastcore_services.gateway.config.auth import Provider
 
 
@@ -57,6 +64,8 @@ class AuthResultCache:
             return self._accept(name, provider, scopes, key, presented, verifier.verify(presented, now), now)
         except CredentialError as refused:
             return self.refuse(key, refused.reason, provider.negative_cache_ttl / 1000)
+        except DenialError as denial:
+            return AuthResult(denial.packed, False)
         except KeysNeededError:
             raise
         except Exception as error:
@@ -66,12 +75,12 @@ class AuthResultCache:
     def refuse(self, key: bytes, reason: str, seconds: float, error: Exception | None = None) -> AuthResult:
         """Return an AuthResult that rejects a credential for `reason`, and cache it under `key` for `seconds`.
 
-        The reason "unavailable" means that the credential could not be checked, so that result is not cached.
+        "unavailable" and "busy" mean that the credential could not be checked, so these results are not cached.
         """
         packed = engine.pack_auth_result(reason, expires=int(time.time() + seconds) + 1)
         cache_error = None
-        # Cache the rejection unless it was caused by a server-side failure ("unavailable"), which may be transient.
-        if reason != "unavailable":
+        # Cache the rejection unless it was caused by a server-side failure, which may be transient.
+        if reason not in ("unavailable", "busy"):
             cache_error = _try_store(lambda: self.refused.set(key, packed, ttl=seconds))
         return AuthResult(packed, False, error, cache_error)
 
@@ -86,7 +95,7 @@ class AuthResultCache:
         now: float,
     ) -> AuthResult:
         subject = subject_bytes(identity.subject)
-        fields = header_lines(provider.headers, identity.claims)
+        fields = header_lines(provider.headers, identity.claims) + identity.request_lines
         marks = [token_tag(presented)]
         if identity.jti is not None:
             marks += [tag("jti", each, identity.jti) for each in (name, ALL_PROVIDERS)]
@@ -104,6 +113,7 @@ class AuthResultCache:
             scopes=sum(1 << scopes[scope] for scope in identity.scopes if scope in scopes),
             subject=subject,
             fields=fields,
+            reply=identity.response_lines,
             user_id=user_id(name, identity, fields, presented if provider.forward else b""),
         )
         seconds = min(int(identity.expires) - now, provider.cache_ttl / 1000)

@@ -10,7 +10,7 @@ from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.config.auth import ApiKey, ApiKeys
 
 SUBJECT_BYTES_MAX = 256
-HEADER_BYTES_MAX = 2048  # Maximum total size of the claim headers sent to the upstream.
+HEADER_BYTES_MAX = 16_384  # Maximum total size of the claim headers sent to the upstream.
 NEVER = float(1 << 40)  # Expiry time for API keys, which do not expire.
 
 # Bytes of a claim that can appear unescaped in a header. All others are percent-encoded.
@@ -19,6 +19,14 @@ _PLAIN = frozenset(range(0x20, 0x7F)) - {ord("%")}
 
 class KeysNeededError(Exception):
     """The token's signing key is not loaded. Fetch the keys and retry."""
+
+
+class DenialError(Exception):
+    """A forward auth service denied the request. `packed` holds its response in the proxy engine's format."""
+
+    def __init__(self, packed: bytes):
+        super().__init__()
+        self.packed = packed
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +41,10 @@ class Identity:
     issued: float | None = None
     key: str = ""
     """Thumbprint of the key that signed the token. If the issuer removes that key, the token must be verified again."""
+    request_lines: bytes = b""
+    """Header lines for the upstream, in addition to those from claims."""
+    response_lines: bytes = b""
+    """Header lines for the client."""
 
 
 class Verifier(Protocol):
@@ -82,7 +94,7 @@ def header_lines(headers: Mapping[str, str], claims: Mapping[str, Any]) -> bytes
             lines.append(name.encode("ascii") + b": " + text + b"\r\n")
     joined = b"".join(lines)
     if len(joined) > HEADER_BYTES_MAX:
-        raise CredentialError("claim", "the claims are too long for header fields")
+        raise CredentialError("too_large", "the claims are too long for header fields")
     return joined
 
 
@@ -93,7 +105,7 @@ def subject_bytes(subject: str) -> bytes:
     """
     text = _escaped(subject)
     if len(text) > SUBJECT_BYTES_MAX:
-        raise CredentialError("claim", "the subject is too long")
+        raise CredentialError("too_large", "the subject is too long")
     return text
 
 

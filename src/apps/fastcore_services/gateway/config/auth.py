@@ -8,39 +8,24 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
-from fastcore.hooks import fold_header_name
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Listed, Name, Section
 from fastcore_services.common.config.units import Size, Timeout, Whole
 from fastcore_services.common.jwt.config import KeySources, issuer_url
+from fastcore_services.gateway.config.auth_names import ClaimHeader, Parameter
+from fastcore_services.gateway.config.basic_auth import BasicAuth
+from fastcore_services.gateway.config.forward_auth import ForwardAuth
 from fastcore_services.gateway.config.tls import CertificateAuth
 
+KINDS = ("jwt", "introspection", "api_keys", "certificates", "basic", "forward_auth")
 SCOPES_MAX = 64  # Maximum number of distinct scopes in all routes. An auth result has one bit per scope.
 
 _SCOPE = re.compile(r"[\x21\x23-\x5b\x5d-\x7e]{1,128}")
-_PARAMETER = re.compile(r"[A-Za-z0-9_.~-]{1,64}")
-# Headers that affect the framing, routing or interpretation of a message. They must not carry claims.
-_RESERVED = re.compile(
-    r"(?i)host|authorization|cookie|connection|keep-alive|te|trailer|upgrade|expect|via|forwarded|x-forwarded-.*|x-real-ip|"
-    r"max-forwards|cdn-loop|content-.*|transfer-encoding|proxy-.*|x-request-id|traceparent|user-agent|referer|date|server"
-)
 
 
 def _scope(value: str) -> str:
     if not _SCOPE.fullmatch(value):
         raise ValueError(f"invalid scope {value!r}: must be 1 to 128 visible ASCII characters other than '\"' and '\\'")
-    return value
-
-
-def _claim_header(value: str) -> str:
-    if _RESERVED.fullmatch(fold_header_name(value)):
-        raise ValueError(f"{value!r} is a reserved header, so it cannot carry a claim; choose a name like X-User")
-    return value
-
-
-def _parameter(value: str) -> str:
-    if not _PARAMETER.fullmatch(value):
-        raise ValueError(f"parameter name {value!r} must be 1 to 64 letters, digits, '_', '.', '~' or '-'")
     return value
 
 
@@ -56,14 +41,23 @@ def _accepted_values(value: Any) -> Any:
 
 
 Scope = Annotated[str, AfterValidator(_scope)]
-ClaimHeader = Annotated[FieldToken, AfterValidator(_claim_header)]
-Parameter = Annotated[str, AfterValidator(_parameter)]
 Claim = Annotated[str, Field(min_length=1, max_length=256)]
 
 
-class Jwt(KeySources):
-    issuer: Annotated[tuple[str, ...], Listed, Field(min_length=1)]
-    """Accepted values of the `iss` claim, compared exactly."""
+class TokenSources(Section):
+    cookie: FieldToken | None = None
+    """A cookie that may carry the token instead of the Authorization header. Browsers also attach cookies to requests
+    that other sites trigger, so set it with `SameSite`.
+    """
+    query: Parameter | None = None
+    """A query parameter that may carry the token instead of the Authorization header, such as access_token."""
+
+
+class Jwt(TokenSources, KeySources):
+    issuer: Annotated[tuple[str, ...], Listed]
+    """Accepted values of the `iss` claim, compared exactly. Set it to `[]` explicitly to accept any issuer or none."""
+    discovery: bool = False
+    """Find the JWK Set by OpenID Connect discovery instead of `jwks_url`. `issuer` must be a single URL."""
     audience: Annotated[tuple[str, ...], Listed]
     """Accepted values of the `aud` claim. Set it to `[]` explicitly to accept any audience."""
     type: str | None = None
@@ -75,12 +69,18 @@ class Jwt(KeySources):
     scopes: Claim = "scope"
     """The claim that holds the scopes, as a space-separated string or a list."""
 
+    @property
+    def has_remote_keys(self) -> bool:
+        return self.discovery or self.jwks_url is not None
 
-class Introspection(Section):
+
+class Introspection(TokenSources):
     renamed_keys = {"authorities": "ca_file", "remember": "cache_ttl"}
 
     url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl]
     """The authorization server's introspection endpoint. Must use https, except on localhost."""
+    allow_http: bool = False
+    """Allow a plain HTTP `url` on any host. Anyone who can intercept that traffic can steal and forge tokens."""
     client_id: Annotated[str, Field(min_length=1)]
     """The gateway's client ID at the authorization server (HTTP Basic, RFC 6749, section 2.3.1)."""
     client_secret_file: str | None = None
@@ -138,17 +138,28 @@ class Provider(Section):
     """Static API keys."""
     certificates: CertificateAuth | None = None
     """TLS client certificates, requested and verified according to `tls.client_certificates`."""
+    basic: BasicAuth | None = None
+    """User names and passwords, as `Authorization: Basic` (RFC 7617)."""
+    forward_auth: ForwardAuth | None = None
+    """An HTTP service that decides about every request, like nginx's `auth_request` and Traefik's ForwardAuth."""
     forward: bool = False
     """Forward the credential to the upstream. By default it is removed from the request."""
     headers: dict[ClaimHeader, Claim] = {}
     """Headers that pass claims to the upstream, as a mapping from header name to claim. A path such as `realm.roles`
     selects a nested claim. API keys have the claims sub and scope; certificates have sub, cn, dns, uri, email, dn,
-    issuer, serial and fingerprint. Client-supplied headers with these names are removed on every route.
+    issuer, serial and fingerprint. Basic auth has sub, and forward auth has sub and its service's response headers.
+    Client-supplied headers with these names are removed on every route.
     """
     cache_ttl: Timeout = 3_600_000
     """Maximum time for which a successful verification is cached. An entry never outlives its token."""
     negative_cache_ttl: Timeout = 5_000
     """How long a rejection is cached before the credential is verified again."""
+
+    @property
+    def identity_headers(self) -> list[str]:
+        """The headers that this provider sets, and that clients therefore must not send on any route."""
+        copied = self.forward_auth.response_headers if self.forward_auth else ()
+        return [name for name in (*self.headers, *copied) if name != "Authorization"]
 
 
 class Auth(Section):
@@ -163,12 +174,14 @@ class Auth(Section):
     revocations: str | None = None
     """File that persists revocations across restarts. Without it, they are lost when the gateway stops."""
     max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1024
-    """Maximum number of credentials awaiting verification per worker. Requests beyond that receive 503."""
+    """Maximum number of credentials awaiting verification per worker. Requests beyond that receive 503. Passwords and
+    forward auth requests are each counted separately, and their queues may fill three quarters of it.
+    """
 
     @property
     def key_parameters(self) -> list[str]:
-        """The query parameters from which providers read API keys."""
-        keys = [provider.api_keys for provider in self.providers.values()]
+        """The query parameters from which providers read API keys or tokens."""
+        keys = [provider.api_keys or provider.jwt or provider.introspection for provider in self.providers.values()]
         return sorted({key.query for key in keys if key and key.query})
 
 

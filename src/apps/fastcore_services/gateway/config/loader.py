@@ -61,6 +61,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     yield from check_gateway_tls(tls)
     if settings:
         yield from check_control_tls(settings.control_tls, settings.control)
+        yield from provider_keys.check_forward_auth_routes(settings)
         yield from check_tracing(settings.tracing)
         yield from check_listeners(settings)
         yield from check_http2(settings.http2)

@@ -17,7 +17,19 @@ from fastcore_services.common.config.yaml_source import Path, dotted
 PRIVILEGED_KEY = re.compile(
     r"(.*_)?(file|env|folder|directory)|static|key|certificate|revocations|on_request|on_response|control_token"
 )
-USER_NAMED = {"set", "add", "default", "rename", "headers", "query", "json", "jwks", "required_claims", "rate_limits"}
+USER_NAMED = {
+    "set",
+    "add",
+    "default",
+    "rename",
+    "headers",
+    "query",
+    "json",
+    "jwks",
+    "required_claims",
+    "users",
+    "rate_limits",
+}
 """Config sections whose keys are chosen by the user, such as header names. A key such as `file` has no special meaning
 there, so it does not make the section privileged.
 """

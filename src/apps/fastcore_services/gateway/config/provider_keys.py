@@ -5,20 +5,30 @@ from collections.abc import Iterator, Mapping
 from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.referenced_files import describe_error, find_problem
 from fastcore_services.common.config.yaml_source import Path
-from fastcore_services.common.jwt.config import check_sources, file_or_variable
-from fastcore_services.gateway.config.auth import SCOPES_MAX, Introspection, Provider, RouteAuth
+from fastcore_services.common.jwt.config import check_https, check_sources, file_or_variable, issuer_url
+from fastcore_services.gateway.config.auth import KINDS, SCOPES_MAX, Introspection, Jwt, Provider, RouteAuth
+from fastcore_services.gateway.config.basic_auth import load_users
+from fastcore_services.gateway.config.forward_auth import ForwardAuth
+from fastcore_services.gateway.config.model import Gateway
 
 
 def check_provider(name: str, provider: Provider, environ: Mapping[str, str]) -> Iterator[Finding]:
     """Load a provider's key material, and yield the errors in its settings."""
     at: Path = ("auth", "providers", name)
-    kinds = (provider.jwt, provider.introspection, provider.api_keys, provider.certificates)
-    if sum(kind is not None for kind in kinds) != 1:
-        yield at, "a provider must have exactly one of jwt, introspection, api_keys, certificates"
+    if sum(getattr(provider, kind) is not None for kind in KINDS) != 1:
+        yield at, f"a provider must have exactly one of {', '.join(KINDS)}"
+    if provider.basic is not None:
+        yield from load_users((*at, "basic"), provider.basic)
+    if provider.forward_auth is not None:
+        yield from _check_forward_auth((*at, "forward_auth"), provider.forward_auth)
+        for unused in sorted(provider.model_fields_set & {"forward", "cache_ttl", "negative_cache_ttl"}):
+            yield (*at, unused), f"{unused} has no effect with forward_auth, which keeps credentials and caches nothing"
     if provider.introspection is not None:
         yield from _check_introspection((*at, "introspection"), provider.introspection, environ)
     if provider.jwt is not None:
         yield from check_sources((*at, "jwt"), provider.jwt, environ)
+        if provider.jwt.discovery:
+            yield from _check_discovery((*at, "jwt"), provider.jwt)
     keys = provider.api_keys
     if keys is not None:
         if (keys.header is None) == (keys.query is None):
@@ -32,7 +42,50 @@ def check_provider(name: str, provider: Provider, environ: Mapping[str, str]) ->
             seen.add(key.sha256)
 
 
+def _check_discovery(at: Path, jwt: Jwt) -> Iterator[Finding]:
+    if jwt.jwks_url is not None:
+        yield (*at, "jwks_url"), "jwks_url and discovery are mutually exclusive"
+    if len(jwt.issuer) != 1 or "?" in jwt.issuer[0]:
+        yield (*at, "issuer"), "discovery requires exactly one issuer, which must be a URL without a query"
+        return
+    try:
+        yield from check_https((*at, "issuer"), issuer_url(jwt.issuer[0]), jwt.allow_http)
+    except ValueError as error:
+        yield (*at, "issuer"), str(error)
+
+
+def _check_forward_auth(at: Path, settings: ForwardAuth) -> Iterator[Finding]:
+    if settings.ca_file is not None:
+        if not settings.url.lower().startswith("https:"):
+            yield (*at, "ca_file"), "ca_file requires an https URL"
+        elif problem := find_problem(settings.ca_file):
+            yield (*at, "ca_file"), problem
+    if settings.login_url is None and "return_parameter" in settings.model_fields_set:
+        yield (*at, "return_parameter"), "return_parameter has no effect without login_url"
+
+
+def check_forward_auth_routes(settings: Gateway) -> Iterator[Finding]:
+    """Yield errors for routes that expect more of a forward auth provider than it can supply."""
+    services = {name: each.forward_auth for name, each in settings.auth.providers.items() if each.forward_auth}
+    user_limits = {name for name, limit in settings.rate_limits.items() if "user" in limit.by}
+    for index, route in enumerate(settings.routes):
+        if route.auth is None:
+            continue
+        at, (*others, last) = ("routes", index, "auth"), route.auth.providers
+        if services.keys() & others:
+            yield at, "a forward_auth provider must be the last in the list, because it handles every request"
+        if last not in services:
+            continue
+        if route.auth.scopes:
+            yield (*at, "scopes"), "scopes cannot be combined with forward_auth, which grants none"
+        limits = settings.default_rate_limits if route.rate_limits is None else route.rate_limits
+        by_user = (route.cache and route.cache.per_user) or (route.split and route.split.by == "user")
+        if (by_user or user_limits.intersection(limits)) and not services[last].subject_header:
+            yield at, f"this route distinguishes users, so the provider {last!r} must set forward_auth.subject"
+
+
 def _check_introspection(at: Path, settings: Introspection, environ: Mapping[str, str]) -> Iterator[Finding]:
+    yield from check_https((*at, "url"), settings.url, settings.allow_http)
     if settings.ca_file is not None and (problem := find_problem(settings.ca_file)):
         yield (*at, "ca_file"), problem
     try:
@@ -64,7 +117,7 @@ def check_claim_headers(providers: Mapping[str, Provider]) -> Iterator[Finding]:
         p.api_keys.header.lower().replace("_", "-") for p in providers.values() if p.api_keys and p.api_keys.header
     }
     for name, provider in providers.items():
-        for header in provider.headers:
+        for header in provider.identity_headers:
             if header.lower().replace("_", "-") in key_headers:
                 yield (
                     ("auth", "providers", name, "headers", header),

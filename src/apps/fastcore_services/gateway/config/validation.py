@@ -90,7 +90,9 @@ def check_route_transforms(index: int, route: Route, providers: Mapping[str, Pro
     at = ("routes", index)
     parameters = _path_parameters(route)
     provider_names = route.auth.providers if route.auth else ()
-    claims = {field.lower() for name in provider_names if name in providers for field in providers[name].headers}
+    claims = {
+        field.lower() for name in provider_names if name in providers for field in providers[name].identity_headers
+    }
 
     def placeholder_error(part: Part) -> str | None:
         if part.kind == "param" and part.text not in parameters:

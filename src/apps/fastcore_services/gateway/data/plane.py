@@ -23,8 +23,8 @@ from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.gateway.auth.authenticator import AuthService
-from fastcore_services.gateway.config.listeners import https_redirect_of
 from fastcore_services.gateway.config.ip_filter import filter_table
+from fastcore_services.gateway.config.listeners import https_redirect_of
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import router_of
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics

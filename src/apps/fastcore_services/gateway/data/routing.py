@@ -14,8 +14,8 @@ from fastcore_services.common.config import masking
 from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.health import Retries, failure_status_codes
-from fastcore_services.gateway.config.listeners import allows_http
 from fastcore_services.gateway.config.ip_filter import filter_table
+from fastcore_services.gateway.config.listeners import allows_http
 from fastcore_services.gateway.config.model import Gateway, Rewrite, Route
 from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.config.transforms import edits_of

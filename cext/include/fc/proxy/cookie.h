@@ -1,0 +1,18 @@
+/* Splits the value of a Cookie header (RFC 6265 4.2) as leniently as upstreams do. */
+#ifndef FC_PROXY_COOKIE_H
+#define FC_PROXY_COOKIE_H
+
+#include "fc/base/slice.h"
+
+typedef struct fc_cookie {
+    fc_slice pair;  /* All text between two semicolons. */
+    fc_slice name;  /* The trimmed name, which is empty if the pair has no '='. */
+    fc_slice value; /* The text after '=', unchanged. */
+} fc_cookie;
+
+/* Move the first cookie of `header` to *cookie. Returns false if none is left. */
+bool fc_cookie_next(fc_slice *header, fc_cookie *cookie);
+/* Trim and unquote a cookie's value. Returns a NULL slice if upstreams would disagree about the result. */
+fc_slice fc_cookie_unquote(fc_slice value);
+
+#endif

@@ -1,0 +1,62 @@
+"""Settings for HTTP Basic authentication, and the parser for htpasswd files."""
+
+from collections.abc import Iterator
+from typing import Annotated
+
+from pydantic import AfterValidator, Field, PrivateAttr
+
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.referenced_files import describe_error, read
+from fastcore_services.common.config.yaml_source import Path
+
+
+def _realm(value: str) -> str:
+    if not value.isprintable() or '"' in value or "\\" in value:
+        raise ValueError(f"realm {value!r} must not contain control characters, double quotes or backslashes")
+    return value
+
+
+class BasicAuth(Section):
+    file: str | None = None
+    """An htpasswd file with bcrypt, apr1, MD5-crypt, SHA-crypt or SHA-1 hashes. Every reload reads it again."""
+    users: dict[str, Annotated[str, masking.Secret]] = {}
+    """Password hashes by user name, in addition to those in `file`. `htpasswd -nB NAME` generates one."""
+    realm: Annotated[str, Field(min_length=1, max_length=128), AfterValidator(_realm)] = "Restricted"
+    """The realm in the challenge. Browsers keep one password for each realm."""
+
+    _hashes: dict[str, tuple[str, str]] = PrivateAttr(default_factory=dict)
+    """Maps each user to the cost class of the password hash, and the hash."""
+
+
+def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
+    """Read the users into `settings`, and yield errors. No error quotes a line, which may hold a plain password."""
+    from fastcore_services.gateway.auth.password_hashes import cost_class  # Importing passlib takes 60 ms.
+
+    if settings.file is None and "users" not in settings.model_fields_set:
+        yield at, "basic must have file or users"
+    entries: list[tuple[Path, str, str, str]] = [
+        (("users", user), "", user, hashed) for user, hashed in settings.users.items()
+    ]
+    try:
+        if settings.file is not None:
+            entries += [(("file",), *entry) for entry in _read_htpasswd(settings.file)]
+    except (OSError, ValueError) as error:
+        yield (*at, "file"), describe_error(error)
+    settings._hashes = hashes = {}
+    for key, location, user, hashed in entries:
+        try:
+            if not user or ":" in user or user in hashes:
+                raise ValueError("the user name must be unique and not empty, and must not contain ':'")
+            hashes[user] = cost_class(hashed), hashed
+        except ValueError as error:
+            yield (*at, *key), f"{location}{error}"
+
+
+def _read_htpasswd(file: str) -> Iterator[tuple[str, str, str]]:
+    """Yield (location, user, hash) for each line of the form `user:hash` or `user:hash:comment`."""
+    # An empty file is valid. Otherwise removing the last user would fail the reload, and that user would keep access.
+    for number, line in enumerate(read(file, allow_empty=True).decode("utf-8-sig").split("\n"), 1):
+        if line.strip() and not line.lstrip().startswith("#"):
+            user, _, rest = line.strip().partition(":")
+            yield f"{file}:{number}: ", user, rest.partition(":")[0]

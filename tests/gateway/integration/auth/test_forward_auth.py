@@ -1,0 +1,265 @@
+"""Forward auth against a scripted service and against oauth2-proxy (G32)."""
+
+import base64
+import contextlib
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import requests
+
+from fastcore_services.gateway.config import load_settings
+from tests.support import conda
+from tests.support.gateway.echo import echo_requests, echoed
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import Message, Wire, build_response, get
+from tests.support.issuers import revoke
+from tests.support.ports import free_ports
+from tests.support.upstream import RawUpstream
+from tests.support.waiting import eventually
+
+seen: list[Message] = []
+
+
+def reply_as_scripted(wire: Wire) -> None:
+    """Respond with the bytes in the request's X-Script header."""
+    while True:
+        seen.append(request := wire.read_request())
+        wire.send(base64.b64decode(request["x-script"] or "").replace(b"<large>", b"x" * 100_000))
+        if request["x-close"]:
+            return
+
+
+def script(response: bytes) -> str:
+    return f"X-Script: {base64.b64encode(response).decode()}"
+
+
+def reply(status: int, *lines: str) -> str:
+    return script(build_response(b"text", *lines, status=f"{status} Reason"))
+
+
+@pytest.fixture(scope="module")
+def service() -> Iterator[RawUpstream]:
+    with contextlib.closing(RawUpstream().serve(reply_as_scripted)) as service:
+        yield service
+
+
+@pytest.fixture(scope="module")
+def gateway(start_shared_gateway: Callable[..., Gateway], service: RawUpstream) -> Iterator[Gateway]:
+    url = f"url: 'http://{service.address}/check?a=1'"
+    with contextlib.closing(RawUpstream().serve(echo_requests)) as upstream:
+        yield start_shared_gateway(f"""
+trusted_proxies: [127.0.0.2]
+rate_limits: {{one: {{rate: 1, period: 1h, by: [user]}}}}
+auth:
+  providers:
+    sso:
+      forward_auth: {{{url}, response_headers: [X-Forwarded-Groups, X-User, Authorization], connections: 4}}
+      headers: {{X-Mail: X-Email}}
+    login: {{forward_auth: {{{url}, login_url: 'https://id.test/in?b=2'}}}}
+    hasty: {{forward_auth: {{{url}, timeout: 100ms}}}}
+    keys: {{api_keys: {{query: key, keys: [{{sha256: '{"0" * 64}', subject: a}}]}}}}
+upstreams: {{u: {{targets: ['{upstream.address}']}}}}
+routes:
+- {{path: /, upstream: u, auth: sso, response_headers: {{remove: [X-Internal]}}}}
+- {{path: /open, upstream: u}}
+- {{path: /maybe, upstream: u, auth: {{providers: sso, required: false}}}}
+- {{path: /login, upstream: u, auth: [keys, login]}}
+- {{path: /hasty, upstream: u, auth: hasty}}
+- {{path: /limited, respond: ok, auth: sso, rate_limits: [one]}}
+- {{path: /shared, upstream: u, auth: sso, cache: {{default_ttl: 1h, store_set_cookie: true}}}}
+- {{path: /own, upstream: u, auth: sso, cache: {{default_ttl: 1h, per_user: true}}}}
+""")
+
+
+@pytest.mark.parametrize(("source", "client"), [("127.0.0.1", "127.0.0.1"), ("127.0.0.2", "192.0.2.1")])
+def test_service_sees_request_that_client_cannot_forge(gateway: Gateway, source: str, client: str) -> None:
+    names = "X-Forwarded-Method", "X-Forwarded-Uri", "X-Forwarded-Host", "X-Original-URI", "X_Forwarded_Uri", "X-User"
+    lines = "Host: A.test.", "X-Forwarded-For: 192.0.2.1", "Authorization: own", "Cookie: a=1", "If-None-Match: forged"
+    with gateway.connect(source) as wire:
+        wire.send(get("/x/../%61//b?c=%2F", reply(200), *lines, *(f"{name}: forged" for name in names), method="PUT"))
+        assert wire.read_response().status == 200
+    request = seen[-1]
+    assert request.start == "GET /check?a=1 HTTP/1.1" and "forged" not in str(request.fields)
+    described = [request[f"x-forwarded-{name}"] for name in ("method", "proto", "host", "uri", "for")]
+    assert described == ["PUT", "http", "a.test", "/a/b?c=%2F", client]
+    assert (request["authorization"], request["cookie"]) == ("own", "a=1")
+
+
+@pytest.mark.parametrize("path", ["/public/..%2Fadmin", "/public/..;/admin", "//public/admin"])
+def test_path_that_could_escape_service_rules_is_rejected(gateway: Gateway, path: str) -> None:
+    assert gateway.request(get(path, reply(200))).status == 400
+
+
+@pytest.mark.parametrize("path", ["/a%2Fb.txt", "/.well-known/a..b", "/a//b;v=1.0", "/%C3%A4%20.x?next=/../"])
+def test_unusual_but_harmless_path_is_forwarded_unchanged(gateway: Gateway, path: str) -> None:
+    assert echoed(gateway.request(get(path, reply(200)))).target == path
+
+
+def test_identity_headers_come_only_from_service(gateway: Gateway) -> None:
+    forged = "X-User: forged", "X-Forwarded-Groups: forged", "X-Mail: forged", "Authorization: own"
+    granted = reply(202, "X-User: ann", "X-Email: a@a.test", "Authorization: new", "X-Other: 1")
+    names = "x-user", "x-mail", "authorization", "x-forwarded-groups", "x-other"
+    with gateway.connect("127.0.0.2") as wire:
+        for path, expected in ("/", ["ann", "a@a.test", "new"]), ("/open", [None, None, "own"]):
+            wire.send(get(path, granted, *forged))
+            request = echoed(wire.read_response())
+            assert [request[name] for name in names] == [*expected, None, None]
+
+
+@pytest.mark.parametrize("status", [302, 401, 403, 429])
+def test_denial_is_relayed(gateway: Gateway, status: int) -> None:
+    lines = "Location: /in", "Set-Cookie: a=1", "Set-Cookie: b=2", "WWW-Authenticate: Negotiate"
+    with gateway.connect() as wire:
+        for method, body in ("HEAD", b""), ("GET", b"text"):
+            wire.send(get("/", reply(status, *lines, "X-Internal: 1"), method=method))
+            response = wire.read_response(method)
+            assert (response.status, response.body, response["x-internal"]) == (status, body, None)
+            assert {*lines, "Cache-Control: no-store"} <= set(map(": ".join, response.fields))
+
+
+def test_oversized_denial_body_is_dropped(gateway: Gateway) -> None:
+    response = gateway.request(get("/", script(b"HTTP/1.1 403 No\r\nContent-Length: 100000\r\n\r\n<large>")))
+    assert (response.status, response.body) == (403, b"")
+
+
+def test_401_redirects_to_login_url_with_return_address(gateway: Gateway) -> None:
+    response = gateway.request(get("/login/a?b=%20&c", reply(401, "Set-Cookie: a="), "X-Forwarded-Host: evil.test"))
+    assert (response.status, response["set-cookie"]) == (302, "a=")
+    assert response["location"] == "https://id.test/in?b=2&rd=http%3A%2F%2Fa.test%2Flogin%2Fa%3Fb%3D%2520%26c"
+    assert gateway.request(get("/login", reply(403))).status == 403
+    assert gateway.request(get("/login?key=wrong", reply(401))).status == 401
+    assert "wrong" not in str(seen[-1])
+
+
+def test_optional_auth_admits_only_clients_that_are_not_logged_in(gateway: Gateway) -> None:
+    assert echoed(gateway.request(get("/maybe", reply(401, "X-User: ann"))))["x-user"] is None
+    assert [gateway.request(get("/maybe", reply(status))).status for status in (403, 500)] == [403, 503]
+
+
+def test_broken_service_fails_closed(gateway: Gateway) -> None:
+    broken = script(b""), script(b"junk\r\n"), script(build_response()[:-1]), reply(200, "X-User: a\x01b")
+    for line in *broken, script(b"HTTP/1.1 200 OK\r\nX-User: an"), reply(500), reply(101), reply(200, "no colon"):
+        assert gateway.request(get("/", line, "X-Close: 1")).status == 503, line
+    assert gateway.request(get("/hasty")).status == 503
+    gateway.wait_log("auth provider hasty: forward auth failed")
+
+
+def test_every_request_is_checked_over_pooled_connections(gateway: Gateway, service: RawUpstream) -> None:
+    assert gateway.request(get("/", reply(200), "X-Close: 1")).status == 200
+    connections, checks = len(service.wires), len(seen)
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(gateway.connect()) for _ in range(40)]
+        for number, client in enumerate(clients):
+            client.send(get("/", reply(200, f"X-User: {number % 2}")))
+        assert [echoed(client.read_response())["x-user"] for client in clients] == ["0", "1"] * 20
+    assert len(seen) == checks + 40 and len(service.wires) <= connections + 4
+
+
+def test_surplus_response_is_not_used_for_next_request(gateway: Gateway, service: RawUpstream) -> None:
+    assert gateway.request(get("/", reply(200), "X-Mark: surplus")).status == 200
+    next(wire for wire in service.wires if b"surplus" in wire.received).send(build_response())
+    assert gateway.request(get("/", reply(403))).status == 403
+
+
+def test_upload_is_checked_before_it_is_read(gateway: Gateway) -> None:
+    response = gateway.request(get("/", reply(403), "Content-Length: 9", "Expect: 100-continue", method="POST"))
+    assert (response.status, response.interim, seen[-1]["content-length"]) == (403, [], None)
+    assert gateway.request(get("/", reply(200), "Content-Length: 300000", method="POST") + bytes(300_000)).status == 200
+
+
+def test_websocket_is_checked_and_gets_refreshed_cookie(gateway: Gateway) -> None:
+    upgrade = "Connection: Upgrade", "Upgrade: websocket"
+    assert gateway.request(get("/", reply(401), *upgrade)).status == 401
+    with gateway.connect() as wire:
+        wire.send(get("/", reply(200, "Set-Cookie: s=1"), *upgrade) + b"ping")
+        response = wire.read_response()
+        assert (response.status, response["set-cookie"], wire.read(4)) == (101, "s=1", b"ping")
+
+
+def test_cache_hit_is_checked_and_gets_only_its_own_cookie(gateway: Gateway) -> None:
+    bodies = set()
+    for cookies in ["s=ann"], [], ["s=" + "b" * 4000, "t=" + "b" * 4000]:
+        granted = reply(200, *(f"Set-Cookie: {each}" for each in cookies))
+        response = gateway.request(get("/shared/public", granted, "X-Reply: Cache-Control: public, max-age=600"))
+        assert response.fields.all("set-cookie") == cookies
+        bodies.add(response.body)
+    assert len(bodies) == 1
+    assert gateway.request(get("/shared/public", reply(401))).status == 401
+
+
+def test_subject_separates_users_in_cache_limits_and_revocations(gateway: Gateway) -> None:
+    def send(path: str, *users: str) -> list[Message]:
+        return [gateway.request(get(path, reply(200, f"X-User: {user}"))) for user in users]
+
+    assert [echoed(each)["x-user"] for each in send("/shared", "ann", "bob")] == ["ann", "bob"]
+    bodies = [each.body for each in send("/own", "ann", "bob", "ann", "", "")]
+    assert list(map(bodies.index, bodies)) == [0, 1, 0, 3, 4]
+    assert [each.status for each in send("/limited", "ann", "bob", "ann")] == [200, 200, 429]
+    revoke(gateway, sub="eve")
+    assert [each.status for each in send("/", "ann", "eve")] == [200, 401]
+
+
+def test_http2_client_gets_denial_and_grpc_client_gets_status(gateway: Gateway) -> None:
+    command = ["curl", "-si", "--http2-prior-knowledge", "-H", reply(401), f"http://127.0.0.1:{gateway.port}/login"]
+    assert subprocess.check_output(command).startswith(b"HTTP/2 302")
+    assert b"grpc-status: 16" in subprocess.check_output([*command, "-XPOST", "-H", "Content-Type: application/grpc"])
+
+
+@pytest.mark.parametrize(
+    ("route", "message"),
+    [
+        ("auth: [sso, staff]", "must be the last"),
+        ("auth: {providers: sso, scopes: a}", "grants none"),
+        ("auth: sso, cache: {per_user: true}", "must set forward_auth.subject"),
+        ("auth: sso, rate_limits: one", "must set forward_auth.subject"),
+    ],
+)
+def test_route_that_cannot_work_is_rejected(route: str, message: str) -> None:
+    text = """
+auth: {providers: {sso: {forward_auth: {url: 'http://a', response_headers: X-User-Role}}, staff: {basic: {users: {}}}}}
+rate_limits: {one: {rate: 1, by: user}}
+upstreams: {u: {targets: 'a:1'}}
+"""
+    (problem,) = load_settings("g.yaml", text=f"{text}routes: [{{path: /, upstream: u, {route}}}]", environ={}).problems
+    assert message in str(problem)
+
+
+@pytest.fixture
+def oauth2_proxy(tmp_path: Path) -> Iterator[str]:
+    """Yield the address of an oauth2-proxy at which ann can log in with the password "secret"."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    subprocess.run(["htpasswd", "-cbB", tmp_path / "users", "ann", "secret"], check=True)
+    options = f"""--http-address={address} --htpasswd-file={tmp_path}/users --set-xauthrequest --reverse-proxy
+        --provider=github --client-id=a --client-secret=a --cookie-secret={"a" * 32} --cookie-secure=false"""
+    with subprocess.Popen([conda.program("oauth2-proxy", "7.15"), *options.split()]) as process:
+        yield address
+        process.kill()
+
+
+@pytest.mark.full
+def test_login_and_logout_through_oauth2_proxy(
+    start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], oauth2_proxy: str
+) -> None:
+    gateway = start_gateway(f"""
+auth:
+  providers:
+    sso:
+      forward_auth:
+        url: http://{oauth2_proxy}/oauth2/auth
+        response_headers: [X-Auth-Request-User]
+        login_url: /oauth2/sign_in
+upstreams: {{app: {{targets: ['{make_upstream().serve(echo_requests).address}']}}, sso: {{targets: ['{oauth2_proxy}']}}}}
+routes: [{{path: /oauth2, upstream: sso}}, {{path: /, upstream: app, auth: sso}}]
+""")
+    eventually(lambda: gateway.request(get("/")).status == 302)
+    site = f"http://127.0.0.1:{gateway.port}"
+    with requests.Session() as browser:
+        browser.trust_env = False
+        assert 'name="rd" value="/page?a=1&amp;b=2"' in browser.get(f"{site}/page?a=1&b=2").text
+        form = {"username": "ann", "password": "secret", "rd": "/page?a=1&b=2"}
+        start, headers = browser.post(f"{site}/oauth2/sign_in", form).json()
+        assert (start, dict(headers)["X-Auth-Request-User"]) == ("GET /page?a=1&b=2 HTTP/1.1", "ann")
+        browser.get(f"{site}/oauth2/sign_out")
+        assert browser.get(f"{site}/page", allow_redirects=False).status_code == 302

@@ -1,0 +1,144 @@
+"""Tokens in cookies and queries, large claims, tokens without an issuer (G30), and OIDC discovery (G32)."""
+
+import contextlib
+import uuid
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.gateway.echo import echo_requests, echoed
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import get
+from tests.support.issuers import Issuer, bearer, make_token, revoke
+from tests.support.upstream import RawUpstream
+from tests.support.waiting import eventually
+
+
+@pytest.fixture(scope="module")
+def issuer() -> Iterator[Issuer]:
+    with contextlib.closing(Issuer()) as issuer:
+        yield issuer
+
+
+@pytest.fixture(scope="module")
+def gateway(start_shared_gateway: Callable[..., Gateway], issuer: Issuer) -> Iterator[Gateway]:
+    jwt = f"{{issuer: [], audience: api, jwks_url: '{issuer.url}', cookie: t, query: t}}"
+    with contextlib.closing(RawUpstream().serve(echo_requests)) as upstream:
+        yield start_shared_gateway(f"""
+access_log: '-'
+auth:
+  providers:
+    main: {{jwt: {jwt}, headers: {{X-User: sub, X-Groups: groups}}}}
+    kept: {{jwt: {jwt}, forward: true}}
+    opaque: {{introspection: {{url: '{issuer.url}', client_id: a, client_secret_env: PATH, cookie: t, query: t}}}}
+upstreams: {{u: {{targets: ['{upstream.address}']}}}}
+routes:
+- {{path: /main, upstream: u, auth: main}}
+- {{path: /kept, upstream: u, auth: kept}}
+- {{path: /opaque, upstream: u, auth: opaque}}
+- {{path: /cached, upstream: u, auth: main, cache: {{default_ttl: 1h, ignore_cookies: true}}}}
+- {{path: /moved, redirect: /new, auth: kept}}
+- {{path: /files, static: '{Path(__file__).parents[1]}', auth: main}}
+- {{path: /slash/, upstream: u, auth: main}}
+- {{path: /edit, upstream: u, auth: main, request_headers: {{rename: {{Cookie: C}}, set: {{Q: '{{request.query}}'}}}}}}
+- {{path: /, upstream: u}}
+""")
+
+
+@pytest.mark.parametrize("count", [60, 280])
+def test_long_group_list_is_forwarded_and_cached(gateway: Gateway, count: int) -> None:
+    groups = [str(uuid.UUID(int=number)) for number in range(count)]
+    request, hits = get("/main", bearer(make_token(groups=groups))), gateway.metrics()["auth_cache_hits_total"]
+    for _ in range(2):
+        assert echoed(gateway.request(request))["x-groups"] == ",".join(groups)
+    assert gateway.metrics()["auth_cache_hits_total"] == hits + 1
+
+
+def test_oversized_claim_is_reported_as_too_large(gateway: Gateway) -> None:
+    assert "too large" in gateway.request(get("/main", bearer(make_token(groups="%" * 6000)))).problem["detail"]
+
+
+def test_token_without_issuer_is_accepted_if_issuer_list_is_empty(gateway: Gateway) -> None:
+    assert gateway.request(get("/main", bearer(make_token(iss=None)))).status == 200
+
+
+@pytest.mark.parametrize(
+    ("sent", "left"),
+    [("t=@", None), ("t=@; a=1", "a=1"), ("a=1; t=@", "a=1"), ('a; t = "@" ; tt=2', "a; tt=2")],
+)
+def test_token_cookie_is_removed_unless_forwarded(gateway: Gateway, sent: str, left: str | None) -> None:
+    cookies = sent.replace("@", make_token())
+    for path, name, expected in ("/main", "cookie", left), ("/edit", "c", left), ("/kept", "cookie", cookies):
+        assert echoed(gateway.request(get(path, f"Cookie: {cookies}")))[name] == expected
+
+
+@pytest.mark.parametrize("name", ["t", "%74"])
+def test_query_token_is_not_forwarded_logged_or_redirected(gateway: Gateway, name: str) -> None:
+    query = f"?a=1&{name}={make_token()}&b=%20"
+    assert echoed(gateway.request(get(f"/main/q{query}"))).target == "/main/q?a=1&b=%20"
+    assert gateway.access_of("/main/q")["query"] == f"a=1&{name}=***&b=%20"
+    assert echoed(gateway.request(get(f"/edit{query}")))["q"] == "a=1&b=%20"
+    assert echoed(gateway.request(get(f"/kept{query}"))).target == f"/kept{query}"
+    assert gateway.request(get(f"/moved{query}"))["location"] == "/new?a=1&b=%20"
+    assert gateway.request(get(f"/slash{query}"))["location"] == "/slash/?a=1&b=%20"
+    assert gateway.request(get(f"/files{query}"))["location"] == "/files/?a=1&b=%20"
+
+
+@pytest.mark.parametrize(
+    ("target", "lines", "status"),
+    [
+        ("/main?t=@&%74=x", [], 400),
+        ("/main?t=x", [bearer("@")], 400),
+        ("/main?t=%0a", [], 400),
+        ("/main", ["Cookie: t=@", "Cookie: t=x"], 400),
+        ("/main", ["Cookie: t=; t=@"], 400),
+        ("/main", ["Cookie: %74=@"], 400),
+        ("/main", ["Cookie: t="], 401),
+        ("/main", ["Cookie: t=@", bearer("x")], 401),
+        ("/main", ["Cookie: t=x", bearer("@")], 200),
+        ("/kept", ["Cookie: t=x", bearer("@")], 400),
+        ("/kept?t=@", ["Cookie: t=@", bearer("@")], 200),
+    ],
+)
+def test_conflicting_tokens_never_reach_upstream(gateway: Gateway, target: str, lines: list[str], status: int) -> None:
+    assert gateway.request(get(target, *lines).replace(b"@", make_token().encode())).status == status
+
+
+def test_encoded_token_is_decoded_for_introspection_and_revocation(gateway: Gateway, issuer: Issuer) -> None:
+    spellings = get("/opaque?t=a%2Bb%2F%3D"), get("/opaque", "Cookie: t=%61+b/=")
+    assert [gateway.request(each).status for each in spellings] == [200, 200]
+    assert [form.split(b"&")[0] for _, form in issuer.introspection_requests] == [b"token=a%2Bb%2F%3D"]
+    revoke(gateway, token="a+b/=")
+    assert [gateway.request(each).status for each in spellings] == [401, 401]
+
+
+@pytest.mark.parametrize(
+    ("control", "vary"), [("max-age=60", "Accept"), ("s-maxage=60", "Authorization"), ("s-maxage=60", "Cookie")]
+)
+def test_cookie_users_do_not_share_cached_responses(gateway: Gateway, control: str, vary: str) -> None:
+    for user in "ann", "bob":
+        lines = f"Cookie: t={make_token(sub=user)}", f"X-Reply: Cache-Control: {control}", f"X-Reply: Vary: {vary}"
+        assert echoed(gateway.request(get(f"/cached/{vary}", *lines)))["x-user"] == user
+
+
+def test_discovery_recovers_once_issuer_serves_trustworthy_metadata(start_gateway: Callable[..., Gateway]) -> None:
+    with contextlib.closing(Issuer()) as issuer:
+        issuer.mode, good = "fail", issuer.metadata
+        gateway = start_gateway(f"""
+auth: {{providers: {{p: {{jwt: {{issuer: '{good["issuer"]}', discovery: true, audience: api, jwks_interval: 50ms}}}}}}}}
+routes: [{{path: /, respond: ok, auth: p}}]
+""")
+        request = get("/", bearer(make_token(iss=good["issuer"])))
+        assert gateway.request(request).status == 503
+        for change, error in [
+            ({"issuer": "https://other.test"}, "discovered issuer must be"),
+            ({"jwks_uri": "http://other.test/keys"}, "must use https"),
+            ({"jwks_uri": "file:///etc/passwd"}, "must have the form"),
+        ]:
+            issuer.metadata, issuer.mode = good | change, "ok"
+            eventually(lambda error=error: error in str(gateway.get("/auth")[1]))
+            assert gateway.request(request).status == 503
+        issuer.metadata = good
+        eventually(lambda: gateway.request(request).status == 200)
+        assert gateway.request(get("/", bearer(make_token()))).status == 401
