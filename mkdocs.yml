@@ -85,6 +85,7 @@ nav:
           - gateway/transformations.md
           - gateway/json-transforms.md
           - gateway/hooks.md
+          - gateway/redis.md
           - gateway/reload.md
           - gateway/admin.md
           - gateway/monitoring.md
@@ -190,6 +191,7 @@ nav:
       - security.md
       - tls.md
       - secrets.md
+      - redis.md
       - limits.md
   - Development:
       - contributing.md

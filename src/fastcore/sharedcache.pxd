@@ -38,6 +38,7 @@ cdef extern from "fc/shm/cache.h" nogil:
 
     ctypedef struct fc_cache_stamp:
         uint64_t epoch
+        uint64_t generation
         uint32_t len
         uint64_t *tags
 

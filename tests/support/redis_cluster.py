@@ -13,19 +13,21 @@ SLOTS = 16384
 class RedisCluster:
     """Starts on construction, with the hash slots spread evenly over the nodes."""
 
-    def __init__(self, directory: Path, nodes: int = 2):
+    def __init__(self, directory: Path, nodes: int = 2, settings: dict[str, str] | None = None):
         self.nodes: list[RedisServer] = []
         for number in range(nodes):
             node_directory = directory / f"node-{number}"
             node_directory.mkdir()
             (bus,) = free_ports(1)
-            self.nodes.append(RedisServer(node_directory, {"cluster-enabled": "yes", "cluster-port": str(bus)}))
+            self.nodes.append(
+                RedisServer(node_directory, {"cluster-enabled": "yes", "cluster-port": str(bus), **(settings or {})})
+            )
             client = self.nodes[-1].client()
             client.execute_command(
                 "CLUSTER", "ADDSLOTSRANGE", number * SLOTS // nodes, (number + 1) * SLOTS // nodes - 1
             )
             if number:
-                self.nodes[0].client().execute_command("CLUSTER", "MEET", "127.0.0.1", self.nodes[-1].port, bus)
+                self.nodes[0].client().execute_command("CLUSTER", "MEET", "127.0.0.1", self.nodes[-1].public_port, bus)
         for node in self.nodes:
             client = node.client(decode_responses=True)
             eventually(

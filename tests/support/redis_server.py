@@ -20,18 +20,23 @@ class RedisServer:
     Contexts entered into `clients` are closed with the server.
 
     Args:
-        settings: Additional redis.conf settings.
+        settings: Additional redis.conf settings. With a certificate, `public_port` is an additional TLS port.
+        sentinel: Run as a Sentinel with this configuration.
     """
 
-    def __init__(self, directory: Path, settings: Mapping[str, str] = MappingProxyType({})) -> None:
+    def __init__(self, directory: Path, settings: Mapping[str, str] = MappingProxyType({}), sentinel: str = "") -> None:
         command = shutil.which("redis-server")
         assert command, "redis-server is not installed; run tools/system-packages test"
-        self.command = command
+        self.command = [command]
+        if sentinel:
+            (directory / "sentinel.conf").write_text(sentinel)
+            self.command += [str(directory / "sentinel.conf"), "--sentinel"]
         self.directory = directory
         self.settings = settings
         self.clients = contextlib.ExitStack()
         for attempt in range(5):
             (self.port,) = free_ports(1)
+            (self.public_port,) = free_ports(1) if "tls-cert-file" in settings else (self.port,)
             if self._run():
                 break
             assert attempt < 4, f"redis-server failed to start: {(directory / 'redis.log').read_text()[-2000:]}"
@@ -39,10 +44,12 @@ class RedisServer:
 
     def _run(self) -> bool:
         defaults = {"port": self.port, "bind": "127.0.0.1", "save": "", "dir": self.directory, "logfile": "redis.log"}
+        if self.public_port != self.port:
+            defaults["tls-port"] = self.public_port
         arguments = [
             str(word) for name, value in {**defaults, **self.settings}.items() for word in (f"--{name}", value)
         ]
-        self.process = subprocess.Popen([self.command, *arguments])
+        self.process = subprocess.Popen([*self.command, *arguments])
         with redis.Redis(port=self.port, socket_timeout=5) as client:
             deadline = time.monotonic() + 20
             while self.process.poll() is None and time.monotonic() < deadline:

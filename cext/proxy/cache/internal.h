@@ -35,9 +35,11 @@
 #define CACHED_FIELDS_MAX 256
 
 static inline fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
+static inline fc_slice tag_slice(const fc_purge_tag *tag) { return (fc_slice){(const char *)tag, sizeof *tag}; }
 
 enum cached_kind { CACHED_RESPONSE = 1, CACHED_VARIES, CACHED_PASS };
 
+/* Other machines can supply this struct, so read_metadata in peers.c must validate every offset and bool. */
 typedef struct cached_head {
     uint64_t stored_ns;    /* Monotonic time at which the response was stored. Its age was then `initial_age`. */
     int64_t last_modified; /* Unix time, or -1 if absent. */
@@ -75,6 +77,7 @@ typedef struct cached_context {
     fc_cache_put put;
     uint64_t claimed_until; /* When this request's claim on `key` expires, or 0 if it has none. */
     struct fc_exchange *exchange;
+    struct cached_sharing *sharing; /* NULL unless the request missed a cache that is shared with other machines. */
     bool found, validating, storing, hit, waited, unsafe, renewed;
     bool bypass;         /* The response is not stored, because another request is revalidating the entry. */
     bool withdrawn;      /* The upstream no longer allows storing the entry. It is deleted when the exchange ends. */
@@ -145,8 +148,22 @@ void cached_variant_key(struct fc_exchange *ex, fc_slice names);
 bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
 /* Add the values of the response's Cache-Tag headers to `stamp`, so that it can be purged by tag. Returns NULL on
  * success, or the reason for failure: "tag-encoding" or "too-many-tags". */
-const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
+const char *cached_stamp_response(const struct fc_exchange *ex, fc_cache_stamp *stamp, const char *base,
                                   const fc_http1_head *head);
+
+/* --- peers.c: other machines -------------------------------------------------------------------------------------- */
+
+/* Record a purge for other machines. Call this before applying it. */
+void cached_share_purge(fc_proxy *proxy, const fc_purge_record *record);
+/* Request the entry ex->cache->key from other machines. If this returns true, the request waits for its cache timer. */
+bool cached_await_peers(struct fc_exchange *ex);
+/* Record which shared purges precede the upstream request. */
+void cached_note_position(struct fc_exchange *ex);
+/* Record tag number `index` of the response being stored. REQUIRES, like the next two: ex->cache->sharing is set. */
+void cached_note_tag(const struct fc_exchange *ex, uint32_t index, const fc_purge_tag *tag);
+/* Offer the entry that the request has just stored to other machines. */
+void cached_share_entry(struct fc_exchange *ex);
+void cached_sharing_end(struct fc_exchange *ex);
 
 /* --- body.c: private copies of bodies ----------------------------------------------------------------------------- */
 

@@ -129,17 +129,17 @@ bool cached_primary_key(fc_exchange *ex)
             put_origin_headers(&out, use->forwarded_base, use->forwarded);
         }
     }
-    fc_hash128(&proxy_of(req)->cache->options.key, buffer, fc_text_len(&out), use->primary);
+    fc_hash128(&proxy_of(req)->cache_secret, buffer, fc_text_len(&out), use->primary);
     return !out.overflow;
 }
 
 /* Hash `text` into the running 128-bit hash `sum`. `kind` is a domain separator, so that the same text in another role
  * hashes differently. */
-static void mix(const fc_cache *cache, uint64_t sum[2], uint64_t kind, fc_slice text)
+static void mix(const fc_proxy *proxy, uint64_t sum[2], uint64_t kind, fc_slice text)
 {
     uint64_t words[5] = {sum[0], sum[1], kind};
-    fc_hash128(&cache->options.key, text.p, text.n, &words[3]);
-    fc_hash128(&cache->options.key, words, sizeof words, sum);
+    fc_hash128(&proxy->cache_secret, text.p, text.n, &words[3]);
+    fc_hash128(&proxy->cache_secret, words, sizeof words, sum);
 }
 
 /* Hash the value of each header named `wanted` into the cache key, and return whether there was one. `kind` is hashed
@@ -154,7 +154,7 @@ static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const f
             continue;
         /* Some upstreams treat the header X_Name as X-Name and others ignore it, so the two spellings must give
          * different cache keys. */
-        mix(proxy_of(ex->req)->cache, ex->cache->key, kind + !fc_slice_equal_nocase(name, wanted),
+        mix(proxy_of(ex->req), ex->cache->key, kind + !fc_slice_equal_nocase(name, wanted),
             fc_slice_at(base, head->fields[i].value));
         found = true;
     }
@@ -208,7 +208,7 @@ void cached_variant_key(fc_exchange *ex, fc_slice names)
 {
     cached_context *use = ex->cache;
     memcpy(use->key, use->primary, sizeof use->key);
-    mix(proxy_of(ex->req)->cache, use->key, 0, names);
+    mix(proxy_of(ex->req), use->key, 0, names);
     for (uint64_t kind = 4; names.n; kind += 4) {
         fc_slice name = take_member(&names, "\n");
         bool forwarded = mix_header(ex, kind, use->forwarded_base, use->forwarded, name);
@@ -293,43 +293,44 @@ static bool canonical_url(const fc_route_table *table, url_parts parts, canonica
 
 /* --- tags --------------------------------------------------------------------------------------------------------- */
 
-typedef struct tag {
-    uint64_t words[3];
-} tag;
-
-static fc_slice make_tag(const fc_cache *cache, fc_purge kind, fc_slice text, tag *buffer)
+/* The hash key is public, so that all machines compute the same tags. A collision would only purge too much. */
+static fc_purge_tag make_tag(fc_purge kind, fc_slice text)
 {
-    buffer->words[0] = kind;
-    fc_hash128(&cache->options.key, text.p, text.n, &buffer->words[1]);
-    return (fc_slice){(const char *)buffer->words, sizeof buffer->words};
+    fc_purge_tag tag = {{kind}};
+    fc_hash128(&(fc_hash_key){0, 0}, text.p, text.n, &tag.words[1]);
+    return tag;
 }
 
-static bool add_tag(const fc_cache *cache, fc_cache_stamp *stamp, fc_purge kind, fc_slice text)
+static bool add_tag(const fc_exchange *ex, fc_cache_stamp *stamp, fc_purge kind, fc_slice text)
 {
-    tag buffer;
-    return fc_cache_stamp_tag(cache, stamp, make_tag(cache, kind, text, &buffer)) == 0;
+    fc_purge_tag tag = make_tag(kind, text);
+    if (fc_cache_stamp_tag(proxy_of(ex->req)->cache, stamp, tag_slice(&tag)) != 0)
+        return false;
+    if (ex->cache->sharing)
+        cached_note_tag(ex, stamp->len - 1, &tag);
+    return true;
 }
 
-static void invalidate_tag(fc_cache *cache, fc_purge kind, fc_slice text, bool soft)
+static void invalidate_tag(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
 {
-    tag buffer;
-    fc_cache_invalidate(cache, make_tag(cache, kind, text, &buffer), soft);
+    fc_purge_record record = {soft ? FC_PURGE_RECORD_SOFT : FC_PURGE_RECORD_HARD, make_tag(kind, text)};
+    cached_share_purge(proxy, &record);
+    fc_cache_invalidate(proxy->cache, tag_slice(&record.tag), soft);
 }
 
 /* Add tags to `stamp` so that the response can be purged by its URL or by any path prefix that ends with '/'. Returns
  * false if the URL is malformed or exceeds a limit. */
 static bool add_url_tags(const fc_exchange *ex, fc_cache_stamp *stamp, url_parts parts)
 {
-    const fc_cache *cache = proxy_of(ex->req)->cache;
     canonical url;
     if (!canonical_url(ex->table, parts, &url))
         return false;
     uint32_t depth = 0;
     for (size_t i = url.path_at; i < url.query_at; i++)
         if (url.text[i] == '/' &&
-            (++depth > CACHED_DEPTH_MAX || !add_tag(cache, stamp, FC_PURGE_PREFIX, (fc_slice){url.text, i + 1})))
+            (++depth > CACHED_DEPTH_MAX || !add_tag(ex, stamp, FC_PURGE_PREFIX, (fc_slice){url.text, i + 1})))
             return false;
-    return add_tag(cache, stamp, FC_PURGE_URL, (fc_slice){url.text, url.len});
+    return add_tag(ex, stamp, FC_PURGE_URL, (fc_slice){url.text, url.len});
 }
 
 bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
@@ -361,7 +362,7 @@ static bool is_purgeable(fc_slice name)
            !fc_slice_starts_with_nocase(name, "=?");
 }
 
-const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
+const char *cached_stamp_response(const fc_exchange *ex, fc_cache_stamp *stamp, const char *base,
                                   const fc_http1_head *head)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
@@ -371,7 +372,7 @@ const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, 
             fc_slice name = take_member(&list, ",");
             if (!is_purgeable(name))
                 return "tag-encoding";
-            if (name.n && !add_tag(cache, stamp, FC_PURGE_TAG, name))
+            if (name.n && !add_tag(ex, stamp, FC_PURGE_TAG, name))
                 return "too-many-tags";
         }
     }
@@ -382,12 +383,17 @@ const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, 
 
 bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
 {
+    if (kind == FC_PURGE_ALL) {
+        cached_share_purge(proxy, &(fc_purge_record){.kind = FC_PURGE_RECORD_ALL});
+        fc_cache_clear(proxy->cache);
+        return true;
+    }
     if (kind == FC_PURGE_TAG) {
         bool any = false;
         while (text.n) {
             fc_slice name = take_member(&text, ",");
             if (name.n)
-                invalidate_tag(proxy->cache, kind, name, soft);
+                invalidate_tag(proxy, kind, name, soft);
             any |= name.n > 0;
         }
         return any;
@@ -400,7 +406,7 @@ bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
         return false;
     if (kind == FC_PURGE_PREFIX && (url.len != url.query_at || url.text[url.len - 1] != '/'))
         return false;
-    invalidate_tag(proxy->cache, kind, (fc_slice){url.text, url.len}, soft);
+    invalidate_tag(proxy, kind, (fc_slice){url.text, url.len}, soft);
     return true;
 }
 
@@ -427,7 +433,7 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
     canonical url;
     if (canonical_url(ex->table, parts, &url) && url.path_at == origin->path_at &&
         memcmp(url.text, origin->text, url.path_at) == 0)
-        invalidate_tag(proxy_of(ex->req)->cache, FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
+        invalidate_tag(proxy_of(ex->req), FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
 }
 
 void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1_head *head)
@@ -442,7 +448,7 @@ void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1
     canonical url;
     if (!canonical_url(ex->table, request, &url))
         return;
-    invalidate_tag(proxy_of(ex->req)->cache, FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
+    invalidate_tag(proxy_of(ex->req), FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
     for (uint32_t i = 0; head && i < head->fields_len; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
         if (value.n && (fc_slice_is_nocase(name, "Location") || fc_slice_is_nocase(name, "Content-Location")))

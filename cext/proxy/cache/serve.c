@@ -27,6 +27,8 @@ void exchange_cache_end(fc_exchange *ex)
     cached_context *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
     fc_loop_timer_cancel(exchange_loop(ex), &use->timer);
+    if (use->sharing)
+        cached_sharing_end(ex);
     if (use->storing)
         fc_cache_put_abort(cache, &use->put);
     if (use->withdrawn && cached_entry_exists(ex))
@@ -368,6 +370,8 @@ static enum lookup_result fetch(fc_exchange *ex, const char *why)
 {
     cached_context *use = ex->cache;
     fc_loop *loop = exchange_loop(ex);
+    if (cached_await_peers(ex))
+        return CACHE_WAITING;
     if (!may_claim(ex) || (use->wait_until_ns && now_ns(ex) >= use->wait_until_ns))
         return forward_to_origin(ex, why);
     uint64_t wait_ns = ex->route->cache->wait_ms * FC_NS_PER_MS;
@@ -447,6 +451,8 @@ static enum lookup_result miss(fc_exchange *ex, bool coalesce)
     const char *why = memcmp(use->key, use->primary, sizeof use->key) ? "vary-miss" : "uri-miss";
     use->found = use->validating = false;
     if (only_if_cached(ex)) {
+        if (cached_await_peers(ex))
+            return CACHE_WAITING;
         proxy_send_error(ex, PROBLEM_NOT_CACHED,
                          "the request specifies only-if-cached, but no usable response is cached", NULL);
         return CACHE_HANDLED;
@@ -461,6 +467,7 @@ void cached_prepare_fetch(fc_exchange *ex)
     fc_cache_stamp_now(proxy_of(ex->req)->cache, &stamp);
     ex->cache->epoch = stamp.epoch;
     ex->cache->generation = stamp.generation;
+    cached_note_position(ex);
     cached_set_validators(ex);
 }
 

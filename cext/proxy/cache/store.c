@@ -174,7 +174,7 @@ static const char *begin(fc_exchange *ex, const char *base, const fc_http1_head 
         return "url";
     if (info->vary_len && !set_vary(ex, info, &stamp))
         return "vary";
-    const char *refused = cached_stamp_response(proxy_of(ex->req)->cache, &stamp, base, head);
+    const char *refused = cached_stamp_response(ex, &stamp, base, head);
     if (refused)
         return refused;
     memcpy(&h, text->data, sizeof h);
@@ -222,6 +222,8 @@ void exchange_cache_commit(fc_exchange *ex)
     } else if (fc_cache_put_commit(proxy_of(ex->req)->cache, &use->put, exchange_loop(ex)->now_ns) == 1) {
         use->claimed_until = 0;
         count(proxy_of(ex->req), FC_CELL_CACHE_STORED, 1);
+        if (use->sharing)
+            cached_share_entry(ex);
     }
 }
 

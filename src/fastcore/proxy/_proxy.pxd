@@ -10,7 +10,7 @@ from fastcore.proxy.resilience cimport (
     fc_health_cell, fc_health_settings, fc_health_table, fc_status_set, fc_upstream_health,
 )
 from fastcore.proxy.router cimport fc_router, fc_router_scratch
-from fastcore.sharedcache cimport fc_cache
+from fastcore.sharedcache cimport fc_cache, fc_cache_stamp, fc_cache_stamp_now
 from fastcore.proxy.spans cimport fc_records
 from fastcore._internal.cnet cimport (
     fc_h2_settings, fc_http1_limits, fc_http_server, fc_http_server_drain, fc_http_server_listen, fc_http_settings,
@@ -192,6 +192,33 @@ cdef extern from "fc/proxy/edit.h" nogil:
         fc_slice type, body
         fc_value location
 
+
+cdef extern from "fc/proxy/cache_peers.h" nogil:
+    ctypedef struct fc_purge_tag:
+        pass
+    ctypedef struct fc_purge_record:
+        uint64_t kind
+        fc_purge_tag tag
+    ctypedef struct fc_purge_outbox:
+        pass
+    ctypedef struct fc_peer_position:
+        char epoch[16]
+        uint64_t sequence
+    ctypedef struct fc_peer_entry:
+        fc_slice key, meta, body
+        const fc_purge_tag *tags
+        uint32_t tags_len, kind
+        uint64_t age_ns, ttl_ns, keep_ns
+    ctypedef struct fc_cache_peers:
+        fc_purge_outbox *outbox
+        int (*on_miss)(void *owner, uint64_t ticket, fc_slice key) noexcept
+        void (*on_store)(void *owner, const fc_peer_entry *entry, const fc_peer_position *position) noexcept
+        void *owner
+        uint32_t wait_ms, body_max
+        fc_peer_position position
+    uint64_t fc_purge_outbox_end(const fc_purge_outbox *outbox)
+    int fc_purge_outbox_read(const fc_purge_outbox *outbox, uint64_t number, fc_purge_record *out)
+    void fc_cache_peers_resume(fc_cache_peers *peers, uint64_t ticket)
 
 cdef extern from "fc/proxy/freshness.h" nogil:
     ctypedef struct fc_cache_policy:
@@ -388,6 +415,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_hooks *hooks
         fc_quota_queue *quotas
         fc_cache *cache
+        fc_hash_key cache_secret
+        fc_cache_peers peers
         fc_auth *auth
         fc_proxy_metrics metrics
         fc_proxy_tracing tracing
@@ -398,5 +427,6 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     void fc_proxy_close(fc_proxy *proxy)
     int fc_proxy_set_table(fc_proxy *proxy, fc_route_table *table)
     ctypedef enum fc_purge:
-        FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG
+        FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG, FC_PURGE_ALL
+    int fc_cache_peers_load(fc_proxy *proxy, const fc_peer_entry *entry, fc_cache_stamp *stamp)
     bint fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bint soft)

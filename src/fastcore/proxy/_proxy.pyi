@@ -696,7 +696,7 @@ class Proxy:
         """Invalidate cached responses on all routes and in all workers, including responses being fetched.
 
         Args:
-            kind: "url", "prefix" or "tag".
+            kind: "url", "prefix", "tag", or "all", which ignores the other arguments.
             text: For "url", an absolute URL. For "prefix", an absolute URL that ends with "/". For "tag",
                 comma-separated values of the Cache-Tag response header.
             soft: Mark the responses stale instead of removing them.
@@ -802,3 +802,59 @@ class Proxy:
     def draining(self) -> bool: ...
     def stats(self) -> dict[str, int]:
         """Return this worker's connection, request and HTTP/2 counters, and the errno of the last failed accept."""
+
+@final
+class CachePeers:
+    """Connects a proxy's response cache to other machines. The caller does all I/O.
+
+    From now on, the proxy records its purges in an outbox, which all workers share and which holds the latest 65,536.
+    Create at most one instance per proxy, after `Proxy.use_cache`. Durations are in seconds.
+    """
+    def __new__(cls, proxy: Proxy) -> CachePeers: ...
+    @property
+    def cache(self) -> SharedCache: ...
+    @property
+    def outbox_end(self) -> int:
+        """The number of purges that all workers have recorded."""
+    def read_outbox(self, start: int, end: int) -> list[bytes] | None:
+        """Return the purges from number `start` up to `end` or the first incomplete one, or None if one is lost.
+
+        Each is b"h" (hard), b"s" (soft) or b"*" (everything), followed by a tag for `SharedCache.invalidate_tag`.
+        """
+    def stamp(self) -> tuple[int, int]:
+        """Return the cache's purge counters. All later purges apply to an entry that `load` stores with them."""
+    def share_entries(
+        self, on_miss: Callable[[int, bytes], bool], on_store: Callable[..., object], wait: float, body_max: int
+    ) -> None:
+        """Report misses and new entries. The callbacks run on the reactor and must not block.
+
+        Args:
+            on_miss: Called with a ticket and a cache key. If it returns True, the request waits for `resume`, at most
+                `wait`, and then repeats its lookup.
+            on_store: Called for bodies of up to `body_max` bytes. It receives the arguments of `load`, except that
+                the second is the pair that `set_position` last received before the upstream request. An entry
+                without tags withdraws its key.
+        """
+    def set_hash_key(self, key: bytes) -> None:
+        """Compute cache keys with this 16-byte secret, which must be the same on all machines."""
+    def set_position(self, epoch: bytes, sequence: int) -> None:
+        """Set the latest known position in the shared purge log. `epoch` has 16 bytes."""
+    def resume(self, ticket: int) -> None:
+        """Resume the requests with tickets up to `ticket`."""
+    def load(
+        self,
+        key: bytes,
+        stamp: tuple[int, int],
+        tags: tuple[bytes, ...],
+        age: float,
+        ttl: float,
+        keep: float,
+        kind: int,
+        meta: bytes,
+        body: bytes,
+    ) -> bool:
+        """Store another machine's entry, and return whether `key` now has a fresh one.
+
+        Raises:
+            ValueError: The entry is malformed.
+        """

@@ -188,6 +188,7 @@ include "hooks.pxi"
 include "upstream.pxi"
 include "static.pxi"
 include "table.pxi"
+include "cache_peers.pxi"
 
 
 @cython.final
@@ -237,6 +238,7 @@ cdef class Proxy:
     cdef readonly SpanQueue spans
     cdef readonly Hooks hooks
     cdef QuotaQueue quotas
+    cdef CachePeers peers
 
     def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), x_forwarded=True, forwarded=False,
                  underscores_in_headers=False, hops_max=10, log_sample=1.0, log_subject=False, lenient=0,
@@ -478,12 +480,13 @@ cdef class Proxy:
             raise RuntimeError("use_cache must be called only once per proxy")
         self.cache = cache
         self.handle.cache = &cache.c
+        memcpy(&self.handle.cache_secret, &cache.c.options.key, sizeof(fc_hash_key))
 
     def purge_cache(self, str kind, str text, *, bint soft=False):
         """Invalidate cached responses on all routes and in all workers, including responses being fetched.
 
         Args:
-            kind: "url", "prefix" or "tag".
+            kind: "url", "prefix", "tag", or "all", which ignores the other arguments.
             text: For "url", an absolute URL. For "prefix", an absolute URL that ends with "/". For "tag",
                 comma-separated values of the Cache-Tag response header.
             soft: Mark the responses stale instead of removing them.

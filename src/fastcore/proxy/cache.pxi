@@ -37,7 +37,7 @@ class CachePolicy:
     item_max: int = 1 << 20
 
 
-cdef dict PURGE_KINDS = {"url": FC_PURGE_URL, "prefix": FC_PURGE_PREFIX, "tag": FC_PURGE_TAG}
+cdef dict PURGE_KINDS = {"url": FC_PURGE_URL, "prefix": FC_PURGE_PREFIX, "tag": FC_PURGE_TAG, "all": FC_PURGE_ALL}
 
 
 cdef int fill_policy(fc_cache_policy *p, object spec) except -1:

@@ -24,6 +24,12 @@ class ControlOnly:
     def not_ready(self) -> list[str]:
         return []
 
+    def degraded(self) -> list[str]:
+        return []
+
+    def share(self, feature: str) -> str | None:
+        return None
+
     def status(self) -> dict[str, Any]:
         return {"workers": [{"pid": os.getpid(), "draining": False}]}
 

@@ -181,6 +181,10 @@ changes(
     "redis",
     url="redis://$closed/1",
     ca_file=Also("$dir/ca.pem", url="rediss://$closed"),
+    certificate=Also("$dir/a.pem", key="$dir/a.key", url="rediss://$closed"),
+    key=Also("$dir/b.key", certificate="$dir/b.pem", url="rediss://$closed"),
+    cluster=True,
+    detect_rollbacks=False,
     timeout="1s",
     retry_interval="2s",
     prefix="other:",
@@ -287,7 +291,8 @@ changes(
     subject="dns",
     allowed=["a.test"],
 )
-changes("cache", memory="128MB")
+changes("redis.sentinel", {"redis.sentinel.master": "a"}, master="b", username=Also("u", password="p"), password="p")
+changes("cache", memory="128MB", shared=True)
 changes("tracing", service_name="other", sample=1.0, trust=False, export="http://$closed/v1/traces")
 changes(
     "tracing",

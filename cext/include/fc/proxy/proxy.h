@@ -29,6 +29,7 @@
 #include "fc/proto/encoder.h"
 #include "fc/proto/trace.h"
 #include "fc/proxy/auth.h"
+#include "fc/proxy/cache_peers.h"
 #include "fc/proxy/edit.h"
 #include "fc/proxy/freshness.h"
 #include "fc/proxy/hook.h"
@@ -330,8 +331,9 @@ struct fc_proxy {
     fc_route_table *table;
     fc_router_scratch *scratch;
     fc_logfile *log;
-    fc_cache *cache; /* The response cache. Required if any route uses caching. */
-    fc_hooks *hooks; /* Queue of calls to user-defined hooks. Required if any route has hooks. */
+    fc_cache *cache;          /* The response cache. Required if any route uses caching. */
+    fc_hash_key cache_secret; /* The secret with which cache keys are hashed. Required with `cache`. */
+    fc_hooks *hooks;          /* Queue of calls to user-defined hooks. Required if any route has hooks. */
     /* The credential cache and verification queue. Required if any route uses authentication. */
     fc_auth *auth;
     /* Queue of requests that wait for quota from Redis. Required if any route has a distributed rate limit. */
@@ -353,6 +355,7 @@ struct fc_proxy {
     /* This worker's copies of the large cached bodies that it is currently sending to clients. */
     struct cached_body *downloads;
     uint64_t download_bytes; /* Total size of `downloads`. */
+    fc_cache_peers peers;    /* Zero unless the cache is shared with other machines. */
     uint32_t refreshes;      /* Number of running background revalidations. */
     uint32_t coders;         /* Number of active compressors and decompressors. */
     uint64_t log_second;     /* The Unix time that is formatted in `log_time`. */
@@ -370,12 +373,12 @@ void fc_proxy_close(fc_proxy *proxy);
 int fc_proxy_set_table(fc_proxy *proxy, fc_route_table *table);
 void fc_route_table_unref(fc_route_table *table);
 
-typedef enum fc_purge { FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG } fc_purge;
+typedef enum fc_purge { FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG, FC_PURGE_ALL } fc_purge;
 
 /* Invalidate cached responses on all routes, including responses that are still being fetched. Depending on `kind`,
- * `text` is an absolute URL, a URL prefix that ends with "/", or a comma-separated list of tags. With `soft`, the
- * responses are only marked stale. Returns false, having done nothing, if `text` is malformed or too long. REQUIRES:
- * the proxy has a cache. */
+ * `text` is an absolute URL, a URL prefix that ends with "/", or a comma-separated list of tags. FC_PURGE_ALL ignores
+ * `text` and `soft`. With `soft`, the responses are only marked stale. Returns false, having done nothing, if `text` is
+ * malformed or too long. REQUIRES: the proxy has a cache. */
 bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft);
 
 #endif

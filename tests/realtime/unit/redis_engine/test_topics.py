@@ -84,6 +84,7 @@ def topics(link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch) -> Iterator[
     servers = SimpleNamespace(
         link_for=lambda key: link,
         links=lambda: [link],
+        close=link.close,
         refresh_topology=lambda: None,
         subscribe="SUBSCRIBE",
         unsubscribe="UNSUBSCRIBE",

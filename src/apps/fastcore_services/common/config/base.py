@@ -2,7 +2,6 @@
 
 import ast
 import difflib
-import importlib.util
 import inspect
 import itertools
 import re
@@ -11,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Annotated, Any, ClassVar
 from urllib.parse import SplitResult, urlsplit
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, GetJsonSchemaHandler, SecretStr
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, GetJsonSchemaHandler
 
 from fastcore_services.common.config.yaml_source import Path
 
@@ -132,24 +131,9 @@ def split_url(url: str) -> SplitResult:
     return parts
 
 
-def _redis_url(value: SecretStr) -> SecretStr:
-    scheme, _, rest = value.get_secret_value().partition("://")
-    if scheme not in ("redis", "rediss", "unix") or not rest:
-        raise ValueError(
-            "the URL must have the form redis://HOST:PORT/0, rediss://USER:PASSWORD@HOST:PORT/0 (TLS) or unix:///PATH"
-        )
-    split_url(value.get_secret_value())
-    if scheme != "unix":
-        check_url_syntax(value.get_secret_value())
-    if importlib.util.find_spec("redis") is None:
-        raise ValueError("the package redis is not installed: pip install 'fastcore-services[redis]'")
-    return value
-
-
 Name = Annotated[str, AfterValidator(_plain_name)]
 FieldToken = Annotated[str, AfterValidator(field_token)]
 Listed = BeforeValidator(listed)
 AutoAsZero = BeforeValidator(lambda value: 0 if value == "auto" else value)
 TrueAsDefaults = BeforeValidator(lambda value: {} if value is True else value)
 BoolAsEnabled = BeforeValidator(lambda value: {"enabled": value} if isinstance(value, bool) else value)
-RedisUrl = Annotated[SecretStr, AfterValidator(_redis_url)]

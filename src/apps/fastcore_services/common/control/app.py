@@ -51,6 +51,7 @@ def create_control_app(
     loaded: Callable[[], Loaded[Any]] | None = None,
     outer: Sequence[Any] = (),
     data_plane: DataPlaneAuth | None = None,
+    degraded: Callable[[], list[str]] = list,
 ) -> "falcon.App[Any, Any]":
     """Return the Falcon application for a service's control plane.
 
@@ -60,6 +61,7 @@ def create_control_app(
         loaded: Returns the settings for /config. Omit it if the service defines that endpoint itself.
         outer: Middleware that runs before access control.
         data_plane: The credentials that data plane clients need, if any.
+        degraded: Returns the problems that /readyz and /status show without failing.
     """
 
     def not_ready() -> list[str]:
@@ -69,12 +71,12 @@ def create_control_app(
         resp.media = {"status": "alive"}
 
     def readyz(req: falcon.Request, resp: falcon.Response) -> None:
-        reasons = not_ready()
-        resp.media = {"status": "not ready" if reasons else "ready"}
+        reasons, warnings = not_ready(), degraded()
+        resp.media = {"status": "not ready" if reasons else "degraded" if warnings else "ready"}
         if reasons:
             resp.status = falcon.HTTP_503
-            if guard.is_authorized(req):
-                resp.media["reasons"] = reasons
+        if (reasons or warnings) and guard.is_authorized(req):
+            resp.media["reasons"] = reasons + warnings
 
     def metrics(req: falcon.Request, resp: falcon.Response) -> None:
         resp.content_type, resp.data = plane.exposition(req.get_header("Accept"))
@@ -85,6 +87,7 @@ def create_control_app(
             "version": __version__,
             "uptime_seconds": round(max(0.0, time.time() - plane.started), 3),
             "ready": not not_ready(),
+            **({"degraded": warnings} if (warnings := degraded()) else {}),
             **plane.status(),
         }
 

@@ -10,7 +10,7 @@ import itertools
 import json
 import logging
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -38,7 +38,7 @@ from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
 from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, Keys, StaticKeys
 from fastcore_services.gateway.auth.result_cache import AuthResult, AuthResultCache
-from fastcore_services.gateway.auth.revocation_file import RevocationFile
+from fastcore_services.gateway.auth.revocation_file import RevocationFile, RevocationRecord
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, KeysNeededError, Verifier
 from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAuth
@@ -100,6 +100,8 @@ class AuthService:
         )
         self.results = AuthResultCache(self.verified, self.refused, self.revocations)
         self._file = RevocationFile(settings.auth.revocations) if settings.auth.revocations else None
+        self.on_revoke: Callable[[RevocationRecord], object] = bool
+        """Called with each revocation that is requested from this worker."""
         self._load_revocations()
         self._numbers = itertools.count()
         self._providers: dict[str, ProviderState] = {}
@@ -242,9 +244,22 @@ class AuthService:
         seconds = min(seconds or DEFAULT_REVOCATION_SECONDS, MAX_REVOCATION_SECONDS)
         self.revocations.add(mark, seconds, now)
         self.verified.invalidate_tag(mark)
+        self.on_revoke(RevocationRecord(mark.hex(), now, now + seconds))
         if self._file is not None:
             in_thread(self._file.append, mark, now, now + seconds)
         return now + seconds
+
+    def accept_revocations(self, records: list[RevocationRecord]) -> None:
+        """Enforce and save the revocations of other gateways."""
+        new = self.revocations.restore(records)
+        # This includes known records, because the worker that added one to the table may have died before this step.
+        for record in records:
+            self.verified.invalidate_tag(bytes.fromhex(record.mark))
+        if new and self._file is not None:
+            try:
+                in_thread(self._file.extend, new)
+            except OSError as error:
+                log.error("auth.revocations: cannot save the revocations of other gateways: %s", describe_error(error))
 
     def _load_revocations(self) -> None:
         """Load the revocation file and enforce its entries.
@@ -262,8 +277,8 @@ class AuthService:
                 log.error("%s", problem)
             self.revocations.problem = problem
             return
-        for mark in self.revocations.restore(lines):
-            self.verified.invalidate_tag(mark)
+        for record in self.revocations.restore(lines):
+            self.verified.invalidate_tag(bytes.fromhex(record.mark))
         self.revocations.problem = None
 
     def _retry_loading(self) -> None:

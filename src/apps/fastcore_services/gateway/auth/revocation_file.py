@@ -45,8 +45,12 @@ class RevocationFile:
 
         `mark` is the hash of the revoked item. `at` and `until` are the Unix times of revocation and expiry.
         """
+        self.extend([RevocationRecord(mark.hex(), at, until)])
+
+    def extend(self, records: Iterable[RevocationRecord]) -> None:
+        """Append several revocations and sync them to disk."""
         with self._locked():
-            durable.append_line(self._path, _encode(RevocationRecord(mark.hex(), at, until)))
+            durable.append_line(self._path, b"\n".join(map(_encode, records)))
 
     def load(self, now: float, enforced: Iterable[RevocationRecord] = ()) -> list[RevocationRecord]:
         """Return the revocations that have not expired at Unix time `now`, one per revoked token, token ID or subject.
@@ -62,14 +66,14 @@ class RevocationFile:
             with self._locked():
                 lines = self._read_lines()
                 valid = dict(self._parse_lines(lines))
-                live = _unexpired(valid.values(), now)
+                live = unexpired(valid.values(), now)
                 if len(valid) - len(live) > max(EXPIRED_LINES_MAX, len(live)):
                     invalid = [text for number, text in enumerate(lines, 1) if number not in valid]
                     durable.write(self._path, b"".join(text + b"\n" for text in [*invalid, *map(_encode, live)]))
-                if missing := _not_covered(enforced, live):
+                if missing := not_covered(enforced, live):
                     durable.append_line(self._path, b"\n".join(map(_encode, missing)))
         except OSError as error:
-            live = _unexpired((line for _, line in self._parse_lines(self._read_lines())), now)
+            live = unexpired((line for _, line in self._parse_lines(self._read_lines())), now)
             log.error(
                 "auth.revocations: cannot update the revocation file: %s; new revocations may not be saved",
                 describe_error(error),
@@ -134,7 +138,8 @@ def _encode(line: RevocationRecord) -> bytes:
     return json.dumps(asdict(line)).encode()
 
 
-def _not_covered(lines: Iterable[RevocationRecord], saved: list[RevocationRecord]) -> list[RevocationRecord]:
+def not_covered(lines: Iterable[RevocationRecord], saved: list[RevocationRecord]) -> list[RevocationRecord]:
+    """Return the `lines` that revoke more, or for longer, than `saved`, which has one record per revoked item."""
     by_mark = {line.mark: line for line in saved}
     return [
         line
@@ -143,7 +148,7 @@ def _not_covered(lines: Iterable[RevocationRecord], saved: list[RevocationRecord
     ]
 
 
-def _unexpired(lines: Iterable[RevocationRecord], now: float) -> list[RevocationRecord]:
+def unexpired(lines: Iterable[RevocationRecord], now: float) -> list[RevocationRecord]:
     """Drop expired records, and merge the records of each revoked item, keeping the latest revocation and expiry
     times.
     """

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 import gevent
 
 from fastcore.sharedcache import SharedCache
-from fastcore_services.gateway.auth.revocation_file import RevocationRecord
+from fastcore_services.gateway.auth.revocation_file import RevocationRecord, not_covered, unexpired
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -115,36 +115,49 @@ class Revocations:
         if not len(self._table):
             return []
         marks = set(self._index.get_many(b"%d" % slot for slot in range(INDEX_SLOTS)).values())
-        return [
-            RevocationRecord(mark.hex(), _ISSUED.unpack(entry.value)[0], time.time() + (entry.ttl or 0.0))
-            for mark in marks
-            if (entry := self._table.find(mark)) is not None
-        ]
+        return [record for mark in marks for record in self._find(mark)]
 
-    def restore(self, lines: Iterable[RevocationRecord]) -> list[bytes]:
-        """Start enforcing the revocations in `lines`, which were read from the revocation file.
+    def _find(self, mark: bytes) -> list[RevocationRecord]:
+        if (entry := self._table.find(mark)) is None:
+            return []
+        return [RevocationRecord(mark.hex(), _ISSUED.unpack(entry.value)[0], time.time() + (entry.ttl or 0.0))]
+
+    def enforced(self) -> list[RevocationRecord]:
+        """Return all revocations that this worker enforces."""
+        return unexpired([*self.in_table(), *self._saved.values()], time.time())
+
+    def drop_expired(self) -> None:
+        """Free this worker's copies of expired revocations."""
+        now = time.time()
+        self._saved = {mark: line for mark, line in self._saved.items() if line.until > now}
+
+    def restore(self, lines: Iterable[RevocationRecord]) -> list[RevocationRecord]:
+        """Start enforcing the revocations in `lines`, which come from the revocation file or from other gateways.
 
         They are added to the revocation table that all workers share. This worker also keeps its own copy, so it
         enforces them even if that table is full.
 
-        Returns the hashes of the items that were not already revoked.
+        Returns the revocations that were not already enforced.
         """
-        saved = {bytes.fromhex(line.mark): line for line in lines}
-        new = [mark for mark, line in saved.items() if not self.covers([], mark, line.at)]
-        self._saved = saved
+        new, now = [], time.time()
+        for line in unexpired(lines, now):
+            mark = bytes.fromhex(line.mark)
+            own = [self._saved[mark]] if mark in self._saved else []
+            new += not_covered([line], unexpired([*own, *self._find(mark)], now))
+            (self._saved[mark],) = unexpired([*own, line], now)
         try:
-            for mark in new:
-                if (seconds := saved[mark].until - time.time()) > 0:
-                    self.add(mark, seconds, saved[mark].at)
+            for line in new:
+                if (seconds := line.until - time.time()) > 0:
+                    self.add(bytes.fromhex(line.mark), seconds, line.at)
         except TableFullError:
             log.warning(
                 "auth.revocations: the revocation table is full; all %d are enforced, but new ones are refused "
                 "until some expire",
-                len(saved),
+                len(self._saved),
             )
         except TableBusyError:
             # The shared table is locked, so stop copying revocations into it. They are still enforced, because every
-            # worker also reads the revocation file.
+            # worker also reads the revocation file and Redis.
             pass
         return new
 

@@ -16,6 +16,10 @@ class Cache(Section):
     """Size of the response cache, which all workers share. When it is full, entries that were not used recently are
     evicted. Changing it requires a restart.
     """
+    shared: bool = False
+    """Also store responses of up to 2MB in `redis`, and look there after a local miss. Purges reach all gateways even
+    without this setting.
+    """
 
 
 class RouteCache(Section):

@@ -21,6 +21,7 @@ from fastcore_services.gateway.config.http2 import check_http2
 from fastcore_services.gateway.config.limits import RateLimit, check_limit, check_limit_names
 from fastcore_services.gateway.config.listeners import check_listeners
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream
+from fastcore_services.gateway.config.redis import check_redis
 from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
@@ -81,6 +82,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
             yield from check_cache(("routes", index, "cache"), route.cache, settings.cache.memory)
             yield from check_hooks(("routes", index, "hooks"), route.hooks, route.cache is not None)
     if settings:
+        yield from check_redis(settings.redis, shares_cache=settings.cache.shared)
         hooks = {index: route.hooks for index, route in routes.items() if route.hooks is not None}
         yield from check_imports(hooks, settings.hooks.directory)
     yield from validation.check_names(routes)

@@ -499,8 +499,8 @@ class Gateway(ProcessSettings):
     """Rate and concurrency limits by name. A route selects limits with its `rate_limits` key."""
     default_rate_limits: Names = ()
     """Rate limits for routes that do not set `rate_limits`."""
-    redis: Redis | None = None
-    """The Redis server that stores the state of `shared` rate limits."""
+    redis: Annotated[Redis, short_for("url")] | None = None
+    """The Redis through which gateways share purges, revocations, `shared` rate limits and the `shared` cache."""
     rate_limit_keys: TableKeys = DEFAULT_KEYS
     """Maximum number of keys, such as client addresses or users, that all rate limits together can track. A key with
     its full quota available needs no entry. Changing it requires a restart.

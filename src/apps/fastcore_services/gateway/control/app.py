@@ -44,6 +44,10 @@ class Service(Plane, Revoker, CacheService, Protocol):
     @property
     def settings(self) -> Gateway: ...
 
+    def degraded(self) -> list[str]:
+        """Return the problems with which the gateway still serves traffic."""
+        ...
+
     def routes(self) -> list[dict[str, Any]]:
         """Return the name and the non-default settings of each route, in file order."""
         ...
@@ -82,6 +86,7 @@ def create_app(service: Service, configuration: Configuration) -> "falcon.App[An
         DrainableService(service, configuration),
         _Control(service, configuration).endpoints,
         outer=[AuditTrail(service.settings.audit_log)],
+        degraded=service.degraded,
     )
 
 

@@ -9,6 +9,7 @@ from fastcore_services.common.config.units import parse_duration
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.auth.revocations import TableBusyError, TableFullError
+from fastcore_services.gateway.control.sharing import NOT_SHARED, Sharer, share_and_report
 
 VALUE_LENGTH_MAX = 16_384  # Maximum length of a token, token ID or subject.
 
@@ -25,7 +26,7 @@ REVOCATION_SCHEMA = {
 }
 
 
-class Revoker(Protocol):
+class Revoker(Sharer, Protocol):
     """The gateway methods that the admin API calls to list auth providers and revoke credentials."""
 
     def auth_providers(self) -> list[dict[str, Any]]:
@@ -58,7 +59,7 @@ class AuthViews:
                 "/tokens/revoke",
                 "Revoke a credential. All workers reject it by the time the response is sent.",
                 self.revoke,
-                responses={200: "revoked; `until` is the expiry of the revocation"},
+                responses={200: "revoked; `until` is the expiry of the revocation", 202: NOT_SHARED},
                 method="POST",
                 body=REVOCATION_SCHEMA,
             ),
@@ -112,3 +113,4 @@ class AuthViews:
         if until is None:
             raise falcon.HTTPConflict(description="cannot revoke the credential: no auth provider is configured")
         resp.media = {"revoked": kinds[0], "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}
+        share_and_report(self._service, "revocations", req, resp)

@@ -6,6 +6,7 @@ import falcon
 
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.gateway.control.sharing import NOT_SHARED, Sharer, share_and_report
 
 PURGE_USAGE = "the body must have exactly one of url, prefix, tag, all, and optionally soft"
 PURGE_SCHEMA = {
@@ -21,7 +22,7 @@ PURGE_SCHEMA = {
 }
 
 
-class CacheService(Protocol):
+class CacheService(Sharer, Protocol):
     """The data plane operations that the cache endpoints need."""
 
     def cache_statistics(self) -> dict[str, Any] | None:
@@ -51,7 +52,7 @@ class CacheViews:
                 "/cache/purge",
                 "Purge cached responses. This applies to all workers by the time the response is sent.",
                 self.purge,
-                responses={200: "purged"},
+                responses={200: "purged", 202: NOT_SHARED},
                 method="POST",
                 body=PURGE_SCHEMA,
             ),
@@ -81,3 +82,4 @@ class CacheViews:
         if not done:
             raise falcon.HTTPConflict(description="cannot purge: no route has a cache")
         resp.media = {"purged": kinds[0], "soft": soft}
+        share_and_report(self._service, "purges", req, resp)

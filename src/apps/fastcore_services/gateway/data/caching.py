@@ -115,7 +115,7 @@ def purge(proxy: Proxy, selector: dict[str, str], soft: bool) -> None:
     if not selector:
         if soft:
             raise ValueError("soft purge is not supported for the whole cache; select entries or omit `soft`")
-        proxy.cache.clear()
+        proxy.purge_cache("all", "")
 
 
 def _with_ascii_host(url: str) -> str:

@@ -41,6 +41,7 @@ from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
 if TYPE_CHECKING:
     from fastcore_services.gateway.ratelimit.quota_client import QuotaClient
+    from fastcore_services.gateway.sharing.coordinator import Coordinator
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -63,6 +64,7 @@ class DataPlane:
         self.auth: AuthService | None = None
         self.cache: SharedCache | None = None
         self._hooks: HookRunner | None = None
+        self._sharing: Coordinator | None = None
         self._quotas: QuotaClient | None = None
         self._tls: ListenerTls | None = None
         self._tracer: Tracer | None = None
@@ -114,6 +116,11 @@ class DataPlane:
         self._routes = RouteFactory()
         self._engine_metrics = EngineMetrics(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
         self._limits = RouteLimits(settings, self._region, self.metrics_registry, PREFIX)
+        if settings.redis is not None:
+            # Imported lazily because the redis package is optional.
+            from fastcore_services.gateway.sharing.coordinator import Coordinator
+
+            self._sharing = Coordinator(settings.redis, self.metrics_registry, PREFIX)
         self._apply_settings(settings, no_yield)
         if settings.access_log.path != "off":
             self.proxy.open_log(settings.access_log.path)
@@ -168,7 +175,7 @@ class DataPlane:
         """Stop the proxy and its background tasks, and close the access log."""
         self._publisher.kill(block=False)
         self._upstreams.stop()
-        for component in (self.auth, self._hooks, self._quotas, self._tls):
+        for component in (self._sharing, self.auth, self._hooks, self._quotas, self._tls):
             if component is not None:
                 component.stop()
         self.proxy.stop()
@@ -200,6 +207,16 @@ class DataPlane:
         if self.auth is not None and self.auth.revocations.problem:
             reasons.append(self.auth.revocations.problem)
         return reasons + self._pending_first_checks()
+
+    def degraded(self) -> list[str]:
+        """Return the problems with which the gateway still serves traffic."""
+        features = self._sharing.unavailable() if self._sharing else []
+        if self._quotas is not None and self._quotas.queue.unreachable:
+            features.append("rate limits")
+        return [f"Redis is unavailable for {feature}" for feature in features]
+
+    def share(self, feature: str) -> str | None:
+        return self._sharing.flush(feature) if self._sharing else None
 
     def status(self) -> dict[str, Any]:
         return {
@@ -281,6 +298,8 @@ class DataPlane:
         if (cache := open_cache(settings, self._region, maybe_yield)) is not None and self.cache is None:
             self.cache = cache
             self.proxy.use_cache(cache)
+            if self._sharing is not None:
+                self._sharing.share_cache(self.proxy, entries=settings.cache.shared)
         limits = self._limits.with_settings(settings)
         if limits.shared:
             self._start_quota_client(settings)
@@ -341,8 +360,15 @@ class DataPlane:
             from fastcore_services.gateway.ratelimit.quota_client import QuotaClient
 
             assert settings.redis is not None
+            assert self._sharing is not None
             self._quotas = QuotaClient(
-                settings.redis, self._reactor, self._region, self.proxy, self.metrics_registry, PREFIX
+                settings.redis,
+                self._sharing.deployment,
+                self._reactor,
+                self._region,
+                self.proxy,
+                self.metrics_registry,
+                PREFIX,
             )
 
     def _prepare_auth(self, settings: Gateway) -> None:
@@ -351,6 +377,8 @@ class DataPlane:
         else:
             self.auth = AuthService(settings, self._region, self.metrics_registry, PREFIX)
             self.auth.start(self._reactor, self.proxy)
+            if self._sharing is not None:
+                self._sharing.share_revocations(self.auth)
 
     def _hook_runner(self, settings: Gateway) -> HookRunner:
         """Return the hook runner, starting it on first use. It runs until the worker exits."""

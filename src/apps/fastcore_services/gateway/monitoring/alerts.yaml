@@ -144,6 +144,14 @@ groups:
           summary: The Redis server for shared rate limits is unreachable
           description: Each limit applies its on_redis_error policy. Check that Redis is running and replies within redis.timeout.
 
+      - alert: GatewayRedisUnavailable
+        expr: sum by (instance) (fastcore_gateway_redis_unavailable) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: The gateway cannot share purges, revocations or cached responses
+          description: It may serve responses and accept tokens that other gateways have purged or revoked. The log has the Redis error.
+
       - alert: GatewaySpansLost
         expr: rate(fastcore_gateway_spans_lost_total[5m]) + rate(fastcore_gateway_spans_dropped_total[5m]) > 0
         for: 10m

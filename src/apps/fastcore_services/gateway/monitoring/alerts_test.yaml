@@ -186,6 +186,15 @@ tests:
       - expr: ALERTS{alertname="GatewayRateLimitRedisUnreachable",alertstate="firing"}
         eval_time: 10m
         exp_samples: [{labels: 'ALERTS{alertname="GatewayRateLimitRedisUnreachable", alertstate="firing", instance="g", severity="page"}', value: 1}]
+  - name: GatewayRedisUnavailable
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_gateway_redis_unavailable{instance="g",feature="purges"}', values: '0x5 2x10'}
+      - {series: 'fastcore_gateway_redis_unavailable{instance="h",feature="purges"}', values: '0x15'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="GatewayRedisUnavailable",alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayRedisUnavailable", alertstate="firing", instance="g", severity="page"}', value: 1}]
   - name: GatewaySpansLost
     interval: 1m
     input_series:

@@ -10,29 +10,26 @@ While Redis is unreachable, requests do not wait: `on_redis_error` applies, and 
 
 import hashlib
 import logging
-import ssl
 import time
 from typing import Any
 
 import gevent
 import gevent.event
-import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 from fastcore.cache import LRUCache
-from fastcore.limiter.redis import UNAVAILABLE_ERRORS
 from fastcore.metrics import Metrics
 from fastcore.proxy import Proxy
 from fastcore.proxy.limits import QuotaQueue, QuotaRequest
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.redis_connection import Client, Deployment, RedisUnavailableError
 from fastcore_services.gateway.config.redis import Redis
-from fastcore_services.gateway.ratelimit.quota_script import NS, grant, reset_key
+from fastcore_services.gateway.ratelimit.quota_script import GRANT, NS, reset_key
 
 log = logging.getLogger("fastcore.gateway")
 
+CONNECT_SECONDS = 1.0
 TRACKED_KEYS_MAX = 65536
 UNITS_MAX = 1 << 18  # Maximum number of rate limit units that one call to Redis reserves for future requests.
 # Maximum time for which an "over the limit" reply from Redis is cached. If another gateway resets the limit's counter,
@@ -44,11 +41,18 @@ class QuotaClient:
     """Fetches quota from Redis for requests that are waiting on a rate limit shared between gateways."""
 
     def __init__(
-        self, settings: Redis, reactor: Reactor, region: Region, proxy: Proxy, metrics: Metrics, prefix: str
+        self,
+        settings: Redis,
+        deployment: Deployment,
+        reactor: Reactor,
+        region: Region,
+        proxy: Proxy,
+        metrics: Metrics,
+        prefix: str,
     ) -> None:
         self._settings = settings
         self._timeout = settings.timeout / 1000
-        self._client = _client(settings)
+        self._client = Client(deployment, self._timeout)
         self._extra: LRUCache[tuple[bytes, bytes], tuple[int, int]] = LRUCache(TRACKED_KEYS_MAX)
         """Maps (limit name, key) to (expiry in monotonic nanoseconds, amount) of the quota last reserved in advance."""
         self._wakeup = gevent.event.Event()
@@ -59,6 +63,8 @@ class QuotaClient:
         self._unreachable = metrics.gauge(f"{prefix}_limit_redis_unreachable", "Workers that cannot reach Redis")
         self._requested = metrics.counter(f"{prefix}_limit_redis_requests", "Quota requests sent to Redis, one per key")
         self._failed = metrics.counter(f"{prefix}_limit_redis_failures", "Failed round trips to Redis")
+        # Connect now, because discovering a cluster or a TLS handshake can take longer than a request may wait.
+        gevent.spawn(self._probe).join(CONNECT_SECONDS)
         self._greenlet = background.spawn(self._run)
 
     def stop(self) -> None:
@@ -71,7 +77,7 @@ class QuotaClient:
         """
         try:
             return reset_key(self._client, self._key(name, key), span)
-        except UNAVAILABLE_ERRORS as error:
+        except RedisUnavailableError as error:
             raise OSError(f"cannot reset the rate limit in Redis: {error}") from None
 
     @property
@@ -81,7 +87,7 @@ class QuotaClient:
     def _run(self) -> None:
         while True:
             # Wait for requests that need quota. Even if none arrive, wake up periodically to check whether another
-            # worker has marked Redis unreachable. If so, this worker also pings Redis until it is back.
+            # worker has marked Redis unreachable. If so, this worker also probes Redis until it is back.
             self._wakeup.wait(self._settings.retry_interval / 1000)
             self._wakeup.clear()
             # `epoch` counts how often Redis has gone down or come back, so it is odd while Redis is down. Read it
@@ -108,13 +114,10 @@ class QuotaClient:
             arguments = [self._units_to_request(request, started), request.cost]
             for duration in (request.interval, request.span, request.debt, timeout_ns):
                 arguments += divmod(duration, NS)
-            calls.append((self._key(request.name, request.key), arguments))
+            calls.append(("EVAL", GRANT, 1, self._key(request.name, request.key), *arguments))
         try:
-            with gevent.Timeout(self._timeout, redis.exceptions.TimeoutError(f"no reply within {self._timeout:g} s")):
-                replies = grant(self._client, calls)
-        except Exception as error:
-            # Catch every error, so that the requests waiting for quota fall back to their limit's `on_redis_error`
-            # policy.
+            replies = self._client.execute(*calls, deadline=self._timeout)
+        except RedisUnavailableError as error:
             self._mark_unreachable(error, epoch)
             return
         if self.queue.epoch != epoch:
@@ -137,27 +140,27 @@ class QuotaClient:
 
     def _key(self, name: bytes, key: bytes) -> bytes:
         """Return the Redis key for `key` of rate limit `name`. `key` is hashed because it can be long or secret."""
-        return b"%b%b:%b" % (self._settings.prefix.encode(), name, hashlib.sha256(key).hexdigest()[:32].encode())
+        return b"%b:limit:%b:%b" % (self._settings.prefix.encode(), name, hashlib.sha256(key).hexdigest()[:32].encode())
 
     def _mark_unreachable(self, error: BaseException, epoch: int) -> None:
-        description = f"{type(error).__name__}: {error}"
-        log.warning("rate limits: Redis is unreachable: %s; applying each limit's on_redis_error policy", description)
+        log.warning("rate limits: Redis is unreachable: %s; applying each limit's on_redis_error policy", error)
         self._failed.inc()
         self.queue.mark_unreachable(epoch)
-        self._client.connection_pool.disconnect()
+
+    def _probe(self) -> bool:
+        try:
+            self._client.probe()
+        except RedisUnavailableError:
+            return False
+        return True
 
     def _await_redis(self) -> None:
         self._unreachable.set(1)
         while self.queue.unreachable:
             epoch = self.queue.epoch
             gevent.sleep(self._settings.retry_interval / 1000)
-            try:
-                with gevent.Timeout(self._timeout, redis.exceptions.TimeoutError("no reply to PING")):
-                    self._client.ping()
-            except Exception:  # Any error means that Redis is still unusable.
-                self._client.connection_pool.disconnect()
-                continue
-            self.queue.mark_reachable(epoch)
+            if self._probe():
+                self.queue.mark_reachable(epoch)
         self._unreachable.set(0)
         log.info("rate limits: Redis is reachable again")
 
@@ -174,14 +177,3 @@ def apply_reply(request: QuotaRequest, reply: list[int], started: int, timeout: 
         request.grant(units, started + (request.lease or timeout), debt)
     else:
         request.refuse(started + min(wait_s * NS + wait_n, REJECTION_TTL_NS), debt)
-
-
-def _client(settings: Redis) -> redis.Redis:
-    timeout = settings.timeout / 1000
-    url = settings.url.get_secret_value()
-    options: dict[str, Any] = {}
-    if url.startswith("rediss:"):
-        options = {"ssl_cert_reqs": ssl.CERT_REQUIRED, "ssl_ca_certs": settings.ca_file, "ssl_check_hostname": True}
-    return redis.Redis.from_url(
-        url, socket_timeout=timeout, socket_connect_timeout=timeout, retry=Retry(NoBackoff(), 0), **options
-    )

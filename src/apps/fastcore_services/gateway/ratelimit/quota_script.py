@@ -10,12 +10,8 @@ date when it arrives, so if the key exists, the gateway's Redis timeout is subtr
 would be counted as usage. Reports are ignored if the stored value ends in "r", which marks an operator's reset.
 """
 
-import hashlib
-from typing import Any
-
-from redis.exceptions import NoScriptError
-
 from fastcore.limiter.redis_time import LUA_FUNCTIONS
+from fastcore_services.common.runtime.redis_connection import Client
 
 # The Lua script that takes quota from one rate limit key. Quota is counted in units, like the tokens of a token bucket.
 # Each duration is passed as two numbers: seconds and nanoseconds. "Usage" is the time until the quota is full again.
@@ -68,42 +64,16 @@ if units > 0 or s > 0 or n > 0 then
 end
 return {units, s, n, wait_s, wait_n}
 """
-_SHA = hashlib.sha1(GRANT.encode(), usedforsecurity=False).hexdigest()
+_RESET = "return redis.call('SET', KEYS[1], '0:0r', 'EX', ARGV[1], 'GET')"
 
 NS = 1_000_000_000
 
 
-def grant(client: Any, calls: list[tuple[bytes, list[int]]]) -> list[Any]:
-    """Request rate limit quota by running the Lua script in Redis for each (key, arguments) pair in `calls`.
-
-    Returns the replies in the same order.
-
-    This takes one round trip, or three if Redis has to load the script first.
-    """
-    replies = _pipeline(client, calls)
-    if any(isinstance(reply, NoScriptError) for reply in replies):
-        client.script_load(GRANT)
-        missing = [index for index, reply in enumerate(replies) if isinstance(reply, NoScriptError)]
-        for index, reply in zip(missing, _pipeline(client, [calls[index] for index in missing]), strict=True):
-            replies[index] = reply
-    for reply in replies:
-        if isinstance(reply, Exception):
-            raise reply
-    return replies
-
-
-def _pipeline(client: Any, calls: list[tuple[bytes, list[int]]]) -> list[Any]:
-    pipeline = client.pipeline(transaction=False)
-    for key, arguments in calls:
-        pipeline.execute_command("EVALSHA", _SHA, 1, key, *arguments)
-    return list(pipeline.execute(raise_on_error=False))
-
-
-def reset_key(client: Any, key: bytes, span_ns: int) -> bool:
+def reset_key(client: Client, key: bytes, span_ns: int) -> bool:
     """Clear a rate limit key in Redis for all gateways, and return whether any of its quota had been used.
 
     Gateways normally write the usage that they remember back to Redis, which would undo the reset. That is disabled for
     this key for at least `span_ns`, the nanoseconds that a fully used quota takes to refill.
     """
-    before = client.set(key, b"0:0r", ex=span_ns // NS + 2, get=True)
+    (before,) = client.execute(("EVAL", _RESET, 1, key, span_ns // NS + 2))
     return before not in (None, b"0:0r")

@@ -7,6 +7,7 @@ from pydantic import AfterValidator, Field, SecretStr
 
 from fastcore_services.common.config.addresses import check_addresses
 from fastcore_services.common.config.base import AutoAsZero, Finding, Listed, Name, Section, short_for
+from fastcore_services.common.config.redis import check_connection
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
@@ -14,7 +15,7 @@ from fastcore_services.common.config.units import Address, Duration, Size, Socke
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt.config import KeySources, check_sources
 from fastcore_services.realtime.config.collab import Collab, check_collab
-from fastcore_services.realtime.config.redis import Redis, check_redis
+from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.config.webhooks import Webhooks, check_webhooks
 
 PREFIX = "FASTCORE_REALTIME_"
@@ -212,7 +213,7 @@ class Realtime(ProcessSettings):
     """Collaborative editing at `/collab/`. Documents are local to this machine, even with `redis`."""
     compress: Annotated[Size, Field(ge=1)] | None = None
     """Minimum message size for permessage-deflate compression. A message is compressed once for all its recipients."""
-    redis: Annotated[Redis, short_for("urls")] | None = None
+    redis: Annotated[Redis, short_for("url")] | None = None
     """Share channels, history and presence between machines through Redis. By default they are local to this
     machine.
     """
@@ -242,7 +243,7 @@ def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Findin
             yield from check_sources((name,), sources, environ)
     yield from check_webhooks(settings.webhooks, ("webhooks",))
     if settings.redis is not None:
-        yield from check_redis(settings.redis, ("redis",))
+        yield from check_connection(settings.redis)
     if settings.collab is not None:
         yield from check_collab(settings.collab, ("collab",), settings.anonymous, settings.memory.ring)
     yield from _check_channels(("channels",), settings.channels, settings)

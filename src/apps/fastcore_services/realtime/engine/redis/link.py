@@ -18,12 +18,11 @@ import gevent
 import gevent.event
 import gevent.lock
 import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 from fastcore.resp import PushNotification
 from fastcore.resp.redis import Packer, Parser
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.redis_connection import Options, address
 from fastcore_services.realtime.engine.base import EngineError, EngineUnavailableError
 from fastcore_services.realtime.engine.redis.scripts import SCRIPTS
 
@@ -69,34 +68,22 @@ class LinkListener(Protocol):
         """Handle a subscription that Redis ended because the channel moved to another cluster node."""
 
 
-def address(options: dict[str, Any]) -> str:
-    """Return the server's address for log messages, without credentials."""
-    return str(options.get("path") or f"{options.get('host', 'localhost')}:{options.get('port', 6379)}")
-
-
 class Link:
     """A pipelined Redis connection that reconnects automatically.
 
     Args:
-        options: Keyword arguments for `redis.Connection`.
+        name: The server's address for messages, until a connection is attempted.
+        locate: Returns the options for the next connection. May block or raise redis.ConnectionError.
         timeout: Seconds to wait for a connection or a reply.
         max_pending: Maximum number of commands awaiting a reply.
     """
 
-    def __init__(self, options: dict[str, Any], timeout: float, max_pending: int, listener: LinkListener):
-        self.name, self.is_up = address(options), False
+    def __init__(
+        self, name: str, locate: Callable[[], Options], timeout: float, max_pending: int, listener: LinkListener
+    ):
+        self.name, self._locate, self.is_up = name, locate, False
         self._timeout, self._max_pending, self._listener = timeout, max_pending, listener
-        overrides = {
-            "protocol": 3,
-            "decode_responses": False,
-            "parser_class": _Parser,
-            "command_packer": Packer(),
-            "retry": Retry(NoBackoff(), 0),
-            "socket_timeout": PROBE_SECONDS,
-            "socket_connect_timeout": timeout,
-        }
-        options = {**options, **overrides}
-        self._connection = options.pop("connection_class", redis.Connection)(**options)
+        self._connection: Any = None
         self._unsent: deque[tuple[Any, ...]] = deque()
         self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
         self._has_work = gevent.event.Event()
@@ -106,6 +93,11 @@ class Link:
 
     def close(self) -> None:
         self._greenlet.kill()
+
+    def reconnect(self) -> None:
+        """Drop the connection, and locate the server again."""
+        self.close()
+        self._greenlet = background.spawn(self._run)
 
     @property
     def is_busy(self) -> bool:
@@ -183,12 +175,25 @@ class Link:
 
     # --- the connection ---
 
+    def _connect(self) -> None:
+        options: Options = self._locate() | {
+            "protocol": 3,
+            "decode_responses": False,
+            "parser_class": _Parser,
+            "command_packer": Packer(),
+            "socket_timeout": PROBE_SECONDS,
+            "socket_connect_timeout": self._timeout,
+        }
+        self.name = address(options)
+        self._connection = options.pop("connection_class", redis.Connection)(**options)
+        self._connection.connect()
+
     def _run(self) -> None:
         backoff, is_logged = 0.0, False
         while True:
             writer, connected_at = None, math.inf
             try:
-                self._connection.connect()
+                self._connect()
                 writer, connected_at = background.spawn_critical(self._write), time.monotonic()
                 self._on_connected()
                 log.info("connected to Redis at %s", self.name)
@@ -204,7 +209,8 @@ class Link:
             finally:
                 if writer is not None:
                     writer.kill()
-                self._connection.disconnect()
+                if self._connection is not None:
+                    self._connection.disconnect()
                 self._on_disconnected()
             backoff = min(2 * backoff, BACKOFF_MAX_SECONDS) or 0.05
             # Jitter keeps the workers from reconnecting simultaneously.

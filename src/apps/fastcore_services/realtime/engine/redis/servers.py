@@ -2,26 +2,26 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Protocol
 
 import gevent
 import redis
-from redis.connection import parse_url
 
 from fastcore.hashing import crc16_slot, jump_hash, siphash13
+from fastcore_services.common.runtime.redis_connection import Deployment, Options, address
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError
-from fastcore_services.realtime.engine.redis.link import Link, LinkListener, address
+from fastcore_services.realtime.engine.redis.link import Link, LinkListener
 
 log = logging.getLogger("fastcore.realtime")
 
 CLUSTER_SLOTS = 16384
 MIGRATION_TIMEOUT_SECONDS = 2.0  # Maximum time that a command is retried while its slot migrates.
 
-LinkFactory = Callable[[dict[str, Any]], Link]
-"""Creates a link from redis-py connection options."""
+LinkFactory = Callable[[str, Callable[[], Options]], Link]
+"""Creates a link from its `name` and `locate` arguments."""
 
 
 class Servers(Protocol):
@@ -47,15 +47,27 @@ class Servers(Protocol):
 
     def links(self) -> Iterable[Link]: ...
 
+    def close(self) -> None: ...
+
 
 class Shards:
-    """Shards channels across independent Redis servers with jump consistent hashing."""
+    """Shards channels across independent Redis servers with jump consistent hashing. Sentinel gives one shard."""
 
     publish, subscribe, unsubscribe = "PUBLISH", "SUBSCRIBE", "UNSUBSCRIBE"
     count = ("PUBSUB", "NUMSUB")
 
-    def __init__(self, urls: Sequence[str], create_link: LinkFactory):
-        self._links = [create_link(_options(url)) for url in urls]
+    def __init__(self, settings: Redis, create_link: LinkFactory):
+        self._links: list[Link]
+        self._deployment = Deployment(settings, on_failover=lambda: self._links[0].reconnect())
+        if settings.sentinel:
+            self._links = [create_link(settings.sentinel.master, self._deployment.primary)]
+        else:
+            self._links = [create_link(address(seed), seed.copy) for seed in self._deployment.seeds]
+
+    def close(self) -> None:
+        self._deployment.close()
+        for link in self._links:
+            link.close()
 
     def link_for(self, key: bytes) -> Link:
         return self._links[jump_hash(siphash13(key), len(self._links))]
@@ -71,36 +83,46 @@ class Shards:
 
 
 class Cluster:
-    """Routes channels by Redis Cluster slot. `url` is a seed node, from which the other nodes are discovered."""
+    """Routes channels by Redis Cluster slot. The nodes are discovered from the seed nodes."""
 
     publish, subscribe, unsubscribe = "SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE"
     count = ("PUBSUB", "SHARDNUMSUB")
 
-    def __init__(self, url: str, create_link: LinkFactory):
-        self._create_link = create_link
-        self._options = _options(url)
-        self._seed = create_link(self._options)
-        self._links = {self._seed.name: self._seed}
-        self._slots = [self._seed] * CLUSTER_SLOTS  # Use the seed node until the slot map has been loaded.
+    def __init__(self, settings: Redis, create_link: LinkFactory):
+        seeds = Deployment(settings).seeds
+        self._create_link, self._options = create_link, seeds[0]
+        self._links: dict[str, Link] = {}
+        self._seeds = [self._link(seed["host"], seed["port"]) for seed in seeds]
+        self._slots: list[Link | None] = [None] * CLUSTER_SLOTS
+
+    def close(self) -> None:
+        for link in list(self._links.values()):
+            link.close()
 
     def link_for(self, key: bytes) -> Link:
-        return self._slots[crc16_slot(key)]
+        return self._slots[crc16_slot(key)] or self._connected_link(self._seeds[0])
+
+    def _connected_link(self, preferred: Link) -> Link:
+        return preferred if preferred.is_up else next((link for link in self.links() if link.is_up), preferred)
 
     def execute(self, key: bytes, *command: object) -> Any:
         deadline = time.monotonic() + MIGRATION_TIMEOUT_SECONDS
+        # If the slot's owner is down, another node knows whether a replica has taken over.
+        link = self._connected_link(self.link_for(key))
         while True:
             try:
-                return self._execute_once(key, command)
+                return self._execute_once(link, command)
             except redis.exceptions.MovedError:
                 self.refresh_topology()
+                link = self.link_for(key)
             except redis.exceptions.TryAgainError:  # Only some of the channel's keys have migrated so far.
                 gevent.sleep(0.02)
             if time.monotonic() > deadline:
                 raise EngineError("timed out while the channel's slot was migrating between Redis Cluster nodes")
 
-    def _execute_once(self, key: bytes, command: tuple[object, ...]) -> Any:
+    def _execute_once(self, link: Link, command: tuple[object, ...]) -> Any:
         try:
-            return self.link_for(key).execute(*command)
+            return link.execute(*command)
         except redis.exceptions.MovedError:
             raise
         except redis.exceptions.AskError as redirect:  # An ASK redirection applies only to this command.
@@ -118,13 +140,13 @@ class Cluster:
                 log.warning("cannot read the cluster slot map from Redis at %s: %s", link.name, error)
 
     def _update_slots(self, source: Link, ranges: list[Any]) -> None:
-        slots = [self._seed] * CLUSTER_SLOTS
+        slots: list[Link | None] = [None] * CLUSTER_SLOTS
         for first, last, (host, port, *_), *_ in ranges:
             # In a CLUSTER SLOTS reply, an empty host name stands for the Redis node that sent the reply.
             link = self._link(host.decode(), port) if host else source
             slots[first : last + 1] = [link] * (last + 1 - first)
         self._slots = slots
-        used = {*slots, self._seed}
+        used = {*slots, *self._seeds}
         for name, link in list(self._links.items()):
             if link not in used:
                 self._links.pop(name).close()
@@ -133,7 +155,7 @@ class Cluster:
         options = {**self._options, "host": host, "port": port}
         name = address(options)
         if name not in self._links:
-            self._links[name] = self._create_link(options)
+            self._links[name] = self._create_link(name, options.copy)
         return self._links[name]
 
     def links(self) -> Iterable[Link]:
@@ -143,9 +165,4 @@ class Cluster:
 def connect(settings: Redis, listener: LinkListener) -> Servers:
     """Start connecting to the configured servers in the background. Connection errors surface in later commands."""
     create_link = partial(Link, timeout=settings.timeout / 1000, max_pending=settings.max_pending, listener=listener)
-    urls = [url.get_secret_value() for url in settings.urls]
-    return Cluster(urls[0], create_link) if settings.cluster else Shards(urls, create_link)
-
-
-def _options(url: str) -> dict[str, Any]:
-    return dict(parse_url(url))  # type: ignore[no-untyped-call]
+    return (Cluster if settings.cluster else Shards)(settings, create_link)

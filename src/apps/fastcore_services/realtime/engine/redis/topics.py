@@ -102,8 +102,7 @@ class Topics:
 
     def close(self) -> None:
         gevent.killall(self._greenlets)
-        for link in list(self.servers.links()):
-            link.close()
+        self.servers.close()
 
     def wait_for_replies(self) -> None:
         """Wait for the replies to all pending commands, for at most `redis.timeout`."""

@@ -1,0 +1,191 @@
+"""Connects to a standalone Redis, a primary behind Sentinel, or a Redis Cluster, with or without TLS.
+
+Import this module only when Redis is configured, because redis-py is an optional dependency.
+"""
+
+import hashlib
+import logging
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import gevent
+import gevent.event
+import gevent.lock
+import redis
+from redis.backoff import NoBackoff
+from redis.cluster import ClusterNode
+from redis.connection import parse_url
+from redis.retry import Retry
+
+from fastcore_services.common.config.masking import mask_text
+from fastcore_services.common.config.redis import RedisConnection
+from fastcore_services.common.runtime import background
+
+log = logging.getLogger("fastcore")
+
+# Sentinel is polled because, after a manual failover or a partition, the old primary still accepts writes for a while.
+SENTINEL_POLL_SECONDS = 0.25
+SENTINEL_TIMEOUT_SECONDS = 0.5
+
+Options = dict[str, Any]
+"""Keyword arguments for a redis-py connection pool."""
+Command = Sequence[Any]
+
+
+class RedisUnavailableError(OSError):
+    """Redis did not execute a command, or did not reply in time. The message contains no credentials."""
+
+
+def address(options: Options) -> str:
+    """Return the server's address for log messages, without credentials."""
+    return str(options.get("path") or f"{options['host']}:{options['port']}")
+
+
+def _parse(url: str, settings: RedisConnection) -> Options:
+    options: Options = {"retry": Retry(NoBackoff(), 0)}
+    if not url.startswith("unix:"):
+        options |= {"host": "localhost", "port": 26379 if settings.sentinel else 6379}
+    if url.startswith("rediss:"):
+        options |= {"ssl_ca_certs": settings.ca_file, "ssl_certfile": settings.certificate, "ssl_keyfile": settings.key}
+    return options | dict(parse_url(url))  # type: ignore[no-untyped-call]
+
+
+def _client_options(options: Options, timeout: float) -> Options:
+    """Convert pool options to those of redis-py's Sentinel and Cluster clients, which supply the addresses."""
+    kept = {name: value for name, value in options.items() if name not in ("host", "port", "db", "connection_class")}
+    return kept | _transport(timeout) | {"ssl": options.get("connection_class") is redis.SSLConnection}
+
+
+def _transport(timeout: float) -> Options:
+    return {"socket_timeout": timeout, "socket_connect_timeout": timeout, "protocol": 2, "decode_responses": False}
+
+
+class Deployment:
+    """The configured Redis servers. With Sentinel, it tracks the primary in the background until it is closed.
+
+    Args:
+        on_failover: Called when Sentinel reports another primary.
+    """
+
+    def __init__(self, settings: RedisConnection, on_failover: Callable[[], object] = bool):
+        self.settings, self._on_failover = settings, on_failover
+        self.seeds = [_parse(url.get_secret_value(), settings) for url in settings.url]
+        self._primary = None if settings.sentinel else self.seeds[0]
+        self._has_polled = gevent.event.Event()
+        self._watcher = background.spawn(self._watch_sentinels) if settings.sentinel else None
+
+    def close(self) -> None:
+        if self._watcher is not None:
+            self._watcher.kill(block=False)
+
+    def primary(self) -> Options:
+        """Return the options of the last known primary. Raises redis.ConnectionError if Sentinel has named none."""
+        if self._primary is None:
+            self._has_polled.wait()
+        if self._primary is None:
+            raise redis.ConnectionError("no Sentinel has reported a primary")
+        return self._primary
+
+    def _watch_sentinels(self) -> None:
+        settings = self.settings.sentinel
+        assert settings is not None
+        login = {"username": settings.username, "password": settings.password and settings.password.get_secret_value()}
+        addresses = [(seed["host"], seed["port"]) for seed in self.seeds]
+        options = _client_options(self.seeds[0], SENTINEL_TIMEOUT_SECONDS) | login
+        sentinels, is_logged = None, False
+        while True:
+            try:
+                sentinels = sentinels or redis.Sentinel(addresses, sentinel_kwargs=options)
+                self._set_primary(*sentinels.discover_master(settings.master))
+                is_logged = False
+            except Exception as error:
+                if not is_logged:
+                    log.warning("cannot get the address of the Redis primary from Sentinel: %s", error)
+                is_logged = True
+            self._has_polled.set()
+            gevent.sleep(SENTINEL_POLL_SECONDS)
+
+    def _set_primary(self, host: str, port: int) -> None:
+        before, self._primary = self._primary, self.seeds[0] | {"host": host, "port": port}
+        if before is not None and before != self._primary:
+            log.warning("Sentinel reports a new Redis primary at %s", address(self._primary))
+            self._on_failover()
+
+
+class Client:
+    """Executes pipelines on any kind of deployment. It connects on first use, and again after a failure or failover.
+
+    Args:
+        timeout: Seconds to wait for each connection attempt, read and write.
+    """
+
+    def __init__(self, deployment: Deployment, timeout: float):
+        self._deployment, self._timeout = deployment, timeout
+        self._connecting = gevent.lock.Semaphore()
+        self._redis: Any = None
+        self._options: Options = {}
+
+    def execute(self, *commands: Command, deadline: float | None = None, wrong_type: bytes | None = None) -> list[Any]:
+        """Execute `commands` in one round trip per server, and return their replies.
+
+        An EVAL command sends its script only if the server has not cached it.
+
+        Args:
+            deadline: Limit in seconds for the whole call, including connecting.
+            wrong_type: The reply to substitute for a WRONGTYPE error.
+
+        Raises:
+            RedisUnavailableError: A command failed. Any of the commands may have been executed.
+        """
+        try:
+            with gevent.Timeout(deadline, redis.TimeoutError(f"no reply within {deadline} s")):
+                return _execute(self._connect(), commands, wrong_type)
+        except Exception as error:
+            # Other greenlets may still use the old client. It closes its connections when it is garbage-collected.
+            self._redis = None
+            raise RedisUnavailableError(mask_text(f"{type(error).__name__}: {error}")) from None
+
+    def probe(self) -> None:
+        """Raise RedisUnavailableError unless Redis accepts writes. PING would succeed on a replica or a full server."""
+        self.execute(("SET", f"{self._deployment.settings.prefix}:probe", "", "PX", 1000))
+
+    def _connect(self) -> Any:
+        with self._connecting:
+            options = self._deployment.primary()
+            if self._redis is None or options != self._options:
+                self._redis, self._options = self._create(options), options
+            return self._redis
+
+    def _create(self, options: Options) -> Any:
+        if not self._deployment.settings.cluster:
+            return redis.Redis.from_pool(redis.ConnectionPool(**options | _transport(self._timeout)))
+        seeds = [ClusterNode(seed["host"], seed["port"]) for seed in self._deployment.seeds]  # type: ignore[no-untyped-call]
+        return redis.RedisCluster(
+            startup_nodes=seeds, require_full_coverage=False, **_client_options(options, self._timeout)
+        )
+
+
+def _execute(client: Any, commands: Sequence[Command], wrong_type: bytes | None) -> list[Any]:
+    replies = _pipeline(client, [_with_script_hash(command) for command in commands])
+    if missing := [at for at, reply in enumerate(replies) if isinstance(reply, redis.exceptions.NoScriptError)]:
+        for at, reply in zip(missing, _pipeline(client, [commands[at] for at in missing]), strict=True):
+            replies[at] = reply
+    for at, reply in enumerate(replies):
+        if isinstance(reply, Exception):
+            if wrong_type is None or "WRONGTYPE" not in str(reply):
+                raise reply
+            replies[at] = wrong_type
+    return replies
+
+
+def _with_script_hash(command: Command) -> Command:
+    if command[0] != "EVAL":
+        return command
+    return "EVALSHA", hashlib.sha1(command[1].encode(), usedforsecurity=False).hexdigest(), *command[2:]
+
+
+def _pipeline(client: Any, commands: Sequence[Command]) -> list[Any]:
+    pipeline = client.pipeline(transaction=False)
+    for command in commands:
+        pipeline.execute_command(*command)
+    return list(pipeline.execute(raise_on_error=False))

@@ -1,0 +1,30 @@
+"""Reports whether a purge or revocation has reached the other gateways."""
+
+from typing import Protocol
+
+import falcon
+
+from fastcore_services.common.control.audit import details
+
+NOT_SHARED = "applied on this gateway only; it will be shared when Redis is available"
+
+
+class Sharer(Protocol):
+    """The data plane operation that sends changes to other gateways."""
+
+    def share(self, feature: str) -> str | None:
+        """Send the pending "purges" or "revocations" to Redis.
+
+        Returns "" on success, the reason for a failure, or None if Redis is not configured.
+        """
+        ...
+
+
+def share_and_report(service: Sharer, feature: str, req: falcon.Request, resp: falcon.Response) -> None:
+    """Share the change that `req` has made, and add the result to the response and the audit log."""
+    if (error := service.share(feature)) is None:
+        return
+    resp.media["shared"] = details(req)["shared"] = not error
+    if error:
+        resp.status = falcon.HTTP_202
+        resp.media["detail"] = f"{NOT_SHARED}: {error}"

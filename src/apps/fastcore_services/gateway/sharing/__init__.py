@@ -1,0 +1,1 @@
+"""State that gateways share through Redis: purges, revocations and cached responses. Requires redis-py."""

@@ -1,0 +1,221 @@
+"""Redis as the second tier of the response cache.
+
+After a local miss, the proxy engine parks the request while this module copies the entry from Redis to shared memory.
+The request then repeats its lookup, so all rules of the local cache apply to shared entries too.
+
+Purges do not delete entries in Redis. An entry records the end of the purge log from before its upstream request, and
+is used only if none of its tags was purged after that. Purges that Redis does not know yet, or that arrive during the
+lookup, apply because the entry is stored locally with a stamp from before them. Ages are measured on Redis's clock.
+"""
+
+import contextlib
+import hashlib
+import logging
+import time
+from collections import deque
+from collections.abc import Iterator
+from typing import Annotated, Any, NamedTuple
+
+import gevent
+import gevent.event
+import msgpack
+from pydantic import ConfigDict, Field, TypeAdapter
+
+from fastcore import __version__
+from fastcore.metrics import Metrics
+from fastcore.proxy import CachePeers
+from fastcore_services.common.runtime.redis_connection import Client, Command, RedisUnavailableError
+from fastcore_services.gateway.config.redis import Redis
+from fastcore_services.gateway.sharing.change_log import ChangeLog, Cursor
+from fastcore_services.gateway.sharing.outage import Outage
+from fastcore_services.gateway.sharing.purges import HARD, POLL_SECONDS, SOFT, PurgeExchange
+
+log = logging.getLogger("fastcore.gateway")
+
+BODY_BYTES_MAX = 2 << 20  # Larger responses stay local, because copying them would stall the worker and Redis.
+ENTRY_BYTES_MAX = BODY_BYTES_MAX + (128 << 10)
+UNSENT_BYTES_MAX = 32 << 20
+BATCH = 32
+TTL_SECONDS_MAX = 86_400
+DIGEST_BYTES = 32
+
+Seconds = Annotated[float, Field(ge=0, le=2**33)]
+
+
+class Entry(NamedTuple):
+    """A response, or the list of a response's Vary headers, as stored in Redis."""
+
+    epoch: bytes
+    sequence: int
+    tags: Annotated[tuple[bytes, ...], Field(min_length=1, max_length=255)]
+    stored: Seconds
+    ttl: Seconds
+    keep: Seconds
+    kind: Annotated[int, Field(ge=0, le=255)]
+    meta: bytes
+    body: bytes
+
+    def purge_records(self) -> list[bytes]:
+        """Return the records of the purge log that invalidate this entry."""
+        return [kind + tag for tag in self.tags for kind in (HARD, SOFT)]
+
+
+_ENTRY = TypeAdapter(Entry, config=ConfigDict(strict=True))
+
+
+def encode(key: bytes, entry: Entry) -> bytes:
+    """Serialize `entry`, with a checksum that binds it to its cache key."""
+    packed: bytes = msgpack.packb(entry)
+    return hashlib.sha256(key + packed).digest() + packed
+
+
+def decode(key: bytes, value: bytes) -> Entry:
+    """Parse the result of `encode`. Raises ValueError if it is damaged or belongs to another key."""
+    packed = value[DIGEST_BYTES:]
+    if hashlib.sha256(key + packed).digest() != value[:DIGEST_BYTES]:
+        raise ValueError("the checksum does not match")
+    return _ENTRY.validate_python(msgpack.unpackb(packed, use_list=False))
+
+
+class CacheTier:
+    """Looks up and stores one worker's cache entries in Redis."""
+
+    def __init__(
+        self,
+        settings: Redis,
+        client: Client,
+        peers: CachePeers,
+        purges: PurgeExchange,
+        outage: Outage,
+        metrics: Metrics,
+        prefix: str,
+    ):
+        self._settings, self._client, self._peers, self._purges, self._outage = settings, client, peers, purges, outage
+        self._changes = ChangeLog(client, settings, "purges")
+        self._lookups: deque[tuple[int, bytes]] = deque()
+        self._unsent: deque[Command] = deque()
+        self._unsent_bytes = 0
+        self._has_lookups, self._has_unsent = gevent.event.Event(), gevent.event.Event()
+        self._clock_offset: float | None = None
+        """Redis's time minus the monotonic time, or None before the first reply."""
+        self._counts = {
+            result: metrics.counter(f"{prefix}_shared_cache", "Operations on the cache in Redis", result=result)
+            for result in ("hit", "miss", "invalid", "stored", "skipped")
+        }
+        self._has_logged_invalid = False
+        peers.share_entries(self._on_miss, self._on_store, settings.timeout / 1000, BODY_BYTES_MAX)
+
+    def connect(self) -> None:
+        """Start using Redis if it accepts writes."""
+        try:
+            self._client.probe()
+            self._read_log([], None)
+        except RedisUnavailableError as error:
+            self._outage.report(str(error))
+        else:
+            self._outage.report(self._purges.progress().error)
+            self._follow_purges()
+
+    def run_lookups(self) -> None:
+        while True:
+            self._follow_purges()
+            if not self._is_usable:
+                self._peers.resume(2**64 - 1)
+                self._lookups.clear()
+                gevent.sleep(self._settings.retry_interval / 1000)
+                self.connect()
+            elif batch := [self._lookups.popleft() for _ in range(min(BATCH, len(self._lookups)))]:
+                try:
+                    self._load(list({key for _, key in batch}))
+                except RedisUnavailableError as error:
+                    self._outage.report(str(error))
+                self._peers.resume(batch[-1][0])
+            else:
+                self._has_lookups.clear()
+                self._has_lookups.wait(POLL_SECONDS)
+
+    def run_stores(self) -> None:
+        while self._has_unsent.wait():
+            self._has_unsent.clear()
+            while batch := [self._unsent.popleft() for _ in range(min(BATCH, len(self._unsent)))]:
+                try:
+                    if self._is_usable:
+                        self._client.execute(*batch)
+                        self._counts["stored"].inc(len(batch))
+                except RedisUnavailableError as error:
+                    self._outage.report(str(error))
+                self._unsent_bytes -= sum(len(command[2]) for command in batch)
+
+    @property
+    def _is_usable(self) -> bool:
+        return self._clock_offset is not None and not self._outage.error
+
+    def _follow_purges(self) -> None:
+        progress = self._purges.progress()
+        if progress.cursor.secret:
+            self._peers.set_hash_key(progress.cursor.secret)
+        if progress.error:
+            self._outage.report(progress.error)
+
+    def _redis_key(self, key: bytes) -> str:
+        # The version is included because an entry's metadata has the layout of the proxy engine.
+        return f"{self._settings.prefix}:cache:{__version__}:{key.hex()}"
+
+    def _on_miss(self, ticket: int, key: bytes) -> bool:
+        if not self._is_usable or len(self._lookups) >= self._settings.max_pending:
+            self._counts["skipped"].inc()
+            return False
+        self._lookups.append((ticket, key))
+        self._has_lookups.set()
+        return True
+
+    def _on_store(self, key: bytes, position: tuple[bytes, int], tags: tuple[bytes, ...], *content: Any) -> None:
+        age, ttl, keep, kind, meta, body = content
+        if self._clock_offset is None or self._outage.error or self._unsent_bytes > UNSENT_BYTES_MAX:
+            self._counts["skipped"].inc()
+            return
+        stored = time.monotonic() + self._clock_offset - age
+        value = encode(key, Entry(*position, tags, stored, ttl, keep, kind, meta, body)) if tags else b""
+        expiry_ms = max(1, int(min(ttl - age, TTL_SECONDS_MAX) * 1000))
+        self._unsent.append(("SET", self._redis_key(key), value, "PX", expiry_ms))
+        self._unsent_bytes += len(value)
+        self._has_unsent.set()
+
+    def _load(self, keys: list[bytes]) -> None:
+        """Copy the entries with these keys to the local cache, if they are valid, fresh and not purged."""
+        progress, deadline = self._purges.progress(), self._settings.timeout / 1000
+        reads = [("GETRANGE", self._redis_key(key), 0, ENTRY_BYTES_MAX) for key in keys]
+        entries = {}
+        for key, value in zip(keys, self._client.execute(*reads, deadline=deadline, wrong_type=b""), strict=True):
+            with self._ignoring_invalid():
+                if value:
+                    entries[key] = decode(key, value)
+        records = {record for entry in entries.values() for record in entry.purge_records()}
+        end, now, purged = self._read_log(list(records), deadline)
+        hits = 0
+        for key, entry in entries.items():
+            age = max(0.0, now - entry.stored)
+            if not purged or not entry.epoch == end.epoch == progress.cursor.epoch or age >= entry.ttl:
+                continue
+            if all(purged[record] <= entry.sequence <= end.sequence for record in entry.purge_records()):
+                with self._ignoring_invalid():
+                    hits += self._peers.load(key, progress.stamp, entry.tags, age, *entry[4:])
+        self._counts["hit"].inc(hits)
+        self._counts["miss"].inc(len(keys) - hits)
+
+    def _read_log(self, records: list[bytes], deadline: float | None) -> tuple[Cursor, float, dict[bytes, int]]:
+        end, now, purged = self._changes.last_appends(records, deadline)
+        self._clock_offset = now - time.monotonic()
+        if end.epoch:
+            self._peers.set_position(end.epoch, end.sequence)
+        return end, now, purged
+
+    @contextlib.contextmanager
+    def _ignoring_invalid(self) -> Iterator[None]:
+        try:
+            yield
+        except ValueError:
+            self._counts["invalid"].inc()
+            if not self._has_logged_invalid:
+                log.error("cache: ignored an invalid entry in Redis; further ones are only counted")
+            self._has_logged_invalid = True

@@ -1,0 +1,135 @@
+"""A bounded log in Redis, whose readers can tell whether they have missed a record.
+
+The log is a sorted set that maps each record to the sequence number of its latest append, so it also tells whether a
+given record was appended after some position. The score of the empty member is the floor: records up to it have been
+discarded. A hash holds the latest sequence number and a random epoch. The log begins again with a new epoch if either
+key is missing, or if the server's replication ID has changed, because a restart or failover can lose writes.
+"""
+
+import os
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from fastcore_services.common.config.redis import RedisConnection
+from fastcore_services.common.runtime.redis_connection import Client
+
+RECORDS_MAX = 100_000
+PAGE = 1000  # Maximum number of records that one call reads, and that it should append.
+ID_BYTES = 16
+
+_OPEN = """
+local meta, log, server = KEYS[1], KEYS[2], ''
+if ARGV[1] == '1' then server = string.match(redis.call('INFO', 'replication'), 'master_replid:(%x+)') end
+local saved = redis.call('HMGET', meta, 'epoch', 'head', 'server', 'secret')
+local epoch, head, floor = saved[1], tonumber(saved[2]), tonumber(redis.call('ZSCORE', log, ''))
+local intact = epoch and #epoch == 16 and head and floor and saved[3] == server
+local time = redis.call('TIME')
+local now = time[1] * 1000 + math.floor(time[2] / 1000)
+"""
+
+# The first write changes nothing. It fails on a replica, and it exempts the rest of the script from `maxmemory`, so
+# that a Redis that is full of cached responses still carries purges and revocations.
+_EXCHANGE = f"""{_OPEN}
+local position, written_to, secret = tonumber(ARGV[3]), ARGV[4], saved[4]
+redis.call('HDEL', meta, '')
+if not secret or #secret ~= 16 then secret, intact = ARGV[6], false end
+if not intact or (epoch == ARGV[2] and position > head) then
+  epoch, head = ARGV[5], math.max(head or 0, floor or 0)
+  if ARGV[7] ~= 'keep' or not tonumber(saved[2]) then redis.call('UNLINK', log) end
+  floor = 0
+  redis.call('ZADD', log, floor, '')
+  redis.call('HSET', meta, 'epoch', epoch, 'head', head, 'server', server, 'secret', secret)
+end
+local missed = epoch ~= ARGV[2] or position < floor
+if missed then position = ARGV[7] == 'keep' and floor or head end
+local records = redis.call('ZRANGEBYSCORE', log, position + 1, '+inf', 'LIMIT', 0, {PAGE})
+local more, before = #records == {PAGE}, head
+if more then position = tonumber(redis.call('ZSCORE', log, records[#records])) end
+if ARGV[7] == 'truncate' or (ARGV[7] ~= 'keep' and written_to ~= '' and written_to ~= server) then
+  head = head + 1
+  redis.call('UNLINK', log)
+  redis.call('ZADD', log, head, '')
+end
+for i = 8, #ARGV do
+  head = head + 1
+  redis.call('ZADD', log, head, ARGV[i])
+end
+if head > before then
+  written_to = server
+  redis.call('HSET', meta, 'head', head)
+  local excess = redis.call('ZCARD', log) - 1 - {RECORDS_MAX}
+  if excess > 0 then
+    floor = redis.call('ZRANGE', log, excess, excess, 'WITHSCORES')[2]
+    redis.call('ZREMRANGEBYRANK', log, 0, excess)
+    redis.call('ZADD', log, floor, '')
+  end
+end
+return {{epoch, more and position or head, written_to, secret, records, missed and 1 or 0, now}}
+"""
+
+_LAST_APPENDS = f"""{_OPEN}
+if not intact then return {{'', 0, now, {{}}}} end
+local found = {{}}
+for i = 2, #ARGV do found[i - 1] = tonumber(redis.call('ZSCORE', log, ARGV[i])) or floor end
+return {{epoch, head, now, found}}
+"""
+
+
+class Cursor(NamedTuple):
+    """A reader's position in the log."""
+
+    epoch: bytes = b""
+    sequence: int = 0
+    written_to: bytes = b""
+    """The replication ID of the server to which this reader last appended."""
+    secret: bytes = b""
+    """Random bytes on which all readers agree. They outlive epochs."""
+
+
+class Page(NamedTuple):
+    """The records after a cursor. If there are PAGE of them, more may follow."""
+
+    cursor: Cursor
+    records: list[bytes]
+    missed: bool
+    """Whether the reader may have missed records that the log no longer has."""
+    now: float
+    """The Unix time according to Redis."""
+
+
+class ChangeLog:
+    """One named log. All methods raise RedisUnavailableError.
+
+    Args:
+        is_state: The records remain meaningful when others are lost. They are then kept across epochs, and a reader
+            that has missed some continues at the start of the log. Otherwise it continues at the end, and a writer
+            whose server was replaced truncates the log, because the old server may have accepted its records after
+            other readers had moved to the new one.
+    """
+
+    def __init__(self, client: Client, settings: RedisConnection, name: str, *, is_state: bool = False):
+        self._client, self._detects_rollbacks, self._is_state = client, int(settings.detect_rollbacks), is_state
+        self._meta, self._log = (f"{settings.prefix}:{{{name}}}:{part}" for part in ("meta", "log"))
+
+    def exchange(self, cursor: Cursor, records: Sequence[bytes] = (), *, truncate: bool = False) -> Page:
+        """Read the page after `cursor`, then append `records`. With `truncate`, all other readers see `missed`."""
+        mode = "keep" if self._is_state else "truncate" if truncate else ""
+        proposed = os.urandom(ID_BYTES), cursor.secret or os.urandom(ID_BYTES)
+        *after, found, missed, now_ms = self._run(_EXCHANGE, *cursor[:3], *proposed, mode, *records)
+        return Page(Cursor(*after), found, bool(missed), now_ms / 1000)
+
+    def last_appends(self, records: Sequence[bytes], deadline: float | None) -> tuple[Cursor, float, dict[bytes, int]]:
+        """Return the end of the log, Redis's time, and the highest sequence number that each record may have had.
+
+        The epoch and the dict are empty if the log needs a new epoch.
+        """
+        epoch, head, now_ms, found = self._run(_LAST_APPENDS, *records, deadline=deadline)
+        return Cursor(epoch, head), now_ms / 1000, dict(zip(records, found, strict=False))
+
+    def discard(self, records: Sequence[bytes]) -> None:
+        """Remove records that no reader needs any longer."""
+        self._client.execute(("ZREM", self._log, *records))
+
+    def _run(self, script: str, *arguments: object, deadline: float | None = None) -> Any:
+        command = ("EVAL", script, 2, self._meta, self._log, self._detects_rollbacks, *arguments)
+        return self._client.execute(command, deadline=deadline)[0]

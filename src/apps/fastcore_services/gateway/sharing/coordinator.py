@@ -1,0 +1,92 @@
+"""Starts and stops the features of one worker that use Redis, and reports their health."""
+
+import hashlib
+from collections.abc import Callable
+
+import gevent
+
+from fastcore.metrics import Metrics
+from fastcore.proxy import CachePeers, Proxy
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.redis_connection import Client, Deployment, RedisUnavailableError
+from fastcore_services.gateway.auth.authenticator import AuthService
+from fastcore_services.gateway.config.redis import Redis
+from fastcore_services.gateway.sharing.cache_tier import CacheTier
+from fastcore_services.gateway.sharing.change_log import ChangeLog
+from fastcore_services.gateway.sharing.outage import CONSEQUENCES, Outage
+from fastcore_services.gateway.sharing.purges import PurgeExchange
+from fastcore_services.gateway.sharing.revocations import RevocationExchange
+
+BACKGROUND_TIMEOUT_SECONDS = 0.5  # Lower bound of the Redis timeout for calls that no proxied request waits for.
+FLUSH_SECONDS = 2.0  # How long the admin API, and a worker that starts or stops, wait for an exchange.
+
+
+class Coordinator:
+    """Shares this worker's purges, revocations and cached responses with other gateways."""
+
+    def __init__(self, settings: Redis, metrics: Metrics, prefix: str):
+        self._settings, self._metrics, self._prefix = settings, metrics, prefix
+        self.deployment = Deployment(settings)
+        self._outages = {feature: Outage(feature, metrics, prefix) for feature in CONSEQUENCES}
+        self._exchanges: dict[str, PurgeExchange | RevocationExchange] = {}
+        self._greenlets: list[gevent.Greenlet[..., None]] = []
+
+    def share_cache(self, proxy: Proxy, *, entries: bool) -> None:
+        """Start sharing the purges of the proxy's cache, and with `entries` also its responses."""
+        settings, metrics, peers = self._settings, self._metrics, CachePeers(proxy)
+        identity = [settings.prefix, settings.sentinel, *(url.get_secret_value() for url in settings.url)]
+        self._exchanges["purges"] = purges = PurgeExchange(
+            ChangeLog(self._client(), settings, "purges"),
+            peers,
+            hashlib.sha256(repr(identity).encode()).digest(),
+            self._outages["purges"],
+            metrics.counter(
+                f"{self._prefix}_cache_resets", "Times that the purge log made the gateway clear its cache"
+            ),
+        )
+        error = self.flush("purges")
+        self._spawn(purges.run)
+        if entries:
+            tier = CacheTier(settings, self._client(), peers, purges, self._outages["cache"], metrics, self._prefix)
+            if not error:
+                gevent.spawn(tier.connect).join(FLUSH_SECONDS)
+            self._spawn(tier.run_lookups, tier.run_stores)
+
+    def share_revocations(self, auth: AuthService) -> None:
+        """Load the revocations of other gateways, and keep exchanging them."""
+        changes = ChangeLog(self._client(), self._settings, "revocations", is_state=True)
+        self._exchanges["revocations"] = exchange = RevocationExchange(changes, auth, self._outages["revocations"])
+        auth.on_revoke = exchange.add
+        self.flush("revocations")
+        self._spawn(exchange.run)
+
+    def flush(self, feature: str) -> str:
+        """Send the pending "purges" or "revocations" to Redis. Return "", or the reason why they are still pending."""
+        # The exchange runs in its own greenlet, so that the timeout does not interrupt it.
+        attempt = gevent.spawn(_error_of, self._exchanges[feature].flush)
+        attempt.join(FLUSH_SECONDS)
+        return str(attempt.get()) if attempt.ready() else f"no reply within {FLUSH_SECONDS:g} s"
+
+    def unavailable(self) -> list[str]:
+        """Return the features that any worker of this machine cannot share."""
+        return [feature for feature, outage in self._outages.items() if outage.workers.value]
+
+    def stop(self) -> None:
+        if "purges" in self._exchanges and not self._outages["purges"].error:
+            self.flush("purges")
+        gevent.killall(self._greenlets, block=False)
+        self.deployment.close()
+
+    def _client(self) -> Client:
+        return Client(self.deployment, max(self._settings.timeout / 1000, BACKGROUND_TIMEOUT_SECONDS))
+
+    def _spawn(self, *loops: Callable[[], None]) -> None:
+        self._greenlets += map(background.spawn, loops)
+
+
+def _error_of(flush: Callable[[], None]) -> str:
+    try:
+        flush()
+    except RedisUnavailableError as error:
+        return str(error)
+    return ""

@@ -1,0 +1,141 @@
+"""Exchanges cache purges with other gateways.
+
+The proxy engine writes every purge to an outbox in shared memory, where it survives the worker. The workers of a
+machine take turns to append the outbox to the log in Redis, and to apply the purges of other machines. A machine that
+may have missed a purge clears its cache. One whose outbox has overflowed makes all the others clear theirs.
+
+The turns are only an optimization: if two workers overlap, or an older `Progress` is used, purges are repeated.
+"""
+
+import contextlib
+import logging
+import time
+from typing import NamedTuple
+
+import gevent
+import msgpack
+
+from fastcore.metrics import Counter
+from fastcore.proxy import CachePeers
+from fastcore.sharedcache import SharedCache
+from fastcore_services.common.runtime.redis_connection import RedisUnavailableError
+from fastcore_services.gateway.sharing.change_log import PAGE, ChangeLog, Cursor
+from fastcore_services.gateway.sharing.outage import Outage
+
+log = logging.getLogger("fastcore.gateway")
+
+POLL_SECONDS = 0.05
+RETRY_SECONDS = 0.25
+LEASE_SECONDS = 0.7  # How long a worker that dies during its turn delays the others.
+WRITER_SECONDS = 0.5  # An outbox record that stays incomplete for this long counts as lost.
+HARD, SOFT, EVERYTHING = b"h", b"s", b"*"  # The first byte of a purge record. A tag follows.
+
+
+class Progress(NamedTuple):
+    """How far this machine has exchanged purges."""
+
+    cursor: Cursor = Cursor()
+    sent: int = 0
+    """The number of outbox records that Redis has received."""
+    stamp: tuple[int, int] = (0, 0)
+    """A `CachePeers.stamp`. Redis knows all purges that this machine applied before it."""
+    attempted: float = 0.0
+    """The monotonic time at which the latest exchange began."""
+    error: str = ""
+
+
+class PurgeExchange:
+    """One worker's part in the exchange.
+
+    Args:
+        name: Identifies the Redis deployment, because old and new workers may use different ones during a reload.
+    """
+
+    def __init__(self, changes: ChangeLog, peers: CachePeers, name: bytes, outage: Outage, resets: Counter):
+        self._changes, self._peers, self._name, self._outage, self._resets = changes, peers, name, outage, resets
+        self._shared = SharedCache(peers.cache.region, section="gateway.purges", capacity=1 << 16, shards=1)
+        self._progress = Progress()
+
+    def progress(self) -> Progress:
+        """Return the latest progress of any worker."""
+        if (packed := self._shared.get(self._name)) is not None:
+            cursor, *rest = msgpack.unpackb(packed, use_list=False)
+            self._progress = Progress(Cursor(*cursor), *rest)
+        return self._progress
+
+    def run(self) -> None:
+        while True:
+            gevent.sleep(POLL_SECONDS)
+            progress = self.progress()
+            if time.monotonic() - progress.attempted >= (RETRY_SECONDS if progress.error else POLL_SECONDS):
+                self._take_turn()
+            self._outage.report(self._progress.error)
+
+    def flush(self) -> None:
+        """Wait until Redis has all purges that were applied so far. Raises RedisUnavailableError."""
+        started, written = time.monotonic(), self._peers.outbox_end
+        while True:
+            self._take_turn()
+            if (progress := self.progress()).attempted >= started:
+                if progress.error:
+                    raise RedisUnavailableError(progress.error)
+                if progress.sent >= written:
+                    return
+            gevent.sleep(0.002)
+
+    def _take_turn(self) -> None:
+        lease = self._name + b" lease"
+        if not self._shared.add(lease, b"", ttl=LEASE_SECONDS):
+            return
+        try:
+            # Repeat after receiving purges: more may follow, and the stamp must advance past them.
+            for _ in range(8):
+                if not self._exchange():
+                    break
+        finally:
+            with contextlib.suppress(TimeoutError):
+                self._shared.delete(lease)
+
+    def _exchange(self) -> bool:
+        """Send and receive one page of purges. Return whether another exchange should follow."""
+        before, started = self.progress(), time.monotonic()
+        stamp, end = self._peers.stamp(), self._peers.outbox_end
+        sent = min(end, before.sent + PAGE)
+        records = self._read_outbox(before.sent, sent)
+        is_lost = records is None
+        if records is None or any(record.startswith(EVERYTHING) for record in records):
+            records, sent = None, end
+        try:
+            page = self._changes.exchange(before.cursor, records or (), truncate=records is None)
+        except RedisUnavailableError as error:
+            self._save(before, before._replace(attempted=started, error=str(error)))
+            return False
+        if self.progress()[:2] != before[:2]:
+            return True  # Another worker has taken over, and has applied this page or will read it again.
+        if is_lost:
+            log.warning("purges: the queue of unsent purges overflowed, so the other gateways clear their caches")
+        if page.missed:
+            self._peers.cache.clear()
+            if before.cursor.epoch:
+                self._resets.inc()
+                log.info("purges: cleared the cache, because all of it was purged or purges may have been missed")
+        for record in page.records:
+            self._peers.cache.invalidate_tag(record[1:], soft=record.startswith(SOFT))
+        self._save(before, Progress(page.cursor, sent, stamp if sent == end else before.stamp, started))
+        return page.missed or bool(page.records) or sent < end
+
+    def _read_outbox(self, start: int, end: int) -> list[bytes] | None:
+        """Return the outbox records from `start` to `end`, or None if one was overwritten or its writer has died."""
+        deadline = time.monotonic() + WRITER_SECONDS
+        while (records := self._peers.read_outbox(start, end)) is not None and len(records) < end - start:
+            if time.monotonic() > deadline:
+                return None
+            gevent.sleep(0.002)
+        return records
+
+    def _save(self, before: Progress, after: Progress) -> None:
+        """Publish `after`, unless it is a failure and another worker has succeeded since `before`."""
+        if not after.error or (current := self.progress()) == before or (current.error and current[:2] == before[:2]):
+            self._progress = after
+            while not self._shared.set(self._name, msgpack.packb(after)):
+                gevent.sleep(0.002)

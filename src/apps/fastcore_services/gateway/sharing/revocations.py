@@ -1,0 +1,102 @@
+"""Exchanges revocations with other gateways.
+
+Every worker follows the log in Redis. When it starts, after an outage, and when Redis may have lost records, it
+appends the revocations that this machine enforces and Redis lacks. A revocation therefore
+survives as long as Redis or any gateway has it.
+"""
+
+import contextlib
+import logging
+import struct
+
+import gevent
+import gevent.lock
+
+from fastcore_services.common.runtime.redis_connection import RedisUnavailableError
+from fastcore_services.gateway.auth.authenticator import AuthService
+from fastcore_services.gateway.auth.revocation_file import RevocationRecord, not_covered, unexpired
+from fastcore_services.gateway.sharing.change_log import PAGE, ChangeLog, Cursor
+from fastcore_services.gateway.sharing.outage import Outage
+
+log = logging.getLogger("fastcore.gateway")
+
+POLL_SECONDS = 0.2
+SWEEP_SECONDS = 60.0  # Interval at which expired revocations are removed from Redis.
+MARK_BYTES_MAX = 64
+_TIMES = struct.Struct("<dd")
+
+
+class RevocationExchange:
+    """One worker's part in the exchange."""
+
+    def __init__(self, changes: ChangeLog, auth: AuthService, outage: Outage):
+        self._changes, self._auth, self._outage = changes, auth, outage
+        self._cursor = Cursor()
+        self._in_redis: set[RevocationRecord] = set()
+        self._unsent: list[RevocationRecord] = []
+        self._must_compare = True
+        self._swept = 0.0
+        self._lock = gevent.lock.Semaphore()
+
+    def run(self) -> None:
+        while True:
+            gevent.sleep(POLL_SECONDS)
+            with contextlib.suppress(RedisUnavailableError):
+                self.flush()
+
+    def add(self, record: RevocationRecord) -> None:
+        """Send `record`, which this machine enforces, with the next exchange."""
+        self._unsent.append(record)
+
+    def flush(self) -> None:
+        """Send this machine's revocations, and receive those of others. Raises RedisUnavailableError."""
+        was_waiting = self._lock.locked()
+        with self._lock:
+            unsent, self._unsent = self._unsent, []
+            try:
+                if was_waiting and self._outage.error:  # Callers must not queue up for one timeout each.
+                    raise RedisUnavailableError(self._outage.error)
+                self._exchange(unsent)
+                while self._must_compare:
+                    self._must_compare = False
+                    self._exchange(not_covered(self._auth.revocations.enforced(), unexpired(self._in_redis, 0)))
+            except RedisUnavailableError as error:
+                self._must_compare = True
+                self._outage.report(str(error))
+                raise
+            self._outage.report("")
+
+    def _exchange(self, unsent: list[RevocationRecord]) -> None:
+        while True:
+            batch, unsent = unsent[:PAGE], unsent[PAGE:]
+            page = self._changes.exchange(self._cursor, [_encode(record) for record in batch])
+            if page.missed:
+                self._in_redis, self._must_compare = set(), True
+            received = [record for packed in page.records if (record := _decode(packed))]
+            if invalid := len(page.records) - len(received):
+                log.error("revocations: ignored %d invalid records in Redis", invalid)
+            self._auth.accept_revocations(received)
+            self._in_redis.update(received, batch)
+            self._cursor = page.cursor
+            if not unsent and len(page.records) < PAGE:
+                break
+        if abs(page.now - self._swept) > SWEEP_SECONDS:
+            self._sweep(page.now)
+
+    def _sweep(self, now: float) -> None:
+        self._swept = now
+        self._auth.revocations.drop_expired()
+        if expired := {record for record in self._in_redis if record.until < now}:
+            self._changes.discard([_encode(record) for record in expired])
+            self._in_redis -= expired
+
+
+def _encode(record: RevocationRecord) -> bytes:
+    return _TIMES.pack(record.at, record.until) + bytes.fromhex(record.mark)
+
+
+def _decode(packed: bytes) -> RevocationRecord | None:
+    if not 0 < len(packed) - _TIMES.size <= MARK_BYTES_MAX:
+        return None
+    at, until = _TIMES.unpack_from(packed)
+    return RevocationRecord(packed[_TIMES.size :].hex(), at, until) if 0 < at < 2**32 and 0 < until < 2**32 else None

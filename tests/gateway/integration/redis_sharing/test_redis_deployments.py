@@ -1,0 +1,130 @@
+"""G23, G32: gateways on Sentinel, Cluster and TLS, and during failovers and outages."""
+
+import contextlib
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from fastcore.hashing import crc16_slot
+from tests.support.gateway.fleet import (
+    Fleet,
+    accepts,
+    check_sharing,
+    fetch,
+    new_path,
+    new_token,
+    operations,
+    purge,
+    revoke,
+    settle,
+    store,
+)
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import get
+from tests.support.redis_cluster import RedisCluster
+from tests.support.redis_deployments import KINDS, RedisSentinel, deployment
+from tests.support.redis_server import RedisServer
+from tests.support.waiting import eventually
+
+
+@contextlib.contextmanager
+def traffic(*gateways: Gateway) -> Iterator[None]:
+    """Send authenticated, rate-limited cache misses during the `with` block. All must succeed."""
+    done, header = threading.Event(), f"Authorization: Bearer {new_token()}"
+
+    def send(gateway: Gateway) -> None:
+        while not done.wait(0.01):
+            fetch(gateway, f"/me{new_path()}", header)
+
+    with ThreadPoolExecutor() as pool:
+        results = pool.map(send, gateways)
+        try:
+            yield
+        finally:
+            done.set()
+        list(results)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("kind", KINDS)
+def test_every_feature_works_on_each_kind_of_deployment(tmp_path: Path, kind: str) -> None:
+    with deployment(kind, tmp_path) as redis, Fleet(tmp_path) as fleet:
+        a, b = fleet.start(redis), fleet.start(redis)
+        check_sharing(a, b)
+        assert [each.request(get("/limited")).status for each in (a, b, a, b)] == [200, 200, 429, 429]
+        assert "pass,word" not in f"{a.log}{a.get('/config')}"
+
+
+@pytest.mark.full
+def test_untrusted_redis_certificate_is_refused(tmp_path: Path) -> None:
+    with deployment("tls", tmp_path) as redis, Fleet(tmp_path) as fleet:
+        fleet.start({**redis, "ca_file": None}).wait_log("CERTIFICATE_VERIFY_FAILED")
+
+
+@pytest.mark.parametrize("crash", [True, pytest.param(False, marks=pytest.mark.full)])
+def test_no_request_fails_during_a_sentinel_failover(tmp_path: Path, crash: bool) -> None:
+    with contextlib.closing(RedisSentinel(tmp_path)) as redis, Fleet(tmp_path) as fleet:
+        a, b = fleet.start(redis.settings), fleet.start(redis.settings)
+        check_sharing(a, b)
+        resets = {each: each.metrics()["cache_resets_total"] for each in (a, b)}
+        with traffic(a, b):
+            redis.fail_over(crash=crash)
+            eventually(lambda: all(each.metrics()["cache_resets_total"] > n for each, n in resets.items()))
+            settle(a, b)
+        check_sharing(b, a)
+        assert [each.request(get("/limited")).status for each in (a, b, a, b)] == [200, 200, 429, 429]
+
+
+@pytest.mark.full
+def test_sharing_continues_after_a_slot_migration(tmp_path: Path) -> None:
+    with contextlib.closing(RedisCluster(tmp_path)) as cluster, Fleet(tmp_path) as fleet:
+        a, b = (fleet.start({"url": cluster.url, "cluster": True}) for _ in range(2))
+        with traffic(a, b):
+            for name in ("purges", "revocations"):
+                cluster.move(crc16_slot(name), 0.2)
+        check_sharing(a, b)
+
+
+@pytest.mark.full
+def test_purged_entry_does_not_return_with_an_old_snapshot_of_redis(tmp_path: Path) -> None:
+    with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
+        a, path, credential = fleet.start({"url": server.url}), new_path(), new_token()
+        body = store(a, path)
+        server.client().save()
+        purge(a, tag=path)
+        revoke(a, token=credential)
+        server.stop()
+        server.start()
+        b = fleet.start({"url": server.url})
+        assert fetch(b, path).body != body
+        eventually(lambda: not accepts(b, credential), "the revocation is in Redis again")
+
+
+@pytest.mark.full
+def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> None:
+    with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
+        a, b = (fleet.start({"url": server.url, "timeout": "1s"}) for _ in range(2))
+        client, credential = server.client(), new_token()
+        revoke(b, token=credential)
+        eventually(lambda: not accepts(a, credential))
+        for begin, end, carries_purges in (
+            (lambda: client.config_set("maxmemory", 1), lambda: client.config_set("maxmemory", 0), True),
+            (lambda: client.replicaof("127.0.0.1", 1), lambda: client.replicaof("NO", "ONE"), False),
+            (server.freeze, server.thaw, False),
+            (server.stop, server.start, False),
+        ):
+            begin()
+            expected = {f"Redis is unavailable for {feature}" for feature in ("cache", "rate limits")}
+            with traffic(a):
+                eventually(lambda names=expected: names <= set(a.get("/status")[1].get("degraded", ())), "the outage")
+            path, skipped = new_path(), operations(a, "skipped")
+            assert fetch(a, path).body == fetch(a, path).body
+            assert operations(a, "skipped") == skipped + 2, "neither the lookup nor the store may wait for Redis"
+            assert not accepts(a, credential) and a.get("/readyz")[0] == 200
+            purge(a, tag=path, shared=carries_purges)
+            revoke(a, sub="anybody", shared=carries_purges)
+            end()
+            check_sharing(a, b)

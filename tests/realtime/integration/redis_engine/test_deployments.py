@@ -1,0 +1,54 @@
+"""The Redis engine on Sentinel, on a Cluster with several seeds, and over TLS."""
+
+import contextlib
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.contracts.realtime_engine import ENVIRONMENT, SETTINGS, publish_with_retry
+from tests.support.realtime.process import RealtimeProcess
+from tests.support.redis_deployments import KINDS, RedisSentinel, deployment
+
+pytestmark = pytest.mark.full
+
+
+@contextlib.contextmanager
+def running(directory: Path, redis: dict[str, Any]) -> Iterator[RealtimeProcess]:
+    machine = RealtimeProcess(directory, f"{SETTINGS}redis: {json.dumps(redis)}\n", workers=1, environment=ENVIRONMENT)
+    try:
+        yield machine
+    finally:
+        machine.stop()
+
+
+def check_delivery(machine: RealtimeProcess, channel: str) -> None:
+    publish_with_retry(machine, channel, 1)
+    with machine.connect() as client:
+        client.subscribe(channel, recoverable=True)
+        publish_with_retry(machine, channel, 2)
+        assert client.push()["pub"] == {"data": 2, "offset": 2}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_publications_are_delivered_on_each_kind_of_deployment(tmp_path: Path, kind: str) -> None:
+    with deployment(kind, tmp_path) as redis, running(tmp_path, redis) as machine:
+        for channel in "abcd":
+            check_delivery(machine, channel)
+
+
+@pytest.mark.parametrize("crash", [True, False])
+def test_subscribers_follow_a_sentinel_failover(tmp_path: Path, crash: bool) -> None:
+    with (
+        contextlib.closing(RedisSentinel(tmp_path)) as redis,
+        running(tmp_path, redis.settings) as machine,
+        machine.connect() as client,
+    ):
+        publish_with_retry(machine, "before", 1)
+        client.subscribe("before", recoverable=True)
+        redis.fail_over(crash=crash)
+        assert client.push()["unsubscribe"]["code"] == 2500, "the client must learn that publications may be lost"
+        check_delivery(machine, "after")
+        assert redis.replica.client().exists("fastcore{:after}:history")
