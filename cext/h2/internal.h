@@ -116,6 +116,8 @@ void h2_schedule(fc_h2 *h2);
 /* Record that `n` received body bytes are no longer buffered. Once the rest fills at most half of the connection's
  * flow-control window, let the peer send more. */
 void h2_release(fc_h2 *h2, size_t n);
+/* Append a copy of p[0..n) to `q`, filling *tail and then further small buffers. A failure may leave a part queued. */
+int h2_copy_packed(fc_outq *q, fc_bufpool *pool, fc_buf **tail, const char *p, size_t n);
 /* Append a copy of p[0..n) to the connection's output queue. */
 int h2_put(fc_h2 *h2, const char *p, size_t n);
 

@@ -38,6 +38,11 @@ bool fc_h2_can_open_stream(const fc_h2 *h2)
            nghttp2_session_check_request_allowed(h2->session);
 }
 
+bool fc_h2_is_congested(const fc_h2 *h2)
+{
+    return h2->blocked || nghttp2_session_get_remote_window_size(h2->session) <= 0;
+}
+
 uint32_t fc_h2_header_list_max(const fc_h2 *h2)
 {
     return nghttp2_session_get_remote_settings(h2->session, NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE);
@@ -75,7 +80,8 @@ void h2_release(fc_h2 *h2, size_t n)
 static void hold(fc_h2 *h2, size_t n)
 {
     h2->held += n;
-    if (h2->held <= h2->settings.connection_window)
+    /* The streams of a client session belong to different users, so only their own windows may limit them. */
+    if (!h2->server || h2->held <= h2->settings.connection_window)
         nghttp2_session_consume_connection(h2->session, n);
     else
         h2->withheld_window += n;
@@ -201,8 +207,9 @@ static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const ui
         return 0;
     }
     hold(h2, n);
+    size_t expected = s->body.bytes + n;
     if (h2_stream_data(s, h2->in, (const char *)data, n) < 0) {
-        h2_release(h2, n);
+        h2_release(h2, expected - s->body.bytes);
         nghttp2_session_consume_stream(session, id, n);
         nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, id, NGHTTP2_INTERNAL_ERROR);
     }
@@ -220,19 +227,24 @@ static int on_stream_close(nghttp2_session *session, int32_t id, uint32_t code, 
 
 /* --- outgoing frames --- */
 
-int h2_put(fc_h2 *h2, const char *p, size_t n)
+int h2_copy_packed(fc_outq *q, fc_bufpool *pool, fc_buf **tail, const char *p, size_t n)
 {
     while (n) {
-        size_t space = h2->framing && fc_buf_available(h2->framing) ? fc_buf_available(h2->framing) : FC_BUF_SMALL;
+        size_t space = *tail && fc_buf_available(*tail) ? fc_buf_available(*tail) : FC_BUF_SMALL;
         size_t part = space < n ? space : n;
-        int rc = fc_outq_push_small(&h2->conn->out, h2->conn->loop->bufs, &h2->framing, p, part);
+        int rc = fc_outq_push_small(q, pool, tail, p, part);
         if (rc < 0)
             return rc;
-        h2->queued += part;
         p += part;
         n -= part;
     }
     return 0;
+}
+
+int h2_put(fc_h2 *h2, const char *p, size_t n)
+{
+    h2->queued += n;
+    return h2_copy_packed(&h2->conn->out, h2->conn->loop->bufs, &h2->framing, p, n);
 }
 
 static ssize_t on_send(nghttp2_session *session, const uint8_t *data, size_t n, int flags, void *ctx)

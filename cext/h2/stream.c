@@ -191,11 +191,12 @@ int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
     /* This cannot underflow, because nghttp2 rejects data beyond Content-Length. */
     s->in_left -= s->in_chunked ? 0 : n;
     /* Keep a reference to the 64 KB input buffer only for a payload of about 4 KB or more. Copy smaller payloads, so
-     * that they do not keep the whole buffer allocated. */
-    if (n >= FC_BUF_SMALL)
+     * that they do not keep the whole buffer allocated. Also copy for a paused reader, which may hold the data for
+     * long. */
+    if (n >= FC_BUF_SMALL && !s->conn->paused)
         rc = fc_outq_push(&s->body, buf, p, n);
     else
-        rc = fc_outq_push_small(&s->body, s->conn->loop->bufs, &s->tail, p, n);
+        rc = h2_copy_packed(&s->body, s->conn->loop->bufs, &s->tail, p, n);
     if (rc == 0)
         h2_stream_event(s, EPOLLIN);
     return rc;

@@ -197,7 +197,7 @@ static int connect_session(fc_endpoint *e, fc_upstream_session **out)
     return 0;
 }
 
-bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
+static bool needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
 {
     bool exclusive = lease->may_have_trailers || lease->header_list_size > SHARED_HEADER_LIST_MAX;
     for (const fc_upstream_session *session = e->sessions; session && !exclusive; session = session->next)
@@ -205,11 +205,27 @@ bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
     return exclusive;
 }
 
+bool fc_lease_may_need_connection(const fc_endpoint *e, const fc_lease *lease)
+{
+    for (const fc_upstream_session *session = e->sessions; session; session = session->next)
+        if (fc_h2_is_congested(session->h2))
+            return true;
+    return needs_own_connection(e, lease);
+}
+
+/* Return whether a new request may use the session. It avoids a congested one, because uploads that the target does not
+ * read can use up the connection's window indefinitely. */
+static bool is_usable(const fc_upstream_session *session, bool exclusive)
+{
+    return fc_h2_can_open_stream(session->h2) &&
+           !((exclusive || fc_h2_is_congested(session->h2)) && fc_h2_streams(session->h2));
+}
+
 int fc_endpoint_open_stream(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops)
 {
-    bool exclusive = fc_lease_needs_own_connection(e, lease);
+    bool exclusive = needs_own_connection(e, lease);
     fc_upstream_session *session = e->sessions;
-    while (session && (!fc_h2_can_open_stream(session->h2) || (exclusive && fc_h2_streams(session->h2))))
+    while (session && !is_usable(session, exclusive))
         session = session->next;
     int rc = session ? 0 : connect_session(e, &session);
     if (rc < 0)

@@ -19,9 +19,9 @@ int fc_endpoint_secure(fc_endpoint *e, fc_conn *c);
 /* Open `c` as an HTTP/2 stream to the endpoint, creating a session if all are full. Sets c->established if the stream
  * is usable immediately. Returns 0 or -errno. */
 int fc_endpoint_open_stream(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops);
-/* Return whether the request needs a dedicated HTTP/2 connection. Trailers or large headers can cause a connection
- * error, which would also fail other clients' requests. */
-bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease);
+/* Return whether the request may be unable to share an HTTP/2 connection, because it could make the target close the
+ * connection, or because a connection is congested. */
+bool fc_lease_may_need_connection(const fc_endpoint *e, const fc_lease *lease);
 /* Close each session of a removed endpoint once its last stream ends. */
 void fc_endpoint_retire_sessions(fc_endpoint *e);
 

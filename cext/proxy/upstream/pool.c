@@ -21,8 +21,7 @@ static fc_upconn *upconn_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upc
 
 fc_upstream_settings fc_upstream_settings_default(void)
 {
-    /* Make the HTTP/2 connection window large enough for all streams. Clients share the connection, so those that stop
-     * reading would otherwise block the rest. */
+    /* Make the HTTP/2 connection window large enough for all streams to receive at full speed. */
     fc_h2_settings streams = fc_h2_settings_default();
     streams.connection_window = streams.streams_max * streams.stream_window;
     return (fc_upstream_settings){
@@ -283,7 +282,7 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
             return true;
         }
         fc_endpoint *e = u->endpoints[fc_balancer_pick(u->balancer, u->loop->now_ns, lease->hash, from)];
-        lease->is_extra = lease->extra_among && (!u->settings.h2 || fc_lease_needs_own_connection(e, lease));
+        lease->is_extra = lease->extra_among && (!u->settings.h2 || fc_lease_may_need_connection(e, lease));
         if (lease->is_extra && !extra_fits(u, lease)) {
             if (lease->is_mirror)
                 fail(lease, FC_LEASE_BUSY);

@@ -14,11 +14,12 @@
  * the message half-closes the stream. Closing the fc_conn before that resets the stream.
  *
  * Flow control is end to end: a stream's window reopens when its owner reads the data with fc_conn_recv. The connection
- * window reopens immediately, so that a slow stream does not block the others, until connection_window unread bytes are
- * buffered.
+ * window reopens immediately, so that a slow stream does not block the others. A server withholds it while more than
+ * connection_window unread bytes are buffered.
  *
  * Invariants
- *  1. A session buffers at most two connection windows of input, plus head_bytes_max per stream.
+ *  1. A stream buffers at most its window plus head_bytes_max. A server session buffers at most two connection windows
+ *     of body data.
  *  2. A flooding peer gets GOAWAY ENHANCE_YOUR_CALM. Resets sent by a client or provoked by a peer, PING, SETTINGS,
  *     PRIORITY and empty DATA frames share a budget that refills at control_rate per second. The first PING after
  *     outgoing DATA is free. A header block of more than about twice head_bytes_max also ends the connection.
@@ -87,6 +88,8 @@ uint64_t fc_h2_queued(const fc_h2 *h2);
 uint32_t fc_h2_streams(const fc_h2 *h2);
 /* Return whether a client session may open another stream now. */
 bool fc_h2_can_open_stream(const fc_h2 *h2);
+/* Return whether no stream can send DATA now, because the peer's connection window or the socket is full. */
+bool fc_h2_is_congested(const fc_h2 *h2);
 /* Return the peer's SETTINGS_MAX_HEADER_LIST_SIZE, or UINT32_MAX if it has sent none. */
 uint32_t fc_h2_header_list_max(const fc_h2 *h2);
 /* Dedicate a client session to its only open stream: no other stream may be opened until that one closes. The session

@@ -5,12 +5,13 @@ import os
 import socket
 import subprocess
 from collections.abc import Callable, Iterator
+from unittest import mock
 
 import pytest
 
 from tests.support.gateway import http2_frames as h2
 from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
-from tests.support.gateway.process import Gateway
+from tests.support.gateway.process import ASAN, Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream
@@ -201,6 +202,32 @@ def test_clients_that_stop_reading_do_not_block_others(gateway: Gateway) -> None
             reader.sock.settimeout(min(SECONDS, 20))  # Less than timeouts.write, which would free the window.
             reader.send(get("/large", "Range: bytes=1-20000000"))
             assert len(reader.read_response().body) == 20_000_000
+
+
+@pytest.mark.full
+def test_complete_but_unread_responses_do_not_block_others(gateway: Gateway) -> None:
+    """G14. These responses fit in the stream window, so they stop counting towards the connection's stream limit."""
+    worker = gateway.worker
+    before = gateway.resident(worker)
+    with contextlib.ExitStack() as stack:
+        for _ in range(5):
+            client = stack.enter_context(h2.Client(gateway.connect(), settings={h2.INITIAL_WINDOW_SIZE: 0}))
+            for _ in range(120):
+                client.send_request(h2.request("/large", ("range", "bytes=1-385000")))
+                client.until(lambda frame: frame.type == h2.HEADERS)
+                assert gateway.request(get("/")).body == b"ok"
+        assert ASAN or gateway.resident(worker) - before < 600 * 1_000_000
+
+
+def test_upload_that_the_target_does_not_read_does_not_block_others(gateway: Gateway, script: Script) -> None:
+    """G14. Like Go's server, the target returns connection window only for the data that its handlers read."""
+    script.handler = lambda request: request.respond(request.body)
+    gateway.request(get("/script"))
+    session = script.target.seen[-1].session
+    with gateway.connect() as stalled, mock.patch.object(session.h2, "acknowledge_received_data"):
+        stalled.send(post("/script", bytes(100_000)))
+        eventually(lambda: session.h2.inbound_flow_control_window == 0)
+        assert gateway.request(post("/script", b"small")).body == b"small"
 
 
 def test_upstream_ping_after_each_response_is_not_treated_as_a_flood(
