@@ -87,7 +87,7 @@ static void check_head(parse_fn *parse, const uint8_t *data, size_t size)
         return;
     const char *text = (const char *)data + 2;
     const size_t len = size - 2;
-    fc_http1_limits limits = {.flags = data[0] & 0x7f,
+    fc_http1_limits limits = {.flags = data[0] | (data[0] & FC_HTTP1_LENIENT_REQUEST ? FC_HTTP1_LENIENT_RESPONSE : 0),
                               .head_bytes_max = data[1] < 128 ? 8192 : data[1],
                               .target_bytes_max = data[1] & 1 ? 16 : 1024};
     fc_http1_limits plain = limits;

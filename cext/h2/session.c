@@ -433,6 +433,10 @@ static int new_session(fc_h2 *h2)
     nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, on_frame_sent);
     nghttp2_option_set_no_auto_window_update(option, 1);
     nghttp2_option_set_no_closed_streams(option, 1);
+#if NGHTTP2_VERSION_NUM >= 0x013200
+    /* Real peers send values with surrounding whitespace, which the HTTP/1.1 parser trims. */
+    nghttp2_option_set_no_rfc9113_leading_and_trailing_ws_validation(option, 1);
+#endif
     int rc = h2->server ? nghttp2_session_server_new2(&h2->session, callbacks, h2, option)
                         : nghttp2_session_client_new2(&h2->session, callbacks, h2, option);
     nghttp2_option_del(option);

@@ -346,6 +346,29 @@ static void refuse(fc_http_conn *c, int status, const char *reason)
     c->server->ops->refuse(c->req, status, reason);
 }
 
+/* Replace the head of `len` bytes with a copy whose target is percent-encoded, so that the application sees only valid
+ * URLs. Servers disagree about raw bytes: some read 0xA0 as white space, or a backslash as a slash. Returns false after
+ * setting req->head.error. */
+static bool escape_target(fc_http_req *req, size_t len)
+{
+    size_t size = len + 2 * (size_t)req->head.target.len;
+    fc_buf *copy = fc_buf_get(req->server->loop->bufs, size < FC_BUF_LARGE ? size : FC_BUF_LARGE);
+    if (copy) {
+        fc_text out = fc_text_at(copy->data, copy->cap);
+        fc_http1_escape_target(req->base, len, &req->head, &out);
+        if (!out.overflow) {
+            fc_buf_unref(req->head_buf);
+            req->head_buf = copy;
+            req->base = copy->data;
+            return fc_http1_parse_request(req->base, fc_text_len(&out), 0, &req->server->settings.parse, &req->head) >
+                   0;
+        }
+        fc_buf_unref(copy);
+    }
+    req->head.error = FC_HTTP1_TARGET_TOO_LONG;
+    return false;
+}
+
 /* Parse the buffered request headers and dispatch the request. Returns false if more input is needed. */
 static bool parse_head(fc_http_conn *c)
 {
@@ -367,7 +390,7 @@ static bool parse_head(fc_http_conn *c)
     }
     req->base = base;
     req->head_buf = fc_buf_ref(c->in);
-    if (rc > 0) {
+    if (rc > 0 && (FC_LIKELY(!req->head.raw_target) || escape_target(req, (size_t)rc))) {
         begin_request(c, rc);
     } else {
         fc_http1_error error = (fc_http1_error)req->head.error;

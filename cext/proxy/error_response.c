@@ -21,7 +21,6 @@ static const struct {
     /* Registered problem types are given as full URIs. This one is from the RateLimit headers draft. */
     [PROBLEM_QUOTA] = {429, "https://iana.org/assignments/http-problem-types#quota-exceeded", "Too Many Requests",
                        "rate_limit"},
-    [PROBLEM_EXPECTATION] = {417, "expectation-failed", "Expectation Failed", "expectation"},
     [PROBLEM_HEADER_TOO_LARGE] = {431, "header-too-large", "Request Header Fields Too Large", "header_limit"},
     [PROBLEM_UNKNOWN_CODING] = {501, "unknown-coding", "Not Implemented", "not_implemented"},
     [PROBLEM_BAD_RESPONSE] = {502, "bad-response", "Bad Gateway", "bad_response"},

@@ -275,8 +275,10 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     ex->first_byte_ns = proxy->server.loop->now_ns;
     ex->reply_framing = head->framing;
     ex->reply_left = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
-    if (head->framing == FC_BODY_CHUNKED)
+    if (head->framing == FC_BODY_CHUNKED) {
         fc_chunked_init(&ex->reply_chunks, proxy->settings.http.chunk_ext_max);
+        ex->reply_chunks.allow_padding = true;
+    }
     ex->upstream_reusable = head->keep_alive && head->framing != FC_BODY_CLOSE;
     const fc_route_hooks *hooks = ex->route->hooks;
     bool hooked = hooks && hooks->response >= 0;

@@ -259,8 +259,8 @@ class Response(_Message):
         return self.status != self._original_status[0] or self._changed()
 
     def text(self) -> bytes:
-        """Serialize the status line and headers. Raise ValueError unless the status is between 200 and 599."""
-        if not 200 <= self.status <= 599:
+        """Serialize the status line and headers. Raise ValueError unless a changed status is between 200 and 599."""
+        if self.status != self._original_status[0] and not 200 <= self.status <= 599:
             raise ValueError(f"status must be between 200 and 599, not {self.status}")
         reason = self._original_status[1] if self.status == self._original_status[0] else _reason(self.status)
         return self._text(f"{self._version} {self.status} {reason}")

@@ -498,3 +498,38 @@ RESPONSES: list[Case] = [
     response_chunked("folded trailer", b"0\r\nX: a\r\n b\r\n\r\n", "9112 7.1.2"),
     response_chunked("trailer with bare LF", b"0\r\nX: a\n\n", "9112 7.1.2"),
 ]
+
+# The cases that the gateway accepts, because they are unambiguous.
+TOLERATED_REQUESTS = {
+    "two spaces after method",
+    "two spaces after target",
+    "trailing space",
+    "two empty lines first",
+    "bare LF first",
+    "double quote in path",
+    "less-than in path",
+    "greater-than in query",
+    "backslash in path",
+    "caret in path",
+    "brace in path",
+    "UTF-8 in path",
+    "Latin-1 in query",
+    "bare LF everywhere",
+    "unknown expectation",
+    "100-continue and another",
+    "100-continue with parameter",
+}
+TOLERATED_RESPONSES = {
+    "two spaces before status",
+    "status 600",
+    "status 999",
+    "no space after status",
+    "bare LF after the status line",
+    "bare LF everywhere",
+    "bare LF after a field",
+    "two lengths that agree",
+    "list of lengths",
+    "204 with length",
+    "204 with coding",
+    "size with trailing space",
+}

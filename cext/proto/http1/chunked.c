@@ -32,10 +32,10 @@ static int size_byte(fc_chunked *d, char c)
 
 /* Handles one byte of a chunk extension and returns the next state. Extensions are discarded, so only control
  * characters, which could make the line ending ambiguous, are rejected. Whitespace after the chunk size must be
- * followed by ';'. */
+ * followed by ';', unless allow_padding is set. */
 static int ext_byte(fc_chunked *d, char c)
 {
-    if (d->state == EXT && c == '\r')
+    if ((d->state == EXT || d->allow_padding) && c == '\r')
         return SIZE_LF;
     if (++d->ext_bytes > d->ext_max || c == 0x7f || ((uint8_t)c < 0x20 && c != '\t'))
         return FAILED;

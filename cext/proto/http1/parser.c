@@ -12,6 +12,7 @@ typedef struct parser {
     fc_http1_head *head;
     fc_http1_rules rules;
     fc_scan scan;
+    bool lf_only; /* The request line ended with a bare LF, so all other lines must too. */
 } parser;
 
 static bool is_blank(char c) { return c == ' ' || c == '\t'; }
@@ -25,10 +26,11 @@ static inline int line_end(parser *p, size_t eol, fc_http1_error other)
     if (FC_LIKELY(p->buf[eol] == '\r')) {
         if (eol + 1 == p->n)
             return FC_HTTP1_PARTIAL;
-        if (FC_LIKELY(p->buf[eol + 1] == '\n'))
+        if (FC_LIKELY(p->buf[eol + 1] == '\n' && !p->lf_only))
             return (int)(eol + 2);
     } else if (p->buf[eol] == '\n') {
-        if (p->rules.flags & FC_HTTP1_LENIENT_BARE_LF)
+        p->rules.close |= p->lf_only || (p->rules.flags & FC_HTTP1_LENIENT_RESPONSE);
+        if (p->lf_only || (p->rules.flags & FC_HTTP1_LENIENT_BARE_LF))
             return (int)(eol + 1);
     } else {
         return fc_http1_fail(p->head, other, eol);
@@ -67,6 +69,7 @@ static size_t target_end(parser *p, size_t at, size_t *query_at)
             p->head->has_query = true;
             class = FC_BYTE_QUERY;
         } else if (raw && at < p->n && fc_byte_is(p->buf[at], FC_BYTE_RAW)) {
+            p->head->raw_target = true;
             at++;
         } else {
             if (class == FC_BYTE_PATH)
@@ -76,13 +79,22 @@ static size_t target_end(parser *p, size_t at, size_t *query_at)
     }
 }
 
+/* Returns the offset after the spaces at `at` if `leniency` is enabled, and otherwise `at`. */
+static inline size_t skip_spaces(const parser *p, size_t at, uint32_t leniency)
+{
+    while (at < p->n && FC_UNLIKELY(p->buf[at] == ' ') && (p->rules.flags & leniency))
+        at++;
+    return at;
+}
+
 static int parse_request_line(parser *p, uint32_t target_bytes_max)
 {
     fc_http1_head *head = p->head;
     size_t at = 0;
-    /* Skip one empty line before the request line (RFC 9112 2.2). */
-    if (p->n > 0 && (p->buf[0] == '\r' || p->buf[0] == '\n')) {
-        int next = line_end(p, 0, FC_HTTP1_BAD_METHOD);
+    bool lenient = p->rules.flags & FC_HTTP1_LENIENT_REQUEST;
+    /* Skip empty lines before the request line (RFC 9112 2.2). */
+    while (at < p->n && (p->buf[at] == '\r' || p->buf[at] == '\n') && (at == 0 || lenient)) {
+        int next = lenient && p->buf[at] == '\n' ? (int)at + 1 : line_end(p, at, FC_HTTP1_BAD_METHOD);
         if (next < 0)
             return next;
         at = (size_t)next;
@@ -95,7 +107,7 @@ static int parse_request_line(parser *p, uint32_t target_bytes_max)
     head->method = (fc_span){(uint32_t)at, (uint32_t)(end - at)};
     head->method_id = (uint8_t)fc_http_method_id(p->buf + at, end - at);
 
-    at = end + 1;
+    at = skip_spaces(p, end + 1, FC_HTTP1_LENIENT_REQUEST);
     size_t query_at;
     end = target_end(p, at, &query_at);
     if (end - at > target_bytes_max)
@@ -106,10 +118,12 @@ static int parse_request_line(parser *p, uint32_t target_bytes_max)
         return fc_http1_fail(head, FC_HTTP1_BAD_TARGET, end);
     head->target = (fc_span){(uint32_t)at, (uint32_t)(end - at)};
 
-    int next = parse_version(p, end + 1);
+    int next = parse_version(p, skip_spaces(p, end + 1, FC_HTTP1_LENIENT_REQUEST));
     if (next < 0)
         return next;
-    at = (size_t)next;
+    at = skip_spaces(p, (size_t)next, FC_HTTP1_LENIENT_REQUEST);
+    /* Mixed line endings stay invalid, because a proxy in front may have read a bare LF as part of a value. */
+    p->lf_only = at < p->n && p->buf[at] == '\n' && lenient;
     if (at < p->n && p->buf[at] != '\r' && p->buf[at] != '\n')
         return fc_http1_fail(head, FC_HTTP1_BAD_VERSION, at);
     next = line_end(p, at, FC_HTTP1_BAD_VERSION);
@@ -130,11 +144,12 @@ static int parse_status_line(parser *p)
         return FC_HTTP1_PARTIAL;
     if (p->buf[at] != ' ')
         return fc_http1_fail(head, FC_HTTP1_BAD_VERSION, at);
+    at = skip_spaces(p, at + 1, FC_HTTP1_LENIENT_RESPONSE) - 1;
     for (unsigned i = 0; i < 3; i++) {
         if (++at == p->n)
             return FC_HTTP1_PARTIAL;
         unsigned digit = (unsigned)(uint8_t)p->buf[at] - '0';
-        if (digit > 9 || (i == 0 && (digit == 0 || digit > 5)))
+        if (digit > 9 || (i == 0 && (digit == 0 || (digit > 5 && !(p->rules.flags & FC_HTTP1_LENIENT_STATUS)))))
             return fc_http1_fail(head, FC_HTTP1_BAD_STATUS, at);
         head->status = (uint16_t)(head->status * 10 + digit);
     }
@@ -207,8 +222,8 @@ static int parse_fields(parser *p, size_t at)
 {
     const char *const buf = p->buf;
     const uint32_t special = p->rules.special;
-    /* Header lines that end by this offset may take the fast path. It is 0 if folded lines (obs-fold) are allowed. */
-    const size_t simple_end = p->rules.flags & FC_HTTP1_LENIENT_OBS_FOLD ? 0 : p->n;
+    /* Header lines that end by this offset may take the fast path. It is 0 if CRLF may not end a header. */
+    const size_t simple_end = p->lf_only || (p->rules.flags & FC_HTTP1_LENIENT_OBS_FOLD) ? 0 : p->n;
     fc_http1_head *const head = p->head;
     fc_http1_field *field = head->fields, *const fields_end = field + head->fields_max;
     for (;;) {
@@ -257,6 +272,7 @@ static bool parser_init(parser *p, const char *buf, size_t len, size_t last_len,
     p->buf = buf;
     p->n = len < limits->head_bytes_max ? len : limits->head_bytes_max;
     p->head = head;
+    p->lf_only = false;
     p->rules = (fc_http1_rules){.flags = limits->flags, .special = special};
     fc_scan_init(&p->scan, buf, p->n, limits->flags & FC_HTTP1_NO_SIMD ? FC_SCAN_PLAIN : fc_scan_best());
     return true;
@@ -293,6 +309,9 @@ int fc_http1_parse_response(const char *buf, size_t len, size_t last_len, const 
     parser p;
     if (!parser_init(&p, buf, len, last_len, limits, FC_RULES_RESPONSE, head))
         return FC_HTTP1_PARTIAL;
+    if (p.rules.flags & FC_HTTP1_LENIENT_RESPONSE)
+        p.rules.flags |= FC_HTTP1_LENIENT_BARE_LF | FC_HTTP1_LENIENT_NO_REASON_SPACE |
+                         FC_HTTP1_LENIENT_REPEATED_LENGTH | FC_HTTP1_LENIENT_STATUS;
     int result = parse_status_line(&p);
     if (result > 0)
         result = parse_fields(&p, (size_t)result);

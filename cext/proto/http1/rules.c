@@ -116,14 +116,14 @@ static void apply_connection(fc_http1_rules *rules, fc_slice value, fc_http1_hea
     }
 }
 
-static int apply_expect(fc_slice value, size_t off, fc_http1_head *head)
+static int apply_expect(const fc_http1_rules *rules, fc_slice value, size_t off, fc_http1_head *head)
 {
     size_t at = 0;
     fc_slice member;
     while (list_next(value.p, value.n, &at, &member)) {
         if (SAME_TOKEN(member, "100-continue"))
             head->expect_continue = true;
-        else if (member.n > 0)
+        else if (member.n > 0 && !(rules->flags & FC_HTTP1_LENIENT_REQUEST))
             return fc_http1_fail(head, FC_HTTP1_BAD_EXPECT, off + (size_t)(member.p - value.p));
     }
     return 0;
@@ -164,7 +164,7 @@ int fc_http1_rules_apply(fc_http1_rules *rules, const char *buf, const fc_http1_
         break;
     case FC_FIELD_EXPECT: /* Expect is ignored in an HTTP/1.0 request (RFC 9110 10.1.1). */
         if (head->minor >= 1)
-            result = apply_expect(value, off, head);
+            result = apply_expect(rules, value, off, head);
         break;
     default: /* Upgrade: only its presence matters. */
         break;
@@ -218,6 +218,10 @@ int fc_http1_rules_response(const fc_http1_rules *rules, fc_http_method request_
     resolve_connection(rules, head);
     if (head->status == 101 && !head->has_upgrade) /* A 101 must name the new protocol (RFC 9110 7.8). */
         return fc_http1_fail(head, FC_HTTP1_BAD_STATUS, 0);
+    if (head->status == 204 && (rules->flags & FC_HTTP1_LENIENT_RESPONSE)) {
+        head->keep_alive &= !chunked && head->content_length == 0; /* The declared body may follow. */
+        return 0;
+    }
     if (head->status < 200 || head->status == 204) {
         /* These responses have no body (RFC 9112 6.3) and must not have framing headers (RFC 9110 8.6, RFC 9112 6.1),
          * which peers could interpret differently. A length of 0 is unambiguous. */

@@ -111,3 +111,21 @@ int fc_http1_target_split(const char *buf, uint32_t query_at, fc_http1_head *hea
     }
     return absolute_split(buf, query_at, head);
 }
+
+void fc_http1_escape_target(const char *buf, size_t len, const fc_http1_head *head, fc_text *out)
+{
+    static const char hex[] = "0123456789ABCDEF";
+    size_t at = head->target.off, end = at + head->target.len;
+    uint8_t allowed = FC_BYTE_PATH;
+    fc_text_put(out, buf, at);
+    for (; at < end; at++) {
+        uint8_t c = (uint8_t)buf[at];
+        if (c == '?')
+            allowed = FC_BYTE_QUERY;
+        if (fc_byte_is(buf[at], allowed))
+            fc_text_put(out, buf + at, 1);
+        else
+            fc_text_put(out, (const char[]){'%', hex[c >> 4], hex[c & 15]}, 3);
+    }
+    fc_text_put(out, buf + end, len - end);
+}

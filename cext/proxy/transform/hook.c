@@ -4,8 +4,9 @@
 
 #include "proxy/exchange.h"
 
-static const fc_http1_limits limits = {
-    .head_bytes_max = FC_BUF_LARGE - 1024, .target_bytes_max = FC_BUF_LARGE, .flags = FC_HTTP1_LENIENT_MISSING_HOST};
+static const fc_http1_limits limits = {.head_bytes_max = FC_BUF_LARGE - 1024,
+                                       .target_bytes_max = FC_BUF_LARGE,
+                                       .flags = FC_HTTP1_LENIENT_MISSING_HOST | FC_HTTP1_LENIENT_STATUS};
 
 static void fail_hook(fc_exchange *ex, const char *detail) { proxy_send_error(ex, PROBLEM_HOOK, detail, NULL); }
 

@@ -13,7 +13,8 @@ typedef struct fc_chunked {
     uint32_t ext_bytes; /* Bytes of chunk extensions read so far in the current size line. */
     uint32_t ext_max;   /* Maximum extension bytes per chunk line (see CVE-2023-39326). */
     uint8_t state;
-    uint8_t digits; /* Size digits read, including leading zeros; at most 16. */
+    uint8_t digits;     /* Size digits read, including leading zeros; at most 16. */
+    bool allow_padding; /* Set after fc_chunked_init to accept whitespace between a size and its CRLF. */
 } fc_chunked;
 
 typedef enum fc_chunk {

@@ -12,6 +12,7 @@
 #include <stdbool.h>
 
 #include "fc/base/base.h"
+#include "fc/base/text.h"
 
 /* --- leniencies --------------------------------------------------------------------------------------------------- */
 /* Accept LF without CR as a line ending (RFC 9112 2.2; see also erratum 7633). */
@@ -27,6 +28,13 @@
 #define FC_HTTP1_LENIENT_MISSING_HOST 0x20u    /* Accept an HTTP/1.1 request whose Host header is missing or empty. */
 /* Accept a status line without a space after the status code, such as "HTTP/1.1 200" (RFC 9112 4). */
 #define FC_HTTP1_LENIENT_NO_REASON_SPACE 0x40u
+/* Accept unambiguous faults in a request: any number of empty lines before the request line, repeated spaces within it,
+ * and unknown expectations. Also accept a head in which every line ends with a bare LF, which disables keep-alive. */
+#define FC_HTTP1_LENIENT_REQUEST 0x80u
+/* Accept unambiguous faults in a response: NO_REASON_SPACE, REPEATED_LENGTH, STATUS and repeated spaces before the
+ * status. Also accept BARE_LF and a 204 that declares a body, both of which disable keep-alive. */
+#define FC_HTTP1_LENIENT_RESPONSE 0x100u
+#define FC_HTTP1_LENIENT_STATUS 0x200u /* Accept statuses from 600 to 999. */
 /* Disable SIMD scanning. This does not affect which input is accepted. */
 #define FC_HTTP1_NO_SIMD 0x80000000u
 
@@ -177,6 +185,7 @@ typedef struct fc_http1_head {
     uint8_t minor;       /* Minor HTTP version: 0 for HTTP/1.0, or 1 for HTTP/1.1. */
     uint8_t framing;     /* How the body is delimited, as an fc_http1_framing value. */
     bool has_query;
+    bool raw_target;       /* The target has bytes that only FC_HTTP1_LENIENT_TARGET_BYTES allows. */
     bool has_length;       /* The message has a Content-Length header. */
     bool keep_alive;       /* The version and Connection header allow connection reuse. */
     bool expect_continue;  /* The message is an HTTP/1.1 request with "Expect: 100-continue". */
@@ -186,6 +195,10 @@ typedef struct fc_http1_head {
     uint8_t error;         /* Why parsing failed, as an fc_http1_error value. */
     uint32_t error_at;     /* Offset of the invalid byte; 0 for a missing header or a forbidden body. */
 } fc_http1_head;
+
+/* Writes the request head buf[0..len), which was parsed into `head`, with the bytes that only
+ * FC_HTTP1_LENIENT_TARGET_BYTES allows percent-encoded. */
+void fc_http1_escape_target(const char *buf, size_t len, const fc_http1_head *head, fc_text *out);
 
 /* Parses a request head in buf[0..len) and validates its framing and Host. Returns its length including the empty line,
  * FC_HTTP1_PARTIAL or FC_HTTP1_ERROR. One empty line before the request line is skipped (RFC 9112 2.2).

@@ -260,7 +260,6 @@ MALFORMED = {
     "a colon in a name": [*GOOD, ("a:b", "c")],
     "a space in a name": [*GOOD, ("a b", "c")],
     "an empty name": [*GOOD, ("", "c")],
-    "a space before a value": [*GOOD, ("a", " b")],
     "LF in the path": [*GOOD[:3], (":path", "/a\n")],
     "a space in the path": [*GOOD[:3], (":path", "/a HTTP/1.1")],
     "CR LF in the path": [*GOOD[:3], (":path", "/a HTTP/1.1\r\nevil: 1\r\nx: ")],

@@ -1,6 +1,7 @@
 """Request and response smuggling: ambiguous messages are rejected and cannot desynchronize a connection.
 
 The tests send the HTTP parser's corpus (tests/support/http_cases.py) through a real gateway.
+test_nginx_parsing.py covers the cases that the gateway tolerates.
 """
 
 import contextlib
@@ -10,7 +11,7 @@ import pytest
 
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import EndOfStreamError, Message, Wire, build_response, get
-from tests.support.http_cases import REQUESTS, RESPONSES, Case
+from tests.support.http_cases import REQUESTS, RESPONSES, TOLERATED_REQUESTS, TOLERATED_RESPONSES, Case
 from tests.support.upstream import OK_RESPONSE, RawUpstream, respond_ok_forever
 
 INNOCENT = get("/innocent")
@@ -81,7 +82,11 @@ def parse_responses(received: bytes) -> list[Message]:
 HTTP2_PREFACE = "HTTP/2 preface"
 
 
-@pytest.mark.parametrize("case", [case for case in REQUESTS if case.name != HTTP2_PREFACE], ids=lambda case: case.name)
+@pytest.mark.parametrize(
+    "case",
+    [case for case in REQUESTS if case.name not in {HTTP2_PREFACE, *TOLERATED_REQUESTS}],
+    ids=lambda case: case.name,
+)
 def test_ambiguous_request_is_rejected_and_smuggles_nothing(gateway: Gateway, echo: RawUpstream, case: Case) -> None:
     before = len(echo.received)
     with gateway.connect() as client:
@@ -101,6 +106,12 @@ def test_ambiguous_request_is_rejected_and_smuggles_nothing(gateway: Gateway, ec
     assert not responses or responses[-1]["connection"] == "close"
 
 
+def test_nothing_is_read_after_a_request_with_bare_line_feeds(gateway: Gateway) -> None:
+    with gateway.connect() as client:
+        client.send(b"GET / HTTP/1.1\nHost: a\nConnection: keep-alive\n\n" + INNOCENT)
+        assert [response.status for response in parse_responses(read_all(client))] == [200]
+
+
 def test_rejected_request_gets_a_problem_json_error_body(gateway: Gateway) -> None:
     response = gateway.request(b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n")
     assert response.problem["type"] == "urn:fastcore:problem:bad-request"
@@ -118,7 +129,9 @@ def test_rejected_request_is_logged(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize(
-    "case", [case for case in RESPONSES if case.name != WITHIN_RESPONSE_HEADER_LIMIT], ids=lambda case: case.name
+    "case",
+    [case for case in RESPONSES if case.name not in {WITHIN_RESPONSE_HEADER_LIMIT, *TOLERATED_RESPONSES}],
+    ids=lambda case: case.name,
 )
 def test_malformed_response_is_rejected_and_closes_upstream_connection(
     gateway: Gateway, scripted: RawUpstream, case: Case
@@ -156,6 +169,8 @@ SECOND = build_response(b"poison")
         b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n" + SECOND,
         b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok",
         b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok",
+        b"HTTP/1.1 204 No Content\r\nContent-Length: 6\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 0\n\n",
     ],
     ids=[
         "extra response",
@@ -166,6 +181,8 @@ SECOND = build_response(b"poison")
         "data after empty body",
         "connection close",
         "1.0",
+        "204 with length",
+        "bare LF",
     ],
 )
 def test_upstream_connection_is_not_reused_after_extra_bytes_or_close(
