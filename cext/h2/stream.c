@@ -159,7 +159,7 @@ static const char *stream_error_text(const fc_h2_stream *s)
 void h2_stream_closed(fc_h2_stream *s, uint32_t code)
 {
     closed(s);
-    if (code != NGHTTP2_NO_ERROR || !s->in_end)
+    if (code != NGHTTP2_NO_ERROR || !s->in_end || (s->h2->server && !s->out_sent))
         s->error = code == NGHTTP2_REFUSED_STREAM ? -ECONNREFUSED : -ECONNRESET;
     if (s->error)
         h2_stream_event(s, EPOLLIN | EPOLLOUT | EPOLLERR);

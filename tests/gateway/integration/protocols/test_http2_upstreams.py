@@ -205,6 +205,7 @@ def test_request_after_goaway_uses_new_connection(gateway: Gateway, route: Route
             request.session.h2.close_connection(NO_ERROR, last_stream_id=request.stream)
             request.session.wire.send(request.session.h2.data_to_send())
             waiting.wait(SECONDS)
+            request.session.wire.read_rest()  # After its GOAWAY, h2 would reject the reset for the departed client.
             return
         request.respond(b"second")
 

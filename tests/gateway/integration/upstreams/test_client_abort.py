@@ -17,7 +17,7 @@ from tests.support.ports import free_ports
 from tests.support.upstream import OK_RESPONSE, RawUpstream
 from tests.support.waiting import eventually
 
-WAYS = ["close", "half_close", "reset", "tls_close", "close_notify", "http2_reset", "http2_close"]
+WAYS = ["close", "half_close", "reset", "tls_close", "close_notify", "http2_reset", "http2_no_error", "http2_close"]
 
 
 @dataclass
@@ -32,7 +32,8 @@ class Site:
         """Send a request, and yield a function that makes its client leave."""
         if way.startswith("http2"):
             with h2.Client(self.gateway.connect()) as client:
-                cancel = (h2.RST_STREAM, 0, client.send_request(h2.request(path)), h2.CANCEL.to_bytes(4, "big"))
+                code = h2.NO_ERROR if way == "http2_no_error" else h2.CANCEL
+                cancel = (h2.RST_STREAM, 0, client.send_request(h2.request(path)), code.to_bytes(4, "big"))
                 yield client.wire.close if way == "http2_close" else lambda: client.send(*cancel)
         elif way in ("tls_close", "close_notify"):
             plain = socket.create_connection(("127.0.0.1", self.tls_port))
