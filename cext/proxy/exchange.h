@@ -593,9 +593,15 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n);
 void exchange_on_body_end(fc_http_req *req, const char *base, const fc_http1_head *trailers);
 void exchange_on_flush(fc_loop *loop, fc_task *task);
 void exchange_pass_fin(fc_exchange *ex);
+/* Return whether this gRPC call has no first-byte timeout but holds an adaptive concurrency permit. It gives up the
+ * permit when an ordinary request would time out, so that quiet calls cannot hold all permits. */
+static inline bool exchange_permit_expires(const fc_exchange *ex)
+{
+    return ex->grpc_timeouts && !ex->route->grpc.first_byte_ms && ex->admitted_ns;
+}
 static inline uint32_t exchange_first_byte_ms(const fc_exchange *ex)
 {
-    return ex->grpc_timeouts ? ex->route->grpc.first_byte_ms : ex->route->first_byte_ms;
+    return ex->grpc_timeouts && !exchange_permit_expires(ex) ? ex->route->grpc.first_byte_ms : ex->route->first_byte_ms;
 }
 static inline uint32_t exchange_between_bytes_ms(const fc_exchange *ex)
 {

@@ -550,6 +550,10 @@ static void on_timeout(fc_lease *lease)
         exchange_complete(ex);
         return;
     }
+    if (ex->state == EX_AWAIT && ex->request_done && exchange_permit_expires(ex)) {
+        exchange_admit_end(ex);
+        return;
+    }
     if (ex->state == EX_AWAIT && !ex->request_done && !c->out.len)
         return; /* The client has stalled, so its own timeout applies. More body data rearms this timer. */
     if (ex->state == EX_AWAIT) {

@@ -55,6 +55,7 @@ def site(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.
             "custom": one + ", breaker: {failures: 1, open: 100ms}, grpc: {failure_statuses: [13]}",
             "http1": f"targets: ['{http1.address}'], keepalive: 0",
             "http2": f"targets: ['{http2.address}'], http2: true",
+            "adaptive": f"targets: ['{http2.address}'], http2: true, adaptive: true",
             "pinged": f"targets: ['{http2.address}'], http2: true, grpc: {{ping_interval: 1s}}",
             "ordinary": f"targets: ['{http2.address}'], http2: true, grpc: false",
         }
@@ -134,6 +135,14 @@ def test_grpc_content_type_does_not_lift_other_timeouts(site: Site, path: str, e
         client.send_request(h2.request(path, *GRPC, method="POST"), ends=ends)
         assert site.gateway.access_of(path)["error"] == error
     site.http1.no_pending_connection()  # Discard the abandoned connection.
+
+
+def test_quiet_call_gives_up_its_adaptive_permit_and_stays_open(site: Site) -> None:
+    with h2.Client(site.gateway.connect()) as client:
+        client.send_request(h2.request("/adaptive/Watch", *GRPC, method="POST"))
+        assert client.get("/ordinary/later").status == 504
+        eventually(lambda: site.gateway.metrics()["upstream_in_flight"] == 0)
+    assert site.gateway.access_of("/adaptive/Watch")["status"] == 499
 
 
 def test_zero_timeouts_are_replaced_by_tcp_keepalive(site: Site) -> None:
