@@ -75,6 +75,7 @@ nav:
           - gateway/ip-filter.md
           - gateway/limits.md
           - gateway/health.md
+          - gateway/buffering.md
           - gateway/overload.md
           - gateway/splitting.md
           - gateway/mirroring.md

@@ -85,6 +85,12 @@ int fc_http_send_copy(fc_http_req *req, const char *p, size_t n)
     return queued(req, n, req->ended ? -EPIPE : fc_conn_write_copy(&req->conn->conn, p, n));
 }
 
+int fc_http_send_small(fc_http_req *req, fc_buf **shared, const char *p, size_t n)
+{
+    fc_conn *c = &req->conn->conn;
+    return queued(req, n, req->ended ? -EPIPE : fc_outq_push_small(&c->out, c->loop->bufs, shared, p, n));
+}
+
 int fc_http_send_file(fc_http_req *req, int fd, off_t off, size_t n)
 {
     return queued(req, n, req->ended ? -EPIPE : fc_outq_push_file(&req->conn->conn.out, fd, off, n));

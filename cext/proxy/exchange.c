@@ -21,11 +21,12 @@ void exchange_finish(fc_exchange *ex)
         exchange_mirror_detach(ex);
     if (ex->hook)
         exchange_hook_cancel(ex);
-    if (ex->has_body)
-        fc_outq_clear(&ex->body);
-    fc_grow_reset(&ex->replay, 0);
     if (ex->transfer)
         exchange_static_end(ex);
+    if (ex->body)
+        spool_close(&ex->body);
+    if (ex->backlog)
+        spool_close(&ex->backlog);
     if (ex->encoder)
         exchange_encode_free(ex);
     if (ex->response_decoder)
@@ -74,6 +75,13 @@ void exchange_end(fc_exchange *ex)
     fc_http_req *req = ex->req;
     bool keep = ex->keep_client;
     fc_http_flush(req);
+    if (exchange_has_backlog(ex)) {
+        ex->state = EX_BACKLOG;
+        exchange_drop_input(ex);
+        if (ex->response_decoder)
+            exchange_decode_free(&ex->response_decoder);
+        return;
+    }
     exchange_finish(ex);
     fc_http_end(req, keep);
 }
@@ -84,7 +92,7 @@ static void abort_response(fc_exchange *ex, enum problem problem)
     if (!ex->error)
         ex->error = "response_truncated";
     count(proxy_of(req), FC_CELL_UPSTREAM_FAILURES, 1);
-    bool sent_trailers = ex->grpc && exchange_grpc_abort(ex, problem);
+    bool sent_trailers = ex->grpc && !exchange_has_backlog(ex) && exchange_grpc_abort(ex, problem);
     if (sent_trailers)
         fc_http_flush(req);
     exchange_finish(ex);
@@ -114,6 +122,11 @@ void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, co
     proxy_send_error(ex, problem, detail, extra);
 }
 
+void exchange_fail_no_buffers(fc_exchange *ex)
+{
+    exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+}
+
 static void on_total(fc_timer *timer, void *ctx)
 {
     (void)ctx;
@@ -122,6 +135,8 @@ static void on_total(fc_timer *timer, void *ctx)
     if (ex->state == EX_AUTH_WAIT)
         proxy_send_error(ex, (enum problem)(PROBLEM_AUTH + FC_AUTH_UNAVAILABLE), "credential verification timed out",
                          "Retry-After: 1\r\n");
+    else if (ex->state == EX_BUFFER)
+        proxy_send_error(ex, PROBLEM_TOTAL_TIMEOUT, "the route's total timeout expired during the upload", NULL);
     else if (ex->state == EX_QUOTA)
         proxy_send_error(ex, PROBLEM_TOTAL_TIMEOUT, "the route's total timeout expired during the rate limit check",
                          NULL);
@@ -133,6 +148,8 @@ static void on_total(fc_timer *timer, void *ctx)
 
 void exchange_drained(fc_exchange *ex)
 {
+    if (ex->backlog && !exchange_send_backlog(ex))
+        return;
     if (ex->response_decoder && exchange_decode_pump(ex) != DECODE_NEEDS_INPUT)
         return;
     if (ex->state == EX_STATIC) {
@@ -405,6 +422,10 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
     if (ex->route->coding && ex->route->coding->decompress_requests)
         exchange_select_request_decoding(ex);
     int status = exchange_build_request(ex, match);
+    if (status == 503) {
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+        return false;
+    }
     if (status) {
         proxy_send_error(ex, proxy_problem_for_status(status),
                          status == 508
@@ -447,6 +468,10 @@ void exchange_send_upstream(fc_exchange *ex)
 {
     if (cancel_if_client_left(ex))
         return;
+    if (!ex->request_done && ex->route->buffer_requests && !exchange_is_duplex(ex)) {
+        exchange_buffer_request(ex);
+        return;
+    }
     if (ex->route->upstream->adaptive && !ex->admitted_ns && !exchange_admit(ex))
         return;
     ex->invalidates =

@@ -2,6 +2,7 @@
 #ifndef FC_PROXY_EXCHANGE_H
 #define FC_PROXY_EXCHANGE_H
 
+#include "buffering/spool.h"
 #include "fc/base/slice.h"
 #include "fc/base/text.h"
 #include "fc/proxy/auth.h"
@@ -19,10 +20,12 @@ enum fc_exchange_state {
     EX_CACHED,
     EX_STATIC,
     EX_HOOK,
+    EX_BUFFER,
     EX_LEASE,
     EX_AWAIT,
     EX_RELAY,
     EX_DECOMPRESS,
+    EX_BACKLOG,
     EX_TUNNEL
 };
 
@@ -39,8 +42,7 @@ struct fc_exchange {
     uint8_t state;
     bool request_chunked; /* The request body is forwarded with chunked encoding. */
     bool request_done;    /* The whole request has been queued for the upstream. */
-    bool body_sent;       /* Part of the request body has been read from the client for forwarding. */
-    /* The request cannot be retried, because part of its body was forwarded without being saved in `replay`. */
+    /* The request cannot be retried, because part of its body was forwarded without being saved in `body`. */
     bool body_lost;
     bool write_failed;     /* A write to the upstream failed. Data that it already sent is still read. */
     bool client_fin;       /* The client has half-closed the tunnel. */
@@ -73,7 +75,7 @@ struct fc_exchange {
     fc_task flush; /* Writes the queued request bytes to the upstream after the current batch of I/O events. */
     /* Reference to the buffer that contains this struct, held while the `flush` task is queued. */
     fc_buf *req_mem;
-    fc_buf *framing;                    /* Buffer for the request's chunk-size lines and trailers. */
+    fc_buf *framing;                    /* Buffer for chunk-size lines, trailers and other short pieces. */
     fc_slice subject;                   /* The authenticated subject; points into `identity`. */
     fc_buf *limit_state;                /* Holds an fc_limit_state, or NULL if the route has no limits. */
     const char *error;                  /* Error code for the access log (see PROTOCOL.md), or NULL. */
@@ -88,12 +90,12 @@ struct fc_exchange {
     fc_hook_call *hook;        /* The hook call that is buffering a body or running. */
     bool hook_buffering;       /* Body bytes are being buffered for the hook. */
     bool hook_changed_headers; /* The request hook changed the headers. Tracked only on routes with a cache. */
-    bool has_body;             /* `body` holds the complete request body. */
-    fc_outq body;
-    /* Copy of the request body received so far, kept for retrying a request to an HTTP/2 upstream. */
-    fc_grow replay;
-    fc_encoder *encoder;                                     /* Response compressor, or NULL. */
-    uint8_t coding;                                          /* The encoder's fc_coding. */
+    bool body_buffered;        /* The whole request body was received before the upstream was contacted. */
+    bool buffers_response;
+    spool_reader *body;    /* The buffered request body, or the start of a streamed one for retries, or NULL. */
+    spool_reader *backlog; /* The part of the response that does not fit in the client's queue, or NULL. */
+    fc_encoder *encoder;   /* Response compressor, or NULL. */
+    uint8_t coding;        /* The encoder's fc_coding. */
     struct decompressor *response_decoder, *request_decoder; /* Body decompressors, or NULL. */
     bool coding_varies;                                      /* The response depends on Accept-Encoding. */
     const fc_mirror *mirror_to;     /* The route's mirror settings; cleared once mirroring starts. */
@@ -208,6 +210,7 @@ enum problem {
     PROBLEM_BREAKER_OPEN,
     PROBLEM_OVERLOADED,
     PROBLEM_SHED,
+    PROBLEM_SPOOL,
     PROBLEM_CONNECT_TIMEOUT,
     PROBLEM_SEND_TIMEOUT,
     PROBLEM_FIRST_BYTE_TIMEOUT,
@@ -325,6 +328,8 @@ bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank);
 bool exchange_admit(fc_exchange *ex);
 /* Release the request's adaptive concurrency permit. REQUIRES: it holds one (ex->admitted_ns is nonzero). */
 void exchange_admit_end(fc_exchange *ex);
+/* Start measuring latency at the end of a streamed upload, during which the request held no permit. */
+void exchange_readmit(fc_exchange *ex);
 
 /* --- transform/hook.c --------------------------------------------------------------------------------------------- */
 
@@ -339,8 +344,6 @@ bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n);
 void exchange_hook_body_end(fc_exchange *ex);
 /* Cancel the hook call. REQUIRES ex->hook. */
 void exchange_hook_cancel(fc_exchange *ex);
-/* Append the buffered request body to `to`. Returns 0 or -errno. */
-int exchange_hook_put_body(const fc_exchange *ex, fc_outq *to);
 
 /* --- transform/compress.c ----------------------------------------------------------------------------------------- */
 
@@ -568,6 +571,7 @@ void exchange_drained(fc_exchange *ex);
 void exchange_finish(fc_exchange *ex);
 /* Handle an upstream error: send an error response, or abort the response if it has already started. */
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra);
+void exchange_fail_no_buffers(fc_exchange *ex);
 /* Abort a partially sent response, so that the client can detect the truncation. */
 void exchange_abort(fc_exchange *ex);
 
@@ -585,7 +589,7 @@ static inline uint32_t exchange_header_list_size(const fc_exchange *ex)
 void exchange_acquire(fc_exchange *ex, bool fresh);
 void exchange_on_ready(fc_lease *lease);
 void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why);
-/* Queue request body bytes for the upstream and the mirror. Returns 0 or -ENOMEM. */
+/* Buffer request body bytes, or queue them for the upstream and the mirror. Returns 0, -ENOMEM or -ENOSPC. */
 int exchange_put_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
 /* Finish the request body. `trailers` may be NULL. */
 void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_head *trailers);
@@ -611,7 +615,40 @@ static inline uint32_t exchange_between_bytes_ms(const fc_exchange *ex)
 void exchange_restart_timeout(fc_exchange *ex);
 /* Set the upstream connection to time out after `in_ms`. 0 disables the timeout. */
 void exchange_set_timeout(fc_exchange *ex, uint32_t in_ms);
-int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, const fc_http1_head *trailers);
+/* Return whether the rest of the request body has no destination, because the upstream connection is gone. */
+static inline bool exchange_discards_body(const fc_exchange *ex)
+{
+    return ex->state != EX_BUFFER && (!ex->lease.conn || ex->write_failed);
+}
+/* Continue reading or decompressing the request body, once its destination has space again. */
+void exchange_resume_body(fc_exchange *ex);
+int exchange_put_last_chunk(fc_exchange *ex, fc_outq *to, const char *base, const fc_http1_head *trailers);
+
+/* --- buffering/request.c, buffering/response.c -------------------------------------------------------------------- */
+
+/* Return whether both bodies must be streamed. An HTTP/1 upstream cannot serve gRPC, whatever the client claims. */
+static inline bool exchange_is_duplex(const fc_exchange *ex) { return ex->grpc && ex->route->grpc.enabled; }
+/* Create ex->body. Returns false if allocation fails. */
+bool exchange_open_body(fc_exchange *ex, spool_kind kind);
+/* Start receiving the request body. The exchange continues with exchange_send_upstream. */
+void exchange_buffer_request(fc_exchange *ex);
+/* Append to the request body, and pause the client if the spool is full. Returns 0, -ENOMEM or -ENOSPC. */
+int exchange_buffer_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
+/* End the exchange after exchange_put_body has returned the error `rc`. */
+void exchange_fail_body(fc_exchange *ex, int rc);
+/* Mark ex->body as complete, and give ex->head_out its length. Returns false after responding with an error. */
+bool exchange_seal_body(fc_exchange *ex);
+/* Send as much of the complete body as the upstream connection accepts, if there is one. */
+void exchange_send_buffered_body(fc_exchange *ex);
+/* Decide from the upstream's response head whether the body may be spooled. */
+void exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head);
+/* Send framed response body bytes, or spool them if the client is behind. Returns 0 or -errno. */
+int exchange_send(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
+/* Return whether the producer of the response must wait for exchange_drained. */
+bool exchange_response_blocked(fc_exchange *ex);
+static inline bool exchange_has_backlog(const fc_exchange *ex) { return ex->backlog && spool_unread(ex->backlog); }
+/* Move spooled bytes to the client. Returns whether the producer may continue; if not, `ex` may have ended. */
+bool exchange_send_backlog(fc_exchange *ex);
 
 /* --- upstream/outcome.c ------------------------------------------------------------------------------------------- */
 
@@ -629,7 +666,7 @@ bool exchange_report_grpc_outcome(fc_exchange *ex, fc_outcome outcome);
 
 /* --- upstream/retry.c --------------------------------------------------------------------------------------------- */
 
-/* Record that body bytes were taken from the client, and copy them to ex->replay if they may be sent again. */
+/* Copy the bytes of a streamed request body to ex->body if they may be sent again. */
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n);
 /* These functions retry the request, if allowed, after the upstream connection was lost or timed out. A result of true
  * means that the retry has taken over, and the caller must not use `ex` again. */

@@ -103,17 +103,22 @@ void exchange_on_ready(fc_lease *lease)
     select_timeouts(ex);
     if (!exchange_finalize_request(ex) ||
         fc_conn_write(&c->conn, ex->head_out, ex->head_out->data, ex->head_out->used) < 0 ||
-        (ex->has_body && exchange_hook_put_body(ex, &c->conn.out) < 0) ||
-        (ex->body_sent && replay_body(ex, &c->conn) < 0)) {
+        (ex->body && !ex->body_buffered && replay_body(ex, &c->conn) < 0)) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "the request headers do not fit in the forwarding buffer", NULL);
         return;
     }
-    if (ex->request_done) {
+    if (ex->body_buffered) {
+        ex->request_done = false;
+        spool_rewind(ex->body);
+        exchange_send_buffered_body(ex);
+    } else if (ex->request_done) {
         exchange_set_timeout(ex, exchange_first_byte_ms(ex));
         flush_request(ex);
     } else {
         exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
         fc_lease_suspend(lease);
+        if (ex->admitted_ns) /* A stalled upload must not hold a permit. */
+            exchange_admit_end(ex);
         flush_later(ex);
         fc_http_resume(req);
     }
@@ -173,11 +178,11 @@ void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)
 
 /* --- the body ----------------------------------------------------------------------------------------------------- */
 
-/* Queue chunked-encoding syntax, such as a chunk-size line, on the connection `to`. These short strings are packed into
+/* Queue chunked-encoding syntax, such as a chunk-size line, in `to`. These short strings are packed into
  * the buffer ex->framing, so that each does not need its own allocation. */
-static int put_framing(fc_exchange *ex, fc_conn *to, const char *p, size_t n)
+static int put_framing(fc_exchange *ex, fc_outq *to, const char *p, size_t n)
 {
-    return fc_outq_push_small(&to->out, to->loop->bufs, &ex->framing, p, n);
+    return fc_outq_push_small(to, exchange_loop(ex)->bufs, &ex->framing, p, n);
 }
 
 static int frame_body(fc_exchange *ex, fc_conn *to, fc_buf *buf, const char *p, size_t n)
@@ -185,7 +190,7 @@ static int frame_body(fc_exchange *ex, fc_conn *to, fc_buf *buf, const char *p, 
     if (!ex->request_chunked)
         return fc_conn_write(to, buf, p, n);
     char head[FC_CHUNK_HEAD_MAX];
-    int rc = put_framing(ex, to, head, fc_chunk_head(head, n));
+    int rc = put_framing(ex, &to->out, head, fc_chunk_head(head, n));
     if (rc == 0)
         rc = fc_conn_write(to, buf, p, n);
     return rc < 0 ? rc : fc_conn_write(to, NULL, "\r\n", 2);
@@ -195,20 +200,27 @@ static int frame_body(fc_exchange *ex, fc_conn *to, fc_buf *buf, const char *p, 
 static int replay_body(fc_exchange *ex, fc_conn *to)
 {
     int rc = 0;
-    for (size_t at = 0, n; rc == 0 && at < ex->replay.len; at += n) {
-        n = ex->replay.len - at < FC_BUF_MEDIUM ? ex->replay.len - at : FC_BUF_MEDIUM;
-        fc_buf *buf = fc_buf_get(to->loop->bufs, n);
-        if (!buf)
-            return -ENOMEM;
-        memcpy(buf->data, ex->replay.p + at, n);
-        rc = frame_body(ex, to, buf, buf->data, n);
-        fc_buf_unref(buf);
+    fc_seg seg;
+    spool_rewind(ex->body);
+    while (rc == 0 && (rc = spool_read(ex->body, &seg)) > 0) {
+        rc = frame_body(ex, to, seg.buf, seg.p, seg.n);
+        fc_buf_unref(seg.buf);
     }
-    return rc == 0 && ex->request_done && ex->request_chunked ? exchange_put_last_chunk(ex, to, NULL, NULL) : rc;
+    return rc == 0 && ex->request_done && ex->request_chunked ? exchange_put_last_chunk(ex, &to->out, NULL, NULL) : rc;
+}
+
+void exchange_resume_body(fc_exchange *ex)
+{
+    if (ex->request_decoder)
+        exchange_decode_request_drained(ex);
+    else
+        fc_http_resume(ex->req);
 }
 
 int exchange_put_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 {
+    if (ex->state == EX_BUFFER)
+        return exchange_buffer_body(ex, buf, p, n);
     if (n && ex->mirror)
         exchange_mirror_body(ex, buf, p, n);
     fc_conn *to = exchange_upstream(ex);
@@ -251,7 +263,7 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
     if (ex->lease.conn)
         exchange_retry_save_body(ex, p, n);
     /* The upstream cannot receive the rest of the body, but the mirror may still need it. */
-    if (!ex->lease.conn || ex->write_failed) {
+    if (exchange_discards_body(ex)) {
         if (ex->mirror && ex->request_decoder)
             exchange_mirror_detach(ex);
         else if (ex->mirror)
@@ -270,10 +282,11 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
             proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
         return;
     }
+    int rc;
     if (ex->request_decoder)
         exchange_decode_request(ex, buf, p, n);
-    else if (exchange_put_body(ex, buf, p, n) < 0)
-        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+    else if ((rc = exchange_put_body(ex, buf, p, n)) < 0)
+        exchange_fail_body(ex, rc);
 }
 
 /* Return false for framing, routing and authentication fields, which must not be smuggled in as trailers (RFC 9110
@@ -321,9 +334,10 @@ static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc
     return exchange_forwards_header(ex, id, name) && exchange_request_header_action(ex->route, name) == FC_ACTION_KEEP;
 }
 
-int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, const fc_http1_head *trailers)
+int exchange_put_last_chunk(fc_exchange *ex, fc_outq *to, const char *base, const fc_http1_head *trailers)
 {
-    bool to_upstream = to != &ex->req->conn->conn;
+    bool to_upstream = ex->lease.conn && to == &exchange_upstream(ex)->out;
+    fc_bufpool *pool = exchange_loop(ex)->bufs;
     int rc = put_framing(ex, to, "0\r\n", 3);
     for (uint32_t i = 0; rc == 0 && trailers && i < trailers->fields_len; i++) {
         const fc_http1_field *f = &trailers->fields[i];
@@ -331,8 +345,8 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, cons
         if (!trailer_allowed(f->id) || exchange_is_restricted_header(f->id, name) ||
             exchange_is_identity_header(ex->table, name) || (to_upstream && !forwards_request_trailer(ex, f->id, name)))
             continue;
-        if ((rc = fc_conn_write_copy(to, name.p, name.n)) == 0 && (rc = put_framing(ex, to, ": ", 2)) == 0 &&
-            (rc = fc_conn_write_copy(to, base + f->value.off, f->value.len)) == 0)
+        if ((rc = fc_outq_push_copy(to, pool, name.p, name.n)) == 0 && (rc = put_framing(ex, to, ": ", 2)) == 0 &&
+            (rc = fc_outq_push_copy(to, pool, base + f->value.off, f->value.len)) == 0)
             rc = put_framing(ex, to, "\r\n", 2);
     }
     return rc < 0 ? rc : put_framing(ex, to, "\r\n", 2);
@@ -367,9 +381,13 @@ void exchange_on_body_end(fc_http_req *req, const char *base, const fc_http1_hea
 void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_head *trailers)
 {
     ex->request_done = true;
-    /* Restart the adaptive concurrency sample, so that the client's upload time does not count as upstream latency. */
-    if (ex->admitted_ns && !ex->first_byte_ns)
-        ex->admitted_ns = exchange_loop(ex)->now_ns;
+    if (ex->state == EX_BUFFER) { /* Trailers are dropped, because the body is sent with Content-Length. */
+        if (exchange_seal_body(ex))
+            exchange_send_upstream(ex);
+        return;
+    }
+    if (ex->state == EX_AWAIT && ex->route->upstream->adaptive)
+        exchange_readmit(ex);
     if (ex->hook_buffering && !ex->hook->response) { /* Trailers are dropped when a hook buffers the body. */
         exchange_hook_body_end(ex);
         return;
@@ -387,8 +405,8 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
     }
     if (ex->write_failed)
         return;
-    if (ex->request_chunked && exchange_put_last_chunk(ex, exchange_upstream(ex), base, trailers) < 0) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+    if (ex->request_chunked && exchange_put_last_chunk(ex, &exchange_upstream(ex)->out, base, trailers) < 0) {
+        exchange_fail_no_buffers(ex);
         return;
     }
     if (ex->state == EX_AWAIT) {
@@ -407,9 +425,8 @@ void exchange_on_upstream_closed(fc_exchange *ex, bool clean_end)
         return;
     }
     if (ex->state == EX_TUNNEL || (clean_end && ex->state == EX_RELAY && ex->reply_framing == FC_BODY_CLOSE)) {
-        if (ex->encoder
-                ? exchange_end_encoded(ex) < 0
-                : ex->reply_chunked && !ex->response_decoder && fc_http_send(ex->req, NULL, "0\r\n\r\n", 5) < 0) {
+        if (ex->encoder ? exchange_end_encoded(ex) < 0
+                        : ex->reply_chunked && !ex->response_decoder && exchange_send(ex, NULL, "0\r\n\r\n", 5) < 0) {
             exchange_abort(ex);
             return;
         }

@@ -49,13 +49,13 @@ static int send_reply(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
         exchange_decode(ex, buf, p, n);
         return 0;
     }
-    return fc_http_send(ex->req, buf, p, n);
+    return exchange_send(ex, buf, p, n);
 }
 
 int exchange_end_encoded(fc_exchange *ex)
 {
     int rc = exchange_encode_end(ex);
-    return rc < 0 ? rc : fc_http_send(ex->req, NULL, "0\r\n\r\n", 5);
+    return rc < 0 ? rc : exchange_send(ex, NULL, "0\r\n\r\n", 5);
 }
 
 /* Send the body bytes p[0..n), which lie in ex->in. For a chunked response, the chunk header and the final CRLF are
@@ -70,7 +70,7 @@ static int send_input(fc_exchange *ex, char *p, size_t n)
         exchange_cache_store(ex, p, n);
     memcpy(p - head_len, head, head_len);
     memcpy(p + n, "\r\n", 2);
-    return fc_http_send(ex->req, ex->in, p - head_len, head_len + n + 2);
+    return exchange_send(ex, ex->in, p - head_len, head_len + n + 2);
 }
 
 enum relayed { RELAY_MORE, RELAY_DONE, RELAY_BAD, RELAY_NO_MEMORY };
@@ -97,6 +97,17 @@ static enum relayed relay_close(fc_exchange *ex)
     return n && send_input(ex, p, n) < 0 ? RELAY_NO_MEMORY : RELAY_MORE;
 }
 
+static int send_trailers(fc_exchange *ex, const char *base, const fc_http1_head *trailers)
+{
+    fc_outq text;
+    fc_outq_init(&text);
+    int rc = exchange_put_last_chunk(ex, &text, base, trailers);
+    for (uint32_t i = 0; rc == 0 && i < text.len; i++)
+        rc = exchange_send(ex, text.segs[i].buf, text.segs[i].p, text.segs[i].n);
+    fc_outq_clear(&text);
+    return rc;
+}
+
 static enum relayed relay_trailers(fc_exchange *ex)
 {
     fc_http1_field fields[32];
@@ -121,14 +132,9 @@ static enum relayed relay_trailers(fc_exchange *ex)
         return RELAY_DONE;
     if (ex->encoder && exchange_encode_end(ex) < 0)
         return RELAY_NO_MEMORY;
-    fc_conn *to = &ex->req->conn->conn;
-    size_t before = to->out.bytes;
     bool wanted = ex->req->head.te_trailers && head.fields_len;
-    if ((wanted ? exchange_put_last_chunk(ex, to, base, &head) : fc_conn_write(to, NULL, "0\r\n\r\n", 5)) < 0)
-        return RELAY_NO_MEMORY;
-    ex->req->bytes_out += to->out.bytes - before;
-    ex->req->conn->queued += to->out.bytes - before;
-    return RELAY_DONE;
+    rc = wanted ? send_trailers(ex, base, &head) : exchange_send(ex, NULL, "0\r\n\r\n", 5);
+    return rc < 0 ? RELAY_NO_MEMORY : RELAY_DONE;
 }
 
 /* Decode all buffered chunks in place and forward their data as a single chunk. */
@@ -219,13 +225,13 @@ static bool relay(fc_exchange *ex)
 static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
 {
     fc_http_req *req = ex->req;
-    if (head->status == 100 && !req->head.expect_continue)
-        return true; /* Drop a 100 Continue that the client did not ask for. */
+    if (head->status == 100 && (!req->head.expect_continue || ex->body_buffered))
+        return true; /* Drop a 100 Continue that the client is not waiting for. */
     if (req->head.minor == 0)
         return true; /* HTTP/1.0 clients must not receive 1xx responses (RFC 9110 15.2). */
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, head_len + 512 + exchange_auth_cookies(ex).n);
     if (!buf) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+        exchange_fail_no_buffers(ex);
         return false;
     }
     fc_text out = fc_text_at(buf->data, buf->cap);
@@ -273,6 +279,11 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     fc_proxy *proxy = proxy_of(req);
     ex->status = head->status;
     ex->first_byte_ns = proxy->server.loop->now_ns;
+    /* The latency is known now, and the duration of the body says nothing about the upstream's load. */
+    if (ex->admitted_ns)
+        exchange_admit_end(ex);
+    if (ex->body && (ex->request_done || !ex->body_buffered)) /* No retry can follow. */
+        spool_close(&ex->body);
     ex->reply_framing = head->framing;
     ex->reply_left = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
     if (head->framing == FC_BODY_CHUNKED) {
@@ -291,13 +302,15 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     ex->keep_client = fc_http_can_keep_alive(req) && req->body_done && (!unbounded || ex->reply_chunked);
     size_t have = ex->in->used - ex->pos;
     bool complete = head->framing == FC_BODY_NONE || (head->framing == FC_BODY_LENGTH && have >= ex->reply_left);
+    if (!complete)
+        exchange_select_buffering(ex, base, head);
     size_t inline_len = complete && ex->reply_left <= INLINE_BODY_MAX && !coded && !hooked ? ex->reply_left : 0;
     size_t capacity = head_len + 2 * head->fields_len + 512 + inline_len +
                       (ex->limit_state ? exchange_limit_headers_size(ex) : 0) + exchange_route_headers_size(ex) +
                       (ex->cache ? exchange_cache_headers_size(ex) : 0);
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, capacity);
     if (!buf) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+        exchange_fail_no_buffers(ex);
         return false;
     }
     fc_text out = fc_text_at(buf->data, buf->cap);
@@ -324,7 +337,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     int rc = fc_http_send(req, buf, buf->data, built + inline_len);
     fc_buf_unref(buf);
     if (rc < 0) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+        exchange_fail_no_buffers(ex);
         return false;
     }
     ex->response_started = true;
@@ -471,7 +484,7 @@ static void on_read(fc_lease *lease)
             if (ex->in && ex->in->used - ex->pos + 3 * CHUNK_PADDING >= FC_BUF_LARGE)
                 oversized_reply(ex, "the upstream's response headers are too large");
             else
-                exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+                exchange_fail_no_buffers(ex);
             return;
         }
         ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_available(ex->in) - CHUNK_PADDING);
@@ -495,7 +508,7 @@ static void on_read(fc_lease *lease)
             if (!relay(ex))
                 return;
         }
-        if (fc_http_full(ex->req) || (ex->response_decoder && exchange_decode_pending(ex))) {
+        if (exchange_response_blocked(ex) || (ex->response_decoder && exchange_decode_pending(ex))) {
             /* Apply backpressure: stop reading and suspend the upstream timeout until the client catches up. */
             fc_conn_pause(from);
             fc_lease_suspend(lease);
@@ -509,15 +522,14 @@ static void on_read(fc_lease *lease)
 static void on_drain(fc_lease *lease)
 {
     fc_exchange *ex = exchange_of_lease(lease);
-    if (ex->state == EX_AWAIT) {
+    if (ex->state == EX_AWAIT && !ex->request_done) {
         exchange_restart_timeout(ex);
-        if (!ex->request_done)
-            fc_lease_suspend(lease);
+        fc_lease_suspend(lease);
     }
-    if (ex->request_decoder)
-        exchange_decode_request_drained(ex);
+    if (ex->body_buffered)
+        exchange_send_buffered_body(ex);
     else
-        fc_http_resume(ex->req);
+        exchange_resume_body(ex);
 }
 
 static void on_sent(fc_lease *lease) { exchange_pass_fin(exchange_of_lease(lease)); }

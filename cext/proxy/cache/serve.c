@@ -216,6 +216,8 @@ bool exchange_cache_serve(fc_exchange *ex)
     count(proxy, FC_CELL_CACHE_HITS, 1);
     use->body_left -= inline_len;
     ex->state = EX_CACHED;
+    if (ex->admitted_ns)
+        exchange_admit_end(ex);
     exchange_cache_drain(ex);
     return true;
 }
@@ -537,7 +539,7 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
     fc_http_req *req = ex->req;
     const fc_http1_head *head = &req->head;
     bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && req->body_done &&
-                 !ex->upgrade && head->framing == FC_BODY_NONE && !(ex->has_body && ex->body.bytes);
+                 !ex->upgrade && head->framing == FC_BODY_NONE && !ex->body;
     if (!reads && !exchange_is_unsafe(req))
         return false;
     cached_context *use = cached_begin(ex, on_timer);

@@ -19,6 +19,13 @@ bool exchange_admit(fc_exchange *ex)
     return false;
 }
 
+void exchange_readmit(fc_exchange *ex)
+{
+    uint64_t now = exchange_loop(ex)->now_ns;
+    if (fc_adaptive_acquire(ex->route->upstream->adaptive, now))
+        ex->admitted_ns = now;
+}
+
 void exchange_admit_end(fc_exchange *ex)
 {
     fc_adaptive *a = ex->route->upstream->adaptive;

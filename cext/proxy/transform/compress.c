@@ -168,10 +168,10 @@ int exchange_send_block(fc_exchange *ex, fc_buf *buf)
     char head[FC_CHUNK_HEAD_MAX], *data = buf->data + FC_CHUNK_HEAD_MAX;
     size_t n = buf->used - FC_CHUNK_HEAD_MAX, head_len = fc_chunk_head(head, n);
     if (!n || !ex->reply_chunked)
-        return n ? fc_http_send(ex->req, buf, data, n) : 0;
+        return n ? exchange_send(ex, buf, data, n) : 0;
     memcpy(data - head_len, head, head_len);
     memcpy(data + n, "\r\n", 2);
-    return fc_http_send(ex->req, buf, data - head_len, head_len + n + 2);
+    return exchange_send(ex, buf, data - head_len, head_len + n + 2);
 }
 
 int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op)

@@ -117,11 +117,8 @@ enum decode_state exchange_decode_pump(fc_exchange *ex)
 {
     struct decompressor *u = ex->response_decoder;
     for (int blocks = 0; u->input; blocks++) {
-        if (fc_http_full(ex->req)) {
-            fc_http_flush(ex->req);
-            if (fc_http_full(ex->req))
-                return DECODE_BLOCKED; /* The drain callback resumes decompression. */
-        }
+        if (exchange_response_blocked(ex))
+            return DECODE_BLOCKED; /* The drain callback resumes decompression. */
         if (blocks == BLOCKS_PER_ITERATION) {
             schedule_resume(u);
             fc_http_flush(ex->req);
@@ -136,11 +133,13 @@ enum decode_state exchange_decode_pump(fc_exchange *ex)
         if (rc < 0)
             return abort_response(ex, rc);
     }
-    if (!u->input_done)
+    if (!u->input_done) {
+        fc_http_flush(ex->req);
         return DECODE_NEEDS_INPUT;
+    }
     if (!fc_decoder_ended(u->decoder))
         return abort_response(ex, -EBADMSG);
-    if (ex->reply_chunked && fc_http_send(ex->req, NULL, "0\r\n\r\n", 5) < 0)
+    if (ex->reply_chunked && exchange_send(ex, NULL, "0\r\n\r\n", 5) < 0)
         return abort_response(ex, -ENOMEM);
     exchange_end(ex);
     return DECODE_ENDED;
@@ -168,8 +167,8 @@ void exchange_decode_request_begin(fc_exchange *ex, fc_coding coding)
 
 static enum decode_state reject_request(fc_exchange *ex, int rc)
 {
-    if (rc == -ENOMEM)
-        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+    if (rc == -ENOMEM || rc == -ENOSPC)
+        exchange_fail_body(ex, rc);
     else if (ex->response_started)
         exchange_abort(ex);
     else
@@ -185,14 +184,15 @@ static enum decode_state pump_request(fc_exchange *ex)
     struct decompressor *u = ex->request_decoder;
     uint64_t max = ex->route->body_bytes_max;
     for (int blocks = 0; u->input; blocks++) {
-        if (!ex->lease.conn || ex->write_failed) {
+        if (exchange_discards_body(ex)) {
             /* Discard the rest of the body, because the upstream can no longer receive it. */
             fc_buf_clear(&u->input);
             break;
         }
-        if (fc_conn_full(exchange_upstream(ex)) || blocks == BLOCKS_PER_ITERATION) {
+        bool full = ex->state == EX_BUFFER ? spool_full(ex->body) : fc_conn_full(exchange_upstream(ex));
+        if (full || blocks == BLOCKS_PER_ITERATION) {
             fc_http_pause(ex->req);
-            if (!fc_conn_full(exchange_upstream(ex)))
+            if (!full)
                 schedule_resume(u);
             return DECODE_BLOCKED;
         }
@@ -212,7 +212,7 @@ static enum decode_state pump_request(fc_exchange *ex)
     }
     if (!u->input_done)
         return DECODE_NEEDS_INPUT;
-    if (!fc_decoder_ended(u->decoder) && ex->lease.conn && !ex->write_failed)
+    if (!fc_decoder_ended(u->decoder) && !exchange_discards_body(ex))
         return reject_request(ex, -EBADMSG);
     exchange_put_body_end(ex, NULL, NULL);
     return DECODE_ENDED;

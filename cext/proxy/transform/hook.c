@@ -116,36 +116,15 @@ static bool changes_headers(const fc_hook_call *call)
     return !fc_slice_equal(header_lines(&call->head), header_lines(&call->new_head));
 }
 
-/* Store the complete request body in ex->body, so that every attempt can send it. A chunked body becomes a single
- * chunk. */
-static bool keep_body(fc_exchange *ex, fc_hook_call *call, bool changed)
+/* Store the complete request body in ex->body. Returns false after responding with an error. */
+static bool keep_body(fc_exchange *ex, const fc_grow *body)
 {
-    const fc_grow *body = changed ? &call->new_body : &call->body;
-    bool chunked = !changed && ex->request_chunked;
-    if (ex->has_body)
-        fc_outq_clear(&ex->body);
-    fc_outq_init(&ex->body);
-    ex->has_body = true;
-    ex->request_chunked = false;
-    fc_bufpool *pool = exchange_loop(ex)->bufs;
-    char head[FC_CHUNK_HEAD_MAX];
-    if (chunked && body->len && fc_outq_push_copy(&ex->body, pool, head, fc_chunk_head(head, body->len)) < 0)
-        return false;
-    if (fc_outq_push_copy(&ex->body, pool, body->p, body->len) < 0)
-        return false;
-    return !chunked || fc_outq_push(&ex->body, NULL, body->len ? "\r\n0\r\n\r\n" : "0\r\n\r\n", body->len ? 7 : 5) == 0;
-}
-
-int exchange_hook_put_body(const fc_exchange *ex, fc_outq *to)
-{
-    const fc_outq *q = &ex->body;
-    for (uint32_t i = 0; i < q->len; i++) {
-        const fc_seg *s = &q->segs[(q->head + i) & (q->cap - 1)];
-        int rc = fc_outq_push(to, s->buf, s->p, s->n);
-        if (rc < 0)
-            return rc;
-    }
-    return 0;
+    if (!body->len && ex->req->head.framing == FC_BODY_NONE)
+        return true;
+    if (exchange_open_body(ex, SPOOL_MEMORY) && spool_append(ex->body, NULL, body->p, body->len) == 0)
+        return exchange_seal_body(ex);
+    exchange_fail_no_buffers(ex);
+    return false;
 }
 
 static void send_hook_response(fc_exchange *ex, fc_hook_call *call)
@@ -189,10 +168,8 @@ static void on_request_hook_done(fc_hook_call *call)
                          NULL);
         return;
     }
-    if (call->has_body && !keep_body(ex, call, changed)) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+    if (call->has_body && !keep_body(ex, changed ? &call->new_body : &call->body))
         return;
-    }
     ex->hook_changed_headers = changed && ex->route->cache && changes_headers(call);
     ex->state = EX_ROUTE;
     exchange_after_request_hook(ex);

@@ -24,9 +24,10 @@ typedef struct exchange_mirror {
     bool needs_host; /* The request head still needs a Host header, which depends on the endpoint that is selected. */
     bool chunked, ready, request_done, response_started;
     uint8_t method;
-    fc_buf *framing; /* Buffer for chunk headers. */
-    fc_outq pending; /* Body bytes queued until the connection is ready. */
-    fc_buf *in;      /* Unparsed response bytes. */
+    fc_buf *framing;    /* Buffer for chunk headers. */
+    fc_outq pending;    /* Body bytes queued until the connection is ready. */
+    spool_reader *body; /* The buffered request body until it has been sent, or NULL. */
+    fc_buf *in;         /* Unparsed response bytes. */
     uint32_t last_len;
     uint8_t framing_in;
     bool reusable;
@@ -51,6 +52,8 @@ static void free_mirror(mirror *m)
     FC_LIST_REMOVE(m);
     m->proxy->mirrors_len--;
     fc_outq_clear(&m->pending);
+    if (m->body)
+        spool_close(&m->body);
     fc_buf_unref(m->head);
     fc_buf_clear(&m->framing);
     fc_buf_clear(&m->in);
@@ -109,6 +112,39 @@ static bool flush(mirror *m)
     return true;
 }
 
+static void end_request(mirror *m)
+{
+    m->request_done = true;
+    if (m->chunked && fc_outq_push(queue(m), NULL, "0\r\n\r\n", 5) < 0) {
+        drop(m);
+        return;
+    }
+    if (!flush(m) || !m->ready)
+        return;
+    set_timeout(m, m->route->first_byte_ms);
+    fc_lease_resume(&m->lease);
+    if (!m->response_started)
+        m->leased_ns = m->lease.started_ns;
+}
+
+static void send_buffered_body(void *owner)
+{
+    mirror *m = owner;
+    if (!m->ready || !m->body)
+        return;
+    int rc = spool_send(m->body, &m->lease.conn->conn);
+    if (rc == -EPIPE) {
+        fail_closed(m);
+    } else if (rc < 0) {
+        drop(m);
+    } else if (spool_unread(m->body)) {
+        set_timeout(m, m->route->first_byte_ms);
+    } else {
+        spool_close(&m->body);
+        end_request(m);
+    }
+}
+
 static int put_host(mirror *m)
 {
     const char *host = m->lease.conn->endpoint->spec.host;
@@ -136,7 +172,10 @@ static void on_ready(fc_lease *lease)
     if (!m->request_done)
         fc_lease_suspend(lease);
     set_timeout(m, m->request_done ? m->route->first_byte_ms : 0);
-    flush(m);
+    if (m->body)
+        send_buffered_body(m);
+    else
+        flush(m);
 }
 
 static void on_failed(fc_lease *lease, fc_lease_failure why)
@@ -164,20 +203,8 @@ void exchange_mirror_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 
 void exchange_mirror_body_end(fc_exchange *ex)
 {
-    mirror *m = ex->mirror;
-    if (m->request_done)
-        return;
-    m->request_done = true;
-    if (m->chunked && fc_outq_push(queue(m), NULL, "0\r\n\r\n", 5) < 0) {
-        drop(m);
-        return;
-    }
-    if (!flush(m) || !m->ready)
-        return;
-    set_timeout(m, m->route->first_byte_ms);
-    fc_lease_resume(&m->lease);
-    if (!m->response_started)
-        m->leased_ns = m->lease.started_ns;
+    if (!ex->mirror->request_done)
+        end_request(ex->mirror);
 }
 
 void exchange_mirror_detach(fc_exchange *ex)
@@ -185,7 +212,7 @@ void exchange_mirror_detach(fc_exchange *ex)
     mirror *m = ex->mirror;
     ex->mirror = NULL;
     m->ex = NULL;
-    if (!m->request_done)
+    if (!m->request_done && !m->body)
         drop(m);
 }
 
@@ -317,6 +344,7 @@ static void on_read(fc_lease *lease)
         fc_buf_clear(&m->in);
 }
 
+static void on_drain(fc_lease *lease) { send_buffered_body(mirror_of(lease)); }
 static void ignore_event(fc_lease *lease) { (void)lease; }
 
 static void on_timeout(fc_lease *lease)
@@ -339,7 +367,7 @@ static const fc_lease_ops lease_ops = {
     .ready = on_ready,
     .failed = on_failed,
     .read = on_read,
-    .drain = ignore_event,
+    .drain = on_drain,
     .sent = ignore_event,
     .timeout = on_timeout,
     .broken = on_broken,
@@ -370,16 +398,15 @@ void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
     m->lease.header_list_size = exchange_header_list_size(ex);
     m->lease.extra_among = (uint32_t)proxy->server.stats.open;
     m->lease.is_mirror = true;
-    m->request_done = ex->request_done;
+    m->request_done = ex->request_done && !ex->body_buffered;
     m->method = ex->req->head.method_id;
     FC_LIST_PUSH(&proxy->mirrors, m);
     proxy->mirrors_len++;
     ex->mirror = m;
     count(proxy, FC_CELL_MIRRORS, 1);
-    if (ex->has_body && exchange_hook_put_body(ex, &m->pending) < 0)
-        drop(m);
-    else
-        fc_upstream_acquire(m->route->upstream, &m->lease, &lease_ops, ex->hash, false);
+    if (ex->body_buffered)
+        m->body = spool_share(ex->body, send_buffered_body, m);
+    fc_upstream_acquire(m->route->upstream, &m->lease, &lease_ops, ex->hash, false);
 }
 
 void exchange_mirrors_end(fc_proxy *proxy)

@@ -2,21 +2,22 @@
  * it. */
 #include "proxy/exchange.h"
 
-/* Request bodies up to this size are buffered for a retry, because an HTTP/2 server may refuse in-flight streams when
- * it retires a connection. gRPC's retry buffer has the same size. */
+/* Streamed request bodies up to this size are kept for a retry. gRPC's retry buffer has the same size. */
 #define REPLAY_BYTES (256u * 1024u)
 
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n)
 {
     const fc_route *route = ex->route;
-    ex->body_sent = true;
-    ex->replay.max =
-        route->body_bytes_max && route->body_bytes_max < REPLAY_BYTES ? route->body_bytes_max : REPLAY_BYTES;
-    if (ex->body_lost || !route->upstream->settings.h2 || ex->state != EX_AWAIT || ex->request_decoder ||
-        !fc_grow_add(&ex->replay, p, n)) {
-        ex->body_lost = true;
-        fc_grow_reset(&ex->replay, 0);
-    }
+    const fc_http_req *req = ex->req;
+    uint64_t max = route->body_bytes_max && route->body_bytes_max < REPLAY_BYTES ? route->body_bytes_max : REPLAY_BYTES;
+    bool wanted = !ex->body_lost && ex->state == EX_AWAIT && ex->sends < route->attempts && !ex->request_decoder &&
+                  req->body_in + req->body_left <= max;
+    if (wanted && (ex->body || exchange_open_body(ex, SPOOL_MEMORY)) && spool_append(ex->body, NULL, p, n) == 0 &&
+        !spool_full(ex->body))
+        return;
+    ex->body_lost = true;
+    if (ex->body)
+        spool_close(&ex->body);
 }
 
 static bool idempotent(const fc_exchange *ex)
@@ -54,13 +55,16 @@ static void send_again(fc_exchange *ex, bool reusable, bool fresh, bool failed)
     exchange_acquire(ex, fresh);
 }
 
-/* Retry on another endpoint after a failure. Returns false if there is none or the budget is exhausted. */
-static bool retry_on_other_endpoint(fc_exchange *ex, bool reusable)
+/* Retry on another endpoint after a failure. Returns false if there is none or the budget is exhausted. If the upstream
+ * is not `at_fault`, it gave up during the upload. That is retried only if a slow client cannot have been the cause. */
+static bool retry_on_other_endpoint(fc_exchange *ex, bool reusable, bool at_fault)
 {
+    if (!at_fault && (!ex->body_buffered || ex->request_done))
+        return false;
     if (!fc_lease_has_other(&ex->lease) || !fc_upstream_may_retry(ex->route->upstream))
         return false;
     fc_lease_avoid(&ex->lease, false);
-    send_again(ex, reusable, false, true);
+    send_again(ex, reusable, false, at_fault);
     return true;
 }
 
@@ -81,7 +85,7 @@ bool exchange_retry_lost(fc_exchange *ex)
             return true;
         }
         if (!stale && ex->route->retry.on & FC_RETRY_RESET)
-            return exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED) && retry_on_other_endpoint(ex, false);
+            return retry_on_other_endpoint(ex, false, exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED));
     }
     return false;
 }
@@ -89,18 +93,19 @@ bool exchange_retry_lost(fc_exchange *ex)
 /* Every gRPC call is a POST, so listing this condition is what declares the calls safe to repeat. */
 bool exchange_retry_unavailable(fc_exchange *ex)
 {
-    return ex->route->retry.on & FC_RETRY_UNAVAILABLE && can_resend(ex) && retry_on_other_endpoint(ex, false);
+    return ex->route->retry.on & FC_RETRY_UNAVAILABLE && can_resend(ex) && retry_on_other_endpoint(ex, false, true);
 }
 
 bool exchange_retry_timeout(fc_exchange *ex)
 {
-    return exchange_report_error(ex, PROBLEM_FIRST_BYTE_TIMEOUT) && !ex->body_sent && repeatable(ex) &&
+    return exchange_report_error(ex, PROBLEM_FIRST_BYTE_TIMEOUT) && repeatable(ex) &&
            ex->route->retry.on & FC_RETRY_TIMEOUT && (!ex->in || ex->in->used == ex->pos) &&
-           retry_on_other_endpoint(ex, false);
+           retry_on_other_endpoint(ex, false, true);
 }
 
 bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable)
 {
-    return exchange_report_status(ex, status) && fc_status_has(&ex->route->retry.statuses, status) && !ex->body_sent &&
-           repeatable(ex) && retry_on_other_endpoint(ex, reusable);
+    bool at_fault = exchange_report_status(ex, status);
+    return fc_status_has(&ex->route->retry.statuses, status) && repeatable(ex) &&
+           retry_on_other_endpoint(ex, reusable, at_fault);
 }

@@ -149,7 +149,7 @@ def nghttpx(directory: Path, target: int) -> Service:
 def fastcore(directory: Path, target: int, *, access_log: bool, bulk: int | None = None) -> Service:
     """Configure the gateway as a plain proxy. `bulk` is the port of a second upstream at /bulk."""
     upstream = f'  bulk: {{targets: ["127.0.0.1:{bulk}"]}}\n' if bulk else ""
-    route = '  - {path: "/bulk", upstream: bulk}\n' if bulk else ""
+    route = '  - {path: "/bulk", upstream: bulk, buffering: false}\n' if bulk else ""
     routes = f'{route}  - {{path: "/", upstream: backend}}'
     return gateway(directory, "fastcore", target, routes, access_log=access_log, upstreams=upstream)
 

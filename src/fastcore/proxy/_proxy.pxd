@@ -360,8 +360,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_retry_policy retry
         fc_grpc_policy grpc
         bint ignore_client_abort
-        bint log
         bint allows_http
+        bint log, buffer_requests, buffer_responses
         const fc_route_limits *limits
         const fc_route_auth *auth
         fc_slice ip_filter
@@ -408,7 +408,16 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         bint on, trust
         uint64_t sample
         fc_records *spans
+    ctypedef struct fc_spool_stats:
+        uint64_t memory_bytes, disk_bytes, failures
+        uint32_t files
+        int last_errno
+    ctypedef struct fc_spool_storage:
+        const char *directory
+        uint64_t memory_bytes, response_disk_bytes, total_memory_bytes, total_disk_bytes
+        fc_spool_stats stats
     ctypedef struct fc_proxy:
+        fc_spool_storage spool
         fc_http_server server
         fc_route_table *table
         fc_logfile *log

@@ -381,6 +381,8 @@ class Route:
         grpc: Settings for gRPC calls. None if the upstream does not serve gRPC.
         allows_http: Exempts the route from the redirect to HTTPS.
         ignore_client_abort: Keep waiting for the upstream after the client has left.
+        buffer_requests: Receive the whole request body before contacting the upstream.
+        buffer_responses: Store the part of a response that the client has not read, instead of pausing the upstream.
         limits: Names of the rate and concurrency limits that apply.
         auth: Authentication requirements. None allows all clients.
         ip_filter: A result of `fastcore.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
@@ -409,6 +411,8 @@ class Route:
     ignore_client_abort: bool = False
     log: bool = True
     allows_http: bool = False
+    buffer_requests: bool = False
+    buffer_responses: bool = False
     limits: tuple[str, ...] = ()
     auth: RouteAuth | None = None
     ip_filter: bytes = b""
@@ -506,6 +510,24 @@ class Hooks:
     @property
     def waiting(self) -> int:
         """The number of hook calls that are queued or running."""
+
+@dataclass(frozen=True)
+class SpoolLimits:
+    """Limits, in bytes, on the storage in which a proxy buffers request and response bodies.
+
+    Attributes:
+        directory: Where temporary files are created.
+        memory_bytes: Size above which a body moves to a file.
+        total_memory_bytes: Memory for all bodies.
+        response_disk_bytes: Disk space for one response.
+        total_disk_bytes: Disk space for all bodies.
+    """
+
+    directory: str = ...
+    memory_bytes: int = 262144
+    total_memory_bytes: int = 33554432
+    response_disk_bytes: int = 1073741824
+    total_disk_bytes: int = 4294967296
 
 @dataclass(frozen=True)
 class Http2:
@@ -609,6 +631,7 @@ class Proxy:
         drain_idle: How long idle connections stay open after `drain`.
         http2: HTTP/2 settings. None serves only HTTP/1.1.
         compressions: Maximum number of bodies that are compressed or decompressed concurrently.
+        spool: Limits for buffered bodies. None uses the defaults of SpoolLimits.
     """
 
     reactor: Reactor
@@ -640,6 +663,7 @@ class Proxy:
         drain_idle: float = 1.0,
         http2: Http2 | None = None,
         compressions: int = 1000,
+        spool: SpoolLimits | None = None,
     ) -> None: ...
     def upstream(
         self,
@@ -781,6 +805,8 @@ class Proxy:
 
         Waits up to five seconds for buffered lines to be written, but gives up after one second without progress.
         """
+    def spool_stats(self) -> dict[str, int]:
+        """Return the memory, disk space and files that buffered bodies use, the failure count and the last errno."""
     def log_stats(self) -> dict[str, int] | None:
         """Return access log statistics, or None if no log is open.
 

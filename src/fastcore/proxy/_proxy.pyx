@@ -153,6 +153,25 @@ include "route.pxi"
 
 
 @dataclass(frozen=True)
+class SpoolLimits:
+    """Limits, in bytes, on the storage in which a proxy buffers request and response bodies.
+
+    Attributes:
+        directory: Where temporary files are created.
+        memory_bytes: Size above which a body moves to a file.
+        total_memory_bytes: Memory for all bodies.
+        response_disk_bytes: Disk space for one response.
+        total_disk_bytes: Disk space for all bodies.
+    """
+
+    directory: str = "/var/tmp"
+    memory_bytes: int = 262144
+    total_memory_bytes: int = 33554432
+    response_disk_bytes: int = 1073741824
+    total_disk_bytes: int = 4294967296
+
+
+@dataclass(frozen=True)
 class Http2:
     """HTTP/2 settings for client connections.
 
@@ -221,12 +240,14 @@ cdef class Proxy:
         drain_idle: How long idle connections stay open after `drain`.
         http2: HTTP/2 settings. None serves only HTTP/1.1.
         compressions: Maximum number of bodies that are compressed or decompressed concurrently.
+        spool: Limits for buffered bodies. None uses the defaults of SpoolLimits.
     """
 
     cdef fc_proxy *handle
     cdef readonly Reactor reactor
     cdef Metrics metrics
     cdef str prefix
+    cdef bytes spool_directory
     cdef Region region
     cdef fc_health_table health
     cdef readonly Authenticator authenticator
@@ -245,7 +266,7 @@ cdef class Proxy:
                  header_bytes=32768, headers=100, url_bytes=8192, body_bytes=0, body_rate_min=0,
                  requests_per_connection=0, connections=65536, buffer_bytes=131072, header_timeout=10.0,
                  idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0, drain_idle=1.0, http2=None,
-                 compressions=1000):
+                 compressions=1000, spool=None):
         cdef fc_proxy_settings settings
         cdef bytes name_bytes = name.encode("ascii"), text
         cdef fc_net *nets
@@ -305,6 +326,13 @@ cdef class Proxy:
         self.handle.hash_key.k1 = 0x616666696e697479
         self.reactor = reactor
         self.listeners = []
+        spool = spool or SpoolLimits()
+        self.spool_directory = os.fsencode(spool.directory)
+        self.handle.spool.directory = self.spool_directory
+        self.handle.spool.memory_bytes = spool.memory_bytes
+        self.handle.spool.total_memory_bytes = spool.total_memory_bytes
+        self.handle.spool.response_disk_bytes = spool.response_disk_bytes
+        self.handle.spool.total_disk_bytes = spool.total_disk_bytes
         self.retired = []
         self.cells = {}
 
@@ -676,6 +704,10 @@ cdef class Proxy:
     @property
     def draining(self):
         return bool(self.handle.server.draining)
+
+    def spool_stats(self):
+        """Return the memory, disk space and files that buffered bodies use, the failure count and the last errno."""
+        return self.handle.spool.stats
 
     def stats(self):
         """Return this worker's connection, request and HTTP/2 counters, and the errno of the last failed accept."""

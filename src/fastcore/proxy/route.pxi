@@ -132,6 +132,8 @@ class Route:
         grpc: Settings for gRPC calls. None if the upstream does not serve gRPC.
         allows_http: Exempts the route from the redirect to HTTPS.
         ignore_client_abort: Keep waiting for the upstream after the client has left.
+        buffer_requests: Receive the whole request body before contacting the upstream.
+        buffer_responses: Store the part of a response that the client has not read, instead of pausing the upstream.
         limits: Names of the rate and concurrency limits that apply.
         auth: Authentication requirements. None allows all clients.
         ip_filter: A result of `fastcore.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
@@ -160,6 +162,8 @@ class Route:
     ignore_client_abort: bool = False
     log: bool = True
     allows_http: bool = False
+    buffer_requests: bool = False
+    buffer_responses: bool = False
     limits: tuple[str, ...] = ()
     auth: RouteAuth | None = None
     ip_filter: bytes = b""

@@ -185,6 +185,8 @@ cdef class _Table:
         r.ignore_client_abort = spec.ignore_client_abort
         r.log = spec.log
         r.allows_http = spec.allows_http
+        r.buffer_requests = spec.buffer_requests
+        r.buffer_responses = spec.buffer_responses
         r.auth = self.policies.auth(spec.auth)
         r.ip_filter = self.policies.bytes_of(spec.ip_filter)
         return 0

@@ -323,6 +323,17 @@ changes(
     decompress_responses=False,
     decompress_requests=True,
 )
+changes(
+    "buffering",
+    requests=False,
+    responses=False,
+    directory="$dir",
+    memory_bytes="16KB",
+    total_memory_bytes="1MB",
+    response_disk_bytes=0,
+    total_disk_bytes="1MB",
+)
+changes("routes.0.buffering", requests=False, responses=False)
 changes("hooks", directory="$dir", max_pending=10)
 
 changes(

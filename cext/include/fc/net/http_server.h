@@ -198,6 +198,9 @@ struct fc_http_conn {
     bool processing, close_after, eof, idle;
     /* The idle deadline was already postponed once, because the client was still downloading the last response. */
     bool idle_extended;
+    /* Set by the application when it rejects a legitimate upload. The rest of the body is discarded for longer than
+     * usual, because many clients read the response only after they have sent everything. */
+    bool long_linger;
     bool secure;       /* the client's bytes came over TLS */
     bool stream;       /* An HTTP/2 stream, which carries a single request. */
     bool background;   /* A stream without a client; see fc_http_background. */
@@ -255,6 +258,7 @@ void fc_http_send_continue(fc_http_req *req);
  * if the buffer pool is exhausted, in which case the application must end or abort the request. */
 int fc_http_send(fc_http_req *req, fc_buf *buf, const char *p, size_t n);
 int fc_http_send_copy(fc_http_req *req, const char *p, size_t n);
+int fc_http_send_small(fc_http_req *req, fc_buf **shared, const char *p, size_t n); /* See fc_outq_push_small. */
 int fc_http_send_file(fc_http_req *req, int fd, off_t off, size_t n);
 int fc_http_send_shared_file(fc_http_req *req, fc_buf *owner, int fd, off_t off, size_t n);
 /* Write queued bytes to the socket. Optional within ops->request, after which the server flushes. */

@@ -1,18 +1,21 @@
 /* HTTP reverse proxy.
  *
  * The proxy receives requests from an fc_http_server, looks up their route, leases a connection to an upstream
- * endpoint, and relays both bodies by reference, with backpressure and in constant memory. It never calls the Python
+ * endpoint, and relays both bodies in bounded memory, with buffering or backpressure. It never calls the Python
  * interpreter. An exchange (one request and its response) has the following main states, and a client or upstream error
  * can end it in any of them:
  *
  *    ROUTE --no route, invalid path, rate limit--> error response (error_response.c)
  *      |  \  uncached credential: AUTH_WAIT until it is verified (fc/proxy/auth.h)
+ *    BUFFER receives the whole request body, unless the route streams it (buffering/request.c)
+ *      |
  *    LEASE --busy, unreachable--> 502/503/504
  *      |
  *    AWAIT  sends the request, forwards 1xx responses and waits for the final response head
  *      |  \  retryable failure: back to LEASE, if the route and the retry budget allow it (upstream/retry.c)
  *    RELAY  streams the response body to the client; after a 101: TUNNEL
  *      |  \  the upstream has finished, but decompression for a slow client has not: DECOMPRESS
+ *      |  \  the upstream has finished, but part of the response is still spooled: BACKLOG
  *    DONE   writes the access log, updates metrics and releases the connection
  *
  * Message framing is always regenerated from parsed values, never copied (RFC 9112 6, 11.2). Route tables are immutable
@@ -36,6 +39,7 @@
 #include "fc/proxy/limit.h"
 #include "fc/proxy/quota_queue.h"
 #include "fc/proxy/router.h"
+#include "fc/proxy/spool_storage.h"
 #include "fc/proxy/status_set.h"
 #include "fc/proxy/upstream.h"
 #include "fc/shm/records.h"
@@ -212,7 +216,8 @@ struct fc_route {
     fc_grpc_policy grpc;
     bool ignore_client_abort; /* Keep waiting for the upstream after the client has left. */
     bool log;
-    bool allows_http;              /* The route is exempt from the table's HTTPS redirect. */
+    bool allows_http; /* The route is exempt from the table's HTTPS redirect. */
+    bool buffer_requests, buffer_responses;
     const fc_route_limits *limits; /* Rate and concurrency limits, or NULL. */
     const fc_route_auth *auth;     /* NULL for a public route. */
     /* The denied client addresses, as sorted 17-byte keys that alternately begin and end a half-open range. A key is
@@ -361,6 +366,7 @@ struct fc_proxy {
     uint64_t log_second;     /* The Unix time that is formatted in `log_time`. */
     char log_time[sizeof "2000-01-01T00:00:00"];
     double log_share;
+    fc_spool_storage spool;
 };
 
 /* Initialize the proxy. Copies the settings, including the name and trusted networks. Returns 0 or -ENOMEM. */

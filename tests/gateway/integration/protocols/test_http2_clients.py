@@ -60,7 +60,7 @@ def head_of(response: Any) -> list[str]:
     return bytes.fromhex(response["x-head"]).decode().split("\n")
 
 
-ROUTES = "upstreams: {u: {targets: ['%s']}}\nroutes: [{path: /, upstream: u}]\n"
+ROUTES = "upstreams: {u: {targets: ['%s']}}\nroutes: [{path: /, upstream: u, buffering: {requests: false}}]\n"
 
 
 @pytest.fixture(scope="module")
@@ -77,7 +77,9 @@ def upstreams() -> Iterator[dict[str, RawUpstream]]:
 def shared(start_shared_gateway: Callable[..., Gateway], upstreams: dict[str, RawUpstream]) -> Gateway:
     targets = ", ".join(f"u{raw.port}: {{targets: ['{raw.address}']}}" for raw in upstreams.values())
     routes = ", ".join(f"{{path: {path}, upstream: u{raw.port}}}" for path, raw in reversed(upstreams.items()))
-    return start_shared_gateway(f'access_log: "-"\nupstreams: {{{targets}}}\nroutes: [{routes}]\n')
+    return start_shared_gateway(
+        f'access_log: "-"\nbuffering: {{requests: false}}\nupstreams: {{{targets}}}\nroutes: [{routes}]\n'
+    )
 
 
 @pytest.fixture

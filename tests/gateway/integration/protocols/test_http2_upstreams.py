@@ -77,7 +77,9 @@ def unused_routes() -> Iterator[list[Route]]:
 @pytest.fixture(scope="module")
 def gateway(start_shared_gateway: Callable[..., Gateway], unused_routes: list[Route]) -> Gateway:
     upstreams = ", ".join(f"{r.host}: {{targets: ['{r.target.address}'], http2: true}}" for r in unused_routes)
-    routes = ", ".join(f"{{host: {r.host}, path: /, upstream: {r.host}}}" for r in unused_routes)
+    routes = ", ".join(
+        f"{{host: {r.host}, path: /, upstream: {r.host}, buffering: {{requests: false}}}}" for r in unused_routes
+    )
     return start_shared_gateway(f"access_log: '-'\nupstreams: {{{upstreams}}}\nroutes: [{routes}]\n")
 
 

@@ -48,7 +48,7 @@ upstreams:
   echo: {{targets: ['{echo.address}']}}
   scripted: {{targets: ['{scripted.address}']}}
 routes:
-  - {{path: /scripted, upstream: scripted}}
+  - {{path: /scripted, upstream: scripted, buffering: {{requests: false}}}}
   - {{path: /, upstream: echo, ignore_client_abort: true}}
 """
     )

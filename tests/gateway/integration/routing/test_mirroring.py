@@ -89,7 +89,9 @@ def unused_routes(start_shared_gateway: Callable[..., Gateway]) -> Iterator[list
         f"{name}: {{targets: ['{primary.address}']}}, {name}-shadow: {{targets: ['{shadow.address}']}}"
         for name, (primary, shadow) in pairs.items()
     )
-    routes = ", ".join(f"{{path: /{name}, upstream: {name}, mirror: {name}-shadow}}" for name in pairs)
+    routes = ", ".join(
+        f"{{path: /{name}, upstream: {name}, mirror: {name}-shadow, buffering: {{requests: false}}}}" for name in pairs
+    )
     gateway = start_shared_gateway(f"upstreams: {{{upstreams}}}\nroutes: [{routes}]\n")
     yield [Route(gateway, f"/{name}", *pair) for name, pair in pairs.items()]
     for primary, shadow in pairs.values():
@@ -183,7 +185,7 @@ def test_mirrored_request_is_dropped_when_mirror_stops_reading(
     size = 30_000_000
     stalled = make_upstream()
     primary = Recorder(make_upstream(), build_response(b"served"))
-    gateway = start_gateway(settings(primary.address, stalled.address))
+    gateway = start_gateway(settings(primary.address, stalled.address, route=", buffering: false"))
     before = gateway.resident(gateway.worker)
     with gateway.connect() as wire:
         wire.send(get("/", f"Content-Length: {size}", method="POST"))
@@ -238,7 +240,7 @@ def test_cache_hits_and_rate_limited_requests_are_not_mirrored(
 
 def test_mirroring_works_over_http2(start_gateway: Callable[..., Gateway], primary: Recorder) -> None:
     shadow = Http2Target(lambda forwarded: forwarded.respond())
-    text = settings(primary.address, shadow.address).replace(
+    text = settings(primary.address, shadow.address, route=", buffering: false").replace(
         f"shadow: {{targets: ['{shadow.address}']", f"shadow: {{targets: ['{shadow.address}'], http2: true"
     )
     gateway = start_gateway(text)

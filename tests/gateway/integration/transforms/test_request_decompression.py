@@ -22,6 +22,7 @@ TEXT = (b"All work and no play makes Jack a dull boy. " * 400)[:16_000]
 
 SETTINGS = """\
 access_log: "-"
+buffering: {{requests: false}}
 upstreams: {{u: {{targets: ['{address}']}}}}
 routes:
   - {{path: /off, upstream: u}}

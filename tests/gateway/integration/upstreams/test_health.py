@@ -385,9 +385,7 @@ def test_requests_go_to_unhealthy_targets_if_none_is_healthy_or_get_503_if_that_
     assert steady.access_of("/")["error"] == "no_healthy_target"
 
 
-def test_post_is_retried_on_503_only_with_retry_any_method_and_without_a_body(
-    start_gateway: Start, targets: Any
-) -> None:
+def test_post_is_retried_on_503_only_with_retry_any_method(start_gateway: Start, targets: Any) -> None:
     good, bad = group = targets(2)
     bad.status = "503 No"
     more = "retries: {attempts: 1, on: [reset, 503]}"
@@ -400,9 +398,7 @@ def test_post_is_retried_on_503_only_with_retry_any_method_and_without_a_body(
     retrying = start_gateway(settings(group, more, ", retry_any_method: true"), workers=2)
     assert {retrying.request(post, "POST").status for _ in range(10)} == {200}
     body = b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 2\r\n\r\nhi"
-    assert {retrying.request(body, "POST").status for _ in range(10)} == {200, 503}, (
-        "a request whose body was sent must not be retried"
-    )
+    assert {retrying.request(body, "POST").status for _ in range(10)} == {200}
 
 
 def test_retry_budget_limits_retries_across_workers(start_gateway: Start, targets: Any) -> None:

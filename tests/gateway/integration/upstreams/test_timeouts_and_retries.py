@@ -28,6 +28,7 @@ timeouts: {{header: {HEADER}, idle: {IDLE}, body: {BODY}, write: {WRITE}, connec
 
 SETTINGS = """
 access_log: "-"
+buffering: false
 upstreams:
   one: {{targets: ['{one}'], keepalive: 0}}
   pool: {{targets: ['{pool}']}}
@@ -407,11 +408,11 @@ def test_idempotent_request_is_retried_if_the_target_closes_the_pooled_connectio
     [
         post("/pool/2", 4) + b"body",
         post("/pool/2", 0),
-        post("/pool/2", 4).replace(b"POST", b"PUT") + b"body",
-        b"PUT /pool/2 HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+        post("/pool/2", 300_000).replace(b"POST", b"PUT") + bytes(300_000),
+        b"PUT /pool/2 HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nX-Sum: 0\r\n\r\n",
         get("/pool/2", method="LOCK"),
     ],
-    ids=["POST", "empty POST", "PUT with its body sent", "PUT with its last chunk sent", "unknown method"],
+    ids=["POST", "empty POST", "PUT with a large streamed body", "PUT with trailers", "unknown method"],
 )
 def test_request_that_is_unsafe_to_resend_gets_502_if_the_target_closes_the_pooled_connection(
     client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], request_bytes: bytes

@@ -17,6 +17,12 @@ from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.config.tls import ClientTlsOrTrue
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole, is_host_name
 from fastcore_services.gateway.config.auth import Auth, RouteAuthOrName
+from fastcore_services.gateway.config.buffering import (
+    Buffering,
+    BufferingOrSwitch,
+    RouteBuffering,
+    RouteBufferingOrSwitch,
+)
 from fastcore_services.gateway.config.cache import Cache, RouteCacheOrTrue
 from fastcore_services.gateway.config.compression import CompressOrSwitch
 from fastcore_services.gateway.config.grpc import Grpc, GrpcOrSwitch
@@ -190,9 +196,7 @@ class Limits(Section):
     url_bytes: Annotated[Size, Field(ge=128, le=1 << 20)] = 8 * 1024
     """Maximum length of the request target, from 128 bytes to 1MB. Longer requests receive 414."""
     body_bytes: Size = 1 << 30
-    """Maximum request body size, or 0 for no limit. Larger requests receive 413. This protects upstreams; the gateway
-    itself streams bodies in constant memory.
-    """
+    """Maximum request body size, or 0 for no limit. Larger requests receive 413."""
     connections: Annotated[int, Field(ge=1, le=10_000_000), Whole] = 65_536
     """Maximum client connections per worker. At the limit, the worker stops accepting until one closes. The limit on
     open files can lower it; clients beyond that limit receive 503.
@@ -204,8 +208,8 @@ class Limits(Section):
     uses up to 1 MB of memory, or up to 16 MB for Brotli decompression.
     """
     buffer_bytes: Annotated[Size, Field(ge=4096, le=64 << 20)] = 128 * 1024
-    """High watermark per request and direction, from 4KB to 64MB. Reading pauses while this many bytes are waiting to
-    be written.
+    """High watermark per request and direction, from 4KB to 64MB. While this many bytes are waiting to be written,
+    further bytes are buffered, or reading pauses.
     """
 
 
@@ -428,6 +432,8 @@ class Route(Section):
     """Rewrites the path and host before the request is forwarded."""
     timeouts: RouteTimeouts = RouteTimeouts()
     """Overrides of `timeouts` for this route."""
+    buffering: RouteBufferingOrSwitch = RouteBuffering()
+    """Overrides of `buffering` for this route. `false` streams both requests and responses."""
     limits: RouteLimits = RouteLimits()
     """Overrides of `limits` for this route."""
     rate_limits: Names | None = None
@@ -493,6 +499,8 @@ class Gateway(ProcessSettings):
     as in nginx, because WSGI and CGI servers read `X_User` as `X-User`."""
     timeouts: Timeouts = Timeouts()
     """Timeouts for client and upstream connections."""
+    buffering: BufferingOrSwitch = Buffering()
+    """Buffering of bodies, which protects upstreams from slow clients. `false` streams requests and responses."""
     limits: Limits = Limits()
     """Limits on request sizes, connections and buffers."""
     rate_limits: Annotated[dict[Name, RateLimit], Field(max_length=1000)] = {}

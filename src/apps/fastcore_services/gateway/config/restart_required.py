@@ -22,6 +22,8 @@ LIVE = frozenset(
         "auth.providers",
         "ip_filter",
         "access_log.path",
+        "buffering.requests",
+        "buffering.responses",
         "limits.body_bytes",
         "timeouts.connect",
         "timeouts.first_byte",

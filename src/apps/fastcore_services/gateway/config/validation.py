@@ -37,6 +37,7 @@ UPSTREAM_ONLY_KEYS = (
     "request_json",
     "response_json",
     "timeouts",
+    "buffering",
     "cache",
     "mirror",
     "compress",

@@ -34,6 +34,7 @@ from fastcore_services.gateway.data.tls import ListenerTls
 from fastcore_services.gateway.metrics import EngineMetrics
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
+from fastcore_services.gateway.telemetry.spool import SpoolMonitor
 from fastcore_services.gateway.telemetry.statsd_push import StatsdPush
 from fastcore_services.gateway.telemetry.tracing import Tracer
 from fastcore_services.gateway.upstreams.health import engine_health
@@ -83,6 +84,7 @@ class DataPlane:
         self.metrics_registry: Metrics = worker.metrics
         self._region: Region = worker.region
         self._reactor = reactor
+        spool = settings.buffering.engine()
         self.proxy = Proxy(
             reactor,
             name=settings.server_name,
@@ -106,6 +108,7 @@ class DataPlane:
             write_timeout=settings.timeouts.write / 1000,
             http2=self._http2(),
             compressions=settings.limits.compressions,
+            spool=spool,
         )
         self.proxy.use_metrics(self.metrics_registry, PREFIX)
         if settings.tracing is not None:
@@ -115,6 +118,7 @@ class DataPlane:
         self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX)
         self._routes = RouteFactory()
         self._engine_metrics = EngineMetrics(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
+        self._spool = SpoolMonitor(self.proxy, spool.directory, self.metrics_registry, PREFIX)
         self._limits = RouteLimits(settings, self._region, self.metrics_registry, PREFIX)
         if settings.redis is not None:
             # Imported lazily because the redis package is optional.
@@ -418,6 +422,7 @@ class DataPlane:
     def _publish(self) -> None:
         """Copy the proxy engine's statistics to this worker's shared metrics."""
         self._limits.publish()
+        self._spool.publish()
         if self._tls is not None:
             self._tls.publish()
         self._engine_metrics.publish()

@@ -124,6 +124,7 @@ class RouteFactory:
             settings.default_rate_limits,
             settings.security_headers,
             settings.compress,
+            settings.buffering,
             limits.body_bytes,
             timeouts,
             settings.auth.key_parameters,
@@ -198,6 +199,10 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         between_bytes_timeout=seconds(overrides.between_bytes, timeouts.between_bytes),
         total_timeout=seconds(overrides.total, timeouts.total),
         tunnel_idle_timeout=TUNNEL_IDLE_SECONDS,
+        buffer_requests=settings.buffering.requests if route.buffering.requests is None else route.buffering.requests,
+        buffer_responses=settings.buffering.responses
+        if route.buffering.responses is None
+        else route.buffering.responses,
         share=IMPORTANCE_PERCENT[route.importance],
         attempts=1 + (target.retries.attempts if route.retries else 0),
         retry=_retry(target.retries, route.retry_any_method),

@@ -1,0 +1,66 @@
+"""Settings for buffering request and response bodies."""
+
+import os
+from typing import Annotated
+
+from pydantic import AfterValidator, BeforeValidator, Field
+
+from fastcore.proxy import SpoolLimits
+from fastcore_services.common.config.base import Section
+from fastcore_services.common.config.units import Size
+
+# /var/tmp comes first because /tmp is often kept in memory.
+SYSTEM_DIRECTORIES = ("/var/tmp", "/tmp")  # noqa: S108
+
+
+def is_writable_directory(path: str) -> bool:
+    return os.access(f"{path}/.", os.W_OK | os.X_OK, effective_ids=True)
+
+
+def _writable_directory(path: str) -> str:
+    if not is_writable_directory(path):
+        raise ValueError(f"{path!r} must be an existing directory in which the gateway's user can create files")
+    return path
+
+
+class Buffering(Section):
+    requests: bool = True
+    """Receive the whole request body before contacting the upstream, and send it with `Content-Length`."""
+    responses: bool = True
+    """Store the part of a response that a slow client has not read, so that the upstream can finish."""
+    directory: Annotated[str, Field(min_length=1), AfterValidator(_writable_directory)] | None = None
+    """Directory for temporary files. The default is the first writable one of `$TMPDIR`, `/var/tmp` and `/tmp`."""
+    memory_bytes: Annotated[Size, Field(ge=16 << 10, le=16 << 20)] = 256 << 10
+    """Size above which a body moves from memory to a temporary file, from 16KB to 16MB."""
+    total_memory_bytes: Annotated[Size, Field(le=512 << 20)] = 32 << 20
+    """Memory for all bodies of one worker, at most 512MB. Beyond it, every body above 16KB moves to a file."""
+    response_disk_bytes: Size = 1 << 30
+    """Disk space for one response; 0 allows none. At the limit, the upstream must wait for the client. Requests are
+    limited by `limits.body_bytes`.
+    """
+    total_disk_bytes: Size = 4 << 30
+    """Disk space for all bodies of one worker; 0 allows none. At the limit, uploads receive 503. Responses stop using
+    the disk at half of it.
+    """
+
+    def engine(self) -> SpoolLimits:
+        """Return the proxy engine's settings. The default directory depends on the user of the calling process."""
+        candidates = filter(None, (os.environ.get("TMPDIR"), *SYSTEM_DIRECTORIES))
+        directory = self.directory or next(filter(is_writable_directory, candidates), SYSTEM_DIRECTORIES[0])
+        return SpoolLimits(
+            directory, self.memory_bytes, self.total_memory_bytes, self.response_disk_bytes, self.total_disk_bytes
+        )
+
+
+class RouteBuffering(Section):
+    requests: bool | None = None
+    """Overrides `buffering.requests`."""
+    responses: bool | None = None
+    """Overrides `buffering.responses`."""
+
+
+BoolAsBoth = BeforeValidator(
+    lambda value: {"requests": value, "responses": value} if isinstance(value, bool) else value
+)
+BufferingOrSwitch = Annotated[Buffering, BoolAsBoth]
+RouteBufferingOrSwitch = Annotated[RouteBuffering, BoolAsBoth]

@@ -1,0 +1,50 @@
+"""Metrics and log messages about the memory and temporary files that hold buffered bodies."""
+
+import errno
+import logging
+import os
+import time
+
+from fastcore.metrics import Metrics
+from fastcore.proxy import Proxy
+from fastcore_services.gateway.config.buffering import is_writable_directory
+
+log = logging.getLogger("fastcore.gateway")
+
+LOG_INTERVAL_SECONDS = 60
+GAUGES = {
+    "memory_bytes": "Bytes of buffered bodies in memory",
+    "disk_bytes": "Bytes of buffered bodies in temporary files",
+    "files": "Open temporary files for buffered bodies",
+}
+
+
+class SpoolMonitor:
+    """Publishes one worker's usage of the spool, and explains failures in the log."""
+
+    def __init__(self, proxy: Proxy, directory: str, metrics: Metrics, prefix: str):
+        self._proxy, self._directory = proxy, directory
+        self._gauges = {name: metrics.gauge(f"{prefix}_spool_{name}", text) for name, text in GAUGES.items()}
+        self._failures = metrics.counter(f"{prefix}_spool_failures", "Bodies that could not use a temporary file")
+        self._published = 0
+        self._next_log = 0.0
+        if not is_writable_directory(directory):
+            self._log("the directory is not writable (see buffering.directory)")
+
+    def publish(self) -> None:
+        stats = self._proxy.spool_stats()
+        for name, gauge in self._gauges.items():
+            gauge.set(stats[name])
+        new, self._published = stats["failures"] - self._published, stats["failures"]
+        self._failures.inc(new)
+        if new and time.monotonic() >= self._next_log:
+            self._next_log = time.monotonic() + LOG_INTERVAL_SECONDS
+            code = stats["last_errno"]
+            self._log(os.strerror(code) + (" (see buffering.total_disk_bytes)" if code == errno.EDQUOT else ""))
+
+    def _log(self, cause: str) -> None:
+        log.error(
+            "cannot buffer bodies in %s: %s; large uploads may receive 503, and upstreams must wait for slow clients",
+            self._directory,
+            cause,
+        )

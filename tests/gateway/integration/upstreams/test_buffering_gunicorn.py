@@ -1,0 +1,116 @@
+"""Buffering in front of Django on gunicorn with two sync workers."""
+
+import contextlib
+import gzip
+import hashlib
+import http.client
+import os
+import socket
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.gateway.http2_frames import Client, request
+from tests.support.gateway.process import ASAN, Gateway
+from tests.support.http1 import get
+from tests.support.logged_process import LoggedProcess
+from tests.support.processes import ROOT
+from tests.support.small_disk import SmallDisk
+from tests.support.waiting import SECONDS, eventually
+
+MB = 1 << 20
+DOWNLOAD = 8 * MB  # More than the kernel's socket buffers hold.
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[str]:
+    """Start gunicorn, and yield the gateway's settings for it."""
+    server = LoggedProcess()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        options = ["--no-control-socket", "-w", "2", "-b", f"fd://{listener.fileno()}"]
+        command = [sys.executable, "-m", "gunicorn", *options, "tests.support.gateway.body_site:wsgi()"]
+        server.spawn(command, cwd=ROOT, pass_fds=[listener.fileno()])
+        yield (
+            f"upstreams: {{u: {{targets: ['127.0.0.1:{listener.getsockname()[1]}']}}}}\n"
+            "routes: [{path: /, upstream: u, compress: {decompress_requests: true}}]\n"
+            "timeouts: {body: 10m, write: 10m}\n"
+        )
+    server.kill()
+
+
+@pytest.fixture(scope="module")
+def gateway(start_shared_gateway: Callable[..., Gateway], site: str) -> Gateway:
+    return start_shared_gateway(site)
+
+
+def post(gateway: Gateway, body: Any, headers: dict[str, str] | None = None) -> tuple[int, bytes]:
+    """Upload with http.client, which reads the response only after it has sent everything."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", gateway.port, timeout=SECONDS)) as connection:
+        connection.request("POST", "/", body, headers or {})
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+def accepted(body: bytes) -> tuple[int, bytes]:
+    return 200, hashlib.sha256(body).digest()
+
+
+@pytest.mark.parametrize("size", [5, 16_385, 262_144, 262_145, 3 * MB])
+def test_django_receives_bodies_without_declared_length(gateway: Gateway, size: int) -> None:
+    """G17: chunked, decompressed and HTTP/2 bodies."""
+    body = os.urandom(size)
+    assert post(gateway, (body[at : at + 7001] for at in range(0, size, 7001))) == accepted(body)
+    for plain in (body, bytes(size)):
+        assert post(gateway, gzip.compress(plain, 1), {"Content-Encoding": "gzip"}) == accepted(plain)
+    for content_type in ("text/plain", "application/grpc"):
+        with Client(gateway.connect()) as client:
+            stream = client.send_request(request("/", ("content-type", content_type), method="POST"), ends=False)
+            client.body(stream, body)
+            assert client.read_response(stream).body == accepted(body)[1]
+
+
+@pytest.mark.parametrize("clients", [4, pytest.param(200, marks=pytest.mark.full)])
+def test_slow_clients_do_not_occupy_the_workers(gateway: Gateway, clients: int) -> None:
+    """G14: other requests are served, memory is bounded, and the slow clients finish too."""
+    body, before = os.urandom(MB), gateway.resident(gateway.worker)
+    with contextlib.ExitStack() as stack:
+        uploaders = [stack.enter_context(gateway.connect()) for _ in range(clients)]
+        readers = [stack.enter_context(gateway.connect(receive_buffer=65536)) for _ in range(clients)]
+        heads = []
+        for uploader, reader in zip(uploaders, readers, strict=True):
+            uploader.send(get("/", f"Content-Length: {MB}", method="POST") + body[:-1])
+            reader.send(get(f"/{DOWNLOAD}"))
+            heads.append(reader.read_head())
+            assert gateway.request(get("/2")).body == bytes(2)
+        assert post(gateway, body) == accepted(body)
+        assert ASAN or gateway.resident(gateway.worker) - before < 128 * MB
+        for uploader, reader in zip(uploaders, readers, strict=True):
+            uploader.send(body[-1:])
+            assert uploader.read_response().body == accepted(body)[1]
+            assert reader.read_body(heads.pop(0), False).body == bytes(DOWNLOAD)
+            reader.discard_read()
+
+
+def test_full_disk_rejects_uploads_and_truncates_nothing(
+    start_gateway: Callable[..., Gateway], site: str, tmp_path: Path
+) -> None:
+    body = os.urandom(MB)
+    with SmallDisk(tmp_path / "disk", 2 * MB) as disk:
+        gateway = start_gateway(f"{site}buffering: {{directory: {disk.path}}}")
+        for prepare in (lambda: None, disk.fill):  # The disk runs out during the body, and then before it.
+            prepare()
+            status, problem = post(gateway, body * 30)
+            assert status == 503 and b"buffering-failed" in problem
+            assert post(gateway, b"small") == accepted(b"small")
+            failures = gateway.metrics()["spool_failures_total"]
+            with gateway.connect(receive_buffer=65536) as reader:
+                reader.send(get(f"/{2 * DOWNLOAD}"))
+                eventually(lambda failures=failures: gateway.metrics()["spool_failures_total"] > failures)
+                assert reader.read_response().body == bytes(2 * DOWNLOAD)
+            eventually(lambda: gateway.metrics()["spool_files"] == 0)
+        gateway.wait_log("No space left on device")
+        disk.free()
+        assert post(gateway, body) == accepted(body)
