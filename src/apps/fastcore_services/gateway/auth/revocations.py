@@ -124,7 +124,9 @@ class Revocations:
 
     def enforced(self) -> list[RevocationRecord]:
         """Return all revocations that this worker enforces."""
-        return unexpired([*self.in_table(), *self._saved.values()], time.time())
+        # Prefer this worker's copies. Their times are exact, so all workers that have them return equal records.
+        saved = list(self._saved.values())
+        return unexpired([*saved, *not_covered(self.in_table(), saved)], time.time())
 
     def drop_expired(self) -> None:
         """Free this worker's copies of expired revocations."""
