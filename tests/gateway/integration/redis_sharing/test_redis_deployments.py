@@ -27,6 +27,8 @@ from tests.support.http1 import get
 from tests.support.redis_cluster import RedisCluster
 from tests.support.redis_deployments import KINDS, RedisSentinel, deployment
 from tests.support.redis_server import RedisServer
+from tests.support.relay import Relay
+from tests.support.stock_gunicorn import StockGunicorn
 from tests.support.waiting import eventually
 
 
@@ -128,3 +130,25 @@ def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> Non
             revoke(a, sub="anybody", shared=carries_purges)
             end()
             check_sharing(a, b)
+
+
+@pytest.mark.full
+def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_across_a_reload(tmp_path: Path) -> None:
+    with (
+        contextlib.closing(RedisServer(tmp_path)) as server,
+        contextlib.closing(Relay(server.port)) as relay,
+        Fleet(tmp_path) as fleet,
+    ):
+        a, path, credential = fleet.start({"url": server.url}), new_path(), new_token()
+        body = store(a, path)
+        relay.cut()
+        b = Gateway(tmp_path, fleet.settings({"url": f"redis://127.0.0.1:{relay.port}"}))
+        b.stop()  # From here on, `b` is only a client for the ports of its config file.
+        stock = StockGunicorn("gateway", b.file, b.control, ["-b", f"127.0.0.1:{b.port}"])
+        fleet.callback(stock.stop)
+        purge(b, tag=path, shared=False)
+        revoke(b, token=credential, shared=False)
+        stock.reload()
+        relay.restore()
+        eventually(lambda: fetch(a, path).body != body and not accepts(a, credential), "the changes are shared")
+        check_sharing(a, b)

@@ -191,7 +191,7 @@ def test_disconnected_gateway_catches_up_and_keeps_its_other_entries(a: Gateway,
     revoke(a, token=credential)
     assert accepts(b, credential) and fetch(b, path).body == body
     status, health = b.get("/readyz")
-    assert (status, health["status"]) == (200, "degraded")
+    assert (status, health["status"], health["degraded"]) == (200, "ready", True)
     assert "Redis is unavailable for purges" in health["reasons"]
     b.wait_log("revocations: Redis is unavailable")
     relay.restore()

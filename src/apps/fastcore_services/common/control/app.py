@@ -72,7 +72,9 @@ def create_control_app(
 
     def readyz(req: falcon.Request, resp: falcon.Response) -> None:
         reasons, warnings = not_ready(), degraded()
-        resp.media = {"status": "not ready" if reasons else "degraded" if warnings else "ready"}
+        resp.media = {"status": "not ready" if reasons else "ready"}
+        if warnings:
+            resp.media["degraded"] = True
         if reasons:
             resp.status = falcon.HTTP_503
         if (reasons or warnings) and guard.is_authorized(req):
