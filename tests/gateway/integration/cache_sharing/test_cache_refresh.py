@@ -20,6 +20,7 @@ from tests.support.gateway.config_api import put
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.ports import free_ports
+from tests.support.processes import children
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -255,9 +256,8 @@ def test_slow_refresh_stays_the_only_one_until_its_worker_is_killed(
         deadline = time.monotonic() + 6  # Longer than a claim that is not extended.
         eventually(lambda: site.hits("/x") and time.monotonic() > deadline, "the first claim has expired")
         assert manual.server.no_pending_connection()
-        master = site.gateway.process.pid
-        for worker in Path(f"/proc/{master}/task/{master}/children").read_text().split():
-            os.kill(int(worker), signal.SIGKILL)
+        for worker in children(site.gateway.process.pid):
+            os.kill(worker, signal.SIGKILL)
         finish(wire, b"")
     eventually(lambda: site.hits("/x") and not manual.server.no_pending_connection(), "another refresh starts")
     with manual.server.wires[-1]:
@@ -284,7 +284,7 @@ def test_one_waiting_request_takes_over_when_the_leader_leaves(
             wire.send(build_response(b"cut", SHARED, "Vary: X-A")[:-1])
             leader.read_head()
         with waiting(site) as waiters:
-            leader.reset()
+            leader.close()
             manual.respond(NEW)
             assert [waiter.read_response().body for waiter in waiters] == [b"new"] * 3
 
