@@ -198,8 +198,8 @@ static void mix_credentials(fc_exchange *ex, uint64_t kind, fc_slice name)
     if (!fc_slice_equal_nocase(name, authorization) && !fc_slice_equal_nocase(name, cookie))
         return;
     mix_header(ex, kind, ex->req->base, &ex->req->head, authorization);
-    mix(proxy_of(ex->req)->cache, ex->cache->key, 1, ex->subject);
-    mix(proxy_of(ex->req)->cache, ex->cache->key, 2, ex->identity_fields);
+    mix(proxy_of(ex->req), ex->cache->key, 1, ex->subject);
+    mix(proxy_of(ex->req), ex->cache->key, 2, ex->identity_fields);
     if (exchange_auth_reads_cookies(ex))
         mix_header(ex, kind, ex->req->base, &ex->req->head, cookie);
 }
