@@ -578,6 +578,8 @@ static void on_request(fc_http_req *req)
         proxy_send_error(ex, PROBLEM_BAD_REQUEST, invalid, NULL);
         return;
     }
+    if (proxy->acme_domains.n && exchange_serve_acme_challenge(ex))
+        return;
     if (is_last_hop(req)) {
         proxy_send_options(ex);
         return;

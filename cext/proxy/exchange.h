@@ -139,6 +139,8 @@ bool exchange_is_https(const fc_http_req *req);
 static inline fc_slice scheme_name(bool https) { return https ? (fc_slice){"https", 5} : (fc_slice){"http", 4}; }
 /* Return the scheme that the client used: "http" or "https". */
 static inline fc_slice exchange_scheme(const fc_http_req *req) { return scheme_name(exchange_is_https(req)); }
+/* Respond to the request if it is an ACME challenge for one of the proxy's domains, and return whether it was. */
+bool exchange_serve_acme_challenge(fc_exchange *ex);
 /* Redirect the request to HTTPS unless it is exempt, and return whether it got a response. */
 bool exchange_redirect_to_https(fc_exchange *ex, fc_router_result result, const fc_router_match *match);
 /* Return the value of the first header, cookie or query parameter with this name, or an empty slice. */

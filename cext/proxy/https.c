@@ -1,4 +1,4 @@
-/* The request's scheme, and the redirect from HTTP to HTTPS. */
+/* The request's scheme, ACME challenges, and the redirect from HTTP to HTTPS. */
 #include <stdio.h>
 
 #include "exchange.h"
@@ -45,6 +45,32 @@ static const fc_route *find_https_route(fc_exchange *ex)
     q.scheme = scheme_name(true);
     bool found = fc_router_find(ex->table->router, &q, &match, proxy_of(ex->req)->scratch) == FC_ROUTER_FOUND;
     return found ? &ex->table->routes[match.index] : NULL;
+}
+
+/* The response depends only on the token and the account, so any worker of any gateway with the same account key can
+ * send it without knowing about the order. It is useless to other accounts. */
+bool exchange_serve_acme_challenge(fc_exchange *ex)
+{
+    const fc_proxy *proxy = proxy_of(ex->req);
+    char lower[FC_HOST_MAX], body[256];
+    fc_slice token = challenge_token(ex->req);
+    if (!token.n)
+        return false;
+    fc_slice host = exchange_host(ex->req, lower);
+    fc_text text = fc_text_at(body, sizeof body);
+    fc_text_slice(&text, token);
+    FC_TEXT_LIT(&text, ".");
+    fc_text_slice(&text, proxy->acme_thumbprint);
+    if (text.overflow || !host.n || !fc_http_list_has(proxy->acme_domains.p, proxy->acme_domains.n, host.p, host.n))
+        return false;
+    fc_buf *buf = proxy_alloc_response(ex, 512 + sizeof body + exchange_route_headers_size(ex));
+    if (!buf)
+        return true;
+    fc_text out = fc_text_at(buf->data, buf->cap);
+    FC_TEXT_LIT(&out, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nX-Content-Type-Options: nosniff\r\n");
+    put_number_header(&out, "Content-Length: ", fc_text_len(&text));
+    proxy_send_response(ex, buf, &out, 200, (fc_slice){body, fc_text_len(&text)});
+    return true;
 }
 
 static void send_redirect(fc_exchange *ex, fc_slice host)

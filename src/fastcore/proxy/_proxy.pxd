@@ -427,6 +427,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_hash_key cache_secret
         fc_cache_peers peers
         fc_auth *auth
+        fc_slice acme_domains, acme_thumbprint
         fc_proxy_metrics metrics
         fc_proxy_tracing tracing
         uint32_t active

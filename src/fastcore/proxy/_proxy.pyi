@@ -793,6 +793,8 @@ class Proxy:
             https: Treat requests as HTTPS even without `tls`, because a load balancer has terminated TLS.
             proxy_protocol: Accept only trusted peers, and take the client's address from their PROXY header.
         """
+    def serve_acme_challenges(self, domains: Iterable[str], thumbprint: str) -> None:
+        """Respond to ACME HTTP-01 challenges for `domains` before routing, as the account with this key thumbprint."""
     @property
     def proxy_protocol_error(self) -> str:
         """The peer and the reason of the latest rejection on a PROXY protocol listener."""

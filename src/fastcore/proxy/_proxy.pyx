@@ -260,6 +260,7 @@ cdef class Proxy:
     cdef readonly Hooks hooks
     cdef QuotaQueue quotas
     cdef CachePeers peers
+    cdef bytes acme_domains, acme_thumbprint
 
     def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), x_forwarded=True, forwarded=False,
                  underscores_in_headers=False, hops_max=10, log_sample=1.0, log_subject=False, lenient=0,
@@ -628,6 +629,12 @@ cdef class Proxy:
         rc = fc_http_server_listen(&self.handle.server, sock.fileno(), &listener.settings)
         if rc < 0:
             raise OSError(-rc, os.strerror(-rc))
+
+    def serve_acme_challenges(self, domains, str thumbprint):
+        """Respond to ACME HTTP-01 challenges for `domains` before routing, as the account with this key thumbprint."""
+        self.acme_domains, self.acme_thumbprint = ",".join(domains).encode(), thumbprint.encode()
+        self.handle.acme_domains = fc_slice(<const char *>self.acme_domains, len(self.acme_domains))
+        self.handle.acme_thumbprint = fc_slice(<const char *>self.acme_thumbprint, len(self.acme_thumbprint))
 
     @property
     def proxy_protocol_error(self):

@@ -4,6 +4,7 @@ import pytest
 
 from fastcore_services.gateway.config import load_settings
 
+ACME = "tls: {listen: ':2', acme: {domains: a.test, agree_to_terms: true, storage: /tmp/certificates}}\n"
 START = """\
 listen: [{address: ':1', name: a}, {address: ':2', name: b, behind_tls: true}]
 upstreams: {u: {targets: ["127.0.0.1:1"]}}
@@ -37,6 +38,12 @@ def test_route_checks_consider_scheme_and_listener(routes: list[str], message: s
         ("https_redirect: true", "every request would be redirected"),
         ("listen: [{address: ':1', proxy_protocol: true}]", "listen[0].proxy_protocol: trusted_proxies must"),
         ("listen: [{address: ':1'}, ':1']", "collides"),
+        (ACME.replace("a.test", "'*.a.test'"), "wildcards and IP addresses are not supported"),
+        (ACME.replace("true", "false"), "set agree_to_terms: true"),
+        (ACME.replace("/tmp", "/dev/null"), "tls.acme.storage: cannot write to /dev/null"),
+        (ACME.replace("listen: ':2', ", ""), "tls.listen must have an address"),
+        (ACME.replace("acme:", "ca_file: /missing, acme:"), "/missing"),
+        (ACME + "listen: []", "port 80"),
     ],
 )
 def test_listener_settings_that_cannot_work_are_rejected(text: str, message: str) -> None:

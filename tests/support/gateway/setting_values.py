@@ -112,6 +112,18 @@ changes(
     client_certificates={"ca_file": "$dir/ca.pem"},
     **TLS_VALUES,
 )
+ACME = {"domains": ["c.test"], "agree_to_terms": True, "storage": "$own/acme", "directory_url": "https://$closed/"}
+changes(
+    "tls.acme",
+    {**TLS, "tls.acme": ACME},
+    domains=["d.test"],
+    email="x@a.test",
+    agree_to_terms=True,
+    storage="$own/other-acme",
+    directory_url="https://$closed/other",
+    ca_file="$dir/ca.pem",
+    retry_interval="1m",
+)
 LISTENERS = {"listen": ["$listen", {"address": "$spare", "name": "inner"}], "trusted_proxies": ["127.0.0.1"]}
 changes("listen.1", LISTENERS, address="$spare", name="other", proxy_protocol=True, behind_tls=True)
 changes("routes.0", LISTENERS, scheme="https", listeners=["inner"])

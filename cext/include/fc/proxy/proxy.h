@@ -344,6 +344,8 @@ struct fc_proxy {
     /* Queue of requests that wait for quota from Redis. Required if any route has a distributed rate limit. */
     fc_quota_queue *quotas;
     struct proxy_file_io *file_io; /* Threads for blocking file operations; NULL until the first one. */
+    /* The comma-separated domains whose ACME challenges the proxy responds to, and the account key's thumbprint. */
+    fc_slice acme_domains, acme_thumbprint;
     fc_proxy_metrics metrics;
     fc_proxy_tracing tracing;
     uint64_t random; /* Non-cryptographic RNG state, for sampling and balancing. */

@@ -21,7 +21,10 @@ SETTINGS = """\
 access_log: {log}
 cache: {{memory: 16MB}}
 hooks: {{directory: '{directory}'}}
-tls: {{listen: ['127.0.0.1:{tls}'], certificates: [{{file: {pem}, key: {key}}}]}}
+tls:
+  listen: ['127.0.0.1:{tls}']
+  certificates: [{{file: {pem}, key: {key}}}]
+  acme: {{domains: b.test, agree_to_terms: true, storage: {storage}, directory_url: 'https://127.0.0.1:{closed_port}'}}
 tracing: {{export: 'http://127.0.0.1:{closed_port}/v1/traces', sample: 1}}
 auth: {{providers: {{main: {{jwt: {{issuer: '{issuer}', audience: api, jwks_url: '{url}'}}}}}}}}
 redis: {{url: 'redis://127.0.0.1:{closed_port}/0'}}
@@ -55,6 +58,7 @@ def exposition(start_gateway: Callable[..., Gateway], issuer: Issuer, tmp_path: 
         SETTINGS.format(
             log=tmp_path / "log",
             tls=tls,
+            storage=tmp_path / "acme",
             closed_port=closed_port,
             pem=tmp_path / "a.pem",
             key=tmp_path / "a.pem",

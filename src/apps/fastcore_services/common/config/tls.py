@@ -163,13 +163,16 @@ class ClientTls(Section):
 ClientTlsOrTrue = Annotated[ClientTls, TrueAsDefaults]
 
 
-def check_tls(tls: Tls | None, path: Path) -> Iterator[Finding]:
-    """Validate a listener's TLS settings and files, and yield the first error. `path` is the section's key path."""
+def check_tls(tls: Tls | None, path: Path, placeholder: bytes | None = None) -> Iterator[Finding]:
+    """Validate a listener's TLS settings and files, and yield the first error. `path` is the section's key path.
+
+    `placeholder` is a key and certificate in PEM format, for a listener that may start without its own.
+    """
     if tls is None:
         return
     if (tls.certificate is None) != (tls.key is None):
         yield path, f"required key {'key' if tls.key is None else 'certificate'} is missing"
-    elif not tls.all_certificates():
+    elif not tls.all_certificates() and placeholder is None:
         yield path, "required key certificate is missing: set `certificate` and `key`, or `certificates`"
     elif tls.ca_file is not None and tls.client_certificates is not None:
         yield (*path, "ca_file"), "ca_file and client_certificates must not both be set"
@@ -180,7 +183,9 @@ def check_tls(tls: Tls | None, path: Path) -> Iterator[Finding]:
                 error_path = (*path, "certificates", index)
                 ServerContext([(read(item.file), read(item.key))])
             error_path = path
-            ServerContext(**tls.context_settings())
+            arguments = tls.context_settings()
+            arguments["certificates"] = arguments["certificates"] or [(placeholder, placeholder)]
+            ServerContext(**arguments)
         except (OSError, ValueError) as error:
             yield error_path, describe_error(error).removeprefix("cannot load TLS certificate 1: ")
 

@@ -67,7 +67,7 @@ class TlsWatcher:
         secret = self._secret if settings.session_tickets else None
         return {**settings.context_settings(), "alpn": self._protocols, "ticket_secret": secret}
 
-    def _file_versions(self) -> list[str]:
+    def _file_versions(self) -> list[object]:
         return [file_version(file) for file in self.settings.files()]
 
     def _watch(self) -> None:

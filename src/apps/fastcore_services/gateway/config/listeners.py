@@ -1,9 +1,9 @@
 """The settings of the data plane's listeners, and of the redirect from HTTP to HTTPS."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
-from pydantic import BeforeValidator, Field, SerializerFunctionWrapHandler, WrapSerializer
+from pydantic import BeforeValidator, Field, SerializerFunctionWrapHandler, model_serializer
 
 from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed, Name, Section, did_you_mean
 from fastcore_services.common.config.units import SocketAddress, Whole, parse_address
@@ -28,9 +28,10 @@ class Listener(Section):
     behind_tls: bool = False
     """Treat requests as HTTPS, because a load balancer that sends no trusted `X-Forwarded-Proto` has terminated TLS."""
 
-
-def _shortest_form(listener: Listener, serialize: SerializerFunctionWrapHandler) -> Any:
-    return str(listener.address) if listener.model_fields_set == {"address"} else serialize(listener)
+    # A return annotation would replace this model in the JSON Schema, from which the reference is generated.
+    @model_serializer(mode="wrap")
+    def _shortest_form(self, serialize: SerializerFunctionWrapHandler):  # type: ignore[no-untyped-def]
+        return str(self.address) if self.model_fields_set == {"address"} else serialize(self)
 
 
 ListenerOrAddress = Annotated[
@@ -39,7 +40,6 @@ ListenerOrAddress = Annotated[
         lambda value: value if isinstance(value, dict) else {"address": parse_address(value)},
         json_schema_input_type=Listener | SocketAddress,
     ),
-    WrapSerializer(_shortest_form),
 ]
 Listeners = Annotated[tuple[ListenerOrAddress, ...], Listed, Field(max_length=64)]
 

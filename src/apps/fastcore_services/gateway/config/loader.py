@@ -13,6 +13,7 @@ from fastcore_services.common.config.tls import check_control_tls
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config import provider_keys, validation
+from fastcore_services.gateway.config.acme import check_acme
 from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.cache import check_cache
 from fastcore_services.gateway.config.compression import check_compress
@@ -60,6 +61,8 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         has_token = data.get("control_token") is not None or data.get("control_token_file") is not None
         yield from check_addresses(listen, tuple(each.address for each in tls.listen), control, has_token)
     yield from check_gateway_tls(tls)
+    if tls.acme is not None:
+        yield from check_acme(tls.acme, bool(listen))
     if settings:
         yield from check_control_tls(settings.control_tls, settings.control)
         yield from provider_keys.check_forward_auth_routes(settings)

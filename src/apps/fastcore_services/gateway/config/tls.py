@@ -7,12 +7,15 @@ from fastcore.tls import ClientContext
 from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.tls import ClientTls, Tls, check_client_tls, check_tls
+from fastcore_services.gateway.config.acme import Acme
 from fastcore_services.gateway.config.listeners import Listeners
 
 
 class GatewayTls(Tls):
     listen: Listeners = ()
     """Data plane addresses that use TLS, in addition to the cleartext addresses in the top-level `listen`."""
+    acme: Acme | None = None
+    """Order and renew certificates automatically, in addition to any certificate files."""
 
 
 def upstream_context(tls: ClientTls, http2: bool = False) -> ClientContext:
@@ -44,9 +47,14 @@ class CertificateAuth(Section):
 
 def check_gateway_tls(tls: GatewayTls) -> Iterator[Finding]:
     """Yield the errors in the TLS settings of the data plane's listeners."""
-    if tls.listen:
+    if tls.listen and tls.acme:
+        # Imported lazily, because cryptography is slow to import.
+        from fastcore_services.gateway.acme.keys import placeholder_certificate
+
+        yield from check_tls(tls, ("tls",), placeholder_certificate())
+    elif tls.listen:
         yield from check_tls(tls, ("tls",))
-    elif tls.certificates or tls.certificate or tls.key or tls.client_auth():
+    elif tls.certificates or tls.certificate or tls.key or tls.acme or tls.client_auth():
         yield ("tls", "listen"), "TLS is configured, so tls.listen must have an address, such as 0.0.0.0:8443"
 
 

@@ -41,6 +41,7 @@ from fastcore_services.gateway.upstreams.health import engine_health
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
 if TYPE_CHECKING:
+    from fastcore_services.gateway.acme.manager import AcmeManager
     from fastcore_services.gateway.ratelimit.quota_client import QuotaClient
     from fastcore_services.gateway.sharing.coordinator import Coordinator
 
@@ -67,6 +68,7 @@ class DataPlane:
         self._hooks: HookRunner | None = None
         self._sharing: Coordinator | None = None
         self._quotas: QuotaClient | None = None
+        self._acme: AcmeManager | None = None
         self._tls: ListenerTls | None = None
         self._tracer: Tracer | None = None
         self._statsd: StatsdPush | None = None
@@ -131,9 +133,14 @@ class DataPlane:
         assigned = assign_addresses(listeners, settings.addresses())
         data_listeners = [sock for sock, address in assigned.items() if address != settings.control]
         worker.tls = control_context(settings.control_tls, self._region)
+        if settings.tls.acme is not None:
+            # Imported lazily because the acme package is optional.
+            from fastcore_services.gateway.acme.manager import AcmeManager
+
+            self._acme = AcmeManager(settings.tls.acme, self.proxy, self.metrics_registry, PREFIX)
         if settings.tls.listen:
             self._tls = ListenerTls(
-                settings.tls, settings.http2.protocols(), self._region, self.metrics_registry, PREFIX
+                settings.tls, settings.http2.protocols(), self._region, self.metrics_registry, PREFIX, self._acme
             )
         by_address = {listener.address: listener for listener in (*settings.listen, *settings.tls.listen)}
         for sock in data_listeners:
@@ -179,7 +186,7 @@ class DataPlane:
         """Stop the proxy and its background tasks, and close the access log."""
         self._publisher.kill(block=False)
         self._upstreams.stop()
-        for component in (self._sharing, self.auth, self._hooks, self._quotas, self._tls):
+        for component in (self._sharing, self.auth, self._hooks, self._quotas, self._tls, self._acme):
             if component is not None:
                 component.stop()
         self.proxy.stop()

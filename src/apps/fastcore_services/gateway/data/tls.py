@@ -1,6 +1,6 @@
 """TLS support in a gateway worker: metrics for client-facing TLS, and TLS connections for upstream health checks."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from fastcore.metrics import Gauge, Metrics
 from fastcore.shm import Region
@@ -8,11 +8,23 @@ from fastcore.tls import certificate_expiry
 from fastcore_services.common.config.tls import ClientTls, Tls
 from fastcore_services.common.runtime.tls import TlsWatcher
 
+if TYPE_CHECKING:
+    from fastcore_services.gateway.acme.manager import AcmeManager
+
 
 class ListenerTls(TlsWatcher):
     """Holds the TLS context for connections from clients, and publishes handshake and certificate metrics."""
 
-    def __init__(self, settings: Tls, protocols: tuple[str, ...], region: Region, metrics: Metrics, prefix: str):
+    def __init__(
+        self,
+        settings: Tls,
+        protocols: tuple[str, ...],
+        region: Region,
+        metrics: Metrics,
+        prefix: str,
+        acme: "AcmeManager | None",
+    ):
+        self._acme = acme
         self._metrics, self._prefix = metrics, prefix
         self._counters = {
             "handshakes": metrics.counter(f"{prefix}_tls_handshakes", "TLS handshakes with clients that succeeded"),
@@ -24,11 +36,21 @@ class ListenerTls(TlsWatcher):
         self._expiries: dict[str, int] = {}
         super().__init__(settings, region, protocols=protocols)
 
+    def _read(self, settings: Tls) -> dict[str, Any]:
+        arguments = super()._read(settings)
+        if self._acme is not None:
+            pairs = arguments["certificates"] + [(pem, pem) for pem in self._acme.certificates()]
+            arguments["certificates"] = pairs or [(self._acme.placeholder, self._acme.placeholder)]
+        return arguments
+
+    def _file_versions(self) -> list[object]:
+        return [*super()._file_versions(), *(self._acme.certificates() if self._acme else ())]
+
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
         """Record each certificate's expiry time for the metrics. Called whenever the certificate files have been
         loaded.
         """
-        pairs = zip(settings.all_certificates(), arguments["certificates"], strict=True)
+        pairs = zip(settings.all_certificates(), arguments["certificates"], strict=False)  # ACME's come last.
         expiries = {item.file: certificate_expiry(chain) for item, (chain, _) in pairs}
         for removed in self._expiries.keys() - expiries.keys():
             self._expiry_gauge(removed).set(0)

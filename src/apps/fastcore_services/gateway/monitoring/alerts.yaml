@@ -104,6 +104,14 @@ groups:
           summary: "The certificate in {{ $labels.file }} expires within two weeks"
           description: Replace the file. The gateway loads it within tls.reload_interval, without a restart.
 
+      - alert: GatewayAcmeFailing
+        expr: max by (instance, domain) (fastcore_gateway_acme_certificate_due) > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "The gateway cannot obtain or renew the certificate for {{ $labels.domain }}"
+          description: See the server log for the cause. Any previous certificate stays in use.
+
       - alert: GatewayCertificateUnreadable
         expr: sum by (instance) (fastcore_gateway_tls_reload_failing) > 0
         for: 5m

@@ -139,6 +139,15 @@ tests:
       - expr: ALERTS{alertname="GatewayCertificateExpiring",alertstate="firing"}
         eval_time: 2h
         exp_samples: [{labels: 'ALERTS{alertname="GatewayCertificateExpiring", alertstate="firing", file="/soon.pem", instance="g", severity="ticket"}', value: 1}]
+  - name: GatewayAcmeFailing
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_gateway_acme_certificate_due{instance="g",domain="a.test"}', values: '1x200'}
+      - {series: 'fastcore_gateway_acme_certificate_due{instance="g",domain="b.test"}', values: '0x110 1x20'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="GatewayAcmeFailing",alertstate="firing"}
+        eval_time: 2h
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayAcmeFailing", alertstate="firing", domain="a.test", instance="g", severity="ticket"}', value: 1}]
   - name: GatewayCertificateUnreadable
     interval: 1m
     input_series:

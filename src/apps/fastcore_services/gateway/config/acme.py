@@ -1,0 +1,68 @@
+"""The settings for automatic certificates (ACME, RFC 8555)."""
+
+import importlib.util
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Annotated
+
+from pydantic import AfterValidator, Field
+
+from fastcore_services.common.config.base import Finding, Listed, Section, split_url
+from fastcore_services.common.config.referenced_files import find_problem
+from fastcore_services.common.config.units import Timeout, is_host_name
+
+
+def _domain(value: str) -> str:
+    name = value.lower().removesuffix(".")
+    if not is_host_name(value) or "_" in name or name.rpartition(".")[2].isdigit():
+        raise ValueError(f"{value!r} must be an ASCII domain name; wildcards and IP addresses are not supported")
+    return name
+
+
+def _https_url(value: str) -> str:
+    parts = split_url(value)
+    if parts.scheme != "https" or not parts.hostname or "@" in parts.netloc:
+        raise ValueError("the URL must have the form https://HOST/PATH")
+    return value
+
+
+class Acme(Section):
+    """Certificates that the gateway orders and renews itself, with the HTTP-01 challenge."""
+
+    domains: Annotated[tuple[Annotated[str, AfterValidator(_domain)], ...], Listed, Field(min_length=1, max_length=100)]
+    """The domain names. Each gets its own certificate, and must lead to a cleartext listener on port 80."""
+    email: Annotated[str, Field(pattern=r"^[^@\s,]+@[^@\s,]+$")] | None = None
+    """The contact address of the account."""
+    agree_to_terms: bool = False
+    """Accept the terms of service of the certificate authority (CA). Must be true."""
+    storage: Annotated[str, Field(min_length=1)]
+    """The directory for the account key and the certificates. Several gateways may share it."""
+    directory_url: Annotated[str, AfterValidator(_https_url)] = "https://acme-v02.api.letsencrypt.org/directory"
+    """The URL of the CA's ACME directory. The default is that of Let's Encrypt."""
+    ca_file: str | None = None
+    """PEM file with the CAs that may sign the ACME server's own certificate. The default is the public CAs."""
+    retry_interval: Annotated[Timeout, Field(le=3_600_000)] = 10_000
+    """The delay after a failed order. It is multiplied by four after each further failure, up to one hour."""
+
+    def account_directory(self) -> Path:
+        """Return the subdirectory of `storage` for this CA, so that staging certificates never reach production."""
+        return Path(self.storage, re.sub(r"[^\w.]+", "-", self.directory_url.removeprefix("https://")))
+
+
+def check_acme(acme: Acme, has_cleartext_listener: bool) -> Iterator[Finding]:
+    """Yield the errors that would prevent ordering or storing certificates."""
+    at = ("tls", "acme")
+    if importlib.util.find_spec("acme") is None:
+        yield at, "the package acme is not installed: pip install 'fastcore-services[acme]'"
+    if not has_cleartext_listener:
+        yield at, "listen must have an address, because the CA sends its challenge to port 80"
+    if not acme.agree_to_terms:
+        yield (*at, "agree_to_terms"), "read the CA's terms of service, and set agree_to_terms: true"
+    if acme.ca_file is not None and (problem := find_problem(acme.ca_file)):
+        yield (*at, "ca_file"), problem
+    directory = acme.account_directory().absolute()
+    existing = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
+    if not os.access(existing, os.W_OK | os.X_OK) or not existing.is_dir():
+        yield (*at, "storage"), f"cannot write to {existing}; storage must be a directory that the gateway's user owns"
