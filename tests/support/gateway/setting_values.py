@@ -83,6 +83,8 @@ changes(
     control_token_file=Also("$dir/secret", control_token=None),
     control_hosts=["admin.test"],
     workers=2,
+    user="root",
+    group=Also("root", user="root"),
     audit_log="$own/audit.log",
     log_level="debug",
     log_format="console",

@@ -2,23 +2,29 @@
 
 import contextlib
 import functools
+import os
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path as FilePath
+from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit
 from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.config.referenced_files import describe_error, file_version
+from fastcore_services.common.config.referenced_files import describe_error, file_version, root_only_files
 from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
+from fastcore_services.common.runtime.privileges import Account, acting_as
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.common.runtime.shared_region import size_region
 from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.hook_import import forget_imports
+from fastcore_services.gateway.config.loader import worker_account
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY
+from fastcore_services.gateway.config.user import account_of, check_installation
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield, verify_revocations_move
 from fastcore_services.gateway.reload.history import History, private_history
 from fastcore_services.gateway.reload.source import ConfigSource
@@ -42,6 +48,54 @@ def plan(launch: Launch) -> Plan:
 
     Raises InvalidSettingsError or FileError if the settings are invalid or cannot be read.
     """
+    account = _first_account(launch.file) if launch.directory is None else None
+    if account is not None:
+        return _plan_for_account(launch, account)
+    result, settings = _plan(launch, drops_root=False)
+    wanted = account_of(dict(settings))
+    if wanted and not launch.is_reload and (wanted.uid, wanted.gid) != (os.geteuid(), os.getegid()):
+        raise InvalidSettingsError(
+            "user: to change the user or group, root must start the gateway and name another user"
+        )
+    return result
+
+
+def _plan_for_account(launch: Launch, account: Account) -> Plan:
+    """Return the plan of a root master whose workers run as `account`."""
+    versions = {launch.file: file_version(launch.file)} if launch.file else {}
+    with acting_as(account) as files:
+        for _, message in check_installation(account, launch.file):
+            raise InvalidSettingsError(f"user: {message}")
+        result, settings = _plan(launch, drops_root=True)
+    os.setgroups(account.groups)  # gunicorn sets the workers' user and group, but they inherit these.
+    # The workers can neither signal the master nor read root's files again, so the master watches for changes.
+    watched = versions | files.versions if settings.reload.watch else {}
+    for tls in filter(None, (settings.tls, settings.control_tls)):
+        if files.versions.keys() & tls.files():
+            watched |= {file: files.versions.get(file) or file_version(file) for file in tls.files()}
+
+    def have_files_changed() -> bool:
+        before = dict(watched)
+        watched.update({file: file_version(file) for file in watched})
+        return watched != before
+
+    def load() -> Any:
+        root_only_files.update(files.contents)
+        return result.load()
+
+    return replace(
+        result,
+        options={**result.options, "user": account.uid, "group": account.gid},
+        load=load,
+        restart_only={**result.restart_only, "auth.revocations": settings.auth.revocations},
+        on_commit=acting_as(account)(result.on_commit),
+        on_refusal=acting_as(account)(result.on_refusal),
+        needs_reload=have_files_changed,
+    )
+
+
+def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway]:
+    """Return the plan and its settings. With `drops_root`, nothing that a worker can write is unpickled."""
     file, flags = launch.file, launch.flags
     if launch.is_reload:
         forget_imports()
@@ -63,15 +117,17 @@ def plan(launch: Launch) -> Plan:
             entry = history.activate(compiled, source="start")
             # Clear the draining state that POST /drain may have saved in an earlier run, which would make /readyz fail.
             history.drain(False)
-        else:
+        elif not drops_root:
             # Check that the reload does not move the revocation file. Skip this if the previous configuration is
             # unreadable, for example because another fastcore version saved it.
             with contextlib.suppress(KeyError):
                 verify_revocations_move(history.load(entry.number).general_settings(), settings)
-    return Plan(
+    result = Plan(
         service_options("gateway", settings, workers=workers, connections=settings.limits.connections),
         LogSettings.of(settings),
-        functools.partial(GatewayApp, ConfigSource(file, flags, history, entry, compiled, settings, route_cache)),
+        functools.partial(
+            GatewayApp, ConfigSource(file, flags, history, entry, compiled, settings, route_cache, drops_root)
+        ),
         ResourceLimits(
             "gateway", cpus, workers, source, settings.limits, "connections", connection_limit(proxied=True)
         ).log,
@@ -79,6 +135,7 @@ def plan(launch: Launch) -> Plan:
         on_commit=functools.partial(_record_reload, history, compiled, fingerprint),
         on_refusal=history.record_refusal,
     )
+    return result, settings
 
 
 def _record_reload(history: History, compiled: Compiled, fingerprint: str) -> None:
@@ -99,5 +156,7 @@ def _history_errors() -> Iterator[None]:
 
 # Cached, so that the master process uses the same temporary config history after every reload.
 _private_history = functools.cache(private_history)
+# Cached, so that a reload which changes `user` is still loaded, and then refused, as the original user.
+_first_account = functools.cache(worker_account)
 
 SERVICE = ServiceDescriptor("gateway", checked, Gateway.addresses, plan, http_setting="listen")

@@ -46,6 +46,7 @@ tls:
   listen: [{{{at["tls"]}}}, {{{at["proxied_tls"]}, name: lb, proxy_protocol: true}}]
   certificates: [{{file: {pem}, key: {pem}}}]
 https_redirect: true
+ip_filter: {{deny: [192.0.2.66]}}
 trusted_proxies: [{BALANCER}]
 access_log: "-"
 rate_limits: {{once: {{rate: 1, period: 1h, by: [ip]}}}}
@@ -160,6 +161,7 @@ def test_proxied_client_is_logged_and_limited_and_cannot_forge_headers(site: Sit
     assert "192.0.2.1" in site.gateway.access_of("/limited").values()
     assert site.request("proxied", request, BALANCER).status == 429
     assert site.request("proxied", request.replace(b"2.1 ", b"2.9 "), BALANCER).status == 200
+    assert site.request("proxied", request.replace(b"2.1 ", b"2.66 "), BALANCER).status == 403
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import contextlib
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from pathlib import Path
 
@@ -12,6 +12,11 @@ from fastcore_services.common.config.damage import EMPTY_FILE, is_blank
 BYTES_MAX = 1 << 20
 
 _to_sync: ContextVar[set[str] | None] = ContextVar("to_sync", default=None)
+
+root_reader: ContextVar[Callable[[str, int], bytes] | None] = ContextVar("root_reader", default=None)
+"""In a root process that is acting as another user: the `read_prefix` for files that this user cannot read."""
+root_only_files: dict[str, bytes] = {}
+"""In a process that has dropped root: the contents of the files that the master read on its behalf."""
 
 
 @contextlib.contextmanager
@@ -53,8 +58,15 @@ def read_prefix(file: str, size: int) -> bytes:
     """Return up to `size` bytes from the start of a file. Raises OSError if it cannot be read."""
     if (files := _to_sync.get()) is not None:
         files.add(file)
-    with Path(file).open("rb") as stream:
-        return stream.read(size)
+    try:
+        with Path(file).open("rb") as stream:
+            return stream.read(size)
+    except PermissionError:
+        if (read_as_root := root_reader.get()) is not None:
+            return read_as_root(file, size)
+        if file in root_only_files:
+            return root_only_files[file][:size]
+        raise
 
 
 def read(file: str, *, allow_empty: bool = False) -> bytes:
@@ -75,6 +87,7 @@ def read(file: str, *, allow_empty: bool = False) -> bytes:
 def find_problem(file: str) -> str | None:
     """Return an error message if `file` is unreadable or empty, and otherwise None."""
     try:
+        Path(file).open("rb").close()  # A library will open this file, so a copy from the master does not suffice.
         return f"{file}: {EMPTY_FILE}" if is_blank(read_prefix(file, BYTES_MAX)) else None
     except (OSError, ValueError) as error:
         return describe_error(error)

@@ -104,6 +104,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             super().handle_usr2()
 
     def wait_for_signals(self, timeout: float = 1.0) -> Any:
+        if self._pending is None and self.app.plan.needs_reload():
+            self.SIG_QUEUE.put_nowait(signal.SIGHUP)
         return super().wait_for_signals(timeout if self._pending is None else RELOAD_POLL_SECONDS)
 
     def reload(self) -> None:
@@ -186,7 +188,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self.cfg.set("post_fork", close_removed)
         for address in plan.addresses:
             if address not in running.addresses:
-                self.LISTENERS.append(bind(address, self.cfg.umask))
+                self.LISTENERS.append(bind(address, self.cfg))
 
         if self.cfg.pidfile != running.options.get("pidfile"):
             self.pidfile = Pidfile(self.cfg.pidfile) if self.cfg.pidfile else None

@@ -51,16 +51,16 @@ def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
         raise
 
 
-def bind(address: Address, umask: int) -> Any:
+def bind(address: Address, options: Config) -> Any:
     """Listen on `address`, and return gunicorn's wrapper for the socket. Raises CommandError if binding fails.
 
-    The socket gets the same options as the listeners opened at start-up. `umask` applies to a Unix socket's file.
+    The socket gets the same options as the listeners opened at start-up. A Unix socket's file gets the umask and
+    the owner in `options`.
     """
     cfg = Config()
-    # gunicorn changes the owner of a Unix socket file to its `user` and `group` settings, so set them to this process's
-    # own.
-    owner = {"user": os.geteuid(), "group": os.getegid()}
-    for name, value in {"bind": [str(address)], "backlog": BACKLOG, "umask": umask, **owner}.items():
+    # Only root can give the file to another user.
+    owner = {"user": os.geteuid() or options.uid, "group": os.getegid() if os.geteuid() else options.gid}
+    for name, value in {"bind": [str(address)], "backlog": BACKLOG, "umask": options.umask, **owner}.items():
         cfg.set(name, value)
     try:
         (listener,) = create_sockets(cfg, log)

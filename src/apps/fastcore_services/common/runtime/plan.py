@@ -60,6 +60,8 @@ class Plan:
     """Called when a reload to this plan has succeeded. May raise InvalidSettingsError."""
     on_refusal: Callable[[str], None] = _ignore
     """Called on the active plan, with the error message, when a reload fails and is rolled back."""
+    needs_reload: Callable[[], bool | None] = _ignore
+    """Polled by the master of the `fastcore` command, which reloads if the result is true."""
 
     @property
     def addresses(self) -> list[Address]:

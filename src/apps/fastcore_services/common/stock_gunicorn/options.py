@@ -50,6 +50,14 @@ def load_settings(
         raise InvalidSettingsError.of(
             [loaded.problem(("pid_file",), "this setting is not supported under gunicorn; use its --pid option")]
         )
+    if getattr(loaded.settings, "user", None) is not None:
+        raise InvalidSettingsError.of(
+            [
+                loaded.problem(
+                    ("user",), "this setting is not supported under gunicorn; use its --user and --group options"
+                )
+            ]
+        )
     for path, (option, value) in flags.items():
         if path in loaded.document.positions and functools.reduce(dict.get, path, loaded.document.data) != value:
             log.warning("%s: gunicorn's %s overrides the setting %s", file, option, ".".join(path))

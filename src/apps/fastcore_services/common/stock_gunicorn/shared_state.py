@@ -189,7 +189,7 @@ class SharedState:
         self.borrowed = set()
 
     def _bind(self, address: Address, cfg: Config) -> None:
-        descriptor = self.listeners[str(address)] = bind(address, cfg.umask).sock.detach()
+        descriptor = self.listeners[str(address)] = bind(address, cfg).sock.detach()
         os.set_inheritable(descriptor, False)
         log.info("Also listening at: %s", address)
 

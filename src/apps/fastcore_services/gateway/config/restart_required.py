@@ -42,8 +42,9 @@ LIVE = frozenset(
         "reload.keep",
     }
 )
-# Settings that need a full restart: the sizes of the shared-memory tables and the location of the config history.
-RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "reload.directory")
+# Settings that need a full restart: the sizes of the shared-memory tables, the location of the config history, and the
+# workers' account.
+RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "reload.directory", "user", "group")
 
 
 def changes_needing_new_workers(old: Gateway, new: Gateway) -> list[str]:

@@ -10,6 +10,7 @@ from typing import Any
 
 from fastcore.proxy import Part
 from fastcore_services.common.config.base import Finding, did_you_mean
+from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.auth import Provider
@@ -68,7 +69,13 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
     yield from check_retries(at, upstream.retries)
     yield from check_grpc(at, upstream.grpc, upstream.http2, upstream.retries)
     if upstream.tls is not None:
-        yield from check_upstream_tls(name, upstream.tls)
+        findings = list(check_upstream_tls(name, upstream.tls))
+        yield from findings
+        if upstream.health_check is not None and not findings:
+            own = upstream.tls.certificate
+            for file in (upstream.tls.ca_file, *((own.file, own.key) if own else ())):
+                if file and (problem := find_problem(file)):
+                    yield (*at, "tls"), f"{problem}; the workers must be able to read it for health checks"
 
 
 def check_route_shape(index: int, raw: Mapping[str, Any]) -> Iterator[Finding]:

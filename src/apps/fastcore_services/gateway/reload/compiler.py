@@ -17,6 +17,7 @@ from gevent import subprocess
 
 from fastcore_services.common.config.damage import is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError, describe_settings
+from fastcore_services.common.config.referenced_files import root_only_files
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.runtime.helper_process import (
     HelperProcess,
@@ -100,7 +101,7 @@ class Compiler:
         if self._process is None or self._process.poll() is not None:
             self._process = HelperProcess(__name__, *sys.path, stdout=subprocess.PIPE)
         try:
-            pickle.dump(request, self._process.stdin, PROTOCOL)
+            pickle.dump((root_only_files, request), self._process.stdin, PROTOCOL)
             self._process.stdin.flush()
             # The data comes from this worker's child process, so it is safe to unpickle.
             return pickle.load(self._process.stdout)  # noqa: S301
@@ -145,7 +146,9 @@ def main() -> None:
     with contextlib.suppress(EOFError, KeyboardInterrupt):
         while True:
             # The data comes from the parent worker, so it is safe to unpickle.
-            pickle.dump(handle_request(*pickle.load(requests)), responses, PROTOCOL)  # noqa: S301
+            files, request = pickle.load(requests)  # noqa: S301
+            root_only_files.update(files)
+            pickle.dump(handle_request(*request), responses, PROTOCOL)
             responses.flush()
 
 

@@ -92,7 +92,11 @@ class Reloader:
         _freeze_gc()
         self._is_following = True
         self._greenlets = [background.spawn(self._watch_history, watch)]
-        if self._config_source.file is not None and self._plane.settings.reload.watch:
+        if (
+            self._config_source.file is not None
+            and self._plane.settings.reload.watch
+            and not self._config_source.drops_root
+        ):
             self._greenlets.append(background.spawn(self._watch_file, Path(self._config_source.file)))
 
     def stop_following(self) -> None:
@@ -181,6 +185,8 @@ class Reloader:
     def _change(self, text: str, source: str, by: str, save: bool, expect: int | None) -> dict[str, Any]:
         started = time.monotonic()
         file = Path(self._config_source.file).resolve() if save and self._config_source.file is not None else None
+        if file is not None and self._config_source.drops_root:
+            raise NeedsReloadError("with `user`, workers cannot write the config file; edit it, or send save=false")
         try:
             # Reject an empty config. It usually comes from a failed deployment script, and applying it would remove
             # every route.

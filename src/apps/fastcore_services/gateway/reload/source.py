@@ -24,6 +24,8 @@ class ConfigSource:
     settings: Gateway
     route_cache: dict[bytes, Route]
     """Unpickled routes, keyed by their pickled bytes."""
+    drops_root: bool
+    """Whether the master is root and the workers are not. The master then watches the config file."""
 
     def newest(self) -> "ConfigSource":
         """Return a copy with the active configuration, so that a respawned worker does not start with a stale one."""

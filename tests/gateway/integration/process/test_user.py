@@ -1,0 +1,180 @@
+"""Dropping root with `user` (G32)."""
+
+import contextlib
+import ctypes
+import json
+import os
+import pwd
+import signal
+import ssl
+import sys
+import tempfile
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from tests.support.gateway.pebble import Pebble
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import get
+from tests.support.ports import free_ports
+from tests.support.processes import ROOT, children
+from tests.support.waiting import SECONDS, eventually
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+
+NOBODY = pwd.getpwnam("nobody")
+CLONE_NEWNS, MS_BIND, MS_REC, MS_PRIVATE = 0x20000, 0x1000, 0x4000, 0x40000
+LIBC = ctypes.CDLL(None)
+
+
+def prepare_master() -> None:
+    """Add a supplementary group. If Python or fastcore is below a private directory, expose it in a mount namespace."""
+    os.setgroups([0, 4])
+    needed = (Path(sys.base_prefix), ROOT)
+    if private := {parent for path in needed for parent in path.parents if not parent.stat().st_mode & 0o001}:
+        assert LIBC.unshare(CLONE_NEWNS) == 0 and LIBC.mount(None, b"/", None, MS_REC | MS_PRIVATE, None) == 0
+        sources = {path: os.open(path, os.O_PATH) for path in needed}
+        for parent in sorted(private, reverse=True):
+            assert LIBC.mount(b"tmpfs", bytes(parent), b"tmpfs", 0, b"mode=755") == 0
+        for path, fd in sources.items():
+            path.mkdir(parents=True, exist_ok=True)
+            assert LIBC.mount(b"/proc/self/fd/%d" % fd, bytes(path), None, MS_BIND, None) == 0
+
+
+@pytest.fixture
+def home() -> Iterator[Path]:
+    """A readable directory with the root-only subdirectory `private`, and `own`, which belongs to the user."""
+    with tempfile.TemporaryDirectory() as name:
+        (directory := Path(name)).chmod(0o755)
+        (directory / "private").mkdir(0o700)
+        (directory / "private/secret").write_text("secret")
+        (directory / "own").mkdir()
+        os.chown(directory / "own", NOBODY.pw_uid, NOBODY.pw_gid)
+        yield directory
+
+
+@contextlib.contextmanager
+def running(directory: Path, settings: str, **options: Any) -> Iterator[Gateway]:
+    gateway = Gateway(directory, settings, limit=prepare_master, **options)
+    try:
+        yield gateway
+    finally:
+        gateway.stop()
+
+
+def issue(file: Path) -> str:
+    certificate = trustme.CA().issue_cert("a.test")
+    certificate.private_key_and_cert_chain_pem.write_to_path(file.with_suffix(".new"))
+    file.with_suffix(".new").replace(file)
+    return certificate.cert_chain_pems[0].bytes().decode()
+
+
+def put(gateway: Gateway, settings: str, query: str = "?save=false") -> int:
+    headers = {"Content-Type": "application/yaml", "Authorization": "Bearer secret"}
+    url, body = f"http://127.0.0.1:{gateway.control}/config{query}", gateway.text(settings).encode()
+    try:
+        response = urllib.request.urlopen(urllib.request.Request(url, body, headers, method="PUT"), timeout=SECONDS)
+    except urllib.error.HTTPError as error:
+        response = error
+    with response:
+        return int(response.status)
+
+
+def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Path) -> None:
+    (port,), pem, log = free_ports(1), home / "private/site.pem", home / "own/access.log"
+    first = issue(pem)
+    settings = (
+        f"user: nobody\ncontrol_token_file: {home}/private/secret\naccess_log: {log}\npid_file: {home}/pid\n"
+        f"auth: {{revocations: {home}/own/revoked}}\n"
+        f"tls: {{listen: '127.0.0.1:{port}', certificate: {pem}, key: {pem}}}\nroutes: [{{path: /, respond: BODY}}]\n"
+    )
+    with running(home / "private", settings) as gateway:
+        assert ssl.get_server_certificate(("127.0.0.1", port)) == first
+        assert put(gateway, settings, "") == 409
+        assert put(gateway, settings.replace("BODY", "{file: /etc/shadow}")) == 422
+        assert put(gateway, settings.replace("BODY", "put")) == 200
+        (worker,) = children(gateway.process.pid)
+        (helper,) = children(worker)
+        for pid in (worker, helper):
+            status = {
+                line.split()[0]: set(line.split()[1:]) for line in Path(f"/proc/{pid}/status").read_text().splitlines()
+            }
+            assert status["Uid:"] == {str(NOBODY.pw_uid)} and status["CapPrm:"] == {"0" * 16}
+            assert status["Gid:"] == status["Groups:"] == {str(NOBODY.pw_gid)}
+        os.kill(worker, signal.SIGKILL)
+        eventually(lambda: worker not in children(gateway.process.pid), "the worker has exited")
+        assert gateway.request(get()).body == b"put"
+        log.unlink()
+        gateway.process.send_signal(signal.SIGUSR1)
+        eventually(log.exists, "the log is reopened")
+        second = issue(pem)
+        eventually(lambda: ssl.get_server_certificate(("127.0.0.1", port)) == second, "the new certificate")
+        gateway.write(settings.replace("BODY", "edited"))
+        eventually(lambda: gateway.request(get()).body == b"edited", "the new config")
+        gateway.write(settings.replace("user: nobody", ""))
+        gateway.wait_log("changing user needs a restart")
+
+
+@pytest.mark.full
+def test_workers_cannot_make_the_master_run_code_or_read_files(home: Path) -> None:
+    own = home / "own"
+    (own / "page").write_text("page")
+    (own / "hook.py").write_text("import os\nassert 0 not in os.getresuid() + os.getresgid()\nrun = print\n")
+    settings = (
+        f"user: nobody\nreload: {{directory: {own}/history}}\nhooks: {{directory: {own}}}\n"
+        f"upstreams: {{u: {{targets: '127.0.0.1:1'}}}}\nroutes:\n- {{path: /, respond: {{file: {own}/page}}}}\n"
+        "- {path: /hook, upstream: u, hooks: {on_request: 'hook:run'}}\n"
+    )
+    with running(home, settings) as gateway:
+        (own / "history/1.settings").write_text(f"cos\nseteuid\n(I0\ntRcos\nmkdir\n(V{home}/exploited\ntR.")
+        gateway.process.send_signal(signal.SIGHUP)
+        gateway.wait_log("reload complete")
+        assert not (home / "exploited").exists()
+        (own / "page").unlink()
+        (own / "page").symlink_to(home / "private/secret")
+        gateway.process.send_signal(signal.SIGHUP)
+        gateway.wait_log(f"that user can modify {own}")
+        assert gateway.request(get()).body == b"page"
+
+
+@pytest.mark.full
+def test_unprivileged_workers_obtain_a_certificate(home: Path) -> None:
+    with contextlib.closing(Pebble(home)) as pebble:
+        tls = {"listen": f"unix:{home}/tls.sock", "acme": pebble.settings(home / "own/acme", "a.test")}
+        with running(
+            home, f"user: nobody\ntls: {json.dumps(tls)}", listeners=(f"'127.0.0.1:{pebble.http_port}'",)
+        ) as gateway:
+            gateway.wait_log("obtained a certificate")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("directory", "settings", "message"),
+    [
+        ("own", "", "because root loads"),
+        ("", "group: no-such-group", "does not exist"),
+        ("", "pid_file: HOME/own/pid", "because root creates"),
+        ("", "access_log: HOME/log", "access_log.path: cannot open"),
+        ("", "buffering: {directory: HOME}", "can create files"),
+        ("", "audit_log: HOME/log", "must be able to write"),
+        ("", "auth: {revocations: HOME/revoked}", "must be able to write"),
+        ("", "reload: {directory: HOME/history}", "reload.directory"),
+        ("", "tls: {listen: ':1', acme: {domains: a.test, agree_to_terms: true, storage: HOME/a}}", "cannot write to"),
+    ],
+)
+def test_unsafe_or_unusable_location_is_refused_at_start(
+    home: Path, directory: str, settings: str, message: str
+) -> None:
+    gateway = Gateway(
+        home / directory, "user: nobody\n" + settings.replace("HOME", str(home)), ready=False, limit=prepare_master
+    )
+    try:
+        gateway.wait_log(message)
+        assert gateway.process.wait(SECONDS) != 0
+    finally:
+        gateway.kill()
