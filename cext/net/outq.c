@@ -11,7 +11,7 @@
 
 #define IOV_BATCH 16
 /* Maximum bytes per sendfile call, so that one fast download does not block the event loop. */
-#define FILE_STEP (512u * 1024u)
+#define FILE_STEP (2u << 20)
 
 void fc_outq_init(fc_outq *q)
 {

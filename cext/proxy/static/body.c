@@ -36,6 +36,10 @@ static bool advance_window(fc_exchange *ex)
         t->resident = t->file->resident;
     if (covers_next_byte(ex, t->resident))
         return true;
+    /* While this transfer checks a window that has only just expired, the others keep using it. */
+    t->resident.until_ms += WINDOW_MS;
+    if (covers_next_byte(ex, t->resident))
+        t->file->resident = t->resident;
     t->resident = (static_window){.from = t->at, .to = smaller(t->end, t->at + WINDOW_BYTES)};
     if (!t->file->handle.content && !static_is_resident(t->file->handle.fd, t->resident.from, t->resident.to))
         return false;

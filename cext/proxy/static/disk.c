@@ -3,8 +3,10 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/magic.h>
 #include <linux/openat2.h>
 #include <stdlib.h>
+#include <sys/statfs.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
 #include <unistd.h>
@@ -70,10 +72,20 @@ static int open_beneath(const char *root, const char *path, bool may_block)
     return fd;
 }
 
+static bool is_on_tmpfs(int fd)
+{
+    struct statfs system;
+    return fstatfs(fd, &system) == 0 && system.f_type == TMPFS_MAGIC;
+}
+
 static int read_at(int fd, void *p, size_t n, uint64_t at, bool may_block)
 {
-    return or_errno(may_block ? pread(fd, p, n, (off_t)at)
-                              : preadv2(fd, &(struct iovec){p, n}, 1, (off_t)at, RWF_NOWAIT));
+    if (!may_block) {
+        int got = or_errno(preadv2(fd, &(struct iovec){p, n}, 1, (off_t)at, RWF_NOWAIT));
+        if (got != -EOPNOTSUPP || !is_on_tmpfs(fd)) /* tmpfs lacks RWF_NOWAIT, but has no disk to wait for. */
+            return got;
+    }
+    return or_errno(pread(fd, p, n, (off_t)at));
 }
 
 static int load(static_handle *handle, bool may_block)

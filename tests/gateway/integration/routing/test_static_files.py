@@ -218,7 +218,8 @@ def test_uncached_file_is_read_on_a_thread(
     origin = f"https://127.0.0.1:{tls_port}" if secure else f"http://127.0.0.1:{gateway.port}"
     body = subprocess.check_output(["curl", "-sSk", version, "-r", "3-", f"{origin}/{name}"], timeout=SECONDS)
     assert body == LARGE[3:]
-    assert gateway.metrics()["static_disk_waits_total"] > before
+    on_disk = subprocess.check_output(["stat", "-fc%T", root]).strip() != b"tmpfs"
+    assert (gateway.metrics()["static_disk_waits_total"] > before) == on_disk
 
 
 def test_changes_are_visible_to_the_next_request(gateway: Gateway, root: Path) -> None:
