@@ -95,7 +95,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         fc_http_end(req, false);
 }
 
-static const fc_http_ops ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed};
+static const fc_http_ops ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed, NULL};
 
 static void step(int fd)
 {

@@ -88,7 +88,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
     failed_requests++;
 }
 
-static const fc_http_ops http_ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed};
+static const fc_http_ops http_ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed, NULL};
 
 /* --- client session and streams --- */
 

@@ -140,7 +140,7 @@ static void on_drained(fc_http_server *s)
     drained++;
 }
 
-static const fc_http_ops ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed};
+static const fc_http_ops ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed, NULL};
 
 /* --- clients ----------------------------------------------------------------------------------------------------- */
 

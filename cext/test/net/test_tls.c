@@ -112,7 +112,7 @@ static void on_broken(fc_conn *c, int err)
 }
 static void on_closed(fc_conn *c) { of(c)->closes++; }
 
-static const fc_conn_ops ops = {on_read, on_drain, on_sent, on_connected, on_timeout, on_broken, on_closed};
+static const fc_conn_ops ops = {on_read, on_drain, on_sent, on_connected, on_timeout, on_broken, NULL, on_closed};
 
 typedef struct pair {
     fc_loop *loop;
