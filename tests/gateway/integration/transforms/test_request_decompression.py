@@ -170,7 +170,7 @@ def test_slow_target_applies_backpressure_to_decompression(
     body = gzip.compress(bytes(size), 1) if coding == "gzip" else compressor.process(bytes(size)) + compressor.finish()
     upstream = make_upstream()
     gateway = start_gateway(
-        f"limits: {{body_bytes: 1GB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        f"buffering: false\nlimits: {{body_bytes: 1GB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /ok, respond: fine}, {path: /, upstream: u, compress: {decompress_requests: true}}]\n"
     )
     gateway.request(get("/ok"))
