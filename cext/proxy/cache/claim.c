@@ -30,7 +30,9 @@ void cached_release_claim(fc_exchange *ex)
 void cached_watch_client(fc_exchange *ex)
 {
     fc_loop *loop = exchange_loop(ex);
-    if (ex->lease.conn && exchange_upstream(ex)->paused && fc_http_full(ex->req))
+    /* A response that is being spooled pauses only for the disk, unless the spool is exhausted. */
+    bool stalled = ex->backlog ? spool_exhausted(ex->backlog) : ex->req->conn->conn.over_high;
+    if (stalled && ex->lease.conn && exchange_upstream(ex)->paused)
         cached_release_claim(ex);
     else if (ex->cache->claimed_until)
         fc_loop_timer(loop, &ex->cache->timer, fc_loop_now_ms(loop) + CLIENT_CHECK_INTERVAL_MS);

@@ -289,12 +289,20 @@ def test_one_waiting_request_takes_over_when_the_leader_leaves(
             assert [waiter.read_response().body for waiter in waiters] == [b"new"] * 3
 
 
-def test_one_waiting_request_takes_over_when_the_leader_stalls(site: Site, manual: ManualUpstream) -> None:
+def test_one_waiting_request_takes_over_when_an_unbuffered_leader_stalls(site: Site, manual: ManualUpstream) -> None:
     body = bytes(15 << 20)
     with site.send("/wait") as leader, manual.request() as (wire, _), waiting(site) as waiters:
-        sender = threading.Thread(target=finish, args=(wire, build_response(body, SHARED, "Connection: close")))
+        sender = threading.Thread(target=finish, args=(wire, build_response(body, SHARED, "Connection: close", "X-Accel-Buffering: no")))
         sender.start()
         manual.respond(NEW)
         assert [waiter.read_response().body for waiter in waiters] == [b"new"] * 3
         assert leader.read_response().body == body
         sender.join(SECONDS)
+
+
+def test_waiting_requests_share_the_buffered_response_of_a_stalled_leader(site: Site, manual: ManualUpstream) -> None:
+    body = bytes(15 << 20)
+    with site.send("/wait") as leader, manual.request() as (wire, _), waiting(site) as waiters:
+        finish(wire, build_response(body, SHARED, "Connection: close"))
+        assert all(client.read_response().body == body for client in [*waiters, leader])
+    assert manual.server.no_pending_connection()
