@@ -292,7 +292,9 @@ def test_one_waiting_request_takes_over_when_the_leader_leaves(
 def test_one_waiting_request_takes_over_when_an_unbuffered_leader_stalls(site: Site, manual: ManualUpstream) -> None:
     body = bytes(15 << 20)
     with site.send("/wait") as leader, manual.request() as (wire, _), waiting(site) as waiters:
-        sender = threading.Thread(target=finish, args=(wire, build_response(body, SHARED, "Connection: close", "X-Accel-Buffering: no")))
+        sender = threading.Thread(
+            target=finish, args=(wire, build_response(body, SHARED, "Connection: close", "X-Accel-Buffering: no"))
+        )
         sender.start()
         manual.respond(NEW)
         assert [waiter.read_response().body for waiter in waiters] == [b"new"] * 3
