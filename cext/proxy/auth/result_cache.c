@@ -186,6 +186,12 @@ bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **ke
     return false;
 }
 
+bool fc_auth_has_waiters(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES])
+{
+    const fc_auth_pending *pending = find(auth, key);
+    return pending && pending->waiters;
+}
+
 bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n)
 {
     fc_auth_pending *pending = find(auth, key);

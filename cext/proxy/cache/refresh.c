@@ -57,6 +57,11 @@ static bool start(fc_exchange *client)
         return false;
     }
     proxy_of(ex->req)->refreshes++;
+    if (client->identity) { /* The key of a variant depends on the user. */
+        ex->identity = fc_buf_ref(client->identity);
+        ex->subject = client->subject;
+        ex->identity_fields = client->identity_fields;
+    }
     inherit_lookup(ex->cache, client->cache);
     cached_prepare_fetch(ex);
     const fc_route *route = ex->route;

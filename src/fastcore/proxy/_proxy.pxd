@@ -128,6 +128,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
                      const fc_hash_key *secret, uint32_t pending_max)
     void fc_auth_close(fc_auth *auth)
     bint fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential)
+    bint fc_auth_has_waiters(const fc_auth *auth, const unsigned char *key)
     bint fc_auth_complete(fc_auth *auth, const unsigned char *key, const void *result, size_t n)
 
 

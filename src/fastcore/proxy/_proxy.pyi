@@ -252,6 +252,8 @@ class Authenticator:
         """Return the next credential to verify as (provider ID, auth cache key, credential), or None if none is
         queued.
         """
+    def has_waiters(self, key: bytes) -> bool:
+        """Return whether any request still waits for the credential that `take` returned with `key`."""
     def complete(self, key: bytes, result: bytes) -> bool:
         """Report the result of verifying a credential. The requests that sent it resume in the next loop iteration.
 

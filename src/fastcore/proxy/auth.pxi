@@ -162,6 +162,10 @@ cdef class Authenticator:
             return None
         return provider, (<const char *>key)[:FC_AUTH_KEY_BYTES], credential.p[:credential.n]
 
+    def has_waiters(self, bytes key):
+        """Return whether any request still waits for the credential that `take` returned with `key`."""
+        return len(key) == FC_AUTH_KEY_BYTES and fc_auth_has_waiters(&self.owned.auth, key)
+
     def complete(self, bytes key, bytes result):
         """Report the result of verifying a credential. The requests that sent it resume in the next loop iteration.
 

@@ -198,6 +198,8 @@ void fc_auth_cancel(fc_auth_wait *wait);
 /* Dequeue the next credential that still has a waiter. Returns false if there is none. *key and *credential stay valid
  * until fc_auth_complete. */
 bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential);
+/* Return whether any request still waits for the credential with this key. */
+bool fc_auth_has_waiters(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES]);
 /* Submit the `n`-byte verification result for the credential that fc_auth_dequeue returned with `key`. Waiting requests
  * are notified in the next loop iteration. Returns false if no such credential was dequeued or the result is
  * malformed. */

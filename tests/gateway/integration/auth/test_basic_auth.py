@@ -39,7 +39,7 @@ def basic(user: str, password: str = PASSWORD) -> str:
 def users(tmp_path_factory: pytest.TempPathFactory) -> Path:
     file = tmp_path_factory.mktemp("basic") / "htpasswd"
     lines = [htpasswd(scheme, scheme=scheme) for scheme in SCHEMES]
-    file.write_text("\r\n".join(["# Staff", "", *lines, htpasswd("zoë") + ":comment", *map(htpasswd, "xyz")]))
+    file.write_text("\r\n".join(["# Staff", "", *lines, htpasswd("zoë") + ":comment", *map(htpasswd, "wxyz")]))
     return file
 
 
@@ -113,6 +113,22 @@ def test_flood_of_wrong_passwords_does_not_lock_others_out(
         os.kill(pid, signal.SIGCONT)
         assert other.read_response().status == 200
         assert {client.read_response().status for client in flood} == {401, 503}
+
+
+def test_queued_password_is_not_hashed_after_client_has_left(gateway: Gateway) -> None:
+    pid, before = hasher_pid(gateway), gateway.metrics()
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        for parked, user in enumerate(["blocker", "w"], 1):
+            client = gateway.connect()
+            client.send(get("/", basic(user)))
+            eventually(lambda n=parked: gateway.metrics()["auth_parked_total"] == before["auth_parked_total"] + n)
+            client.reset()
+        gateway.wait_idle()
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    assert gateway.request(get("/", basic("last"))).status == 401
+    assert gateway.metrics()["auth_verified_total"] == before["auth_verified_total"]
 
 
 def test_rejection_computes_same_kinds_of_hashes_for_every_user(users: Path) -> None:

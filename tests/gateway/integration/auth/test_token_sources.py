@@ -38,6 +38,7 @@ routes:
 - {{path: /kept, upstream: u, auth: kept}}
 - {{path: /opaque, upstream: u, auth: opaque}}
 - {{path: /cached, upstream: u, auth: main, cache: {{default_ttl: 1h, ignore_cookies: true}}}}
+- {{path: /maybe, upstream: u, auth: {{providers: main, required: false}}, cache: true}}
 - {{path: /moved, redirect: /new, auth: kept}}
 - {{path: /files, static: '{Path(__file__).parents[1]}', auth: main}}
 - {{path: /slash/, upstream: u, auth: main}}
@@ -120,6 +121,14 @@ def test_cookie_users_do_not_share_cached_responses(gateway: Gateway, control: s
     for user in "ann", "bob":
         lines = f"Cookie: t={make_token(sub=user)}", f"X-Reply: Cache-Control: {control}", f"X-Reply: Vary: {vary}"
         assert echoed(gateway.request(get(f"/cached/{vary}", *lines)))["x-user"] == user
+
+
+def test_background_refresh_is_stored_for_its_own_user(gateway: Gateway) -> None:
+    reply = "Cache-Control: public, max-age=1, stale-while-revalidate=600", "Vary: Authorization"
+    request = get("/maybe", f"Cookie: t={make_token()}", *(f"X-Reply: {line}" for line in reply))
+    stored = gateway.metrics()["cache_stored_total"]
+    eventually(lambda: gateway.request(request) and gateway.metrics()["cache_stored_total"] >= stored + 2)
+    assert echoed(gateway.request(get("/maybe")))["x-user"] is None
 
 
 def test_discovery_recovers_once_issuer_serves_trustworthy_metadata(start_gateway: Callable[..., Gateway]) -> None:

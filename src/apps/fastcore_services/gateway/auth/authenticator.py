@@ -336,12 +336,17 @@ class AuthService:
             queue, user = state.verifier.queue, ""
         else:
             queue, user, presented = self._hasher.queue, parse_basic(rest)[0], rest
-        queue.submit(
-            client.decode(),
-            user,
-            run=lambda: self._verify_and_complete((state, key, presented)),
-            reject=lambda: self._refuse(state, key, "busy"),
-        )
+
+        def reject() -> None:
+            self._refuse(state, key, "busy")
+
+        def run() -> None:
+            if self.authenticator.has_waiters(key):
+                self._verify_and_complete((state, key, presented))
+            else:
+                reject()
+
+        queue.submit(client.decode(), user, run, reject)
 
     def _verify_and_complete(self, pending: PendingCredential) -> None:
         self._complete(pending, self._verify(pending))
