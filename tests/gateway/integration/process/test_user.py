@@ -23,6 +23,7 @@ from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT, children
+from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -178,3 +179,12 @@ def test_unsafe_or_unusable_location_is_refused_at_start(
         assert gateway.process.wait(SECONDS) != 0
     finally:
         gateway.kill()
+
+
+def test_large_upload_is_buffered_although_tmpdir_belongs_to_root(
+    home: Path, upstream: RawUpstream, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TMPDIR", str(home / "private"))
+    routes = f"upstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]"
+    with running(home, f"user: nobody\n{routes}") as gateway:
+        assert gateway.request(get("/", "Content-Length: 2000000", method="POST") + bytes(2_000_000)).status == 200
