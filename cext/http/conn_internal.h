@@ -6,6 +6,12 @@
 
 /* Maximum input to discard during a lingering close, while the client reads the response. */
 #define FC_HTTP_LINGER_BYTES (256u * 1024u)
+/* Duration of a lingering close. Closing with unread input would send a reset, which can destroy the response in
+ * transit (RFC 9112 9.6). The server therefore sends a FIN and discards up to FC_HTTP_LINGER_BYTES first. */
+#define FC_HTTP_LINGER_MS 2000
+/* How long a proxy discards an upload that it has already responded to, like nginx's lingering_time. Many clients read
+ * the response only after they have sent the whole body. */
+#define FC_HTTP_UPLOAD_LINGER_MS 30000
 /* An unread request body up to this size is discarded, so that the connection can be reused. */
 #define FC_HTTP_SKIP_BYTES (64u * 1024u)
 

@@ -184,7 +184,10 @@ void fc_http_conn_read_linger(fc_http_conn *c)
             fc_http_conn_close(c);
             return;
         }
-        c->linger_left -= (uint32_t)n;
+        if (now_ms(c) < c->linger_until_ms)
+            fc_http_conn_read_deadline(c, FC_HTTP_LINGER_MS);
+        else
+            c->linger_left -= (uint32_t)n;
     }
     fc_conn_schedule_read(&c->conn);
 }

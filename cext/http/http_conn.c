@@ -6,10 +6,6 @@
 #include "conn_internal.h"
 #include "fc/ds/list.h"
 
-/* Duration of a lingering close. Closing with unread input would send a reset, which can destroy the response in
- * transit (RFC 9112 9.6). The server therefore sends a FIN and discards up to FC_HTTP_LINGER_BYTES first. */
-#define LINGER_MS 2000
-#define LONG_LINGER_MS 30000
 /* Maximum number of requests that continue after their HTTP/2 stream was reset. They count towards neither the stream
  * limit nor the connection limit, so they need their own. */
 #define ORPHANS_MAX 256
@@ -244,9 +240,9 @@ static void linger_or_close(fc_http_conn *c)
     }
     drop_input(c);
     c->state = FC_HTTP_LINGER;
-    c->linger_left = c->long_linger ? UINT32_MAX : FC_HTTP_LINGER_BYTES;
+    c->linger_left = FC_HTTP_LINGER_BYTES;
     c->write_deadline_ms = 0;
-    fc_http_conn_read_deadline(c, c->long_linger ? LONG_LINGER_MS : LINGER_MS);
+    fc_http_conn_read_deadline(c, FC_HTTP_LINGER_MS);
     fc_conn_resume(&c->conn);
     fc_conn_force_read(&c->conn);
 }
@@ -605,7 +601,7 @@ static void on_timeout(fc_conn *conn)
             fc_http_conn_fail(c, FC_HTTP_BODY_TIMEOUT);
         return;
     case FC_HTTP_LINGER:
-        if (!fc_http_conn_extend_idle(c, LINGER_MS))
+        if (!fc_http_conn_extend_idle(c, FC_HTTP_LINGER_MS))
             fc_http_conn_close(c);
         return;
     case FC_HTTP_SESSION:

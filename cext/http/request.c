@@ -124,6 +124,8 @@ void fc_http_end(fc_http_req *req, bool keep)
     if (!c->processing)
         fc_http_conn_flush(c);
     if (!req->body_done) {
+        if (c->server->proxies)
+            c->linger_until_ms = now_ms(c) + FC_HTTP_UPLOAD_LINGER_MS;
         if (!c->close_after && may_skip(req)) {
             if (req->head.framing == FC_BODY_CHUNKED)
                 req->body_left = FC_HTTP_SKIP_BYTES;

@@ -5,7 +5,6 @@
 
 void exchange_fail_body(fc_exchange *ex, int rc)
 {
-    ex->req->conn->long_linger = true;
     if (rc == -ENOMEM)
         exchange_fail_no_buffers(ex);
     else

@@ -193,14 +193,12 @@ struct fc_http_conn {
      * reading. */
     uint64_t body_clock_ms;
     uint64_t paused_ms;
+    uint64_t linger_until_ms; /* Until this time, a lingering close lasts for as long as the client keeps sending. */
     uint32_t linger_left;
     uint8_t state;
     bool processing, close_after, eof, idle;
     /* The idle deadline was already postponed once, because the client was still downloading the last response. */
     bool idle_extended;
-    /* Set by the application when it rejects a legitimate upload. The rest of the body is discarded for longer than
-     * usual, because many clients read the response only after they have sent everything. */
-    bool long_linger;
     bool secure;       /* the client's bytes came over TLS */
     bool stream;       /* An HTTP/2 stream, which carries a single request. */
     bool background;   /* A stream without a client; see fc_http_background. */
