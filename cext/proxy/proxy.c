@@ -57,6 +57,7 @@ void fc_proxy_close(fc_proxy *proxy)
 {
     if (proxy->table)
         fc_route_table_unref(proxy->table);
+    fc_grow_reset(&proxy->last_cache_key, 0);
     fc_router_scratch_free(proxy->scratch);
     free((void *)(uintptr_t)proxy->settings.name);
     free((void *)(uintptr_t)proxy->settings.trusted);

@@ -129,6 +129,11 @@ bool cached_primary_key(fc_exchange *ex)
             put_origin_headers(&out, use->forwarded_base, use->forwarded);
         }
     }
+    fc_grow *record = &proxy_of(req)->last_cache_key;
+    if (FC_UNLIKELY(record->max) && !out.overflow) {
+        record->len = 0;
+        (void)fc_grow_add(record, buffer, fc_text_len(&out));
+    }
     fc_hash128(&proxy_of(req)->cache_secret, buffer, fc_text_len(&out), use->primary);
     return !out.overflow;
 }

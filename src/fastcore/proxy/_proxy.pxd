@@ -285,7 +285,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t total
     ctypedef struct fc_grow:
         char *p
-        size_t len
+        size_t len, max
     ctypedef struct fc_route_hooks:
         int32_t request, response
         uint32_t request_body_max, response_body_max
@@ -422,6 +422,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_http_server server
         fc_route_table *table
         fc_logfile *log
+        fc_grow last_cache_key
         fc_hooks *hooks
         fc_quota_queue *quotas
         fc_cache *cache

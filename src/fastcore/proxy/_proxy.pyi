@@ -716,8 +716,11 @@ class Proxy:
     authenticator: Authenticator | None
     cache: SharedCache | None
     spans: SpanQueue | None
-    def use_cache(self, cache: SharedCache) -> None:
-        """Set the response cache. Call this once, before `set_routes`."""
+    @property
+    def last_cache_key(self) -> bytes:
+        """The unhashed cache key of the latest lookup: the route's 16-byte ID, followed by parts of the request."""
+    def use_cache(self, cache: SharedCache, *, record_keys: bool = False) -> None:
+        """Set the response cache. Call this once, before `set_routes`. `record_keys` enables `last_cache_key`."""
     def purge_cache(self, kind: str, text: str, *, soft: bool = False) -> None:
         """Invalidate cached responses on all routes and in all workers, including responses being fetched.
 

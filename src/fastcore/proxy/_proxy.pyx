@@ -503,12 +503,18 @@ cdef class Proxy:
         self.authenticator = authenticator
         self.handle.auth = &authenticator.owned.auth
 
-    def use_cache(self, SharedCache cache):
-        """Set the response cache. Call this once, before `set_routes`."""
+    @property
+    def last_cache_key(self):
+        """The unhashed cache key of the latest lookup: the route's 16-byte ID, followed by parts of the request."""
+        return self.handle.last_cache_key.p[:self.handle.last_cache_key.len]
+
+    def use_cache(self, SharedCache cache, *, bint record_keys=False):
+        """Set the response cache. Call this once, before `set_routes`. `record_keys` enables `last_cache_key`."""
         if self.cache is not None:
             raise RuntimeError("use_cache must be called only once per proxy")
         self.cache = cache
         self.handle.cache = &cache.c
+        self.handle.last_cache_key.max = UINT32_MAX if record_keys else 0
         memcpy(&self.handle.cache_secret, &cache.c.options.key, sizeof(fc_hash_key))
 
     def purge_cache(self, str kind, str text, *, bint soft=False):

@@ -338,6 +338,7 @@ struct fc_proxy {
     fc_logfile *log;
     fc_cache *cache;          /* The response cache. Required if any route uses caching. */
     fc_hash_key cache_secret; /* The secret with which cache keys are hashed. Required with `cache`. */
+    fc_grow last_cache_key;   /* The text of the latest cache key. It is recorded only if `max` is set. */
     fc_hooks *hooks;          /* Queue of calls to user-defined hooks. Required if any route has hooks. */
     /* The credential cache and verification queue. Required if any route uses authentication. */
     fc_auth *auth;

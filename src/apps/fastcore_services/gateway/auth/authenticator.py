@@ -196,11 +196,6 @@ class AuthService:
             scope_text=" ".join(required.scopes),
         )
 
-    @property
-    def claimed(self) -> list[str]:
-        """The names of the request headers in which any auth provider passes token claims to upstreams."""
-        return sorted({name for state in self._providers.values() for name in state.provider.identity_headers})
-
     # --- Control plane ---
 
     def status(self) -> list[dict[str, Any]]:

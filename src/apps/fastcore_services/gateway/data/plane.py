@@ -12,22 +12,19 @@ from typing import TYPE_CHECKING, Any
 import gevent
 
 from fastcore.metrics import Metrics
-from fastcore.proxy import Http2, Proxy
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
-from fastcore_services.common.config import masking
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.gateway.auth.authenticator import AuthService
-from fastcore_services.gateway.config.ip_filter import filter_table
-from fastcore_services.gateway.config.listeners import https_redirect_of
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import router_of
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics
+from fastcore_services.gateway.data.engine import create_proxy, table_options
 from fastcore_services.gateway.data.hooks import HookRunner
 from fastcore_services.gateway.data.routing import RouteDependencies, RouteFactory, describe_routes
 from fastcore_services.gateway.data.tls import ListenerTls
@@ -86,32 +83,7 @@ class DataPlane:
         self.metrics_registry: Metrics = worker.metrics
         self._region: Region = worker.region
         self._reactor = reactor
-        spool = settings.buffering.engine()
-        self.proxy = Proxy(
-            reactor,
-            name=settings.server_name,
-            trusted=settings.trusted_proxies,
-            x_forwarded=settings.forwarded.x_forwarded,
-            forwarded=settings.forwarded.forwarded,
-            underscores_in_headers=settings.underscores_in_headers,
-            log_sample=settings.access_log.sample,
-            log_subject=settings.access_log.subject,
-            header_bytes=settings.limits.header_bytes,
-            headers=settings.limits.headers,
-            url_bytes=settings.limits.url_bytes,
-            # Disable the proxy-wide body size limit. Each route enforces its own, which may exceed `limits.body_bytes`.
-            body_bytes=0,
-            requests_per_connection=settings.limits.requests_per_connection,
-            connections=settings.limits.connections,
-            buffer_bytes=settings.limits.buffer_bytes,
-            header_timeout=settings.timeouts.header / 1000,
-            idle_timeout=settings.timeouts.idle / 1000,
-            body_timeout=settings.timeouts.body / 1000,
-            write_timeout=settings.timeouts.write / 1000,
-            http2=self._http2(),
-            compressions=settings.limits.compressions,
-            spool=spool,
-        )
+        self.proxy = create_proxy(reactor, settings)
         self.proxy.use_metrics(self.metrics_registry, PREFIX)
         if settings.tracing is not None:
             self._tracer = Tracer(settings.tracing, self.proxy, self._region, self.metrics_registry, PREFIX)
@@ -120,7 +92,7 @@ class DataPlane:
         self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX)
         self._routes = RouteFactory()
         self._engine_metrics = EngineMetrics(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
-        self._spool = SpoolMonitor(self.proxy, spool.directory, self.metrics_registry, PREFIX)
+        self._spool = SpoolMonitor(self.proxy, settings.buffering.engine().directory, self.metrics_registry, PREFIX)
         self._limits = RouteLimits(settings, self._region, self.metrics_registry, PREFIX)
         if settings.redis is not None:
             # Imported lazily because the redis package is optional.
@@ -330,16 +302,7 @@ class DataPlane:
                 has_cache=self.cache is not None,
                 maybe_yield=maybe_yield,
             )
-            self.proxy.set_routes(
-                router,
-                routes,
-                limits.engine,
-                identity_headers=self.auth.claimed if self.auth else (),
-                secret_parameters=[*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
-                https_redirect=https_redirect_of(settings),
-                ip_filter=filter_table(settings.ip_filter),
-                maybe_yield=maybe_yield,
-            )
+            self.proxy.set_routes(router, routes, limits.engine, maybe_yield=maybe_yield, **table_options(settings))
         except BaseException:
             self._upstreams.cancel(members)
             if self.auth is not None:
@@ -409,12 +372,6 @@ class DataPlane:
                 path,
                 error.strerror,
             )
-
-    def _http2(self) -> Http2 | None:
-        s = self.settings.http2
-        if not s.enabled:
-            return None
-        return Http2(s.streams, s.stream_window, s.connection_window, s.control_burst, s.control_rate)
 
     def _publish_forever(self) -> None:
         while True:

@@ -1,0 +1,52 @@
+"""Converts the top-level settings to those of the proxy engine, for workers and for `fastcore gateway explain`."""
+
+from typing import Any
+
+from fastcore.proxy import Http2, Proxy
+from fastcore.reactor import Reactor
+from fastcore_services.common.config import masking
+from fastcore_services.gateway.config.ip_filter import filter_table
+from fastcore_services.gateway.config.listeners import https_redirect_of
+from fastcore_services.gateway.config.model import Gateway
+
+
+def create_proxy(reactor: Reactor, settings: Gateway) -> Proxy:
+    """Return a proxy engine without routes or listeners."""
+    h2 = settings.http2
+    http2 = Http2(h2.streams, h2.stream_window, h2.connection_window, h2.control_burst, h2.control_rate)
+    return Proxy(
+        reactor,
+        name=settings.server_name,
+        trusted=settings.trusted_proxies,
+        x_forwarded=settings.forwarded.x_forwarded,
+        forwarded=settings.forwarded.forwarded,
+        underscores_in_headers=settings.underscores_in_headers,
+        log_sample=settings.access_log.sample,
+        log_subject=settings.access_log.subject,
+        header_bytes=settings.limits.header_bytes,
+        headers=settings.limits.headers,
+        url_bytes=settings.limits.url_bytes,
+        # Disable the proxy-wide body size limit. Each route enforces its own, which may exceed `limits.body_bytes`.
+        body_bytes=0,
+        requests_per_connection=settings.limits.requests_per_connection,
+        connections=settings.limits.connections,
+        buffer_bytes=settings.limits.buffer_bytes,
+        header_timeout=settings.timeouts.header / 1000,
+        idle_timeout=settings.timeouts.idle / 1000,
+        body_timeout=settings.timeouts.body / 1000,
+        write_timeout=settings.timeouts.write / 1000,
+        http2=http2 if h2.enabled else None,
+        compressions=settings.limits.compressions,
+        spool=settings.buffering.engine(),
+    )
+
+
+def table_options(settings: Gateway) -> dict[str, Any]:
+    """Return the keyword arguments of `Proxy.set_routes` that apply to all routes."""
+    providers = settings.auth.providers.values()
+    return {
+        "identity_headers": sorted({name for provider in providers for name in provider.identity_headers}),
+        "secret_parameters": [*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
+        "https_redirect": https_redirect_of(settings),
+        "ip_filter": filter_table(settings.ip_filter),
+    }

@@ -1,0 +1,1 @@
+"""`fastcore gateway explain`: shows how the gateway would handle a request."""

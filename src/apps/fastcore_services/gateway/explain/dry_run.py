@@ -1,0 +1,165 @@
+"""Passes a request through the real proxy engine without contacting any server.
+
+The engine runs in this process. Its listener and its upstreams are Unix sockets in a private directory. Every
+credential is accepted, and rate limits, hooks, JSON transforms and mirroring are left out.
+"""
+
+import contextlib
+import json
+import socket
+import tempfile
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
+
+from fastcore import proxy as engine
+from fastcore.reactor import Reactor
+from fastcore.sharedcache import SharedCache
+from fastcore.shm import Region
+from fastcore_services.gateway.auth.authenticator import credential
+from fastcore_services.gateway.config.auth import RouteAuth
+from fastcore_services.gateway.config.model import Gateway, Route
+from fastcore_services.gateway.config.route_table import router_of
+from fastcore_services.gateway.data.engine import create_proxy, table_options
+from fastcore_services.gateway.data.routing import RouteDependencies, RouteFactory
+from fastcore_services.gateway.reload.compiled import no_yield
+
+TIMEOUT_SECONDS = 20.0
+ROUTE_ID_BYTES = 16
+USER_ID = b"<hash of claims>"  # The engine requires 16 bytes.
+
+
+@dataclass(frozen=True)
+class Request:
+    """A serialized HTTP/1.1 request head, and the connection on which it arrives."""
+
+    head: bytes
+    client: IPv4Address | IPv6Address
+    https: bool
+    listener: str | None
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What the engine did with a request.
+
+    Attributes:
+        route: The name of the selected route.
+        upstream: The name of the upstream that received the request, or None if the gateway responded itself.
+        message: The start of the forwarded request, or of the gateway's response.
+        cache_key: The text that was hashed with the route's settings to form the cache key, or b"" without a lookup.
+    """
+
+    route: str | None
+    upstream: str | None
+    message: bytes
+    cache_key: bytes
+
+
+class DryRun(contextlib.ExitStack):
+    """A context manager that holds a proxy engine for sending one `request` repeatedly."""
+
+    def __init__(self, settings: Gateway, request: Request):
+        super().__init__()
+        self._settings, self._request = settings, request
+        self._directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self._reactor = Reactor()
+        self._proxy = create_proxy(self._reactor, settings.model_copy(update={"access_log": Gateway().access_log}))
+        region = Region()
+        responses, credentials = (SharedCache(region, section=name, capacity=1 << 20) for name in ("cache", "auth"))
+        self._proxy.use_cache(responses, record_keys=True)
+        self._authenticator = engine.Authenticator(self._reactor, credentials, credentials, lambda: None)
+        self._proxy.use_auth(self._authenticator)
+        self._backend = self._listen("upstream")
+        self._upstreams: dict[str, engine.Upstream] = {}
+        self._proxy.listen(self._listen("gateway"), name=request.listener, https=request.https, proxy_protocol=True)
+        self.callback(self._proxy.stop)
+
+    def run(self) -> Outcome:
+        """Send the request with the configured routes. Call this only once, before `matches`."""
+        settings = self._settings
+        dependencies = RouteDependencies(self._upstream, self._auth)
+        routes = RouteFactory().make(settings, dependencies, maybe_yield=no_yield)
+        self._set_routes(settings, [_for_dry_run(route) for route in routes])
+        log = self._directory / "access.log"
+        self._proxy.open_log(str(log))
+        message = self._send()
+        self._proxy.close_log()
+        entry = json.loads(log.read_bytes())
+        upstream = None if message.startswith(b"HTTP/") else entry["upstream"].partition("/")[0]
+        return Outcome(entry.get("route"), upstream, message, self._proxy.last_cache_key[ROUTE_ID_BYTES:])
+
+    def matches(self, route: Route) -> bool:
+        """Return whether the request would match `route` if that were the only one."""
+        alone = {"routes": (route,), "https_redirect": None, "ip_filter": None, "default_rate_limits": ()}
+        probe = engine.Route(name="probe", upstream=None, fixed=engine.FixedResponse(200))
+        self._set_routes(self._settings.model_copy(update=alone), [probe])
+        return self._send().startswith(b"HTTP/1.1 200")
+
+    def _set_routes(self, settings: Gateway, routes: Sequence[engine.Route]) -> None:
+        self._proxy.set_routes(router_of(settings, no_yield).build(), routes, **table_options(settings))
+        self._proxy.sweep()
+
+    def _listen(self, name: str) -> socket.socket:
+        sock = self.enter_context(socket.create_server(str(self._directory / name), family=socket.AF_UNIX))
+        sock.setblocking(False)
+        return sock
+
+    def _upstream(self, name: str) -> engine.Upstream:
+        if name not in self._upstreams:
+            address = self._settings.upstreams[name].targets[0].address
+            host = "" if address.path else str(address)
+            self._upstreams[name] = self._proxy.upstream(name)
+            self._upstreams[name].set_endpoints([engine.Endpoint(self._backend.getsockname(), host=host)])
+        return self._upstreams[name]
+
+    def _auth(self, auth: RouteAuth) -> engine.RouteAuth:
+        providers = self._settings.auth.providers
+        sources = [credential(list(providers).index(name), name, providers[name], {}) for name in auth.providers]
+        if auth.required:
+            # This source needs no credential, so a request without one is treated as a user of the first provider.
+            sources.append(engine.Credential(sources[0].id, sources[0].fingerprint, "request"))
+        return engine.RouteAuth(tuple(sources), auth.required)
+
+    def _accept_credentials(self) -> None:
+        while queued := self._authenticator.take():
+            provider = list(self._settings.auth.providers.values())[queued[0]]
+            lines = "".join(f"{name}: <{provider.headers.get(name, name)}>\r\n" for name in provider.identity_headers)
+            result = engine.pack_auth_result("ok", subject=b"<user>", fields=lines.encode(), user_id=USER_ID)
+            self._authenticator.complete(queued[1], result)
+
+    def _send(self) -> bytes:
+        """Send the request, and return the start of the forwarded request or else of the response."""
+        address = self._request.client
+        with contextlib.ExitStack() as sockets:
+            source = client = sockets.enter_context(socket.socket(socket.AF_UNIX))
+            client.connect(str(self._directory / "gateway"))
+            client.sendall(f"PROXY TCP{address.version} {address} {address} 1 1\r\n".encode() + self._request.head)
+            message, deadline = b"", time.monotonic() + TIMEOUT_SECONDS
+            while b"\r\n\r\n" not in message:
+                self._step(deadline)
+                with contextlib.suppress(BlockingIOError):
+                    source = sockets.enter_context(self._backend.accept()[0])
+                with contextlib.suppress(BlockingIOError):
+                    message += source.recv(1 << 17, socket.MSG_DONTWAIT)
+        while self._proxy.active:
+            self._step(deadline)
+        return message
+
+    def _step(self, deadline: float) -> None:
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"the proxy engine did not handle the request within {TIMEOUT_SECONDS:g} seconds")
+        self._reactor.run_once(0.001)
+        self._accept_credentials()
+
+
+def _for_dry_run(route: engine.Route) -> engine.Route:
+    if route.split is not None:
+        shares = tuple((weight, _for_dry_run(share)) for weight, share in route.split.shares)
+        route = replace(route, split=replace(route.split, shares=shares))
+    # The request has no body, so the engine must not wait for one.
+    return replace(
+        route, buffer_requests=False, limits=(), mirror=None, attempts=1, log=True, ignore_client_abort=False
+    )

@@ -1,0 +1,121 @@
+"""`fastcore gateway explain` agrees with a running gateway, and contacts nothing."""
+
+import re
+
+import pytest
+
+from fastcore_services.cli.main import parser
+from tests.support.http1 import build_response, get
+from tests.support.tutorial import Tutorial
+
+ROUTES = """
+upstreams: {app: {targets: ["127.0.0.1:PORT"]}}
+routes:
+  - {name: hosted, host: b.test, methods: [PUT], path: /api, upstream: app}
+  - {name: beta, path: /api, headers: {X-Beta: "on"}, upstream: app}
+  - name: api
+    template: /api/{id}
+    rewrite: {path: "/v2/{id}", host: upstream}
+    request_query: {remove: [debug]}
+    request_headers: {set: {X-Tenant: "t-{param.id}"}}
+    cache: true
+    upstream: app
+  - {name: office, path: /office, ip_filter: {allow: [10.0.0.0/8, "fd00::/8"]}, access_log: false, upstream: app}
+  - {name: old, path: /old, methods: [GET], redirect: /new}
+"""
+
+
+@pytest.fixture
+def explain(tmp_path, upstream, capsys):
+    """Return a function that runs the command, and returns the lines of its output by section."""
+
+    def run(*arguments, settings=ROUTES):
+        (tmp_path / "explained.yaml").write_text(settings.replace("PORT", str(upstream.port)))
+        line = ["gateway", "-c", str(tmp_path / "explained.yaml"), "explain", *arguments]
+        parsed = parser(line).parse_args(line)
+        assert parsed.run(parsed) == 0
+        output = re.sub(r" \(\S+explained.yaml:\d+:\d+\)", "", capsys.readouterr().out)
+        sections = re.findall(r"^(\w.*):\n((?:  .*\n)*)", output, re.MULTILINE)
+        return {title: [line.strip() for line in text.splitlines()] for title, text in sections}
+
+    return run
+
+
+@pytest.fixture
+def upstream(make_upstream):
+    return make_upstream()
+
+
+def test_documented_example(tmp_path):
+    Tutorial("docs/gateway/explain.md", tmp_path, {}, {}).run({})
+
+
+def test_request_and_statuses_equal_those_of_a_running_gateway(explain, start_gateway, upstream):
+    gateway = start_gateway(ROUTES.replace("PORT", str(upstream.port)))
+    target, headers = "/x/../api/a%20b?d%65bug=1&q=2", ["X_Tenant: evil", "Content-Length: 2", "X-Forwarded-For: ::1"]
+    shown = explain("POST", f"http://a.test{target}", *(f"-H{line}" for line in headers))["Request to upstream app"]
+    with gateway.connect() as client:
+        client.send(get(target, *headers, method="POST") + b"hi")
+        with upstream.accept() as server:
+            request = server.read_request()
+            server.send(build_response())
+    received = [request.start, *map(": ".join, request.fields)]
+    assert {line.partition(":")[0] for line in set(shown) ^ set(received)} == {"X-Request-Id"}
+    for method, path in [
+        ("GET", "/office"),
+        ("GET", "/old"),
+        ("PUT", "/old"),
+        ("GET", "/x"),
+        ("GET", "/%00"),
+        ("TRACE", "/"),
+    ]:
+        assert explain(method, path)["Response"][0] == gateway.request(get(path, method=method)).start
+
+
+def test_each_unmet_condition_is_named(explain):
+    assert explain("GET", "/api/7", "-H", "X-Beta: off")["Routes not selected"] == [
+        "hosted: does not match host b.test, methods [PUT]",
+        "beta: does not match headers {X-Beta: {equals: **********}}",
+    ]
+
+
+@pytest.mark.parametrize("client", ["10.1.2.3", "fd00::1"])
+def test_client_address_reaches_the_filter_and_the_forwarded_headers(explain, client):
+    assert f"X-Forwarded-For: {client}" in explain("GET", "/office", "--client", client)["Request to upstream app"]
+
+
+def test_cache_key_is_shown_only_if_the_request_uses_the_cache(explain):
+    assert explain("GET", "https://a.test/api/7")["Cache key"][0] == "https a.test /api/7 /v2/7"
+    assert explain("DELETE", "/api/7")["Cache key"] == ["none: this request bypasses the cache"]
+
+
+def test_port_selects_the_listener(explain, tmp_path):
+    settings = (
+        f"listen: [':80', {{address: ':9000', name: ops}}]\nroutes: [{{path: /, listeners: ops, static: {tmp_path}}}]"
+    )
+    assert explain("GET", "http://a.test:9000/explained.yaml", settings=settings)["Response"][0] == "HTTP/1.1 200 OK"
+    assert explain("GET", "/", settings=settings)["Routes not selected"] == ["#0: does not match listeners [ops]"]
+
+
+def test_no_server_is_contacted_and_no_secret_is_printed(explain, upstream, monkeypatch):
+    monkeypatch.setenv("VALUE", "CANARY")
+    settings = """
+redis: {url: "redis://:CANARY@127.0.0.1:PORT"}
+auth: {providers: {sso: {forward_auth: {url: "http://127.0.0.1:PORT/", response_headers: [X-User]}}}}
+rate_limits: {all: {rate: 1, shared: true}}
+default_rate_limits: [all]
+upstreams: {a: &target {targets: ["127.0.0.1:PORT"], health_check: {}}, b: *target}
+routes:
+  - path: /
+    auth: sso
+    split: [a]
+    mirror: b
+    cache: true
+    request_json: {remove: [/a]}
+    request_headers: {set: {X-A: "${VALUE}", Authorization: CANARY}}
+    request_query: {set: {api_key: CANARY}}
+"""
+    sections = explain("GET", "/", settings=settings)
+    assert "X-User: <X-User>" in sections["Request to upstream a"]
+    assert "CANARY" not in str(sections)
+    assert upstream.no_pending_connection()
