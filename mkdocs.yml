@@ -67,6 +67,10 @@ nav:
   - Gateway:
       - gateway/index.md
       - Tutorial: gateway/tutorial.md
+      - Migration:
+          - gateway/migration/nginx.md
+          - gateway/migration/kong.md
+          - gateway/migration/traefik.md
       - How-to guides:
           - gateway/listeners.md
           - gateway/tls.md
@@ -87,6 +91,7 @@ nav:
           - gateway/json-transforms.md
           - gateway/hooks.md
           - gateway/redis.md
+          - gateway/explain.md
           - gateway/reload.md
           - gateway/admin.md
           - gateway/monitoring.md

@@ -20,6 +20,7 @@ def examples() -> list[pytest.param]:
         pytest.param(document, text, id=f"{document.parent.name}/{document.name}-{number}")
         for document in DOCUMENTS
         if document != ROOT / "README.md"  # It configures several services; test_readme.py starts each of them.
+        and document.parent.name != "migration"  # tests/gateway/integration/migration runs these.
         for number, text in enumerate(
             re.findall(r"^```yaml\n(.*?)^```", document.read_text(), re.DOTALL | re.MULTILINE)
         )

@@ -17,6 +17,7 @@ events {{}}
 http {{
     client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
     access_log off;
+    {http}
     server {{ listen 127.0.0.1:{port}; {server} }}
 }}
 """
@@ -34,10 +35,10 @@ class Nginx:
 
 
 @contextlib.contextmanager
-def running_nginx(directory: Path, server: str) -> Iterator[Nginx]:
-    """Run nginx with the directives `server` in its only server block."""
+def running_nginx(directory: Path, server: str, http: str = "") -> Iterator[Nginx]:
+    """Run nginx with the directives `server` in a server block, and `http` beside that block."""
     [port] = free_ports(1)
-    (directory / "nginx.conf").write_text(CONFIG.format(port=port, server=server))
+    (directory / "nginx.conf").write_text(CONFIG.format(port=port, server=server, http=http))
     with subprocess.Popen(["nginx", "-p", directory, "-c", "nginx.conf", "-e", "stderr"]) as process:
         try:
             eventually((directory / "nginx.pid").exists)
