@@ -32,7 +32,8 @@ def test_docs_contain_yaml_examples() -> None:
 
 
 def write_files(directory: Path, text: str) -> None:
-    """Create the .pem, .key and .secret files that an example refers to."""
+    """Create the htpasswd, .pem, .key and .secret files that an example refers to."""
+    (directory / "htpasswd").touch()
     for name in re.findall(r"[\w-]+\.secret\b", text):
         (directory / name).write_text("open sesame " * 3)
     for stem in set(re.findall(r"([\w-]+)\.(?:pem|key)\b", text)):
