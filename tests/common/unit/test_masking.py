@@ -159,8 +159,10 @@ def test_every_setting_that_names_a_file_needs_the_admin_token_to_be_changed() -
         and re.search(r"(?i)\b(file|PEM|directory|folder|environment|module)\b", field.get("description", ""))
         and not PRIVILEGED_KEY.fullmatch(name)
     }
-    # The two logs have rules of their own.
-    assert unprotected == {"path", "audit_log", "content_type"}
+    with_their_own_rules = {"path", "audit_log"}
+    inside_static = {"index", "fallback"}
+    not_files = {"content_type", "directory_url", "memory_bytes", "total_memory_bytes", "users"}
+    assert unprotected == with_their_own_rules | inside_static | not_files
 
 
 def test_admin_port_without_credentials_serves_only_monitoring_if_the_data_port_requires_auth() -> None:
