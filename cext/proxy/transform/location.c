@@ -36,7 +36,7 @@ static bool names_upstream(const fc_exchange *ex, url_parts url)
     if (https && !route->location.upstream_tls && !exchange_is_https(ex->req))
         return false;
     if (route->host_mode == FC_HOST_LITERAL && is_same_authority(url.authority, route->host, https))
-        return true;
+        return !is_same_authority(url.authority, public_url(ex->req).authority, https); /* It may be public already. */
     for (uint32_t i = 0; i < route->upstream->endpoints_len; i++) {
         const fc_endpoint_spec *target = &route->upstream->endpoints[i]->spec;
         if (target->addr.ss_family == AF_UNIX && route->host_mode != FC_HOST_UPSTREAM)

@@ -98,6 +98,11 @@ def test_only_urls_of_the_upstream_are_rewritten(
     assert gateway.request(request)[name] == expected
 
 
+def test_public_url_is_unchanged_if_the_route_sends_the_public_host(gateway: Gateway) -> None:
+    url = "http://app.internal/named/login"
+    assert gateway.request(get("/named/own", "Host: app.internal", f"X-Reply: Location: {url}"))["location"] == url
+
+
 def test_cache_hits_get_the_origin_of_their_own_client(gateway: Gateway) -> None:
     forwarded = ("X-Forwarded-Host: b.test", "X-Forwarded-Proto: https")
     clients = [
