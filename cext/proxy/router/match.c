@@ -588,8 +588,8 @@ bool fc_router_grants_access(const fc_router *r, const fc_router_request *q, uin
     if (result != FC_ROUTER_FOUND)
         return result == FC_ROUTER_NONE || result == FC_ROUTER_METHOD;
     const rule *other = r->rules[match.rank];
-    return has_guards_of(&r->entries[rank],
-                         &(entry){.guards = other->access_guards, .guards_len = other->access_guards_len});
+    return rank < match.rank || has_guards_of(&r->entries[rank], &(entry){.guards = other->access_guards,
+                                                                          .guards_len = other->access_guards_len});
 }
 
 bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,

@@ -63,15 +63,6 @@ static void on_prefetched(fc_exchange *ex, int result)
     exchange_static_drain(ex);
 }
 
-/* Return whether the file was overwritten or truncated. One that has grown is taken to be appended to, like a log. */
-static bool is_overwritten(const static_handle *handle)
-{
-    struct stat now;
-    if (fstat(handle->fd, &now) < 0 || now.st_size < handle->stat.st_size)
-        return true;
-    return now.st_size == handle->stat.st_size && static_time_ns(now.st_mtim) != static_time_ns(handle->stat.st_mtim);
-}
-
 static int copy_piece(fc_exchange *ex, size_t n)
 {
     const static_transfer *t = ex->transfer;
@@ -79,7 +70,7 @@ static int copy_piece(fc_exchange *ex, size_t n)
     if (!buf)
         return -ENOMEM;
     ssize_t got = pread(t->file->handle.fd, buf->data, n, (off_t)t->at);
-    int rc = got < 0 ? -errno : (size_t)got < n || is_overwritten(&t->file->handle) ? -ESTALE : 0;
+    int rc = got < 0 ? -errno : (size_t)got < n || static_is_overwritten(&t->file->handle) ? -ESTALE : 0;
     if (rc == 0)
         rc = ex->encoder ? exchange_encode(ex, buf->data, n, FC_ENCODE_MORE) : fc_http_send(ex->req, buf, buf->data, n);
     fc_buf_unref(buf);
@@ -97,7 +88,7 @@ static int send_piece(fc_exchange *ex)
         rc = exchange_encode(ex, handle->content + t->at, n, FC_ENCODE_MORE);
     else if (ex->encoder || ex->req->conn->conn.transport)
         rc = copy_piece(ex, n = smaller(n, FC_BUF_LARGE));
-    else if (t->at && is_overwritten(handle))
+    else if (t->at && static_is_overwritten(handle))
         rc = -ESTALE;
     else
         rc = fc_http_send_shared_file(ex->req, t->file->mem, handle->fd, (off_t)t->at, n);

@@ -95,12 +95,11 @@ static int load(static_handle *handle, bool may_block)
     if (!S_ISREG(handle->stat.st_mode))
         return S_ISDIR(handle->stat.st_mode) ? -EISDIR : -ENOENT;
     size_t size = (size_t)handle->stat.st_size;
-    if (size > STATIC_INLINE_MAX)
-        return 0;
-    if (!(handle->content = malloc(size + 1)))
+    if (size <= STATIC_INLINE_MAX && !(handle->content = malloc(size + 1)))
         return -ENOMEM;
-    int got = read_at(handle->fd, handle->content, size, 0, may_block);
-    return got < 0 ? got : (size_t)got < size ? -EAGAIN : 0;
+    size_t n = handle->content ? size : sizeof handle->tail;
+    int got = read_at(handle->fd, handle->content ? handle->content : handle->tail, n, size - n, may_block);
+    return got < 0 ? got : (size_t)got < n ? -EAGAIN : 0;
 }
 
 int static_open(const char *root, const char *path, bool may_block, static_handle *out)
@@ -124,6 +123,19 @@ void static_close(static_handle *handle)
     free(handle->content);
     handle->fd = -1;
     handle->content = NULL;
+}
+
+bool static_is_overwritten(const static_handle *handle)
+{
+    struct stat now;
+    if (fstat(handle->fd, &now) < 0 || now.st_size < handle->stat.st_size)
+        return true;
+    if (now.st_size == handle->stat.st_size)
+        return static_time_ns(now.st_mtim) != static_time_ns(handle->stat.st_mtim);
+    /* These bytes are in the page cache, because the file has just been written there. */
+    char tail[sizeof handle->tail];
+    return read_at(handle->fd, tail, sizeof tail, (uint64_t)handle->stat.st_size - sizeof tail, true) != sizeof tail ||
+           memcmp(tail, handle->tail, sizeof tail) != 0;
 }
 
 /* mincore and cachestat would be exact, but they only report on files that the process owns or may write. */

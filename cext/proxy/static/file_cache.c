@@ -3,6 +3,7 @@
  * Each hit is checked with fstat, which reveals at once that the file was edited, replaced or deleted. It does not
  * reveal a change of a directory or symbolic link on the path, so the path is resolved again after VALID_MS. */
 #include <stdlib.h>
+#include <time.h>
 
 #include "fc/ds/list.h"
 #include "fc/net/accept.h"
@@ -162,7 +163,9 @@ static static_file *insert(static_cache *cache, fc_slice key, const struct stat 
     static_file *file = (static_file *)(void *)mem->data, **bucket = bucket_of(cache, key);
     *file = (static_file){.mem = mem, .handle = {.fd = -1, .stat = *stat}, .key_len = key.n};
     memcpy(file->key, key.p, key.n);
-    fc_date_format(stat->st_mtime, file->modified);
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now); /* Last-Modified must not be in the future (RFC 9110 8.8.2.1). */
+    fc_date_format(stat->st_mtime < now.tv_sec ? stat->st_mtime : now.tv_sec, file->modified);
     FC_LIST_PUSH(bucket, file);
     cache->open++;
     schedule_sweep(cache);
@@ -182,6 +185,7 @@ static_file *static_cache_add(const fc_http_req *req, fc_slice key, static_handl
     if (!file && cache && (handle->content || may_hold_descriptor(cache, req)) &&
         (file = insert(cache, key, &handle->stat))) {
         file->handle.fd = handle->fd;
+        memcpy(file->handle.tail, handle->tail, sizeof handle->tail);
         handle->fd = -1;
     }
     if (file) {

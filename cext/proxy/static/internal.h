@@ -17,6 +17,7 @@ typedef struct static_handle {
     int fd;
     struct stat stat;
     char *content; /* The whole file if it has at most STATIC_INLINE_MAX bytes, and otherwise NULL. */
+    char tail[32]; /* The last bytes of a larger file. */
 } static_handle;
 
 /* Open the regular file `path` without leaving the directory `root`, or anywhere if `root` is empty. Returns 0,
@@ -24,6 +25,9 @@ typedef struct static_handle {
  * -EAGAIN. */
 int static_open(const char *root, const char *path, bool may_block, static_handle *out);
 void static_close(static_handle *handle);
+/* Return whether a file without `content` was overwritten or truncated since it was opened. One that has grown and kept
+ * its former last bytes is taken to be appended to, like a log. */
+bool static_is_overwritten(const static_handle *handle);
 /* Return whether samples of the byte range are in the page cache. False also means that the file system cannot tell. */
 bool static_is_resident(int fd, uint64_t from, uint64_t to);
 /* Block until the byte range is in the page cache. Returns 0 or -errno. */
@@ -76,6 +80,7 @@ typedef struct static_transfer {
     fc_slice type;
     fc_coding coding; /* The coding of the precompressed file that is being opened or sent. */
     uint32_t tried_codings;
+    uint32_t rank; /* The router's rank of the request's route. */
     bool may_redirect, is_fallback;
     uint64_t at, end; /* The bytes that remain to be sent. */
     static_window resident;

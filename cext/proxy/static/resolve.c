@@ -41,17 +41,19 @@ static void put_encoded_path(fc_text *out, fc_slice path)
             percent_put_escape(out, (unsigned char)path.p[i]);
 }
 
-/* Return whether the decoded `path` followed by `name` belongs to a route with an access check that the route of this
- * request, which has `rank`, lacks. This overwrites the router's scratch memory. */
-static bool is_protected(fc_exchange *ex, uint32_t rank, fc_slice path, fc_slice name)
+/* Return whether the URL of the file `name` belongs to a route with an access check that the route of this request
+ * lacks. This overwrites the router's scratch memory. */
+static bool is_protected(fc_exchange *ex, fc_slice name)
 {
     char buffer[3 * PATH_MAX];
     fc_text url = fc_text_at(buffer, sizeof buffer);
-    put_encoded_path(&url, path);
+    put_encoded_path(&url, ex->route->files->prefix);
+    FC_TEXT_LIT(&url, "/");
     put_encoded_path(&url, name);
     fc_router_request q = exchange_router_request(ex);
     q.path = (fc_slice){buffer, fc_text_len(&url)};
-    return url.overflow || !fc_router_grants_access(ex->table->router, &q, rank, proxy_of(ex->req)->scratch);
+    return url.overflow ||
+           !fc_router_grants_access(ex->table->router, &q, ex->transfer->rank, proxy_of(ex->req)->scratch);
 }
 
 static bool has_coding_suffix(fc_slice path)
@@ -60,6 +62,21 @@ static bool has_coding_suffix(fc_slice path)
         if (fc_slice_is_nocase((fc_slice){path.p + path.n - SUFFIX_LEN, SUFFIX_LEN}, suffixes[coding]))
             return true;
     return false;
+}
+
+/* Return whether `name` has the content of a protected URL: a precompressed file has that of its original, and an index
+ * that of its directory. */
+static bool has_protected_alias(fc_exchange *ex, fc_slice name)
+{
+    if (has_coding_suffix(name)) {
+        name.n -= SUFFIX_LEN;
+        if (is_protected(ex, name))
+            return true;
+    }
+    const char *slash = memrchr(name.p, '/', name.n);
+    fc_slice directory = {name.p, slash ? (size_t)(slash + 1 - name.p) : 0};
+    return fc_slice_equal((fc_slice){name.p + directory.n, name.n - directory.n}, ex->route->files->index) &&
+           is_protected(ex, directory);
 }
 
 /* Set the transfer's path from the canonical form of the request's path, which is the one that routes match. Returns
@@ -79,14 +96,12 @@ static bool map_path(fc_exchange *ex, const fc_router_match *match)
     if (prefix < url.n && is_hidden(name, files->dotfiles))
         return false;
     fc_text_slice(&t->path, name);
-    /* An index or a precompressed file has the content of another URL, so it needs that URL's access checks. */
     if (url.p[url.n - 1] == '/') {
         fc_text_slice(&t->path, files->index);
-        return files->index.n && !is_protected(ex, match->rank, url, files->index);
+        return files->index.n && !is_protected(ex, path_of(t));
     }
     t->may_redirect = files->index.n && !has_upstream(ex->route);
-    return !has_coding_suffix(url) ||
-           !is_protected(ex, match->rank, (fc_slice){url.p, url.n - SUFFIX_LEN}, (fc_slice){0});
+    return !has_protected_alias(ex, name);
 }
 
 static fc_slice media_type_of(const fc_static_files *files, fc_slice path)
@@ -140,7 +155,7 @@ static void on_missing(fc_exchange *ex)
     if (has_upstream(ex->route)) {
         exchange_static_end(ex);
         exchange_resume_upstream(ex);
-    } else if (fallback.n && !t->is_fallback) {
+    } else if (fallback.n && !t->is_fallback && !is_protected(ex, fallback)) {
         t->is_fallback = true;
         t->may_redirect = false;
         t->path.p = fc_slice_write(t->path.start, fallback);
@@ -235,6 +250,7 @@ void exchange_serve_static(fc_exchange *ex, const fc_router_match *match)
         static_fail(ex, -ENOMEM);
     } else {
         ex->state = EX_ROUTE;
+        ex->transfer->rank = match->rank;
         fc_text_slice(&ex->transfer->path, files->file);
         if (files->file.n || map_path(ex, match))
             open_file(ex);

@@ -248,8 +248,8 @@ void fc_router_scratch_free(fc_router_scratch *s);
 fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
                                 fc_router_scratch *s);
 
-/* Return whether the route of `rank` has all access checks of the route that `q` matches, if any. Like fc_router_find,
- * this overwrites the scratch space. */
+/* Return whether the route of `rank` precedes the route that `q` matches, if any, or has all of its access checks. Like
+ * fc_router_find, this overwrites the scratch space. */
 bool fc_router_grants_access(const fc_router *r, const fc_router_request *q, uint32_t rank, fc_router_scratch *s);
 
 /* Return whether the rewritten path in q->path is safe to forward. `match` is the result of routing the original

@@ -7,7 +7,9 @@ import itertools
 import os
 import random
 import subprocess
+import time
 from collections.abc import Callable, Iterator
+from email.utils import parsedate_to_datetime
 from pathlib import Path
 
 import pytest
@@ -32,6 +34,8 @@ FILES = {
     },
     **dict.fromkeys((".env", "sub/.git/a", "private/a", "report", "report.gz", "staff/index.html", "../out"), SECRET),
     "\\evil.test/index.html": b"",
+    "members/index.html": b"welcome",
+    "sub/index.html.gz": b"gzip",
     "empty": b"",
     "large": LARGE,
     "long.css": TEXT * 200,
@@ -83,6 +87,10 @@ routes:
   - {{path: /, static: {root}}}
   - {{path: /private, static: {root}/private, auth: keys}}
   - {{regex: '/report|/staff/index.html', static: {root}, auth: keys}}
+  - {{regex: '/guarded/(sub/|a.css)', respond: {{status: 403}}}}
+  - {{path: /guarded, static: {{directory: {root}, fallback: /a.css}}}}
+  - {{path: /members, static: {root}, auth: keys}}
+  - {{exact: /members/, static: {{directory: {root}}}}}
   - {{path: /alias, static: {{directory: {root}, precompressed: true}}}}
   - {{path: /spa, static: {{directory: {root}, fallback: /index.html, cache_control: immutable}}}}
   - {{path: /current, static: {root.parent}/current}}
@@ -147,6 +155,22 @@ def test_no_spelling_reaches_a_hidden_or_protected_file(gateway: Gateway, root: 
             assert client.read_response().status in (400, 401, 404), path
     for path in ("/private/a", "/report", "/staff/index.html"):
         assert gateway.request(get(path, "X-Key: letmein")).body == SECRET
+
+
+@pytest.mark.parametrize("name", ["sub/index.html", "sub/index.html.gz", "missing"])
+def test_index_or_fallback_does_not_reveal_a_protected_url(gateway: Gateway, name: str) -> None:
+    assert gateway.request(get(f"/guarded/{name}")).status == 404
+    assert gateway.request(get("/guarded/index.html")).status == 200
+
+
+def test_open_route_serves_its_index_inside_a_protected_prefix(gateway: Gateway) -> None:
+    assert gateway.request(get("/members/")).body == b"welcome"
+
+
+def test_last_modified_is_never_in_the_future(gateway: Gateway, root: Path) -> None:
+    (root / "future").touch()
+    os.utime(root / "future", (0, 2**32))
+    assert parsedate_to_datetime(gateway.request(get("/future"))["last-modified"] or "").timestamp() <= time.time()
 
 
 def test_directory_redirect_cannot_name_another_host(gateway: Gateway) -> None:
@@ -240,7 +264,7 @@ def test_swapped_root_link_is_followed(gateway: Gateway, root: Path) -> None:
     eventually(lambda: gateway.request(get("/current/")).body == b"sub/index.html")
 
 
-@pytest.mark.parametrize("change", ["truncate", "overwrite", "append", "delete"])
+@pytest.mark.parametrize("change", ["truncate", "overwrite", "lengthen", "append", "delete"])
 def test_download_of_a_changing_file_is_correct_or_aborted(gateway: Gateway, root: Path, change: str) -> None:
     size = 24 << 20
     with (root / change).open("wb", buffering=0) as file, gateway.connect(receive_buffer=65536) as client:
@@ -252,6 +276,8 @@ def test_download_of_a_changing_file_is_correct_or_aborted(gateway: Gateway, roo
             (root / change).unlink()
         elif change == "truncate":
             file.truncate(1000)
+        elif change == "lengthen":
+            os.pwrite(file.fileno(), b"xx", size - 1)
         else:
             os.pwrite(file.fileno(), b"x", size - (change == "overwrite"))
         if change in ("append", "delete"):
