@@ -7,6 +7,7 @@ import os
 import pwd
 import signal
 import ssl
+import subprocess
 import sys
 import tempfile
 import urllib.error
@@ -84,6 +85,12 @@ def put(gateway: Gateway, settings: str, query: str = "?save=false") -> int:
         response = error
     with response:
         return int(response.status)
+
+
+def test_explain_opens_static_files_as_the_user(home: Path) -> None:
+    (home / "g.yaml").write_text("user: nobody\nroutes: [{path: /, static: private}]\n")
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "explain", "-cg.yaml", "GET", "/secret"]
+    assert b"HTTP/1.1 403" in subprocess.check_output(command, cwd=home, preexec_fn=prepare_master, timeout=SECONDS)
 
 
 def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Path) -> None:

@@ -97,6 +97,28 @@ def test_port_selects_the_listener(explain, tmp_path):
     assert explain("GET", "/", settings=settings)["Routes not selected"] == ["#0: does not match listeners [ops]"]
 
 
+def test_listener_behind_tls_makes_the_scheme_https(explain):
+    settings = "listen: [{address: ':80', behind_tls: true}]\nhttps_redirect: true" + ROUTES
+    assert "X-Forwarded-Proto: https" in explain("GET", "/api/7", settings=settings)["Request to upstream app"]
+
+
+def test_acme_challenge_is_answered_before_routing(explain, tmp_path):
+    acme = f"{{domains: [a.test], email: a@a.test, agree_to_terms: true, storage: {tmp_path}/acme}}"
+    settings = f"tls: {{listen: [':443'], acme: {acme}}}" + ROUTES
+    sections = explain("GET", "http://a.test/.well-known/acme-challenge/abc", settings=settings)
+    assert sections["Response"][0] == "HTTP/1.1 200 OK"
+    assert "Routes not selected" not in sections
+
+
+def test_zone_of_the_client_address_is_ignored(explain):
+    assert "X-Forwarded-For: fe80::1" in explain("GET", "/api/7", "--client", "fe80::1%eth0")["Request to upstream app"]
+
+
+def test_header_of_only_placeholders_is_not_masked(explain):
+    settings = ROUTES.replace('X-Tenant: "t-', 'X-Author: "')
+    assert "X-Author: 7" in explain("GET", "/api/7", settings=settings)["Request to upstream app"]
+
+
 def test_no_server_is_contacted_and_no_secret_is_printed(explain, upstream, monkeypatch):
     monkeypatch.setenv("VALUE", "CANARY")
     settings = """

@@ -11,7 +11,10 @@ from fastcore_services.cli.commands.common import command, flags, parse_argument
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.base import field_token, split_url
 from fastcore_services.common.runtime.exits import OK, USAGE, CommandError
+from fastcore_services.common.runtime.privileges import acting_as
 from fastcore_services.gateway.config import checked
+from fastcore_services.gateway.config.listeners import Listener
+from fastcore_services.gateway.config.loader import worker_account
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.serving import CONFIG_VARIABLE
 
@@ -72,8 +75,10 @@ def run(arguments: argparse.Namespace) -> int:
         print(f"warning: {warning}", file=sys.stderr)
     url = arguments.url
     listener = _listener(loaded.settings, url, arguments.listener)
-    request = Request(_head(arguments.method, url, arguments.header), arguments.client, url.scheme == "https", listener)
-    print(*explain(loaded, request), sep="\n")
+    https = url.scheme == "https" or _serves_https(loaded.settings, listener)
+    request = Request(_head(arguments.method, url, arguments.header), arguments.client, https, listener.name)
+    with acting_as(worker_account(file)):  # Static files must be readable by the workers.
+        print(*explain(loaded, request), sep="\n")
     return OK
 
 
@@ -83,7 +88,7 @@ def _url(text: str) -> SplitResult:
     if url.scheme not in ("http", "https") or not url.hostname or "@" in url.netloc or not query.isprintable():
         raise ValueError("the URL must have the form http://HOST/PATH, https://HOST/PATH or /PATH")
     host, colon, port = url.netloc.partition(":")
-    return url._replace(netloc=host.encode("idna").decode() + colon + port, query=query)
+    return url._replace(netloc=host.encode("idna").decode() + colon + port, query=query.replace(" ", "%20"))
 
 
 def _header(line: str) -> str:
@@ -103,17 +108,21 @@ def _head(method: str, url: SplitResult, headers: list[str]) -> bytes:
     return head
 
 
-def _listener(settings: Gateway, url: SplitResult, name: str | None) -> str | None:
-    """Return `name`, or else the name of the listener that best fits the URL's port, scheme and host."""
-    listeners, https = (*settings.listen, *settings.tls.listen), url.scheme == "https"
-    if name is not None and all(listener.name != name for listener in listeners):
+def _listener(settings: Gateway, url: SplitResult, name: str | None) -> Listener:
+    """Return the listener that best fits the URL's port, scheme and host, among those named `name` if it is given."""
+    listeners = [one for one in (*settings.listen, *settings.tls.listen) if name in (None, one.name)]
+    if not listeners:
         raise CommandError(f"--listener: the configuration has no listener named {name!r}", USAGE)
-    best = max(
+    https = url.scheme == "https"
+    return max(
         listeners,
         key=lambda one: (
             one.address.port == (url.port or (443 if https else 80)),
-            https == (one.behind_tls or one in settings.tls.listen),
+            https == _serves_https(settings, one),
             one.address.host == url.hostname,
         ),
     )
-    return name or best.name
+
+
+def _serves_https(settings: Gateway, listener: Listener) -> bool:
+    return listener.behind_tls or listener in settings.tls.listen

@@ -76,7 +76,7 @@ def _escape_inserted_braces(value: Any) -> Any:
     return value.template if isinstance(value, Expanded) else value
 
 
-def _mask_literals(value: str) -> str:
+def mask_literals(value: str) -> str:
     """Return a header or query template for display, or a mask if it contains literal text, which may be a secret."""
     return masking.MASK if any(part.kind == "literal" and part.text for part in parse_template(value)) else value
 
@@ -96,7 +96,7 @@ def _origin(value: str) -> str:
 
 
 Template = Annotated[str, Field(max_length=4096), BeforeValidator(_escape_inserted_braces), AfterValidator(_template)]
-SecretTemplate = Annotated[Template, masking.masked_by(_mask_literals)]
+SecretTemplate = Annotated[Template, masking.masked_by(mask_literals)]
 HeaderName = Annotated[FieldToken, AfterValidator(_changeable)]
 ParameterName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.~\[\]-]{1,64}$")]
 Origin = Annotated[str, AfterValidator(_origin)]

@@ -11,7 +11,7 @@ import tempfile
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 
 from fastcore import proxy as engine
@@ -28,6 +28,7 @@ from fastcore_services.gateway.reload.compiled import no_yield
 
 TIMEOUT_SECONDS = 20.0
 ROUTE_ID_BYTES = 16
+PROBE_STATUS = 202  # A status that the engine never generates itself.
 USER_ID = b"<hash of claims>"  # The engine requires 16 bytes.
 
 
@@ -72,6 +73,8 @@ class DryRun(contextlib.ExitStack):
         self._proxy.use_cache(responses, record_keys=True)
         self._authenticator = engine.Authenticator(self._reactor, credentials, credentials, lambda: None)
         self._proxy.use_auth(self._authenticator)
+        if settings.tls.acme:
+            self._proxy.serve_acme_challenges(settings.tls.acme.domains, "<thumbprint>")
         self._backend = self._listen("upstream")
         self._upstreams: dict[str, engine.Upstream] = {}
         self._proxy.listen(self._listen("gateway"), name=request.listener, https=request.https, proxy_protocol=True)
@@ -94,9 +97,9 @@ class DryRun(contextlib.ExitStack):
     def matches(self, route: Route) -> bool:
         """Return whether the request would match `route` if that were the only one."""
         alone = {"routes": (route,), "https_redirect": None, "ip_filter": None, "default_rate_limits": ()}
-        probe = engine.Route(name="probe", upstream=None, fixed=engine.FixedResponse(200))
+        probe = engine.Route(name="probe", upstream=None, fixed=engine.FixedResponse(PROBE_STATUS))
         self._set_routes(self._settings.model_copy(update=alone), [probe])
-        return self._send().startswith(b"HTTP/1.1 200")
+        return self._send().startswith(b"HTTP/1.1 %d" % PROBE_STATUS)
 
     def _set_routes(self, settings: Gateway, routes: Sequence[engine.Route]) -> None:
         self._proxy.set_routes(router_of(settings, no_yield).build(), routes, **table_options(settings))
@@ -132,7 +135,7 @@ class DryRun(contextlib.ExitStack):
 
     def _send(self) -> bytes:
         """Send the request, and return the start of the forwarded request or else of the response."""
-        address = self._request.client
+        address = ip_address(self._request.client.packed)  # The PROXY protocol has no IPv6 zones.
         with contextlib.ExitStack() as sockets:
             source = client = sockets.enter_context(socket.socket(socket.AF_UNIX))
             client.connect(str(self._directory / "gateway"))

@@ -11,7 +11,7 @@ from fastcore_services.common.config.loader import Loaded
 from fastcore_services.common.config.references import Expanded
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import route_name
-from fastcore_services.gateway.config.transforms import Respond
+from fastcore_services.gateway.config.transforms import Respond, mask_literals
 from fastcore_services.gateway.data.routing import WITHOUT_HOOKS, limits_of
 from fastcore_services.gateway.explain.dry_run import DryRun, Outcome, Request
 
@@ -72,7 +72,8 @@ def _mask_secrets(route: Route, raw: dict[str, Any]) -> Route:
         for action in ("set", "add", "default"):
             for name, value in (raw.get(key) or {}).get(action, {}).items():
                 if isinstance(value, Expanded) or _SECRET_NAME.search(name):
-                    getattr(getattr(route, key), action)[name] = masking.MASK
+                    templates = getattr(getattr(route, key), action)
+                    templates[name] = mask_literals(templates[name])
     return route
 
 
@@ -84,7 +85,7 @@ def _other_routes(dry_run: DryRun, routes: tuple[Route, ...], selected: int | No
         return dry_run.matches(Route(respond=Respond()).model_copy(update=fields))
 
     if not holds("path", "/"):
-        return  # The request is rejected before routing, and the response says why.
+        return  # The request is answered before routing.
     for index, route in enumerate(routes):
         failed = [key for key in CONDITIONS if (value := getattr(route, key)) and not holds(key, value)]
         if index == selected or (selected is not None and index > selected and failed and failed[0] in PATH_KEYS):
@@ -97,7 +98,10 @@ def _other_routes(dry_run: DryRun, routes: tuple[Route, ...], selected: int | No
         elif route.priority < routes[selected].priority:
             yield index, "matches, but has a lower priority"
         else:
-            yield index, "matches, but has lower precedence (host, then exact, template, regex, longest prefix)"
+            yield (
+                index,
+                "matches, but has lower precedence (by host, kind of path, prefix length, number of conditions)",
+            )
 
 
 def _policies(settings: Gateway, route: Route | None) -> Iterator[str]:
@@ -158,6 +162,8 @@ def _notes(settings: Gateway, route: Route, outcome: Outcome) -> Iterator[str]:
         yield "Rate limits are assumed to admit the request."
     if any(getattr(route, key) for key in WITHOUT_HOOKS):
         yield "Hooks and JSON transforms were not run. They can change or reject the request, and extend its cache key."
+    if outcome.upstream and b"\r\nTransfer-Encoding: chunked\r\n" in outcome.message:
+        yield "With request buffering, Content-Length replaces Transfer-Encoding."
     if route.split:
         yield "The traffic split can select another upstream for other requests."
     if outcome.upstream and settings.upstreams[outcome.upstream].http2:
