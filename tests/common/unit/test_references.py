@@ -32,6 +32,7 @@ def test_every_service_expands_variables_and_files(service, tmp_path):
         ("a${UNSET:-}", "a"),
         ("${DIGITS:-a}", "007"),
         ("$${DIGITS}", "${DIGITS}"),
+        ("$${file.name}", "${file.name}"),
         ("$2y$05$$x$", "$2y$05$$x$"),
         ("${HOSTILE}", "'\nworkers: 9 # ${file:/etc/passwd}"),
     ],
@@ -53,6 +54,10 @@ def test_value_takes_the_type_of_its_setting():
     assert (settings.workers, settings.server_name, settings.routes[0].redirect.status) == (3, "true", 307)
     assert settings.compress == load("compress: true").compress
     assert len(settings.trusted_proxies) == 2
+
+
+def test_variable_can_disable_the_index_file():
+    assert not load("routes: [{path: /, static: {directory: /, index: '${A}'}}]", A="false").routes[0].static.index
 
 
 def test_braces_in_an_inserted_value_are_not_placeholders():

@@ -15,7 +15,7 @@ from fastcore_services.common.config.yaml_source import Bounds, Path
 _REFERENCE = re.compile(
     r"\$\$\{|\$\{(?:(?P<name>[A-Za-z_]\w*)(?::-(?P<default>[^{}]*))?\}|file:(?P<file>[^{}]+)\})?", re.ASCII
 )
-_FORMER_SYNTAX = re.compile(r"(?<!\{)\{(env|file)\.[^{}]+\}")
+_FORMER_SYNTAX = re.compile(r"(?<![{$])\{(env|file)\.[^{}]+\}")
 
 
 class Expanded(str):

@@ -74,7 +74,9 @@ class Static(Section):
     """The directory to serve. The route's `path` is removed from the request's path, as with nginx's `alias`."""
     file: LocalPath | None = None
     """A single file to serve for every request of the route, as an alternative to `directory`."""
-    index: Annotated[FileName, BeforeValidator(lambda value: "" if value is False else value)] = "index.html"
+    index: Annotated[FileName, BeforeValidator(lambda value: "" if str(value).lower() == "false" else value)] = (
+        "index.html"
+    )
     """The file for paths that end with a slash. `false` disables it, and the redirect that adds the slash."""
     fallback: InnerPath | None = None
     """A file in `directory` to serve in place of missing files, for single-page applications. It is sent with
