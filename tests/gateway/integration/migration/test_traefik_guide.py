@@ -35,8 +35,8 @@ def test_each_router_and_middleware_has_a_working_equivalent(start_guide, make_u
     with contextlib.closing(Pebble(tmp_path)) as pebble:
         test_ca = f"directory_url: '{pebble.url}', ca_file: {pebble.ca_file}, retry_interval: 1s"
         replacements = {
-            '":80"': f'"127.0.0.1:{pebble.http_port}"',
-            '":443"': f'"127.0.0.1:{https}"',
+            '"[::]:80"': f'"127.0.0.1:{pebble.http_port}"',
+            '"[::]:443"': f'"127.0.0.1:{https}"',
             ":9000": f":{internal}",
             "storage: acme}": f"storage: acme, {test_ca}}}",
             **{host: f"127.0.0.1:{make_upstream().serve(handler).port}" for host, handler in handlers.items()},
@@ -68,3 +68,4 @@ def test_each_router_and_middleware_has_a_working_equivalent(start_guide, make_u
     assert send(internal, "/", host="ops").status == 401
     assert send(internal, "/", password, host="ops", source="127.0.0.2").status == 403
     assert send(https, "/", password, host="ops").status == 404
+    assert send(internal, "/api", password).body == b"ops /api None"

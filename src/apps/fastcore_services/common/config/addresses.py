@@ -17,7 +17,8 @@ def check_addresses(
     addresses = (*listen, *tls)
     for index, (path, address) in enumerate(zip(paths, addresses, strict=True)):
         if any(collide(address, other) for other in addresses[:index]):
-            yield path, f"{address} collides with another listen address"
+            hint = "; [::] accepts IPv4 connections too" if Address("::", address.port) in addresses else ""
+            yield path, f"{address} collides with another listen address{hint}"
         if collide(address, control):
             yield ("control",), f"{control} is also a listen address; the control plane must have its own address"
     if not control.is_loopback and not has_token:

@@ -18,7 +18,7 @@ class Listener(Section):
     """An address of the data plane. A plain address is short for `{address: ADDRESS}`."""
 
     address: SocketAddress
-    """`host:port`, `[ipv6]:port`, `:port` (all interfaces) or `unix:/path`."""
+    """`host:port`, `[ipv6]:port`, `:port` (all IPv4 interfaces), `[::]:port` (IPv4 and IPv6) or `unix:/path`."""
     name: Name | None = None
     """The name that routes match with `listeners`. Several listeners may have the same name."""
     proxy_protocol: bool = False

@@ -464,7 +464,7 @@ class Gateway(ProcessSettings):
     """All settings of `fastcore gateway`."""
 
     listen: Listeners = (Listener(address=Address("127.0.0.1", 8080)),)
-    """Cleartext addresses of the data plane: `host:port`, `[ipv6]:port`, `:port` (all interfaces) or `unix:/path`. Use
+    """Cleartext addresses of the data plane: `host:port`, `[ipv6]:port`, `:port` (all of IPv4) or `unix:/path`. Use
     `[]` to serve only TLS.
     """
     tls: GatewayTls = GatewayTls()
