@@ -23,9 +23,12 @@ seen: list[Message] = []
 
 
 def reply_as_scripted(wire: Wire) -> None:
-    """Respond with the bytes in the request's X-Script header."""
+    """Respond with the bytes in the request's X-Script header, or with 403 if X-Deny has its method and URI."""
     while True:
         seen.append(request := wire.read_request())
+        if request["x-deny"] == f"{request['x-forwarded-method']} {request['x-forwarded-uri']}":
+            wire.send(build_response(status="403 Forbidden"))
+            continue
         wire.send(base64.b64decode(request["x-script"] or "").replace(b"<large>", b"x" * 100_000))
         if request["x-close"]:
             return
@@ -97,6 +100,31 @@ def test_unusual_but_harmless_path_is_forwarded_unchanged(gateway: Gateway, path
     assert echoed(gateway.request(get(path, reply(200)))).target == path
 
 
+@pytest.mark.parametrize(
+    "path", ["a%2f@b", "%2Fa/@b", "a/%40b", "a%252F@b", "a\\@b", "a;x/@b", "a;%2Fx/%40b", "a/@b%0A"]
+)
+def test_other_spelling_of_denied_path_is_denied(gateway: Gateway, path: str) -> None:
+    assert gateway.request(get(f"/{path}?c", reply(200), "X-Deny: GET /a/@b?c")).status == 403
+    assert gateway.request(get(f"/maybe/{path}", reply(401), "X-Deny: GET /maybe/a/@b")).status == 403
+
+
+@pytest.mark.parametrize("name", ["X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override"])
+def test_override_with_denied_method_is_denied(gateway: Gateway, name: str) -> None:
+    for method, status in ("delete", 403), ("PUT", 200), ("DELETE, PUT", 400):
+        assert gateway.request(get("/", reply(200), "X-Deny: DELETE /", f"{name}: {method}")).status == status
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "checks"),
+    [("/A%20%c3%a4/%61@[1]%25?b=%2F", 200, 1), ("/a%2Fb", 200, 2), ("/a%2Fb%5Cc;d/%252Fe%20", 400, 0)],
+)
+def test_number_of_checks_per_request_is_bounded(gateway: Gateway, path: str, status: int, checks: int) -> None:
+    before = len(seen)
+    response = gateway.request(get(path, reply(200, "Set-Cookie: a=1")))
+    assert (response.status, len(seen) - before) == (status, checks)
+    assert response.fields.all("set-cookie") == (["a=1"] if checks else [])
+
+
 def test_identity_headers_come_only_from_service(gateway: Gateway) -> None:
     forged = "X-User: forged", "X-Forwarded-Groups: forged", "X-Mail: forged", "Authorization: own"
     granted = reply(202, "X-User: ann", "X-Email: a@a.test", "Authorization: new", "X-Other: 1")
@@ -128,6 +156,7 @@ def test_401_redirects_to_login_url_with_return_address(gateway: Gateway) -> Non
     response = gateway.request(get("/login/a?b=%20&c", reply(401, "Set-Cookie: a="), "X-Forwarded-Host: evil.test"))
     assert (response.status, response["set-cookie"]) == (302, "a=")
     assert response["location"] == "https://id.test/in?b=2&rd=http%3A%2F%2Fa.test%2Flogin%2Fa%3Fb%3D%2520%26c"
+    assert gateway.request(get("/login/\\a", reply(401)))["location"].endswith("%2F%255Ca")
     assert gateway.request(get("/login", reply(403))).status == 403
     assert gateway.request(get("/login?key=wrong", reply(401))).status == 401
     assert "wrong" not in str(seen[-1])

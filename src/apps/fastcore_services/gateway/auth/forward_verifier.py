@@ -9,9 +9,9 @@ from urllib.parse import quote
 
 from fastcore.hooks import FRAMING, fold_header_name
 from fastcore.proxy import pack_auth_result
-from fastcore.proxy.path import normalise
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.fair_queue import FairQueue
+from fastcore_services.gateway.auth.request_variants import request_variants
 from fastcore_services.gateway.auth.service_client import HeaderList, Response, ServiceClient
 from fastcore_services.gateway.auth.verifiers import DenialError, Identity
 from fastcore_services.gateway.config.auth import Provider
@@ -23,6 +23,7 @@ LOG_INTERVAL_SECONDS = 10.0
 # Headers from which auth services learn about the request. Even a trusted proxy may pass on forged ones.
 _NOT_SENT = re.compile(r"x-forwarded-.*|x-original-.*|forwarded|x-real-ip|accept-encoding|content-encoding")
 _NOT_RELAYED = FRAMING | {"date", "server", "cache-control"}
+_AMBIGUOUS = Response(400, [("Content-Type", "text/plain")], b"The request's path or method override is ambiguous.\n")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +57,7 @@ class ForwardVerifier:
         """
         try:
             request = _parse_request(credential)
-            response = self._client.get(_service_headers(request))
-            if response.status >= 500 or response.status == 304:
-                raise ValueError(f"the response has status {response.status}")
+            response = self._check_variants(request)
             if response.status >= 300:
                 raise DenialError(self._denial(request, response))
             return self._identity(response)
@@ -67,6 +66,21 @@ class ForwardVerifier:
                 self._next_log = time.monotonic() + LOG_INTERVAL_SECONDS
                 log.error("auth provider %s: forward auth failed (%s), so requests receive 503", self._name, error)
             raise CredentialError("unavailable") from None
+
+    def _check_variants(self, request: _Request) -> Response:
+        """Send each variant of `request` to the service. Return the strictest response, with the cookies of all."""
+        path, mark, query = request.target.partition("?")
+        results = []
+        for method, variant in request_variants(request.method, path, request.headers):
+            response = self._client.get(_service_headers(request, method, variant + mark + query))
+            if response.status >= 500 or response.status == 304:
+                raise ValueError(f"the response has status {response.status}")
+            results.append(response)
+        if len(results) == 1:
+            return results[0]
+        strictest = max(results, key=lambda each: (_is_forbidden(each.status), each.status >= 300), default=_AMBIGUOUS)
+        cookies = dict.fromkeys(cookie for each in results for cookie in each.select("Set-Cookie"))
+        return strictest._replace(headers=[*(each for each in strictest.headers if each not in cookies), *cookies])
 
     def _identity(self, response: Response) -> Identity:
         claims = {
@@ -90,8 +104,13 @@ class ForwardVerifier:
             dropped = _NOT_RELAYED | set(re.split(r"[ ,]+", response.joined("Connection").lower()))
             headers = [(name, value) for name, value in response.headers if name.lower() not in dropped]
         head = f"HTTP/1.1 {status} {responses.get(status, '')}\r\nCache-Control: no-store\r\n".encode()
-        reason = "login" if status < 400 or status == 401 else "forbidden"
+        reason = "forbidden" if _is_forbidden(status) else "login"
         return pack_auth_result(reason, status=status, reply=head + _lines(headers), body=body)
+
+
+def _is_forbidden(status: int) -> bool:
+    """Return whether `status` denies a request for another reason than a missing login."""
+    return status >= 400 and status != 401
 
 
 def _parse_request(text: bytes) -> _Request:
@@ -101,20 +120,18 @@ def _parse_request(text: bytes) -> _Request:
     return _Request(client, method, scheme, host, target, [line.partition(": ")[::2] for line in lines])
 
 
-def _service_headers(request: _Request) -> HeaderList:
-    """Return the headers for the auth service. The URL is normalized, so that no spelling evades its rules."""
-    path, mark, query = request.target.partition("?")
-    uri = normalise(path.encode("latin-1"), merge_slashes=True).decode("latin-1") + mark + query
+def _service_headers(request: _Request, method: str, uri: str) -> HeaderList:
+    """Return the headers that describe one variant of `request` to the auth service."""
     host = re.sub(r"\.(?=:|$)", "", request.host)
     return [
         *(header for header in request.headers if not _NOT_SENT.fullmatch(fold_header_name(header[0]))),
-        ("X-Forwarded-Method", request.method),
+        ("X-Forwarded-Method", method),
         ("X-Forwarded-Proto", request.scheme),
         ("X-Forwarded-Host", host),
         ("X-Forwarded-Uri", uri),
         ("X-Forwarded-For", request.client),
         # Services that were written for nginx's auth_request expect these names.
-        ("X-Original-Method", request.method),
+        ("X-Original-Method", method),
         ("X-Original-URI", uri),
         ("X-Original-URL", f"{request.scheme}://{host}{uri}"),
         ("X-Real-IP", request.client),
@@ -123,7 +140,7 @@ def _service_headers(request: _Request) -> HeaderList:
 
 def _login_location(login_url: str, parameter: str, request: _Request) -> str:
     """Append the return address to `login_url`. It is relative if `login_url` is, which needs no allow list."""
-    address = request.target.replace("\\", "%5C")  # Browsers read /\a.test as another host.
+    address = request.target
     if not login_url.startswith("/"):
         # The engine passes X-Forwarded-Host on only from trusted proxies.
         hosts = [value.partition(",")[0] for name, value in request.headers if name.lower() == "x-forwarded-host"]
