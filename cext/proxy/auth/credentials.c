@@ -117,11 +117,20 @@ static bool merge_token(fc_slice value, char buffer[FC_AUTH_CREDENTIAL_MAX], fc_
     return at == value.n && is_token68(*token) && (!earlier.n || fc_slice_equal(earlier, *token));
 }
 
+static bool has_authorization(const fc_http1_head *head)
+{
+    for (uint32_t i = 0; i < head->fields_len; i++)
+        if (head->fields[i].id == FC_FIELD_AUTHORIZATION)
+            return true;
+    return false;
+}
+
 fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
                                  char buffer[2 * FC_AUTH_CREDENTIAL_MAX], fc_slice *token)
 {
     fc_slice value = *token = (fc_slice){NULL, 0};
-    if (fc_auth_find(provider, head, base, token) == FC_AUTH_AMBIGUOUS)
+    fc_auth_found primary = fc_auth_find(provider, head, base, token);
+    if (primary == FC_AUTH_AMBIGUOUS)
         return FC_AUTH_AMBIGUOUS;
     if (provider->query.n) {
         fc_auth_found found = find_in_query(provider->query, fc_slice_at(base, head->query), &value);
@@ -135,5 +144,8 @@ fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http
             (found == FC_AUTH_FOUND && !merge_token(value, buffer + FC_AUTH_CREDENTIAL_MAX, token)))
             return FC_AUTH_AMBIGUOUS;
     }
+    /* The upstream could take an unverified header, such as "Authorization: JWT x", for the verified token. */
+    if (primary == FC_AUTH_ABSENT && token->n && provider->forward && has_authorization(head))
+        return FC_AUTH_AMBIGUOUS;
     return token->n ? FC_AUTH_FOUND : FC_AUTH_ABSENT;
 }

@@ -99,6 +99,9 @@ def test_query_token_is_not_forwarded_logged_or_redirected(gateway: Gateway, nam
         ("/main", ["Cookie: t=@", bearer("x")], 401),
         ("/main", ["Cookie: t=x", bearer("@")], 200),
         ("/kept", ["Cookie: t=x", bearer("@")], 400),
+        ("/kept", ["Cookie: t=@", "Authorization: Bearer\tx"], 400),
+        ("/kept?t=@", ["Authorization: JWT x"], 400),
+        ("/main?t=@", ["Authorization: JWT x"], 200),
         ("/kept?t=@", ["Cookie: t=@", bearer("@")], 200),
     ],
 )
