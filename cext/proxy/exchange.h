@@ -130,8 +130,18 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match);
 bool exchange_finalize_request(fc_exchange *ex);
 void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out);
 void exchange_build_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out);
-/* Return the client's address, using X-Forwarded-For from trusted proxies. */
-fc_addr exchange_client(const fc_http_req *req);
+/* Find the client's address, using X-Forwarded-For from trusted proxies. Returns false if one of them reported a
+ * malformed address. *client is then the address of that proxy. */
+bool exchange_find_client(const fc_http_req *req, fc_addr *client);
+
+/* Return the address that exchange_find_client finds. */
+static inline fc_addr exchange_client(const fc_http_req *req)
+{
+    fc_addr client;
+    exchange_find_client(req, &client);
+    return client;
+}
+
 /* Return whether `address` belongs to a trusted proxy. */
 bool proxy_trusts(const fc_proxy *proxy, const fc_addr *address);
 /* Return whether the client used HTTPS, according to the listener or to X-Forwarded-Proto from a trusted proxy. */

@@ -195,12 +195,12 @@ bool exchange_peer_is_trusted(const fc_http_req *req)
 }
 
 /* X-Forwarded-For grows to the right, so the client is the rightmost address that is not one of our own proxies. */
-fc_addr exchange_client(const fc_http_req *req)
+bool exchange_find_client(const fc_http_req *req, fc_addr *client)
 {
     const fc_proxy *proxy = proxy_of(req);
-    fc_addr client = req->conn->peer;
+    *client = req->conn->peer;
     if (!exchange_peer_is_trusted(req))
-        return client;
+        return true;
     for (uint32_t i = req->head.fields_len; i-- > 0;) {
         const fc_http1_field *f = &req->head.fields[i];
         if (f->id != FC_FIELD_X_FORWARDED_FOR)
@@ -213,14 +213,14 @@ fc_addr exchange_client(const fc_http_req *req)
             fc_slice one = fc_slice_trim((fc_slice){list.p + start, list.n - start});
             fc_addr hop;
             if (!fc_addr_parse(one.p, one.n, &hop))
-                return client;
-            client = hop;
+                return false;
+            *client = hop;
             if (!proxy_trusts(proxy, &hop))
-                return client;
+                return true;
             list.n = start ? start - 1 : 0;
         }
     }
-    return client;
+    return true;
 }
 
 #define ROUTE_KEEPS(route, literal) \

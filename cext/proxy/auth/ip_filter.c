@@ -2,11 +2,15 @@
 #include "proxy/exchange.h"
 
 #define KEY_BYTES 17
+#define UNKNOWN_VERSION 1 /* No list contains a key that starts with this byte. */
 
+/* `client` is NULL if its address is unknown. */
 static bool permits(fc_slice boundaries, const fc_addr *client)
 {
     uint8_t key[KEY_BYTES] = {0};
-    if (client->is_ip) {
+    if (!client) {
+        key[0] = UNKNOWN_VERSION;
+    } else if (client->is_ip) {
         key[0] = client->is_v4 ? 4 : 6;
         memcpy(key + 1, client->ip, sizeof client->ip);
     }
@@ -23,8 +27,9 @@ static bool permits(fc_slice boundaries, const fc_addr *client)
 
 bool exchange_check_address(fc_exchange *ex, fc_slice filter)
 {
-    fc_addr client = exchange_client(ex->req);
-    if (permits(filter, &client))
+    fc_addr client;
+    bool known = exchange_find_client(ex->req, &client);
+    if (permits(filter, &client) && (known || permits(filter, NULL)))
         return true;
     count(proxy_of(ex->req), FC_CELL_IP_DENIED, 1);
     proxy_send_error(ex, PROBLEM_IP_DENIED, "requests from this address are not allowed", NULL);

@@ -46,6 +46,7 @@ routes:
   cache: {{default_ttl: 1h}}
   cors: {{origins: ['https://a.test']}}
 - {{path: /files, static: '{Path(__file__).parent}', ip_filter: {{allow: [10.0.0.1]}}}}
+- {{path: /local, respond: ok, ip_filter: {{allow: [127.0.0.0/8, unix]}}}}
 - {{path: /six, respond: ok, ip_filter: {{allow: ['::/0']}}}}
 - {{path: /unix, respond: ok, ip_filter: {{allow: [unix]}}}}
 - {{path: /long, respond: ok, ip_filter: {{allow: {list(map(str, ALLOW))}, deny: {list(map(str, DENY))}}}}}
@@ -89,6 +90,12 @@ def test_untrusted_peer_cannot_state_its_address(gateway: Gateway) -> None:
         with gateway.connect(source) as client:
             client.send(get("/admin", "X-Forwarded-For: 10.0.0.1"))
             assert client.read_response().status == expected
+
+
+@pytest.mark.parametrize("client", ["unknown", "8.8.8.8,", "8.8.8.8,,127.0.0.1", "2001:db8::1:54321"])
+def test_client_with_malformed_address_is_not_admitted_as_its_proxy(gateway: Gateway, client: str) -> None:
+    assert (status(gateway, "/local", client), status(gateway, "/", client)) == (403, 200)
+    assert gateway.request(get("/local")).status == 200
 
 
 def test_unix_client_matches_only_the_entry_unix(gateway: GatewayWithUnixSocket) -> None:
