@@ -87,13 +87,16 @@ static inline size_t skip_spaces(const parser *p, size_t at, uint32_t leniency)
     return at;
 }
 
+/* Limit for the empty lines before a request. Each one that arrives separately causes all to be parsed again. */
+#define EMPTY_BYTES_MAX 64
+
 static int parse_request_line(parser *p, uint32_t target_bytes_max)
 {
     fc_http1_head *head = p->head;
     size_t at = 0;
     bool lenient = p->rules.flags & FC_HTTP1_LENIENT_REQUEST;
     /* Skip empty lines before the request line (RFC 9112 2.2). */
-    while (at < p->n && (p->buf[at] == '\r' || p->buf[at] == '\n') && (at == 0 || lenient)) {
+    while (at < p->n && (p->buf[at] == '\r' || p->buf[at] == '\n') && (at == 0 || (lenient && at < EMPTY_BYTES_MAX))) {
         int next = lenient && p->buf[at] == '\n' ? (int)at + 1 : line_end(p, at, FC_HTTP1_BAD_METHOD);
         if (next < 0)
             return next;

@@ -28,7 +28,7 @@
 #define FC_HTTP1_LENIENT_MISSING_HOST 0x20u    /* Accept an HTTP/1.1 request whose Host header is missing or empty. */
 /* Accept a status line without a space after the status code, such as "HTTP/1.1 200" (RFC 9112 4). */
 #define FC_HTTP1_LENIENT_NO_REASON_SPACE 0x40u
-/* Accept unambiguous faults in a request: any number of empty lines before the request line, repeated spaces within it,
+/* Accept unambiguous faults in a request: several empty lines before the request line, repeated spaces within it,
  * and unknown expectations. Also accept a head in which every line ends with a bare LF, which disables keep-alive. */
 #define FC_HTTP1_LENIENT_REQUEST 0x80u
 /* Accept unambiguous faults in a response: NO_REASON_SPACE, REPEATED_LENGTH, STATUS and repeated spaces before the

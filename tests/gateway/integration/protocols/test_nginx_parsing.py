@@ -207,3 +207,7 @@ def test_raw_bytes_cannot_bypass_a_route_or_a_limit_or_redirect_to_another_host(
     assert gateway.request(get_raw("/a\\..\\тайна")).status == 400
     assert gateway.request(get_raw("/?" + "я" * 2000)).status == 414
     assert gateway.request(get_raw("/moved/\\evil.test"))["location"] == "/%5Cevil.test"
+
+
+def test_empty_lines_before_request_are_limited(gateway: Gateway) -> None:
+    assert [gateway.request(b"\r\n" * count + get()).status for count in (32, 33)] == [200, 400]
