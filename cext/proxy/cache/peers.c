@@ -72,9 +72,10 @@ bool cached_await_peers(fc_exchange *ex)
     cached_context *use = ex->cache;
     fc_cache_peers *peers = &proxy_of(ex->req)->peers;
     cached_sharing *s = sharing_of(ex);
-    /* The peers have nothing if another request is already fetching the response, or if it is never fresh. */
+    /* The peers have nothing if another request is already fetching the response, or if it is never fresh. If the
+     * entry was made stale before its time, they may still have that same outdated response. */
     if (!s || s->lookups == LOOKUPS_MAX || memcmp(s->key, use->key, sizeof s->key) == 0 ||
-        use->item.state == FC_CACHE_PENDING || (use->found && !use->head.lifetime))
+        use->item.state == FC_CACHE_PENDING || (use->found && (!use->head.lifetime || use->age < use->head.lifetime)))
         return false;
     memcpy(s->key, use->key, sizeof s->key);
     s->lookups++;

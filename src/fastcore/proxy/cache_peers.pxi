@@ -97,7 +97,7 @@ cdef class CachePeers:
         memcpy(&self.proxy.handle.cache_secret, <const char *>key, sizeof(fc_hash_key))
 
     def set_position(self, bytes epoch not None, uint64_t sequence):
-        """Set the latest known position in the shared purge log. `epoch` has 16 bytes."""
+        """Set the position up to which the shared purge log has been applied. `epoch` has 16 bytes."""
         if len(epoch) != sizeof(self.c.position.epoch):
             raise ValueError(f"epoch must have 16 bytes, not {len(epoch)}")
         memcpy(self.c.position.epoch, <const char *>epoch, len(epoch))

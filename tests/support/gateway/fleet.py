@@ -44,9 +44,8 @@ class Fleet(contextlib.ExitStack):
                 self.holding.set()
                 self.release.wait(SECONDS)
             status, body = ("304 Not Modified", b"") if request["X-Unmodified"] else ("200 OK", body)
-            wire.send(
-                build_response(body, f"Cache-Tag: {request.target}", *request.fields.all("X-Reply"), status=status)
-            )
+            reply = build_response(body, f"Cache-Tag: {request.target}", *request.fields.all("X-Reply"), status=status)
+            wire.send(reply.removesuffix(body) if request.start.startswith("HEAD") else reply)
 
     def settings(self, redis: dict[str, Any], *, shared: bool = True, auth: str = "") -> str:
         keys = f"[{{alg: HS256, file: {self.directory}/secret}}]"

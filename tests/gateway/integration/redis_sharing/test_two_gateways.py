@@ -123,6 +123,24 @@ def test_response_that_the_upstream_has_withdrawn_does_not_return_from_redis(a: 
     assert store(a, path) != body
 
 
+def test_response_that_a_head_request_found_outdated_does_not_return_from_redis(a: Gateway, b: Gateway) -> None:
+    path = new_path()
+    body, stored = store(a, path, 'X-Reply: ETag: "1"'), operations(a, "stored")
+    a.request(get(path, "Cache-Control: no-cache", 'X-Reply: ETag: "2"', method="HEAD"), "HEAD")
+    assert fetch(a, path).body != body
+    eventually(lambda: operations(a, "stored") > stored, "the new response is in Redis")
+    assert fetch(b, path).body != body
+
+
+def test_background_revalidation_after_a_soft_purge_is_shared(a: Gateway, b: Gateway) -> None:
+    path = new_path()
+    store(b, path, "X-Reply: Cache-Control: max-age=600, stale-while-revalidate=600")
+    purge(b, tag=path, soft=True)
+    settle(a)
+    store(b, path)
+    assert fetch(a, path).body == fetch(b, path).body
+
+
 def invalidate(gateway: Gateway, kind: str, path: str) -> None:
     url = f"http://a.test{path}"
     if kind == "method":

@@ -3,9 +3,10 @@
 After a local miss, the proxy engine parks the request while this module copies the entry from Redis to shared memory.
 The request then repeats its lookup, so all rules of the local cache apply to shared entries too.
 
-Purges do not delete entries in Redis. An entry records the end of the purge log from before its upstream request, and
-is used only if none of its tags was purged after that. Purges that Redis does not know yet, or that arrive during the
-lookup, apply because the entry is stored locally with a stamp from before them. Ages are measured on Redis's clock.
+Purges do not delete entries in Redis. An entry records how much of the purge log its machine had applied before the
+upstream request, and is used only if none of its tags was purged after that. Purges that Redis does not know yet, or
+that arrive during the lookup, apply because the entry is stored locally with a stamp from before them. Ages are
+measured on Redis's clock.
 """
 
 import contextlib
@@ -206,8 +207,6 @@ class CacheTier:
     def _read_log(self, records: list[bytes], deadline: float | None) -> tuple[Cursor, float, dict[bytes, int]]:
         end, now, purged = self._changes.last_appends(records, deadline)
         self._clock_offset = now - time.monotonic()
-        if end.epoch:
-            self._peers.set_position(end.epoch, end.sequence)
         return end, now, purged
 
     @contextlib.contextmanager

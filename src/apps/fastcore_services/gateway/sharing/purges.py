@@ -57,10 +57,12 @@ class PurgeExchange:
         self._progress = Progress()
 
     def progress(self) -> Progress:
-        """Return the latest progress of any worker."""
+        """Return the latest progress of any worker, and make the proxy engine label new cache entries with it."""
         if (packed := self._shared.get(self._name)) is not None:
             cursor, *rest = msgpack.unpackb(packed, use_list=False)
             self._progress = Progress(Cursor(*cursor), *rest)
+        if (applied := self._progress.cursor).epoch:
+            self._peers.set_position(applied.epoch, applied.sequence)
         return self._progress
 
     def run(self) -> None:
