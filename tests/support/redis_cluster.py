@@ -1,4 +1,4 @@
-"""A temporary Redis Cluster without replicas."""
+"""A temporary Redis Cluster."""
 
 import time
 from pathlib import Path
@@ -14,26 +14,39 @@ class RedisCluster:
     """Starts on construction, with the hash slots spread evenly over the nodes."""
 
     def __init__(self, directory: Path, nodes: int = 2, settings: dict[str, str] | None = None):
+        self._directory, self._settings = directory, settings or {}
         self.nodes: list[RedisServer] = []
         for number in range(nodes):
-            node_directory = directory / f"node-{number}"
-            node_directory.mkdir()
-            (bus,) = free_ports(1)
-            self.nodes.append(
-                RedisServer(node_directory, {"cluster-enabled": "yes", "cluster-port": str(bus), **(settings or {})})
-            )
-            client = self.nodes[-1].client()
+            client = self._add_node().client()
             client.execute_command(
                 "CLUSTER", "ADDSLOTSRANGE", number * SLOTS // nodes, (number + 1) * SLOTS // nodes - 1
             )
-            if number:
-                self.nodes[0].client().execute_command("CLUSTER", "MEET", "127.0.0.1", self.nodes[-1].public_port, bus)
         for node in self.nodes:
             client = node.client(decode_responses=True)
             eventually(
                 lambda client=client: "cluster_state:ok" in client.execute_command("CLUSTER", "INFO"), "a cluster"
             )
         self.url = self.nodes[0].url
+
+    def _add_node(self) -> RedisServer:
+        directory = self._directory / f"node-{len(self.nodes)}"
+        directory.mkdir()
+        (bus,) = free_ports(1)
+        node = RedisServer(directory, {"cluster-enabled": "yes", "cluster-port": str(bus), **self._settings})
+        for other in self.nodes:
+            other.client().execute_command("CLUSTER", "MEET", "127.0.0.1", node.public_port, bus)
+        self.nodes.append(node)
+        return node
+
+    def add_replica(self, primary: RedisServer) -> RedisServer:
+        """Start a replica of `primary`, and wait until it is in sync."""
+        replica, source = self._add_node(), primary.client()
+        client, name = replica.client(), source.execute_command("CLUSTER", "MYID")
+        source.config_set("repl-diskless-sync-delay", 0)
+        eventually(lambda: name in client.execute_command("CLUSTER", "NODES"), "the replica knows its primary")
+        client.execute_command("CLUSTER", "REPLICATE", name)
+        eventually(lambda: client.info()["master_link_status"] == "up", "replication")
+        return replica
 
     def close(self) -> None:
         for node in self.nodes:

@@ -6,9 +6,12 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import gevent.socket
 import pytest
 
 from fastcore.hashing import crc16_slot
+from fastcore_services.common.config.redis import RedisConnection
+from fastcore_services.common.runtime.redis_connection import Client, Deployment, RedisUnavailableError
 from tests.support.gateway.fleet import (
     Fleet,
     accepts,
@@ -29,7 +32,7 @@ from tests.support.redis_deployments import KINDS, RedisSentinel, deployment
 from tests.support.redis_server import RedisServer
 from tests.support.relay import Relay
 from tests.support.stock_gunicorn import StockGunicorn
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 
 @contextlib.contextmanager
@@ -88,6 +91,47 @@ def test_sharing_continues_after_a_slot_migration(tmp_path: Path) -> None:
             for name in ("purges", "revocations"):
                 cluster.move(crc16_slot(name), 0.2)
         check_sharing(a, b)
+
+
+@pytest.mark.full
+def test_sharing_continues_after_the_only_seed_node_fails_over(tmp_path: Path) -> None:
+    with contextlib.closing(RedisCluster(tmp_path)) as cluster, Fleet(tmp_path) as fleet:
+        seed = cluster.nodes[1]  # It has the slots of the purges and the revocations.
+        replica = cluster.add_replica(seed)
+        a, b = (fleet.start({"url": seed.url, "cluster": True}) for _ in range(2))
+        check_sharing(a, b)
+        with traffic(a, b):
+            seed.stop()
+            eventually(lambda: all(each.metrics()["redis_unavailable"] == 3 for each in (a, b)), "the outage")
+            replica.client().execute_command("CLUSTER", "FAILOVER", "TAKEOVER")
+            settle(a, b)
+        check_sharing(b, a)
+
+
+@pytest.mark.full
+def test_cluster_counts_as_unavailable_while_any_primary_is_down(tmp_path: Path) -> None:
+    with contextlib.closing(RedisCluster(tmp_path)) as cluster:
+        settings = [RedisConnection(url=cluster.url, cluster=True, prefix=prefix) for prefix in "abcd"]
+        clients = [Client(Deployment(each), SECONDS) for each in settings]
+        for client in clients:
+            client.probe()
+        cluster.nodes[1].stop()
+        for client in clients:
+            with pytest.raises(RedisUnavailableError):
+                client.probe()
+
+
+@pytest.mark.full
+def test_deadline_ends_a_call_to_an_unresponsive_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with contextlib.closing(RedisCluster(tmp_path, nodes=1)) as cluster:
+        monkeypatch.setattr("socket.socket", gevent.socket.socket)
+        client = Client(Deployment(RedisConnection(url=cluster.url, cluster=True)), SECONDS)
+        client.probe()
+        cluster.nodes[0].freeze()
+        with pytest.raises(RedisUnavailableError, match="no reply within"):
+            client.execute(("INCR", "a"), deadline=0.05)
+        cluster.nodes[0].thaw()
+        assert client.execute(("GET", "b")) == [None], "the late reply must be discarded"
 
 
 @pytest.mark.full

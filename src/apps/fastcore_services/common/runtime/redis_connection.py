@@ -3,9 +3,11 @@
 Import this module only when Redis is configured, because redis-py is an optional dependency.
 """
 
+import contextlib
 import hashlib
 import logging
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import gevent
@@ -100,7 +102,8 @@ class Deployment:
                 is_logged = False
             except Exception as error:
                 if not is_logged:
-                    log.warning("cannot get the address of the Redis primary from Sentinel: %s", error)
+                    reason = re.sub(r"<redis\..*?\)> - ", "", str(error))  # Omit the dump of each client's options.
+                    log.warning("cannot get the address of the Redis primary from Sentinel: %s", reason)
                 is_logged = True
             self._has_polled.set()
             gevent.sleep(SENTINEL_POLL_SECONDS)
@@ -124,6 +127,7 @@ class Client:
         self._connecting = gevent.lock.Semaphore()
         self._redis: Any = None
         self._options: Options = {}
+        self._has_failed = False
 
     def execute(self, *commands: Command, deadline: float | None = None, wrong_type: bytes | None = None) -> list[Any]:
         """Execute `commands` in one round trip per server, and return their replies.
@@ -137,32 +141,49 @@ class Client:
         Raises:
             RedisUnavailableError: A command failed. Any of the commands may have been executed.
         """
-        try:
-            with gevent.Timeout(deadline, redis.TimeoutError(f"no reply within {deadline} s")):
+        with self._reporting_failure():
+            # The timeout must not raise an exception of redis-py, whose cluster client would catch it and keep waiting.
+            with gevent.Timeout(deadline, False):
                 return _execute(self._connect(), commands, wrong_type)
-        except Exception as error:
-            # Other greenlets may still use the old client. It closes its connections when it is garbage-collected.
-            self._redis = None
-            raise RedisUnavailableError(mask_text(f"{type(error).__name__}: {error}")) from None
+            raise TimeoutError(f"no reply within {deadline} s")
 
     def probe(self) -> None:
-        """Raise RedisUnavailableError unless Redis accepts writes. PING would succeed on a replica or a full server."""
+        """Raise RedisUnavailableError unless Redis accepts writes and, in a cluster, every primary replies."""
         self.execute(("SET", f"{self._deployment.settings.prefix}:probe", "", "PX", 1000))
+        if self._deployment.settings.cluster:
+            with self._reporting_failure():
+                self._connect().ping(target_nodes=redis.RedisCluster.PRIMARIES)
+
+    @contextlib.contextmanager
+    def _reporting_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self._has_failed = True
+            raise RedisUnavailableError(mask_text(f"{type(error).__name__}: {error}")) from None
 
     def _connect(self) -> Any:
         with self._connecting:
             options = self._deployment.primary()
-            if self._redis is None or options != self._options:
-                self._redis, self._options = self._create(options), options
+            if self._has_failed or options != self._options:
+                self._reconnect(options)
+                self._has_failed, self._options = False, options
             return self._redis
 
-    def _create(self, options: Options) -> Any:
+    def _reconnect(self, options: Options) -> None:
         if not self._deployment.settings.cluster:
-            return redis.Redis.from_pool(redis.ConnectionPool(**options | _transport(self._timeout)))
-        seeds = [ClusterNode(seed["host"], seed["port"]) for seed in self._deployment.seeds]  # type: ignore[no-untyped-call]
-        return redis.RedisCluster(
-            startup_nodes=seeds, require_full_coverage=False, **_client_options(options, self._timeout)
-        )
+            # Other greenlets may still use the old client. It closes its connections when it is garbage-collected.
+            self._redis = redis.Redis.from_pool(redis.ConnectionPool(**options | _transport(self._timeout)))
+            return
+        seeds = [(seed["host"], seed["port"]) for seed in self._deployment.seeds]
+        if self._redis is None:
+            nodes = [ClusterNode(*seed) for seed in seeds]  # type: ignore[no-untyped-call]
+            self._redis = redis.RedisCluster(
+                startup_nodes=nodes, require_full_coverage=False, **_client_options(options, self._timeout)
+            )
+        else:
+            # Keep the client: it knows the other nodes, which can report a failover even if all seeds are down.
+            self._redis.nodes_manager.initialize(additional_startup_nodes_info=seeds)
 
 
 def _execute(client: Any, commands: Sequence[Command], wrong_type: bytes | None) -> list[Any]:
