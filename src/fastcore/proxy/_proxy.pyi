@@ -871,7 +871,7 @@ class CachePeers:
     def set_hash_key(self, key: bytes) -> None:
         """Compute cache keys with this 16-byte secret, which must be the same on all machines."""
     def set_position(self, epoch: bytes, sequence: int) -> None:
-        """Set the latest known position in the shared purge log. `epoch` has 16 bytes."""
+        """Set the position up to which the shared purge log has been applied. `epoch` has 16 bytes."""
     def resume(self, ticket: int) -> None:
         """Resume the requests with tickets up to `ticket`."""
     def load(

@@ -143,7 +143,7 @@ class Client:
         """
         with self._reporting_failure():
             # The timeout must not raise an exception of redis-py, whose cluster client would catch it and keep waiting.
-            with gevent.Timeout(deadline, False):
+            with gevent.Timeout(deadline, False):  # type: ignore[arg-type]
                 return _execute(self._connect(), commands, wrong_type)
             raise TimeoutError(f"no reply within {deadline} s")
 
