@@ -4,10 +4,7 @@
 
 #include "internal.h"
 
-/* Limits on the trailers of one message. */
-#define TRAILER_BYTES (16u * 1024u)
-#define TRAILERS_MAX 64u
-static const fc_http1_limits trailer_limits = {.head_bytes_max = TRAILER_BYTES, .target_bytes_max = 0};
+static const fc_http1_limits trailer_limits = {.head_bytes_max = FC_H2_TRAILER_BYTES, .target_bytes_max = 0};
 
 typedef struct head_text {
     const char *base;
@@ -169,10 +166,10 @@ static int write_length(fc_h2_stream *s)
 /* Move the trailers from the output queue to out_trailers. Returns 1 if complete, 0 if incomplete, or -errno. */
 static int take_trailers(fc_h2_stream *s)
 {
-    char scratch[TRAILER_BYTES];
+    char scratch[FC_H2_TRAILER_BYTES];
     const char *p;
-    fc_http1_field fields[TRAILERS_MAX];
-    fc_http1_head head = {.fields = fields, .fields_max = TRAILERS_MAX};
+    fc_http1_field fields[FC_H2_TRAILERS_MAX];
+    fc_http1_head head = {.fields = fields, .fields_max = FC_H2_TRAILERS_MAX};
     ssize_t n = fc_outq_peek(&s->conn->out, scratch, sizeof scratch, &p);
     int rc = n > 0 ? fc_http1_parse_trailers(p, (size_t)n, 0, &trailer_limits, &head) : FC_HTTP1_PARTIAL;
     if (rc == FC_HTTP1_PARTIAL)
@@ -191,9 +188,9 @@ static int take_trailers(fc_h2_stream *s)
 
 int h2_write_trailers(fc_h2_stream *s)
 {
-    fc_http1_field fields[TRAILERS_MAX];
-    nghttp2_nv out[TRAILERS_MAX];
-    fc_http1_head head = {.fields = fields, .fields_max = TRAILERS_MAX};
+    fc_http1_field fields[FC_H2_TRAILERS_MAX];
+    nghttp2_nv out[FC_H2_TRAILERS_MAX];
+    fc_http1_head head = {.fields = fields, .fields_max = FC_H2_TRAILERS_MAX};
     const char *base = s->out_trailers->data;
     if (fc_http1_parse_trailers(base, s->out_trailers->used, 0, &trailer_limits, &head) < 0)
         return -EPROTO;

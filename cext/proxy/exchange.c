@@ -91,7 +91,7 @@ static void abort_response(fc_exchange *ex, enum problem problem)
     fc_http_req *req = ex->req;
     if (!ex->error)
         ex->error = "response_truncated";
-    count(proxy_of(req), FC_CELL_UPSTREAM_FAILURES, 1);
+    count(proxy_of(req), FC_CELL_UPSTREAM_FAILURES, problem != PROBLEM_BODY_TOO_LARGE);
     bool sent_trailers = ex->grpc && !exchange_has_backlog(ex) && exchange_grpc_abort(ex, problem);
     if (sent_trailers)
         fc_http_flush(req);
@@ -103,6 +103,15 @@ static void abort_response(fc_exchange *ex, enum problem problem)
 }
 
 void exchange_abort(fc_exchange *ex) { abort_response(ex, PROBLEM_UPSTREAM_CLOSED); }
+
+void exchange_fail_body_limit(fc_exchange *ex)
+{
+    ex->error = "body_limit";
+    if (ex->response_started)
+        abort_response(ex, PROBLEM_BODY_TOO_LARGE);
+    else
+        proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
+}
 
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
@@ -468,10 +477,8 @@ void exchange_send_upstream(fc_exchange *ex)
 {
     if (cancel_if_client_left(ex))
         return;
-    if (!ex->request_done && ex->route->buffer_requests && !exchange_is_duplex(ex)) {
-        exchange_buffer_request(ex);
+    if (!ex->request_done && ex->route->buffer_requests && !exchange_is_duplex(ex) && exchange_buffer_request(ex))
         return;
-    }
     if (ex->route->upstream->adaptive && !ex->admitted_ns && !exchange_admit(ex))
         return;
     ex->invalidates =
@@ -607,7 +614,7 @@ static void on_request(fc_http_req *req)
         return;
     uint64_t max = ex->route->body_bytes_max;
     if (max && head->framing == FC_BODY_LENGTH && head->content_length > max) {
-        proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
+        exchange_fail_body_limit(ex);
         return;
     }
     req->ignore_reset = ex->route->ignore_client_abort;

@@ -586,6 +586,8 @@ void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, co
 void exchange_fail_no_buffers(fc_exchange *ex);
 /* Abort a partially sent response, so that the client can detect the truncation. */
 void exchange_abort(fc_exchange *ex);
+/* End an exchange whose request body has exceeded the route's limit, even if the response has started. */
+void exchange_fail_body_limit(fc_exchange *ex);
 
 static inline fc_conn *exchange_upstream(fc_exchange *ex) { return &ex->lease.conn->conn; }
 static inline fc_loop *exchange_loop(fc_exchange *ex) { return ex->req->server->loop; }
@@ -642,8 +644,9 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_outq *to, const char *base, cons
 static inline bool exchange_is_duplex(const fc_exchange *ex) { return ex->grpc && ex->route->grpc.enabled; }
 /* Create ex->body. Returns false if allocation fails. */
 bool exchange_open_body(fc_exchange *ex, spool_kind kind);
-/* Start receiving the request body. The exchange continues with exchange_send_upstream. */
-void exchange_buffer_request(fc_exchange *ex);
+/* Start receiving the request body. The exchange continues with exchange_send_upstream. Returns false if the
+ * body must be streamed instead, because there is no directory for temporary files. */
+bool exchange_buffer_request(fc_exchange *ex);
 /* Append to the request body, and pause the client if the spool is full. Returns 0, -ENOMEM or -ENOSPC. */
 int exchange_buffer_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
 /* End the exchange after exchange_put_body has returned the error `rc`. */

@@ -276,10 +276,7 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
     }
     uint64_t max = ex->route->body_bytes_max;
     if (max && req->body_in > max) {
-        if (ex->response_started)
-            exchange_abort(ex);
-        else
-            proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
+        exchange_fail_body_limit(ex);
         return;
     }
     int rc;

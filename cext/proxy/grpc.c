@@ -10,6 +10,7 @@ enum {
     UNKNOWN = 2,
     DEADLINE_EXCEEDED = 4,
     PERMISSION_DENIED = 7,
+    RESOURCE_EXHAUSTED = 8,
     UNIMPLEMENTED = 12,
     INTERNAL = 13,
     UNAVAILABLE = 14,
@@ -108,7 +109,10 @@ static void put_status(fc_exchange *ex, int status, const char *detail, fc_text 
 
 void exchange_put_grpc_headers(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out)
 {
-    put_status(ex, problem == PROBLEM_TOTAL_TIMEOUT ? DEADLINE_EXCEEDED : status_of(ex->status), detail, out);
+    int status = problem == PROBLEM_TOTAL_TIMEOUT    ? DEADLINE_EXCEEDED
+                 : problem == PROBLEM_BODY_TOO_LARGE ? RESOURCE_EXHAUSTED
+                                                     : status_of(ex->status);
+    put_status(ex, status, detail, out);
 }
 
 /* Return the grpc-status in headers or trailers, or -1 if there is none. An invalid one counts as UNKNOWN. */
@@ -194,6 +198,8 @@ bool exchange_grpc_abort(fc_exchange *ex, enum problem problem)
     FC_TEXT_LIT(&out, "0\r\n");
     if (problem == PROBLEM_TOTAL_TIMEOUT)
         put_status(ex, DEADLINE_EXCEEDED, "the call exceeded its deadline", &out);
+    else if (problem == PROBLEM_BODY_TOO_LARGE)
+        put_status(ex, RESOURCE_EXHAUSTED, "the call has sent more data than this route accepts", &out);
     else
         put_status(ex, UNAVAILABLE, "the upstream failed before its response was complete", &out);
     FC_TEXT_LIT(&out, "\r\n");

@@ -110,11 +110,10 @@ static int send_trailers(fc_exchange *ex, const char *base, const fc_http1_head 
 
 static enum relayed relay_trailers(fc_exchange *ex)
 {
-    fc_http1_field fields[32];
+    fc_http1_field fields[FC_H2_TRAILERS_MAX];
     fc_http1_head head = {.fields = fields, .fields_max = FC_ARRAY_LEN(fields)};
-    const fc_http_settings *s = &proxy_of(ex->req)->settings.http;
-    fc_http1_limits limits = s->parse;
-    limits.head_bytes_max = s->trailer_bytes_max;
+    fc_http1_limits limits = proxy_of(ex->req)->settings.http.parse;
+    limits.head_bytes_max = FC_H2_TRAILER_BYTES;
     const char *base = ex->in->data + ex->pos;
     size_t len = ex->in->used - ex->pos;
     int rc = fc_http1_parse_trailers(base, len, ex->last_len, &limits, &head);

@@ -28,15 +28,22 @@ bool exchange_open_body(fc_exchange *ex, spool_kind kind)
     return (ex->body = spool_open(proxy_of(ex->req), kind, on_wake, ex)) != NULL;
 }
 
-void exchange_buffer_request(fc_exchange *ex)
+bool exchange_buffer_request(fc_exchange *ex)
 {
+    bool may_need_file = ex->request_chunked || ex->req->head.content_length > SPOOL_RESERVED_BYTES;
+    /* A chunked body is not streamed even without a directory, because some upstreams would treat it as empty. */
+    if (may_need_file && !ex->request_chunked && !*proxy_of(ex->req)->spool.directory)
+        return false;
     if (!exchange_open_body(ex, SPOOL_REQUEST)) {
         exchange_fail_no_buffers(ex);
-        return;
+        return true;
     }
+    if (may_need_file)
+        spool_set_client(ex->body, exchange_client(ex->req));
     ex->state = EX_BUFFER;
     fc_http_resume(ex->req);
     fc_http_send_continue(ex->req);
+    return true;
 }
 
 int exchange_buffer_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)

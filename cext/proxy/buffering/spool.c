@@ -6,14 +6,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/statvfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
 #include "fc/net/accept.h"
 #include "proxy/file_io.h"
 
-/* Every spool may keep this much in memory, so that small requests succeed when others have used up all limits. */
-#define RESERVED_BYTES 16384u
 #define WRITE_SEGMENTS 24
 #define READERS 2
 /* Holes end on a multiple of this size, because file systems free only whole blocks. */
@@ -32,6 +31,7 @@ struct spool_reader {
 
 struct spool {
     fc_proxy *proxy;
+    fc_spool_account *account;
     spool_kind kind;
     spool_reader readers[READERS];
     uint32_t refs;
@@ -48,6 +48,7 @@ struct spool {
     int fd;
     proxy_file_op op;
     uint64_t offset, hole_end;
+    uint64_t account_bytes; /* The account's disk usage before this write. */
     size_t size;
     ssize_t result; /* A byte count or -errno. */
     fc_buf *block;
@@ -60,6 +61,9 @@ static void advance(spool *s);
 static spool *spool_of(proxy_file_op *op) { return FC_CONTAINER_OF(op, spool, op); }
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 static const fc_seg *segment(const fc_outq *q, uint32_t i) { return &q->segs[(q->head + i) & (q->cap - 1)]; }
+
+/* Return how much of a resource an account may add to what it has `held`, under invariant 4. */
+static uint64_t allowance(uint64_t available, uint64_t held) { return (available - smaller(available, held)) / 2; }
 
 /* --- on a thread -------------------------------------------------------------------------------------------------- */
 
@@ -75,12 +79,22 @@ static int create_file(const char *directory)
     return fd;
 }
 
+/* The file system may be smaller than total_disk_bytes. One without a size limit reports no blocks. */
+static bool file_system_has_space(const spool *s)
+{
+    struct statvfs fs;
+    return fstatvfs(s->fd, &fs) < 0 || !fs.f_blocks ||
+           allowance((uint64_t)fs.f_bavail * fs.f_frsize, s->account_bytes) >= s->size;
+}
+
 static void run_write(proxy_file_op *op)
 {
     spool *s = spool_of(op);
     if (s->fd < 0)
         s->fd = create_file(s->proxy->spool.directory);
-    if (s->fd < 0 || (s->result = pwritev(s->fd, s->iov, s->iov_len, (off_t)s->offset)) < 0)
+    if (s->fd >= 0 && !file_system_has_space(s))
+        s->result = -ENOSPC;
+    else if (s->fd < 0 || (s->result = pwritev(s->fd, s->iov, s->iov_len, (off_t)s->offset)) < 0)
         s->result = -errno;
 }
 
@@ -117,12 +131,14 @@ static void release_memory(spool *s, size_t n)
 static void release_disk(spool *s, uint64_t n)
 {
     s->disk_bytes -= n;
+    s->account->disk_bytes -= n;
     s->proxy->spool.stats.disk_bytes -= n;
 }
 
 static void release_file(spool *s)
 {
     release_disk(s, s->disk_bytes);
+    s->account->files--;
     s->proxy->spool.stats.files--;
     s->has_file = false;
     s->hole_bytes = 0;
@@ -147,26 +163,26 @@ static void set_exhausted(spool *s, int rc)
 static bool exceeds_memory(const spool *s)
 {
     const fc_spool_storage *storage = &s->proxy->spool;
-    return s->memory.bytes > RESERVED_BYTES && (storage->stats.memory_bytes > storage->total_memory_bytes ||
-                                                (s->kind != SPOOL_MEMORY && s->memory.bytes > storage->memory_bytes));
+    return s->memory.bytes > SPOOL_RESERVED_BYTES &&
+           (storage->stats.memory_bytes > storage->total_memory_bytes ||
+            (s->kind != SPOOL_MEMORY && s->memory.bytes > storage->memory_bytes));
 }
 
-/* Return how many more bytes the total disk limit allows. Responses stop at half of it, because they can fall back to
- * backpressure, whereas uploads would fail. */
 static uint64_t disk_available(const spool *s)
 {
     const fc_spool_storage *storage = &s->proxy->spool;
-    uint64_t limit = storage->total_disk_bytes / (s->kind == SPOOL_RESPONSE ? 2 : 1);
-    return limit - smaller(limit, storage->stats.disk_bytes);
+    return allowance(storage->total_disk_bytes - storage->stats.disk_bytes, s->account->disk_bytes);
 }
 
 /* Reserve a descriptor. Files may take at most half of those that clients could use. */
 static bool reserve_file(spool *s)
 {
     fc_spool_stats *stats = &s->proxy->spool.stats;
-    if (stats->files >= fc_fd_clients_max(false) / 2 || !fc_fd_available(s->proxy->server.loop, FC_FD_CLIENT))
+    if (stats->files + s->account->files >= fc_fd_clients_max(false) / 2 ||
+        !fc_fd_available(s->proxy->server.loop, FC_FD_CLIENT))
         return false;
     stats->files++;
+    s->account->files++;
     s->has_file = true;
     s->file_start = s->memory_start;
     return true;
@@ -218,6 +234,7 @@ static void start_write(spool *s)
         return;
     }
     s->offset = s->memory_start - s->file_start;
+    s->account_bytes = s->account->disk_bytes;
     s->size = 0;
     s->iov_len = 0;
     for (uint32_t i = 0; i < s->memory.len && i < WRITE_SEGMENTS && s->size < limit; i++) {
@@ -231,6 +248,7 @@ static void start_write(spool *s)
         return;
     }
     s->disk_bytes += s->size;
+    s->account->disk_bytes += s->size;
     s->proxy->spool.stats.disk_bytes += s->size;
 }
 
@@ -323,10 +341,19 @@ spool_reader *spool_open(fc_proxy *proxy, spool_kind kind, void (*wake)(void *ow
         return NULL;
     memset(s, 0, offsetof(spool, fd));
     s->proxy = proxy;
+    s->account = &proxy->spool.responses;
     s->kind = kind;
     s->fd = -1;
     fc_outq_init(&s->memory);
     return add_reader(s, 0, wake, owner);
+}
+
+void spool_set_client(spool_reader *reader, fc_addr client)
+{
+    fc_proxy *proxy = reader->spool->proxy;
+    /* An IPv6 client usually controls a whole /64. */
+    uint64_t hash = fc_hash(&proxy->hash_key, client.ip, client.is_v4 ? sizeof client.ip : 8);
+    reader->spool->account = &proxy->spool.uploads[hash % FC_ARRAY_LEN(proxy->spool.uploads)];
 }
 
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner)

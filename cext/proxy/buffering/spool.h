@@ -4,11 +4,16 @@
  *  1. Bytes leave memory only after they were written, so a failed write loses nothing. The spool then stays full.
  *  2. The producer must stop while spool_full is true. It may overshoot by the bytes that it has already received.
  *  3. At most one file operation is in progress, on a thread. Each reader's `wake` callback runs after it, and never
- *     inside one of the functions below. */
+ *     inside one of the functions below.
+ *  4. An account takes disk space and descriptors only while it holds less than remains free, so it cannot starve the
+ *     others (dynamic thresholds, Choudhury and Hahne 1998). */
 #ifndef FC_PROXY_SPOOL_H
 #define FC_PROXY_SPOOL_H
 
 #include "fc/proxy/proxy.h"
+
+/* Every spool may keep this much in memory, so that small requests succeed when others have used up all limits. */
+#define SPOOL_RESERVED_BYTES 16384u
 
 typedef enum spool_kind {
     SPOOL_REQUEST,  /* Keeps all bytes, so that they can be read again. */
@@ -21,6 +26,8 @@ typedef struct spool_reader spool_reader;
 
 /* Create a spool and return its first reader, or NULL if allocation fails. */
 spool_reader *spool_open(fc_proxy *proxy, spool_kind kind, void (*wake)(void *owner), void *owner);
+/* Charge an upload to its client's account. REQUIRES: the spool is empty. */
+void spool_set_client(spool_reader *reader, fc_addr client);
 /* Return a second reader of a request body. Call this at most once for a spool. */
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner);
 /* Release *reader and set it to NULL. The spool is freed after its last reader. */

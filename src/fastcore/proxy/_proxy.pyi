@@ -518,7 +518,7 @@ class SpoolLimits:
     """Limits, in bytes, on the storage in which a proxy buffers request and response bodies.
 
     Attributes:
-        directory: Where temporary files are created.
+        directory: Where temporary files are created. If empty, large requests with a declared length are streamed.
         memory_bytes: Size above which a body moves to a file.
         total_memory_bytes: Memory for all bodies.
         response_disk_bytes: Disk space for one response.

@@ -262,3 +262,17 @@ def test_trusted_proxy_is_recognized_on_a_dual_stack_listener(container: Contain
     assert_stops_cleanly(container)
     lines = (container.volume / "access.log").read_text().splitlines()
     assert [json.loads(line)["client"] for line in lines] == ["192.0.2.2", "192.0.2.3", "127.0.0.4"]
+
+
+def test_gateway_without_a_temporary_directory_streams_large_uploads(container: Container) -> None:
+    file = container.directory / "gateway.yaml"
+    file.write_text("""
+workers: 1
+upstreams: {self: {targets: ["127.0.0.1:8080"]}}
+routes: [{path: /front, upstream: self, rewrite: {path: /back}}, {path: /back, respond: reached}]
+""")
+    start(container, [FASTCORE, "gateway", "-c", str(file)], http_ok(8081))
+    upload = f"head -c 1000000 /dev/zero | {CURL} --data-binary @- http://127.0.0.1:8080/front"
+    assert container.run_client(upload) == "reached"
+    assert "buffering-failed" in container.run_client(f"{upload} -H 'Transfer-Encoding: chunked'")
+    assert "no temporary directory is writable" in container.log

@@ -31,6 +31,10 @@
 
 #include "fc/net/conn.h"
 
+/* Limits on the trailers of one message. gRPC clients accept up to 16 KB by default. */
+#define FC_H2_TRAILER_BYTES (16u * 1024u)
+#define FC_H2_TRAILERS_MAX 64u
+
 typedef struct fc_h2 fc_h2;
 typedef struct fc_h2_stream fc_h2_stream;
 

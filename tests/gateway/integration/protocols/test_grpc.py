@@ -117,7 +117,7 @@ def test_unary_and_streaming_calls_are_proxied_with_metadata_and_status(gateway:
         ("/test.Down/Unary", 1, "UNAVAILABLE"),
         ("/test.RateLimited/Unary", 2, "UNAVAILABLE"),
         ("/test.Authenticated/Unary", 1, "UNAUTHENTICATED"),
-        ("/test.BodyLimited/Unary", 1, "UNKNOWN"),
+        ("/test.BodyLimited/Unary", 1, "RESOURCE_EXHAUSTED"),
     ],
 )
 def test_gateway_errors_map_to_grpc_status_codes(

@@ -20,6 +20,7 @@ from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
 GRPC = (("content-type", "application/grpc"), ("te", "trailers"))
+LARGE_TRAILERS = {"grpc-status": "5"} | {f"detail-{n}": "x" * 300 for n in range(40)}
 
 
 @dataclass
@@ -32,6 +33,10 @@ class Site:
 def stall(request: ReceivedRequest) -> None:
     if str(request[":path"]).endswith("/page"):
         request.head(("content-type", "text/html"))
+    elif str(request[":path"]).endswith("/trailers"):
+        request.head(GRPC[0])
+        request.session.h2.send_headers(request.stream, list(LARGE_TRAILERS.items()), end_stream=True)
+        request.session.flush()
     elif str(request[":path"]).endswith("/freeze"):
         request.session.wire.read_rest()
 
@@ -67,6 +72,7 @@ hooks: {{directory: '{HOOKS_DIRECTORY}'}}
 upstreams: {{{", ".join(f"{name}: {{{settings}}}" for name, settings in upstreams.items())}}}
 routes: [
   {{path: /limited, upstream: http2, timeouts: {{first_byte: 100ms}}}},
+  {{path: /small, upstream: plain, limits: {{body_bytes: 10}}}},
   {{path: /unlimited, upstream: http1, timeouts: {{first_byte: 0, between_bytes: 0}}}},
   {{path: /hooked, upstream: plain, compress: true, mirror: http2, hooks: {{on_request: 'hook_functions:noop'}}}},
   {", ".join(f"{{path: /{name}, upstream: {name}}}" for name in upstreams)}]
@@ -105,6 +111,23 @@ def test_configured_status_opens_the_breaker_and_a_successful_trial_closes_it(si
 def test_unavailable_is_retried_only_before_the_response_has_begun(site: Site) -> None:
     assert {site.call("/retried/Run", "UNAVAILABLE echo echo") for _ in range(6)} == {"UNAVAILABLE echo echo OK"}
     assert "echo UNAVAILABLE" in {site.call("/retried/Run", "echo UNAVAILABLE") for _ in range(4)}
+
+
+def test_status_survives_large_trailers(site: Site) -> None:
+    with h2.Client(site.gateway.connect()) as client:
+        stream = client.send_request(h2.request("/http2/trailers", *GRPC, method="POST"))
+        assert client.read_response(stream).trailers == LARGE_TRAILERS
+
+
+def test_call_above_the_body_limit_ends_with_resource_exhausted(site: Site) -> None:
+    assert site.call("/small/Early", "too-long") == "RESOURCE_EXHAUSTED"
+    with h2.Client(site.gateway.connect()) as client:
+        stream = client.send_request(h2.request("/small/Late", *GRPC, method="POST"), ends=False)
+        client.data(stream, b"\0\0\0\0\4echo")
+        client.until(lambda frame: frame.type == h2.DATA)
+        client.data(stream, b"\0\0\0\0\4echo")
+        assert client.read_response(stream).trailers["grpc-status"] == "8"
+    assert site.gateway.access_of("/small/Late")["error"] == "body_limit"
 
 
 def test_status_survives_hooks_compression_and_mirroring(site: Site) -> None:

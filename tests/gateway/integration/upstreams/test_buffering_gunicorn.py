@@ -5,6 +5,7 @@ import gzip
 import hashlib
 import http.client
 import os
+import resource
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -36,7 +37,7 @@ def site() -> Iterator[str]:
         yield (
             f"upstreams: {{u: {{targets: ['127.0.0.1:{listener.getsockname()[1]}']}}}}\n"
             "routes: [{path: /, upstream: u, compress: {decompress_requests: true}}]\n"
-            "timeouts: {body: 10m, write: 10m}\n"
+            "timeouts: {header: 10m, body: 10m, write: 10m}\n"
         )
     server.kill()
 
@@ -114,3 +115,28 @@ def test_full_disk_rejects_uploads_and_truncates_nothing(
         gateway.wait_log("No space left on device")
         disk.free()
         assert post(gateway, body) == accepted(body)
+
+
+@pytest.mark.parametrize(
+    "scarce", ["quota", *(pytest.param(name, marks=pytest.mark.full) for name in ("disk", "files"))]
+)
+def test_one_client_cannot_use_up_the_spool(
+    start_gateway: Callable[..., Gateway], site: str, tmp_path: Path, scarce: str
+) -> None:
+    def limit_files() -> None:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (200, 200))
+
+    with SmallDisk(tmp_path / "disk", MB if scarce == "disk" else 64 * MB) as disk:
+        quota = MB if scarce == "quota" else 64 * MB
+        gateway = start_gateway(
+            f"{site}buffering: {{directory: {disk.path}, memory_bytes: 16KB, total_disk_bytes: {quota}}}",
+            limit=limit_files if scarce == "files" else None,
+        )
+        with Client(gateway.connect(source="127.0.0.2")) as greedy:
+            for _ in range(100):
+                stream = greedy.send_request(request("/", method="POST"), ends=False)
+                greedy.data(stream, bytes(10_000))
+                greedy.data(stream, bytes(10_000))
+                assert greedy.get("/1").status == 200
+            assert greedy.read_response(stream).status == 503
+            assert post(gateway, bytes(200_000)) == accepted(bytes(200_000))

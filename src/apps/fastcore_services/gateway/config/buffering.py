@@ -39,14 +39,14 @@ class Buffering(Section):
     limited by `limits.body_bytes`.
     """
     total_disk_bytes: Size = 4 << 30
-    """Disk space for all bodies of one worker; 0 allows none. At the limit, uploads receive 503. Responses stop using
-    the disk at half of it.
+    """Disk space for all bodies of one worker; 0 allows none. At the limit, uploads receive 503. The uploads of one
+    client may use at most half of it, and so may all responses together.
     """
 
     def engine(self) -> SpoolLimits:
         """Return the proxy engine's settings. The default directory depends on the user of the calling process."""
         candidates = filter(None, (os.environ.get("TMPDIR"), *SYSTEM_DIRECTORIES))
-        directory = self.directory or next(filter(is_writable_directory, candidates), SYSTEM_DIRECTORIES[0])
+        directory = self.directory or next(filter(is_writable_directory, candidates), "")
         return SpoolLimits(
             directory, self.memory_bytes, self.total_memory_bytes, self.response_disk_bytes, self.total_disk_bytes
         )

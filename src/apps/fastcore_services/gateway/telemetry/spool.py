@@ -12,6 +12,10 @@ from fastcore_services.gateway.config.buffering import is_writable_directory
 log = logging.getLogger("fastcore.gateway")
 
 LOG_INTERVAL_SECONDS = 60
+HINTS = {
+    errno.EDQUOT: " (one client may use half of buffering.total_disk_bytes)",
+    errno.ENOSPC: " (one client may use half of the free space)",
+}
 GAUGES = {
     "memory_bytes": "Bytes of buffered bodies in memory",
     "disk_bytes": "Bytes of buffered bodies in temporary files",
@@ -28,7 +32,12 @@ class SpoolMonitor:
         self._failures = metrics.counter(f"{prefix}_spool_failures", "Bodies that could not use a temporary file")
         self._published = 0
         self._next_log = 0.0
-        if not is_writable_directory(directory):
+        if not directory:
+            log.warning(
+                "no temporary directory is writable (see buffering.directory): large bodies are streamed, "
+                "and large uploads without Content-Length receive 503"
+            )
+        elif not is_writable_directory(directory):
             self._log("the directory is not writable (see buffering.directory)")
 
     def publish(self) -> None:
@@ -37,10 +46,10 @@ class SpoolMonitor:
             gauge.set(stats[name])
         new, self._published = stats["failures"] - self._published, stats["failures"]
         self._failures.inc(new)
-        if new and time.monotonic() >= self._next_log:
+        if new and self._directory and time.monotonic() >= self._next_log:
             self._next_log = time.monotonic() + LOG_INTERVAL_SECONDS
             code = stats["last_errno"]
-            self._log(os.strerror(code) + (" (see buffering.total_disk_bytes)" if code == errno.EDQUOT else ""))
+            self._log(os.strerror(code) + HINTS.get(code, ""))
 
     def _log(self, cause: str) -> None:
         log.error(
