@@ -111,10 +111,12 @@ int fc_metrics_open(fc_metrics *m, void *base, uint64_t size, const fc_metrics_l
     }
     if (h->magic != MAGIC || h->version != FC_METRICS_VERSION)
         return FC_METRICS_EVERSION;
-    uint64_t needed = fc_metrics_size(&h->limits);
+    /* Validate a copy, which other processes cannot change afterwards. */
+    fc_metrics_limits stored = *(volatile fc_metrics_limits *)&h->limits;
+    uint64_t needed = fc_metrics_size(&stored);
     if (needed == 0 || needed > size)
         return FC_METRICS_ESIZE;
-    *m = (fc_metrics){.base = base, .limits = h->limits, .at = layout_of(&h->limits), .slot = -1};
+    *m = (fc_metrics){.base = base, .limits = stored, .at = layout_of(&stored), .slot = -1};
     return 0;
 }
 
@@ -355,19 +357,25 @@ void fc_metrics_series_get(const fc_metrics *m, uint32_t number, fc_metrics_seri
                                      .next = __atomic_load_n(&s->next, __ATOMIC_ACQUIRE)};
 }
 
+static void zero_cell(const fc_metrics *m, uint64_t *row, const uint32_t *shared_cell)
+{
+    uint32_t cell = __atomic_load_n(shared_cell, __ATOMIC_RELAXED);
+    if (cell < m->limits.cells)
+        fc_metrics_set(row, cell, 0);
+}
+
+/* A root master runs this on memory that unprivileged workers can write, so each index is read once and checked. */
 static void zero_gauges(const fc_metrics *m, uint64_t *row)
 {
-    for (uint32_t i = 0, n = fc_metrics_family_count(m); i < n; i++) {
-        fc_metrics_family_info f;
-        fc_metrics_family_get(m, i, &f);
-        if (f.type != FC_METRICS_GAUGE)
-            continue;
-        fc_metrics_set(row, f.overflow, 0);
-        fc_metrics_series_info s = {.next = f.first};
-        while (s.next != 0) {
-            fc_metrics_series_get(m, s.next, &s);
-            fc_metrics_set(row, s.cell, 0);
-        }
+    const family *families = AT(m, families, family);
+    for (uint32_t i = 0, n = fc_metrics_family_count(m); i < n && i < m->limits.families; i++)
+        if (families[i].type == FC_METRICS_GAUGE)
+            zero_cell(m, row, &families[i].overflow);
+    for (uint32_t i = 0, n = fc_metrics_series_count(m); i < n && i < m->limits.series; i++) {
+        const series *s = &AT(m, series, series)[i];
+        uint32_t family_no = __atomic_load_n(&s->family, __ATOMIC_RELAXED);
+        if (family_no < m->limits.families && families[family_no].type == FC_METRICS_GAUGE)
+            zero_cell(m, row, &s->cell);
     }
 }
 

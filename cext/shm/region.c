@@ -98,7 +98,11 @@ void fc_region_close(fc_region *r)
     *r = (fc_region){.fd = -1};
 }
 
-uint32_t fc_region_count(const fc_region *r) { return __atomic_load_n(&head_of(r)->count, __ATOMIC_ACQUIRE); }
+uint32_t fc_region_count(const fc_region *r)
+{
+    uint32_t count = __atomic_load_n(&head_of(r)->count, __ATOMIC_ACQUIRE);
+    return count < FC_REGION_SECTIONS ? count : FC_REGION_SECTIONS;
+}
 
 static const entry *find(const fc_region *r, const char *name)
 {
@@ -134,15 +138,17 @@ static int name_ok(const char *name)
     return n > 0 && n <= FC_REGION_NAME && strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789._-") == n;
 }
 
-static int64_t existing(const entry *e, uint64_t size, uint64_t align)
+/* The offset is checked because, after an upgrade, a root master reads entries that unprivileged workers can write. */
+static int64_t existing(const fc_region *r, const entry *e, uint64_t size, uint64_t align)
 {
-    return e->size == size && e->offset % align == 0 ? (int64_t)e->offset : FC_REGION_ECONFLICT;
+    uint64_t offset = __atomic_load_n(&e->offset, __ATOMIC_RELAXED);
+    return e->size == size && offset % align == 0 && offset <= r->size - size ? (int64_t)offset : FC_REGION_ECONFLICT;
 }
 
 static int64_t append(fc_region *r, const char *name, uint64_t size, uint64_t align)
 {
     head *h = head_of(r);
-    uint32_t n = h->count;
+    uint32_t n = fc_region_count(r);
     uint64_t offset = (fc_region_used(r) + align - 1) & ~(align - 1);
     if (n == FC_REGION_SECTIONS)
         return FC_REGION_EDIR;
@@ -167,11 +173,11 @@ int64_t fc_region_section(fc_region *r, const char *name, uint64_t size, uint64_
         align = FC_CACHE_LINE;
     const entry *e = find(r, name);
     if (e)
-        return existing(e, size, align);
+        return existing(r, e, size, align);
     if (fc_pidlock_acquire(&head_of(r)->lock, FC_PIDLOCK_WAIT_NS) != 0)
         return FC_REGION_EBUSY;
     e = find(r, name);
-    int64_t offset = e ? existing(e, size, align) : append(r, name, size, align);
+    int64_t offset = e ? existing(r, e, size, align) : append(r, name, size, align);
     fc_pidlock_release(&head_of(r)->lock);
     return offset;
 }
