@@ -20,9 +20,12 @@ def _is_listening(port: int) -> bool:
 
 
 class Pebble(LoggedProcess):
-    """A CA that sends its challenges to `http_port`. `client` is a TLS context that trusts its certificates."""
+    """A CA that sends its challenges to `http_port`. Its certificates are valid for `lifetime` seconds.
 
-    def __init__(self, directory: Path):
+    `client` is a TLS context that trusts them.
+    """
+
+    def __init__(self, directory: Path, lifetime: int = 90 * 86400):
         super().__init__()
         self.http_port, port, admin, dns, self._dns_admin = free_ports(5)
         self.url, self.ca_file = f"https://127.0.0.1:{port}/dir", directory / "pebble-ca.pem"
@@ -35,6 +38,7 @@ class Pebble(LoggedProcess):
             "certificate": pem,
             "privateKey": pem,
             "httpPort": self.http_port,
+            "certificateValidityPeriod": lifetime,
         }
         file.write_text(json.dumps({"pebble": settings}))
         self._dns = LoggedProcess()

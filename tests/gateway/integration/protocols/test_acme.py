@@ -20,9 +20,11 @@ from tests.support.gateway.pebble import Pebble
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, get
 from tests.support.ports import free_ports
+from tests.support.stock_gunicorn import StockGunicorn
 from tests.support.waiting import SECONDS, eventually
 
 Start = Callable[..., Gateway]
+X509_V_FLAG_NO_CHECK_TIME = 0x200000
 
 
 @pytest.fixture(scope="module")
@@ -124,6 +126,21 @@ def test_gateways_with_one_storage_share_the_order_even_if_a_worker_is_killed(
     challenge = get("/.well-known/acme-challenge/token", "Host: shared.test")
     assert ordering.request(challenge).body == challenged.request(challenge).body
     assert eventually(lambda: (ordering.log_text() + challenged.log_text()).count("obtained a certificate")) == 1
+
+
+@pytest.mark.full
+def test_short_lived_certificate_is_renewed_under_stock_gunicorn(tmp_path: Path) -> None:
+    (port, control), file = free_ports(2), tmp_path / "gateway.yaml"
+    with contextlib.closing(Pebble(tmp_path, lifetime=6)) as pebble:
+        pebble.client.verify_flags |= X509_V_FLAG_NO_CHECK_TIME  # On a slow machine, the certificates expire.
+        tls = {"listen": f"127.0.0.1:{port}", "reload_interval": "100ms", "acme": pebble.settings(tmp_path, "a.test")}
+        file.write_text(json.dumps({"control": f"127.0.0.1:{control}", "tls": tls}))
+        server = StockGunicorn("gateway", file, control, ["--bind", f"127.0.0.1:{pebble.http_port}"])
+        try:
+            first = eventually(lambda: served(port, "a.test", pebble.client), "the certificate")
+            assert eventually(lambda: {served(port, "a.test", pebble.client)} - {first}, "the renewal") != {None}
+        finally:
+            server.stop()
 
 
 def test_backoff_grows_to_an_hour_survives_a_restart_and_ends_with_changed_settings(
