@@ -27,6 +27,7 @@ from fastcore_services.gateway.config.restart_required import RESTART_ONLY
 from fastcore_services.gateway.config.user import account_of, check_installation
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield, verify_revocations_move
 from fastcore_services.gateway.reload.history import History, private_history
+from fastcore_services.gateway.reload.master_watch import MasterWatch
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.service import GatewayApp
 
@@ -68,18 +69,13 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
             raise InvalidSettingsError(f"user: {message}")
         result, settings = _plan(launch, drops_root=True)
     os.setgroups(account.groups)  # gunicorn sets the workers' user and group, but they inherit these.
-    # The workers can neither signal the master nor read root's files again, so the master watches for changes.
     watched = versions | files.versions if settings.reload.watch else {}
     for tls in filter(None, (settings.tls, settings.control_tls)):
         if files.versions.keys() & tls.files():
             watched |= {file: files.versions.get(file) or file_version(file) for file in tls.files()}
 
-    def have_files_changed() -> bool:
-        before = dict(watched)
-        watched.update({file: file_version(file) for file in watched})
-        return watched != before
-
     def load() -> Any:
+        os.environ.update(account.environment())
         root_only_files.update(files.contents)
         return result.load()
 
@@ -90,7 +86,7 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
         restart_only={**result.restart_only, "auth.revocations": settings.auth.revocations},
         on_commit=acting_as(account)(result.on_commit),
         on_refusal=acting_as(account)(result.on_refusal),
-        needs_reload=have_files_changed,
+        needs_reload=MasterWatch(watched, trusted=versions | files.versions).needs_reload,
     )
 
 

@@ -5,6 +5,7 @@ import ctypes
 import json
 import os
 import pwd
+import re
 import signal
 import ssl
 import subprocess
@@ -93,6 +94,11 @@ def test_explain_opens_static_files_as_the_user(home: Path) -> None:
     assert b"HTTP/1.1 403" in subprocess.check_output(command, cwd=home, preexec_fn=prepare_master, timeout=SECONDS)
 
 
+def count_rejected(gateway: Gateway) -> int:
+    metrics = gateway.get("/metrics", Authorization="Bearer secret")[1]
+    return int(re.findall(r"config_rejected_total (\d+)", metrics)[0])
+
+
 def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Path) -> None:
     (port,), pem, log = free_ports(1), home / "private/site.pem", home / "own/access.log"
     first = issue(pem)
@@ -124,15 +130,31 @@ def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Pa
         eventually(lambda: ssl.get_server_certificate(("127.0.0.1", port)) == second, "the new certificate")
         gateway.write(settings.replace("BODY", "edited"))
         eventually(lambda: gateway.request(get()).body == b"edited", "the new config")
+        rejected = count_rejected(gateway)
         gateway.write(settings.replace("user: nobody", ""))
         gateway.wait_log("changing user needs a restart")
+        eventually(lambda: count_rejected(gateway) > rejected, "the refusal is counted")
+
+
+@pytest.mark.full
+def test_half_written_config_file_is_not_loaded(home: Path) -> None:
+    with running(home, "user: nobody") as gateway:
+        with gateway.file.open("a") as file:
+            print("\nroutes:\n- path: /\n  respond: secret", file=file, flush=True)
+            eventually(lambda: re.search("open for writing|reload complete", gateway.log_text()))
+            assert "reload complete" not in gateway.log_text()
+            print("  ip_filter: {deny: [127.0.0.1]}", file=file)
+        eventually(lambda: gateway.request(get()).status == 403, "the complete file is active")
 
 
 @pytest.mark.full
 def test_workers_cannot_make_the_master_run_code_or_read_files(home: Path) -> None:
     own = home / "own"
     (own / "page").write_text("page")
-    (own / "hook.py").write_text("import os\nassert 0 not in os.getresuid() + os.getresgid()\nrun = print\n")
+    (own / "hook.py").write_text(
+        "import os\nassert 0 not in os.getresuid() + os.getresgid()\nrun = print\n"
+        f"assert os.environ['HOME'] == {NOBODY.pw_dir!r}\n"
+    )
     settings = (
         f"user: nobody\nreload: {{directory: {own}/history}}\nhooks: {{directory: {own}}}\n"
         f"upstreams: {{u: {{targets: '127.0.0.1:1'}}}}\nroutes:\n- {{path: /, respond: {{file: {own}/page}}}}\n"

@@ -27,6 +27,7 @@ class Account:
     uid: int
     gid: int
     groups: tuple[int, ...]
+    home: str
 
     @classmethod
     def look_up(cls, user: str, group: str | None) -> "Account":
@@ -41,7 +42,12 @@ class Account:
                 gid = (grp.getgrgid(int(group)) if group.isdecimal() else grp.getgrnam(group)).gr_gid
         except (KeyError, OverflowError):
             raise ValueError(f"the group {group!r} does not exist") from None
-        return cls(entry.pw_name, entry.pw_uid, gid, tuple(os.getgrouplist(entry.pw_name, gid)))
+        return cls(entry.pw_name, entry.pw_uid, gid, tuple(os.getgrouplist(entry.pw_name, gid)), entry.pw_dir)
+
+    def environment(self) -> dict[str, str]:
+        """Return the variables that replace root's, so that libraries do not look for their files in /root."""
+        values = {"HOME": self.home, "USER": self.name, "LOGNAME": self.name}
+        return {name: value for name, value in values.items() if name in os.environ}
 
 
 @dataclass
@@ -73,6 +79,8 @@ def acting_as(account: Account | None) -> Iterator[RootOnlyFiles]:
     files = RootOnlyFiles()
     with contextlib.ExitStack() as restore:
         if account is not None:
+            restore.callback(os.environ.update, {name: os.environ[name] for name in account.environment()})
+            os.environ.update(account.environment())
             restore.callback(os.setgroups, os.getgroups())
             os.setgroups(account.groups)
             restore.callback(os.setresgid, *os.getresgid())

@@ -407,6 +407,9 @@ class Reloader:
                 with self._applying:
                     if self._catch_up():
                         continue
+                # A root master validates edits of the config file itself, but only workers have metrics.
+                if self._config_source.drops_root and self._metrics.is_leader() and self._history.take_refusal():
+                    self._rejected.inc()
             except OSError as error:
                 log.error("cannot reload the settings: %s; retrying", error)
                 gevent.sleep(RETRY_SECONDS)
