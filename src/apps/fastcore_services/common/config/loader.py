@@ -106,7 +106,8 @@ def load(
         prefix: Prefix of the environment variables. `<prefix>TIMEOUTS_CONNECT` sets `timeouts.connect`.
         text: The YAML text.
         file: The file name to use in error messages.
-        flags: Maps the path of a setting to the name and value of the flag that overrides it.
+        flags: Maps the path of a setting to the name and value of the flag that overrides it. The value may be
+            a function of the unvalidated settings, which raises ValueError to reject them.
     """
     if file and (damage := find_damage(text)):
         return Loaded(model, problems=[Problem((), damage, source=file)], document=Document(file))
@@ -126,7 +127,10 @@ def load(
     loaded.data = expander.expand(data)
     _apply_environment(loaded, prefix, environ or {})
     for path, (flag, value) in (flags or {}).items():
-        _put(loaded.data, path, value)
+        try:
+            _put(loaded.data, path, value(loaded.data) if callable(value) else value)
+        except ValueError as error:
+            loaded.problems.append(loaded.problem(path, str(error)))
         loaded.overrides[path] = f"flag {flag}"
     # A flag or variable that overrides a setting makes the references in the file's value unnecessary.
     unresolved = [loaded.problem(path, message) for path, message in expander.errors if not loaded.override(path)]

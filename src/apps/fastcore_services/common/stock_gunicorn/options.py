@@ -1,19 +1,16 @@
 """Translates gunicorn's options into a service's settings, and rejects the combinations that cannot work."""
 
-import contextlib
 import functools
 import logging
 import math
-import os
-from collections.abc import Sequence
+import operator
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from gunicorn.config import Config
 
-from fastcore_services.common.config.base import Section
-from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.service_settings import Flags
-from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
 
@@ -33,9 +30,9 @@ def load_settings(
         FileError: The config file cannot be read.
     """
     _reject_unsupported(service, cfg, bound)
-    addresses = _with_listener_options(service, file, bound)
+    addresses = functools.partial(_with_listener_options, tuple(bound))
     flags: dict[Any, tuple[str, Any]] = {
-        (service.http_setting,): ("--bind", addresses if service.http_setting == "listen" else addresses[0])
+        (service.http_setting,): ("--bind", addresses if service.http_setting == "listen" else str(bound[0]))
     }
     if not service.single_worker:
         flags[("workers",)] = ("--workers", cfg.workers)
@@ -58,7 +55,8 @@ def load_settings(
                 )
             ]
         )
-    for path, (option, value) in flags.items():
+    for path, (option, _) in flags.items():
+        value: Any = functools.reduce(operator.getitem, path, loaded.data)
         if path in loaded.document.positions and functools.reduce(dict.get, path, loaded.document.data) != value:
             log.warning("%s: gunicorn's %s overrides the setting %s", file, option, ".".join(path))
     for warning in loaded.warnings:
@@ -66,19 +64,14 @@ def load_settings(
     return loaded, flags
 
 
-def _with_listener_options(service: ServiceDescriptor[Any], file: str | None, bound: Sequence[Address]) -> list[Any]:
-    """Return the `bound` addresses as settings, keeping the options, such as a name, that the file has for them."""
+def _with_listener_options(bound: Sequence[Address], data: Mapping[str, Any]) -> list[Any]:
+    """Return the `bound` addresses as settings, keeping the options, such as a name, that `data` has for them."""
     entries: dict[Address, Any] = {address: str(address) for address in bound}
-    text = read_settings(file) if file and service.http_setting == "listen" else ""
-    raw = load(Section, service.config_variable, text=text, file=file or "", environ=os.environ)
-    for index, entry in enumerate(listen if isinstance(listen := raw.data.get("listen"), list) else ()):
+    for entry in listen if isinstance(listen := data.get("listen"), list) else [listen]:
         if isinstance(entry, dict):
-            with contextlib.suppress(ValueError):
-                if (address := parse_address(entry.get("address"))) in entries:
-                    entries[address] = entry
-                    continue
-            message = "a listener with options must have one of the addresses of gunicorn's --bind"
-            raise InvalidSettingsError.of([raw.problem(("listen", index), message)])
+            if (address := parse_address(entry.get("address"))) not in entries:
+                raise ValueError(f"{address} has listener options, so it must be an address of gunicorn's --bind")
+            entries[address] = entry
     return list(entries.values())
 
 
