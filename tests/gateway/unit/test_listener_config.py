@@ -37,6 +37,7 @@ def test_route_checks_consider_scheme_and_listener(routes: list[str], message: s
     [
         ("https_redirect: true", "every request would be redirected"),
         ("listen: [{address: ':1', proxy_protocol: true}]", "listen[0].proxy_protocol: trusted_proxies must"),
+        (START + "- {path: /, listeners: a, upstream: u}\nhttps_redirect: true", "add `scheme: http`"),
         ("listen: [{address: ':1'}, ':1']", "collides"),
         (ACME.replace("a.test", "'*.a.test'"), "wildcards and IP addresses are not supported"),
         (ACME.replace("true", "false"), "set agree_to_terms: true"),

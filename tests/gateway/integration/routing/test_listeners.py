@@ -34,6 +34,7 @@ def echo_forwarding(wire: Wire) -> None:
 
 class Site:
     def __init__(self, start: Callable[..., Gateway], directory: Path, upstream: RawUpstream):
+        self.upstream = upstream
         self.ports = dict(zip(("tls", "inner", "offloaded", "proxied", "proxied_tls"), free_ports(5), strict=True))
         at = {name: f"address: '127.0.0.1:{port}'" for name, port in self.ports.items()}
         authority, pem = trustme.CA(), directory / "site.pem"
@@ -55,11 +56,12 @@ routes:
   - {{path: /scheme, scheme: http, respond: cleartext}}
   - {{path: /scheme, scheme: https, respond: secure}}
   - {{path: /only-https, scheme: https, respond: secure}}
-  - {{path: /app/ops, listeners: [in.ner, lb], upstream: u}}
+  - {{path: /app/ops, listeners: [in.ner, lb], scheme: http, upstream: u}}
+  - {{path: /app/ops, listeners: lb, upstream: u}}
   - {{path: /app/ops, respond: {{status: 404}}}}
   - {{path: /app, upstream: u}}
-  - {{path: /cached, listeners: [in.ner, offloaded], cache: {{default_ttl: 1h}}, upstream: u}}
-  - {{path: /limited, listeners: lb, rate_limits: once, upstream: u}}
+  - {{path: /both, listeners: [in.ner, offloaded], upstream: u}}
+  - {{path: /limited, listeners: lb, scheme: http, rate_limits: once, upstream: u}}
   - {{path: /.well-known, respond: challenge}}
 """,
             listeners=(
@@ -114,10 +116,23 @@ def test_route_of_one_listener_cannot_be_reached_from_another(site: Site) -> Non
         assert site.request("tls", get(path, f"Host: a.test:{site.ports['inner']}")).status in (400, 404)
 
 
-def test_schemes_do_not_share_cached_responses(site: Site) -> None:
+def test_route_with_listeners_is_redirected_to_https(site: Site) -> None:
+    assert site.request("inner", get("/both")).status == 308
+    assert site.request("offloaded", get("/both")).status == 200
+
+
+def test_schemes_do_not_share_cached_responses(start_gateway: Callable[..., Gateway], site: Site) -> None:
+    (offloaded,) = free_ports(1)
+    gateway = start_gateway(
+        f"upstreams: {{u: {{targets: '{site.upstream.address}'}}}}\n"
+        "routes: [{path: /, cache: {default_ttl: 1h}, upstream: u}]",
+        listeners=(f"{{address: '127.0.0.1:{offloaded}', behind_tls: true}}",),
+    )
     for source in ("127.0.0.3", "127.0.0.4"):
-        assert site.request("inner", get("/cached"), source).body == b"http 127.0.0.3"
-        assert site.request("offloaded", get("/cached"), source).body == b"https 127.0.0.3"
+        for port, body in ((gateway.port, b"http 127.0.0.3"), (offloaded, b"https 127.0.0.3")):
+            with Wire(socket.create_connection(("127.0.0.1", port), SECONDS, (source, 0))) as client:
+                client.send(get())
+                assert client.read_response().body == body
 
 
 @pytest.mark.parametrize("host", ["a.test", "[::1]"])
@@ -205,7 +220,7 @@ def test_haproxy_passes_the_client_address(site: Site, tmp_path: Path, option: s
         haproxy.kill()
 
 
-def test_stock_gunicorn_keeps_listener_options_and_times_out_a_partial_header(tmp_path: Path) -> None:
+def test_stock_gunicorn_reloads_listener_options_and_times_out_a_partial_header(tmp_path: Path) -> None:
     port, control = free_ports(2)
     (file := tmp_path / "gateway.yaml").write_text(
         f"listen: [{{address: '127.0.0.1:{port}', name: lb, proxy_protocol: true}}]\ncontrol: '127.0.0.1:{control}'\n"
@@ -217,5 +232,11 @@ def test_stock_gunicorn_keeps_listener_options_and_times_out_a_partial_header(tm
             client.send(V1[:-1])
             assert client.ended()
         eventually(lambda: "did not send a PROXY header in time" in server.log_text(), "the log line")
+        old_workers = server.workers()
+        file.write_text(file.read_text().replace(", proxy_protocol: true", ""))
+        eventually(lambda: not old_workers & server.workers(), "the edit has replaced the workers")
+        with Wire(socket.create_connection(("127.0.0.1", port))) as client:
+            client.send(get())
+            assert client.read_response().body == b"ok"
     finally:
         server.stop()

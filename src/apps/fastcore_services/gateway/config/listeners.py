@@ -9,7 +9,7 @@ from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed,
 from fastcore_services.common.config.units import SocketAddress, Whole, parse_address
 
 if TYPE_CHECKING:
-    from fastcore_services.gateway.config.model import Gateway, Route
+    from fastcore_services.gateway.config.model import Gateway
 
 HTTPS_PORT = 443
 
@@ -69,11 +69,6 @@ def https_redirect_of(settings: "Gateway") -> tuple[int, int] | None:
     return redirect.status, redirect.port or (ports[0] if ports and HTTPS_PORT not in ports else HTTPS_PORT)
 
 
-def allows_http(route: "Route") -> bool:
-    """Return whether the route is exempt from the redirect to HTTPS."""
-    return route.scheme == "http" or bool(route.listeners)
-
-
 def schemes_by_listener(settings: "Gateway") -> set[tuple[str | None, str]]:
     """Return each (listener name, scheme) with which a request can arrive."""
     pairs = {(listener.name, "https" if listener.behind_tls else "http") for listener in settings.listen}
@@ -104,4 +99,9 @@ def check_listeners(settings: "Gateway") -> Iterator[Finding]:
             yield (
                 ("routes", index, "scheme"),
                 f"unreachable: no listener of this route serves {route.scheme}, and trusted_proxies is empty",
+            )
+        elif route.listeners and not route.scheme and schemes == {"http"} and https_redirect_of(settings):
+            yield (
+                ("routes", index, "listeners"),
+                "unreachable: https_redirect redirects every request to these listeners; add `scheme: http`",
             )

@@ -470,9 +470,7 @@ class Gateway(ProcessSettings):
     tls: GatewayTls = GatewayTls()
     """TLS addresses and certificates of the data plane."""
     https_redirect: HttpsRedirectOrSwitch | None = None
-    """Redirect HTTP requests to HTTPS: `true` or a mapping. ACME challenges and routes with `scheme: http` or
-    `listeners` are exempt.
-    """
+    """Redirect HTTP to HTTPS: `true` or a mapping. ACME challenges and routes with `scheme: http` are exempt."""
     http2: Http2OrSwitch = Http2()
     """HTTP/2 for clients, on both cleartext and TLS addresses."""
     control: SocketAddress = Address("127.0.0.1", 8081)

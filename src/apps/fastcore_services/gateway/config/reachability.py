@@ -13,7 +13,7 @@ from urllib.parse import quote, urlencode
 
 from fastcore._internal import regex
 from fastcore.proxy.router import VISIBLE, Router
-from fastcore_services.gateway.config.listeners import allows_http, https_redirect_of, schemes_by_listener
+from fastcore_services.gateway.config.listeners import https_redirect_of, schemes_by_listener
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 
 _WORD = "q7zx0probe"
@@ -72,7 +72,7 @@ def find_fallbacks(routes: Mapping[int, Route], router: Router, settings: Gatewa
             if (found := next(_match_samples(route, router, listener, scheme))) is None:
                 continue
             other = routes[found]
-            is_redirected = redirects and scheme == "http" and not allows_http(other)
+            is_redirected = redirects and scheme == "http" and other.scheme != "http"
             is_deliberate = next(_paths(other)) == next(_paths(route)) and _hosts(other) == _hosts(route)
             if other.upstream and other.upstream == route.upstream and not is_redirected and not is_deliberate:
                 yield index, found

@@ -15,7 +15,6 @@ from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.health import Retries, failure_status_codes
 from fastcore_services.gateway.config.ip_filter import filter_table
-from fastcore_services.gateway.config.listeners import allows_http
 from fastcore_services.gateway.config.model import Gateway, Rewrite, Route
 from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.config.transforms import edits_of
@@ -161,7 +160,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         "name": route_name(index, route),
         "body_bytes_max": settings.limits.body_bytes if route.limits.body_bytes is None else route.limits.body_bytes,
         "log": route.access_log,
-        "allows_http": allows_http(route),
+        "allows_http": route.scheme == "http",
         "ignore_client_abort": route.ignore_client_abort,
         "limits": limits_of(settings, route),
         "auth": dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
