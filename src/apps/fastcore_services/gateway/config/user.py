@@ -23,7 +23,7 @@ def account_of(data: Mapping[str, Any]) -> Account | None:
 
 def check_installation(account: Account, file: str | None) -> Iterator[Finding]:
     """Yield an error if the user cannot run fastcore, or could change what root runs. Call it inside `acting_as`."""
-    code = [sys.executable, os.__file__, str(PACKAGE_ROOT)]
+    code = [os.__file__, str(PACKAGE_ROOT), sys.executable]
     if unreadable := next((path for path in code if not os.access(path, os.R_OK)), None):
         yield (
             ("user",),
