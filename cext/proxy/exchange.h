@@ -49,7 +49,7 @@ struct fc_exchange {
     bool response_started; /* a final response head has been queued for the client */
     bool upgrade;          /* The client's Upgrade header is forwarded. */
     bool grpc;             /* The request is a gRPC call. */
-    bool grpc_timeouts;    /* The timeouts in route->grpc apply. */
+    bool grpc_timeouts;    /* The timeouts and the body limit in route->grpc apply. */
     int8_t grpc_status;    /* The response's grpc-status, or -1 if unknown. */
     bool keep_client;
     bool reply_chunked; /* The response body is sent with chunked encoding. */
@@ -298,6 +298,8 @@ void exchange_preflight(fc_exchange *ex, fc_slice method);
 
 /* Return whether the request is a gRPC call over HTTP/2. */
 bool exchange_is_grpc(const fc_http_req *req);
+/* Return whether the route's upstream is declared or seen to serve gRPC, or has served nothing else yet. */
+bool exchange_expects_grpc(const fc_exchange *ex);
 /* Return the request's grpc-timeout header in milliseconds, or 0 if it is absent or invalid. */
 uint32_t exchange_grpc_timeout(const fc_http_req *req);
 /* Write the grpc-status and grpc-message headers for `problem`. REQUIRES ex->grpc. */
@@ -611,15 +613,18 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n);
 void exchange_on_body_end(fc_http_req *req, const char *base, const fc_http1_head *trailers);
 void exchange_on_flush(fc_loop *loop, fc_task *task);
 void exchange_pass_fin(fc_exchange *ex);
+#define GRPC_PERMIT_MS 1000u
 /* Return whether this gRPC call has no first-byte timeout but holds an adaptive concurrency permit. It gives up the
- * permit when an ordinary request would time out, so that quiet calls cannot hold all permits. */
+ * permit after GRPC_PERMIT_MS, because servers send the headers of a quiet stream only with its first message. */
 static inline bool exchange_permit_expires(const fc_exchange *ex)
 {
     return ex->grpc_timeouts && !ex->route->grpc.first_byte_ms && ex->admitted_ns;
 }
 static inline uint32_t exchange_first_byte_ms(const fc_exchange *ex)
 {
-    return ex->grpc_timeouts && !exchange_permit_expires(ex) ? ex->route->grpc.first_byte_ms : ex->route->first_byte_ms;
+    if (!ex->grpc_timeouts)
+        return ex->route->first_byte_ms;
+    return exchange_permit_expires(ex) ? GRPC_PERMIT_MS : ex->route->grpc.first_byte_ms;
 }
 static inline uint32_t exchange_between_bytes_ms(const fc_exchange *ex)
 {
@@ -655,8 +660,9 @@ void exchange_fail_body(fc_exchange *ex, int rc);
 bool exchange_seal_body(fc_exchange *ex);
 /* Send as much of the complete body as the upstream connection accepts, if there is one. */
 void exchange_send_buffered_body(fc_exchange *ex);
-/* Decide from the upstream's response head whether the body may be spooled. */
-void exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head);
+/* Decide from the upstream's response head whether the body may be spooled. Returns false after ending the exchange
+ * with an error. */
+bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head);
 /* Send framed response body bytes, or spool them if the client is behind. Returns 0 or -errno. */
 int exchange_send(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
 /* Return whether the producer of the response must wait for exchange_drained. */

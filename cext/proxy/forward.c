@@ -24,8 +24,8 @@ void exchange_restart_timeout(fc_exchange *ex)
 /* Select the timeouts for an attempt. If it may be quiet indefinitely, TCP keepalive detects a vanished peer. */
 static void select_timeouts(fc_exchange *ex)
 {
-    ex->grpc_timeouts = ex->req->no_body_timeout = ex->grpc && ex->route->grpc.enabled;
-    if (FC_UNLIKELY(ex->grpc_timeouts || !ex->route->first_byte_ms || !ex->route->between_bytes_ms)) {
+    ex->grpc_timeouts = ex->req->no_body_timeout = ex->grpc && exchange_expects_grpc(ex);
+    if (FC_UNLIKELY(ex->grpc || !ex->route->first_byte_ms || !ex->route->between_bytes_ms)) {
         fc_conn_keepalive(fc_h2_underlying(&ex->req->conn->conn));
         fc_conn_keepalive(fc_h2_underlying(exchange_upstream(ex)));
     }
@@ -275,7 +275,7 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
         return;
     }
     uint64_t max = ex->route->body_bytes_max;
-    if (max && req->body_in > max) {
+    if (max && req->body_in > max && !(ex->grpc_timeouts && ex->route->grpc.unlimited_body)) {
         exchange_fail_body_limit(ex);
         return;
     }

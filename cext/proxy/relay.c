@@ -301,8 +301,8 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     ex->keep_client = fc_http_can_keep_alive(req) && req->body_done && (!unbounded || ex->reply_chunked);
     size_t have = ex->in->used - ex->pos;
     bool complete = head->framing == FC_BODY_NONE || (head->framing == FC_BODY_LENGTH && have >= ex->reply_left);
-    if (!complete)
-        exchange_select_buffering(ex, base, head);
+    if (!complete && !exchange_select_buffering(ex, base, head))
+        return false;
     size_t inline_len = complete && ex->reply_left <= INLINE_BODY_MAX && !coded && !hooked ? ex->reply_left : 0;
     size_t capacity = head_len + 2 * head->fields_len + 512 + inline_len +
                       (ex->limit_state ? exchange_limit_headers_size(ex) : 0) + exchange_route_headers_size(ex) +

@@ -4,13 +4,27 @@
  * has unread bytes, either the client's `drain` callback or the spool's `wake` callback is due. */
 #include "proxy/exchange.h"
 
-void exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head)
+/* Return whether the response could block its upstream, because the same client has nearly filled the storage. */
+static bool exceeds_client_share(const fc_exchange *ex, const fc_http1_head *head)
+{
+    const fc_proxy *proxy = proxy_of(ex->req);
+    return proxy->spool.responses.files && ex->buffers_response && !ex->background &&
+           (head->framing != FC_BODY_LENGTH || head->content_length > proxy->spool.memory_bytes) &&
+           spool_overused_by(proxy, exchange_client(ex->req));
+}
+
+bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
     ex->buffers_response = ex->route->buffer_responses && !exchange_is_duplex(ex);
     for (const fc_http1_field *f = head->fields; f < head->fields + head->fields_len; f++)
         if (fc_slice_is_nocase(fc_slice_at(base, f->name), "X-Accel-Buffering") &&
             fc_slice_is_nocase(fc_slice_at(base, f->value), "no"))
             ex->buffers_response = false;
+    if (!exceeds_client_share(ex, head))
+        return true;
+    fc_lease_release(&ex->lease, false, 0, false);
+    proxy_send_error(ex, PROBLEM_SPOOL, "this client has too many unread responses in temporary storage", NULL);
+    return false;
 }
 
 static void on_wake(void *owner) { exchange_drained(owner); }
@@ -32,8 +46,8 @@ bool exchange_response_blocked(fc_exchange *ex)
         return false;
     if (!ex->buffers_response || ex->state != EX_RELAY)
         return true;
-    if (!ex->backlog)
-        ex->backlog = spool_open(proxy_of(ex->req), SPOOL_RESPONSE, on_wake, ex);
+    if (!ex->backlog && (ex->backlog = spool_open(proxy_of(ex->req), SPOOL_RESPONSE, on_wake, ex)))
+        spool_set_client(ex->backlog, exchange_client(ex->req));
     return !ex->backlog;
 }
 

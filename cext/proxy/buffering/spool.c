@@ -17,6 +17,10 @@
 #define READERS 2
 /* Holes end on a multiple of this size, because file systems free only whole blocks. */
 #define HOLE_ALIGNMENT 65536u
+/* A client's new responses are rejected once its unread ones have this many files, and hold this multiple of what
+ * remains for responses. The remainder lets the responses that have already begun finish. */
+#define OVERUSE_FILES 16u
+#define OVERUSE_RATIO 4u
 
 typedef struct spool spool;
 
@@ -32,6 +36,7 @@ struct spool_reader {
 struct spool {
     fc_proxy *proxy;
     fc_spool_account *account;
+    fc_spool_account *downloads; /* The client's part of `account`. NULL unless this is a response. */
     spool_kind kind;
     spool_reader readers[READERS];
     uint32_t refs;
@@ -49,6 +54,7 @@ struct spool {
     proxy_file_op op;
     uint64_t offset, hole_end;
     uint64_t account_bytes; /* The account's disk usage before this write. */
+    uint64_t file_system_free;
     size_t size;
     ssize_t result; /* A byte count or -errno. */
     fc_buf *block;
@@ -80,11 +86,11 @@ static int create_file(const char *directory)
 }
 
 /* The file system may be smaller than total_disk_bytes. One without a size limit reports no blocks. */
-static bool file_system_has_space(const spool *s)
+static bool file_system_has_space(spool *s)
 {
     struct statvfs fs;
-    return fstatvfs(s->fd, &fs) < 0 || !fs.f_blocks ||
-           allowance((uint64_t)fs.f_bavail * fs.f_frsize, s->account_bytes) >= s->size;
+    s->file_system_free = fstatvfs(s->fd, &fs) == 0 && fs.f_blocks ? (uint64_t)fs.f_bavail * fs.f_frsize : UINT64_MAX;
+    return allowance(s->file_system_free, s->account_bytes) >= s->size;
 }
 
 static void run_write(proxy_file_op *op)
@@ -132,6 +138,8 @@ static void release_disk(spool *s, uint64_t n)
 {
     s->disk_bytes -= n;
     s->account->disk_bytes -= n;
+    if (s->downloads)
+        s->downloads->disk_bytes -= n;
     s->proxy->spool.stats.disk_bytes -= n;
 }
 
@@ -139,6 +147,8 @@ static void release_file(spool *s)
 {
     release_disk(s, s->disk_bytes);
     s->account->files--;
+    if (s->downloads)
+        s->downloads->files--;
     s->proxy->spool.stats.files--;
     s->has_file = false;
     s->hole_bytes = 0;
@@ -174,15 +184,22 @@ static uint64_t disk_available(const spool *s)
     return allowance(storage->total_disk_bytes - storage->stats.disk_bytes, s->account->disk_bytes);
 }
 
-/* Reserve a descriptor. Files may take at most half of those that clients could use. */
+/* Files may take at most half of the descriptors that clients could use. */
+static uint64_t files_available(const fc_spool_storage *storage, const fc_spool_account *account)
+{
+    uint64_t max = fc_fd_clients_max(false) / 2;
+    return allowance(max - smaller(max, storage->stats.files), account->files);
+}
+
 static bool reserve_file(spool *s)
 {
     fc_spool_stats *stats = &s->proxy->spool.stats;
-    if (stats->files + s->account->files >= fc_fd_clients_max(false) / 2 ||
-        !fc_fd_available(s->proxy->server.loop, FC_FD_CLIENT))
+    if (!files_available(&s->proxy->spool, s->account) || !fc_fd_available(s->proxy->server.loop, FC_FD_CLIENT))
         return false;
     stats->files++;
     s->account->files++;
+    if (s->downloads)
+        s->downloads->files++;
     s->has_file = true;
     s->file_start = s->memory_start;
     return true;
@@ -218,6 +235,8 @@ static void on_written(proxy_file_op *op)
     spool *s = spool_of(op);
     size_t written = s->result > 0 ? (size_t)s->result : 0;
     release_disk(s, s->size - written);
+    if (s->fd >= 0)
+        s->proxy->spool.file_system_free = s->file_system_free;
     if (written)
         release_memory(s, written);
     else
@@ -249,6 +268,8 @@ static void start_write(spool *s)
     }
     s->disk_bytes += s->size;
     s->account->disk_bytes += s->size;
+    if (s->downloads)
+        s->downloads->disk_bytes += s->size;
     s->proxy->spool.stats.disk_bytes += s->size;
 }
 
@@ -348,12 +369,30 @@ spool_reader *spool_open(fc_proxy *proxy, spool_kind kind, void (*wake)(void *ow
     return add_reader(s, 0, wake, owner);
 }
 
+static size_t client_index(const fc_proxy *proxy, fc_addr client)
+{
+    /* An IPv6 client usually controls a whole /64. */
+    return fc_hash(&proxy->hash_key, client.ip, client.is_v4 ? sizeof client.ip : 8) % FC_SPOOL_CLIENTS;
+}
+
 void spool_set_client(spool_reader *reader, fc_addr client)
 {
-    fc_proxy *proxy = reader->spool->proxy;
-    /* An IPv6 client usually controls a whole /64. */
-    uint64_t hash = fc_hash(&proxy->hash_key, client.ip, client.is_v4 ? sizeof client.ip : 8);
-    reader->spool->account = &proxy->spool.uploads[hash % FC_ARRAY_LEN(proxy->spool.uploads)];
+    spool *s = reader->spool;
+    size_t index = client_index(s->proxy, client);
+    if (s->kind == SPOOL_RESPONSE)
+        s->downloads = &s->proxy->spool.downloads[index];
+    else
+        s->account = &s->proxy->spool.uploads[index];
+}
+
+bool spool_overused_by(const fc_proxy *proxy, fc_addr client)
+{
+    const fc_spool_storage *storage = &proxy->spool;
+    const fc_spool_account *held = &storage->downloads[client_index(proxy, client)];
+    uint64_t free_bytes = smaller(storage->total_disk_bytes - storage->stats.disk_bytes, storage->file_system_free);
+    return held->files >= OVERUSE_FILES &&
+           (held->disk_bytes / OVERUSE_RATIO > allowance(free_bytes, storage->responses.disk_bytes) ||
+            held->files / OVERUSE_RATIO > files_available(storage, &storage->responses));
 }
 
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner)

@@ -26,8 +26,10 @@ typedef struct spool_reader spool_reader;
 
 /* Create a spool and return its first reader, or NULL if allocation fails. */
 spool_reader *spool_open(fc_proxy *proxy, spool_kind kind, void (*wake)(void *owner), void *owner);
-/* Charge an upload to its client's account. REQUIRES: the spool is empty. */
+/* Charge a body to its client's account. REQUIRES: the spool is empty. */
 void spool_set_client(spool_reader *reader, fc_addr client);
+/* Return whether the client's unread responses hold most of the storage that is available to responses. */
+bool spool_overused_by(const fc_proxy *proxy, fc_addr client);
 /* Return a second reader of a request body. Call this at most once for a spool. */
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner);
 /* Release *reader and set it to NULL. The spool is freed after its last reader. */

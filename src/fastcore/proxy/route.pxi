@@ -76,11 +76,15 @@ class GrpcPolicy:
 
     Attributes:
         failures: gRPC status codes that count for circuit breakers and outlier ejection.
+        declared: Use these timeouts even if the upstream has sent only responses other than gRPC so far.
+        unlimited_body: Exempt calls that use these timeouts from the route's `body_bytes_max`.
     """
 
     failures: tuple[int, ...]
     first_byte_timeout: float = 0.0
     between_bytes_timeout: float = 0.0
+    declared: bool = False
+    unlimited_body: bool = False
 
 
 @dataclass(frozen=True)

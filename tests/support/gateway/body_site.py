@@ -14,7 +14,7 @@ def digest(request: Any) -> Any:
 
 
 def download(request: Any, size: int) -> Any:
-    return HttpResponse(bytes(size))
+    return HttpResponse(bytes(size), headers={"Content-Length": size} if "sized" in request.GET else None)
 
 
 urlpatterns = [path("", digest), path("<int:size>", download)]

@@ -14,6 +14,7 @@ import grpc
 from tests.support.waiting import SECONDS
 
 KEEPALIVE = [("grpc.keepalive_time_ms", 100), ("grpc.http2.max_pings_without_data", 0)]
+MEGABYTE = bytes(1 << 20)  # Sent for the word `megabyte`, and discarded by the server.
 _servers = []
 
 
@@ -30,6 +31,8 @@ class Service(grpc.GenericRpcHandler):
         for message in messages:
             if message == b"wait":
                 time.sleep(1)
+            elif message == MEGABYTE:
+                continue
             elif message != b"echo" and self._faulty:
                 context.abort(grpc.StatusCode[message.decode()], "as requested")
             else:
@@ -53,7 +56,7 @@ def call(port: int, ca: bytes, path: str, script: str, seconds: float = SECONDS)
             if word == "pause":
                 time.sleep(1)
             else:
-                yield word.encode()
+                yield MEGABYTE if word == "megabyte" else word.encode()
 
     with grpc.secure_channel(f"127.0.0.1:{port}", grpc.ssl_channel_credentials(ca), KEEPALIVE) as channel:
         replies, stream = [], channel.stream_stream(path)(messages(), timeout=seconds)

@@ -4,6 +4,8 @@
 
 #include "fc/base/base.h"
 
+#define FC_SPOOL_CLIENTS 1024u
+
 typedef struct fc_spool_stats {
     uint64_t memory_bytes, disk_bytes;
     uint32_t files;
@@ -11,7 +13,7 @@ typedef struct fc_spool_stats {
     int last_errno;    /* The cause of the last failure. EDQUOT refers to total_disk_bytes. */
 } fc_spool_stats;
 
-/* The temporary files of one client's uploads, or of all responses. */
+/* The temporary files of one client's uploads, of its responses, or of all responses. */
 typedef struct fc_spool_account {
     uint64_t disk_bytes;
     uint32_t files;
@@ -25,7 +27,9 @@ typedef struct fc_spool_storage {
     fc_spool_stats stats;
     /* Responses share one account, because a limit per client would only make that client block the upstream sooner. */
     fc_spool_account responses;
-    fc_spool_account uploads[1024]; /* Indexed by a hash of the client's address. */
+    /* Indexed by a hash of the client's address. `downloads` divides `responses` by client. */
+    fc_spool_account uploads[FC_SPOOL_CLIENTS], downloads[FC_SPOOL_CLIENTS];
+    uint64_t file_system_free; /* Free bytes before the latest write. */
 } fc_spool_storage;
 
 #endif

@@ -121,6 +121,7 @@ struct fc_upstream {
     fc_adaptive *adaptive;                 /* NULL if adaptive concurrency is disabled. */
     uint64_t shed;                         /* Requests rejected by the adaptive concurrency limit. */
     uint64_t grpc_calls[FC_GRPC_STATUSES]; /* Finished gRPC calls by status. */
+    bool served_grpc, served_http;         /* It has sent a gRPC response, or another with a status below 400. */
 };
 
 typedef enum fc_lease_failure {

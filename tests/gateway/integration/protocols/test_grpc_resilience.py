@@ -37,6 +37,8 @@ def stall(request: ReceivedRequest) -> None:
         request.head(GRPC[0])
         request.session.h2.send_headers(request.stream, list(LARGE_TRAILERS.items()), end_stream=True)
         request.session.flush()
+    elif str(request[":path"]).endswith("/ok"):
+        request.respond()
     elif str(request[":path"]).endswith("/freeze"):
         request.session.wire.read_rest()
 
@@ -60,8 +62,9 @@ def site(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.
             "custom": one + ", breaker: {failures: 1, open: 100ms}, grpc: {failure_statuses: [13]}",
             "http1": f"targets: ['{http1.address}'], keepalive: 0",
             "http2": f"targets: ['{http2.address}'], http2: true",
-            "adaptive": f"targets: ['{http2.address}'], http2: true, adaptive: true",
             "pinged": f"targets: ['{http2.address}'], http2: true, grpc: {{ping_interval: 1s}}",
+            "web": f"targets: ['{http2.address}'], http2: true",
+            "declared": f"targets: ['{http2.address}'], http2: true, grpc: true",
             "ordinary": f"targets: ['{http2.address}'], http2: true, grpc: false",
         }
         gateway = start_shared_gateway(f"""
@@ -72,6 +75,7 @@ hooks: {{directory: '{HOOKS_DIRECTORY}'}}
 upstreams: {{{", ".join(f"{name}: {{{settings}}}" for name, settings in upstreams.items())}}}
 routes: [
   {{path: /limited, upstream: http2, timeouts: {{first_byte: 100ms}}}},
+  {{path: /detached, upstream: declared, ignore_client_abort: true}},
   {{path: /small, upstream: plain, limits: {{body_bytes: 10}}}},
   {{path: /unlimited, upstream: http1, timeouts: {{first_byte: 0, between_bytes: 0}}}},
   {{path: /hooked, upstream: plain, compress: true, mirror: http2, hooks: {{on_request: 'hook_functions:noop'}}}},
@@ -130,6 +134,11 @@ def test_call_above_the_body_limit_ends_with_resource_exhausted(site: Site) -> N
     assert site.gateway.access_of("/small/Late")["error"] == "body_limit"
 
 
+@pytest.mark.full
+def test_default_body_limit_does_not_end_a_client_stream(site: Site) -> None:
+    assert site.call("/plain/Upload", "megabyte " * 1030 + "echo", 120) == "echo OK"
+
+
 def test_status_survives_hooks_compression_and_mirroring(site: Site) -> None:
     for script in ("ABORTED", "echo ABORTED"):
         assert site.call("/hooked/Run", script) == script
@@ -150,6 +159,7 @@ def test_quiet_stream_outlasts_the_top_level_timeouts(site: Site, script: str) -
         ("/ordinary/upload", False, "body_timeout"),
         ("/ordinary/call", True, "first_byte_timeout"),
         ("/http2/page", True, "response_truncated"),
+        ("/detached/call", True, "first_byte_timeout"),
         ("/limited/call", True, "first_byte_timeout"),
     ],
 )
@@ -160,12 +170,34 @@ def test_grpc_content_type_does_not_lift_other_timeouts(site: Site, path: str, e
     site.http1.no_pending_connection()  # Discard the abandoned connection.
 
 
-def test_quiet_call_gives_up_its_adaptive_permit_and_stays_open(site: Site) -> None:
+def test_upstream_that_has_served_only_plain_http_keeps_its_timeouts(site: Site) -> None:
+    def stalled_call(path: str) -> str:
+        with h2.Client(site.gateway.connect()) as client:
+            client.send_request(h2.request(path, *GRPC, ("grpc-timeout", "600m"), method="POST"), ends=False)
+            return str(site.gateway.access_of(path)["error"])
+
+    for name in ("web", "declared"):
+        assert site.gateway.request(get(f"/{name}/ok")).status == 200
     with h2.Client(site.gateway.connect()) as client:
-        client.send_request(h2.request("/adaptive/Watch", *GRPC, method="POST"))
-        assert client.get("/ordinary/later").status == 504
-        eventually(lambda: site.gateway.metrics()["upstream_in_flight"] == 0)
-    assert site.gateway.access_of("/adaptive/Watch")["status"] == 499
+        client.send_request(h2.request("/web/Before", *GRPC, method="POST"), ends=False)
+        assert site.gateway.access_of("/web/Before")["error"] == "body_timeout"
+        client.read_response(client.send_request(h2.request("/web/trailers", *GRPC, method="POST")))
+    assert stalled_call("/web/After") == stalled_call("/declared/Call") == "total_timeout"
+
+
+def test_quiet_calls_give_up_their_adaptive_permits_and_stay_open(start_gateway: Callable[..., Gateway]) -> None:
+    with contextlib.closing(Http2Target(stall)) as target:
+        gateway = start_gateway(f"""
+access_log: '-'
+timeouts: {{first_byte: 0}}
+upstreams: {{u: {{targets: ['{target.address}'], http2: true, adaptive: true}}}}
+routes: [{{path: /, upstream: u}}]
+""")
+        with h2.Client(gateway.connect()) as client:
+            for number in range(25):
+                client.send_request(h2.request(f"/Watch{number}", *GRPC, method="POST"))
+            eventually(lambda: client.get("/ok").status == 200)
+        assert gateway.access_of("/Watch0")["status"] == 499
 
 
 def test_zero_timeouts_are_replaced_by_tcp_keepalive(site: Site) -> None:

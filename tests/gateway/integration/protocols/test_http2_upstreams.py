@@ -200,13 +200,13 @@ def test_refused_stream_is_retried_for_any_method(gateway: Gateway, route: Route
 
 
 def test_request_after_goaway_uses_new_connection(gateway: Gateway, route: Route) -> None:
-    waiting = threading.Event()
+    sent_goaway = threading.Event()
 
     def serve(request: ReceivedRequest) -> None:
         if request[":path"] == "/first":
             request.session.h2.close_connection(NO_ERROR, last_stream_id=request.stream)
             request.session.wire.send(request.session.h2.data_to_send())
-            waiting.wait(SECONDS)
+            sent_goaway.set()
             request.session.wire.read_rest()  # After its GOAWAY, h2 would reject the reset for the departed client.
             return
         request.respond(b"second")
@@ -214,10 +214,9 @@ def test_request_after_goaway_uses_new_connection(gateway: Gateway, route: Route
     route.handler = serve
     with gateway.connect() as wire:
         wire.send(route.build_request("/first"))
-        eventually(lambda: len(route.target.seen) == 1)
+        assert sent_goaway.wait(SECONDS)
         assert gateway.request(route.build_request("/second")).body == b"second"
         assert len(route.target.sessions) == 2
-        waiting.set()
 
 
 def test_upstream_stream_reset_gives_502_or_aborts_started_response(gateway: Gateway, route: Route) -> None:

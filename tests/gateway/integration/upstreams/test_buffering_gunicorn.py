@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.http2_frames import Client, request
+from tests.support.gateway.http2_frames import HEADERS, INITIAL_WINDOW_SIZE, Client, request
 from tests.support.gateway.process import ASAN, Gateway
 from tests.support.http1 import get
 from tests.support.logged_process import LoggedProcess
@@ -53,6 +53,10 @@ def post(gateway: Gateway, body: Any, headers: dict[str, str] | None = None) -> 
         connection.request("POST", "/", body, headers or {})
         response = connection.getresponse()
         return response.status, response.read()
+
+
+def limit_files() -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (200, 200))
 
 
 def accepted(body: bytes) -> tuple[int, bytes]:
@@ -123,9 +127,6 @@ def test_full_disk_rejects_uploads_and_truncates_nothing(
 def test_one_client_cannot_use_up_the_spool(
     start_gateway: Callable[..., Gateway], site: str, tmp_path: Path, scarce: str
 ) -> None:
-    def limit_files() -> None:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (200, 200))
-
     with SmallDisk(tmp_path / "disk", MB if scarce == "disk" else 64 * MB) as disk:
         quota = MB if scarce == "quota" else 64 * MB
         gateway = start_gateway(
@@ -140,3 +141,29 @@ def test_one_client_cannot_use_up_the_spool(
                 assert greedy.get("/1").status == 200
             assert greedy.read_response(stream).status == 503
             assert post(gateway, bytes(200_000)) == accepted(bytes(200_000))
+
+
+@pytest.mark.parametrize(
+    "scarce", ["quota", *(pytest.param(name, marks=pytest.mark.full) for name in ("disk", "files"))]
+)
+def test_unread_responses_of_one_client_do_not_block_the_workers(
+    start_gateway: Callable[..., Gateway], site: str, tmp_path: Path, scarce: str
+) -> None:
+    with SmallDisk(tmp_path / "disk", (64 if scarce == "disk" else 256) * MB) as disk:
+        quota = (64 if scarce == "quota" else 256) * MB
+        gateway = start_gateway(
+            f"{site}buffering: {{directory: {disk.path}, memory_bytes: 16KB, total_disk_bytes: {quota}}}",
+            limit=limit_files if scarce == "files" else None,
+        )
+        with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
+            for _ in range(80):
+                greedy.send_request(request(f"/{MB}"))
+                greedy.until(lambda frame: frame.type == HEADERS)
+            assert gateway.request(get(f"/{MB}")).body == bytes(MB)
+            with gateway.connect(source="127.0.0.2") as wire:
+                wire.send(get("/16384?sized") + get(f"/{MB}?sized"))
+                assert [wire.read_response().status for _ in range(2)] == [200, 503]
+        eventually(lambda: gateway.metrics()["spool_files"] == 0)
+        with gateway.connect(source="127.0.0.2") as wire:
+            wire.send(get(f"/{MB}"))
+            assert wire.read_response().body == bytes(MB)

@@ -196,7 +196,9 @@ class Limits(Section):
     url_bytes: Annotated[Size, Field(ge=128, le=1 << 20)] = 8 * 1024
     """Maximum length of the request target, from 128 bytes to 1MB. Longer requests receive 414."""
     body_bytes: Size = 1 << 30
-    """Maximum request body size, or 0 for no limit. Larger requests receive 413."""
+    """Maximum request body size, or 0 for no limit. Larger requests receive 413. The default does not apply to gRPC
+    calls.
+    """
     connections: Annotated[int, Field(ge=1, le=10_000_000), Whole] = 65_536
     """Maximum client connections per worker. At the limit, the worker stops accepting until one closes. The limit on
     open files can lower it; clients beyond that limit receive 503.
@@ -253,7 +255,7 @@ class Upstream(Section):
     instead.
     """
     grpc: GrpcOrSwitch | None = None
-    """Handling of gRPC calls: a mapping, or `false` if the targets do not serve gRPC. `http2` enables it."""
+    """Handling of gRPC calls: a mapping, or whether the targets serve gRPC. With `http2`, it is detected by default."""
     retries: Retries = Retries()
     """Retry policy for failed requests."""
     health_check: HealthCheck | None = None
