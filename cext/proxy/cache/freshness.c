@@ -284,6 +284,8 @@ void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t
             f->expires = f->expires < 0 || when < f->expires ? when : f->expires;
         } else if (fc_slice_is_nocase(name, "Set-Cookie")) {
             f->set_cookie = true;
+        } else if (fc_slice_is_nocase(name, "Content-Type")) {
+            f->event_stream = fc_slice_starts_with_nocase(value, "text/event-stream");
         } else if (fc_slice_is_nocase(name, "Cache-Control")) {
             fc_cache_control_add(&f->cc, value);
         } else if (fc_slice_is_nocase(name, "Last-Modified")) {
@@ -404,6 +406,9 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
         *why = "vary";
     else if (r->set_cookie && !policy->store_cookies)
         *why = "set-cookie";
+    else if (r->event_stream && !has_explicit_lifetime(r))
+        /* Other subscribers would wait for the stream to end, and then receive old events. */
+        *why = "event-stream";
     else if (!has_explicit_lifetime(r) && !cc->is_public && !cacheable_by_default(r->status))
         *why = "no-lifetime";
     /* A response without a freshness lifetime is revalidated on every use, and may be specific to one user.

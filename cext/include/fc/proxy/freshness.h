@@ -38,7 +38,7 @@ typedef struct fc_response_info {
     int64_t expires;
     int64_t last_modified; /* -1 if absent or invalid. */
     uint32_t age;
-    bool vary_any, set_cookie, has_etag;
+    bool vary_any, set_cookie, has_etag, event_stream;
     fc_slice etag, last_modified_text;
     uint32_t vary_len;
     fc_slice vary[FC_VARY_MAX];

@@ -60,6 +60,7 @@ CASES = [
     stored("3", "an s-maxage directive", "Cache-Control: s-maxage=100"),
     stored("3", "a public directive, and a heuristic", "Cache-Control: public", f"Last-Modified: {date(-86400)}"),
     stored("3", "a status that is defined as heuristically cacheable", f"Last-Modified: {date(-86400)}"),
+    fetched_again("3", "an event stream", "Content-Type: text/event-stream", f"Last-Modified: {date(-86400)}"),
     fetched_again("3", "no explicit or heuristic lifetime", "X-Nothing: 1"),
     fetched_again("3", "the request method is understood: an unsafe one is never stored", FRESH, method="PUT"),
     *(
