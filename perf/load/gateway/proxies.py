@@ -26,7 +26,8 @@ def _nginx(directory: Path, name: str, rest: str, log: str = "off", core: int | 
     port = free_port()
     file = directory / f"{name}.conf"
     file.write_text(NGINX.format(name=name, log=log, rest=rest.replace("PORT", str(port))))
-    service = Service(name, ["nginx", "-p", str(directory), "-c", str(file)], port)
+    # Builds other than Debian's default to the group "nobody", which Debian does not have.
+    service = Service(name, ["nginx", "-p", str(directory), "-c", str(file), "-g", "user nobody nogroup;"], port)
     if core is not None:
         service.core = core
     return service
