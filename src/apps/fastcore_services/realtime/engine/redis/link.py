@@ -84,6 +84,7 @@ class Link:
         self.name, self._locate, self.is_up = name, locate, False
         self._timeout, self._max_pending, self._listener = timeout, max_pending, listener
         self._connection: Any = None
+        self.last_reply_time = 0.0
         self._unsent: deque[tuple[Any, ...]] = deque()
         self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
         self._has_work = gevent.event.Event()
@@ -280,6 +281,7 @@ class Link:
         if isinstance(reply, redis.exceptions.NoScriptError):  # Another client has run SCRIPT FLUSH.
             self._load_scripts()
         on_reply, _ = self._pending.popleft()
+        self.last_reply_time = time.monotonic()
         on_reply(reply)
 
     def _handle_push(self, push: list[Any]) -> None:

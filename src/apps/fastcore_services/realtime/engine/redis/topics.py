@@ -105,10 +105,16 @@ class Topics:
         self.servers.close()
 
     def wait_for_replies(self) -> None:
-        """Wait for the replies to all pending commands, for at most `redis.timeout`."""
-        deadline = time.monotonic() + self._timeout
-        while any(link.is_busy for link in self.servers.links()) and time.monotonic() < deadline:
+        """Wait until the connections are idle, Redis is silent for `redis.timeout`, or ten timeouts have passed."""
+        started = time.monotonic()
+        while (now := time.monotonic()) < started + 10 * self._timeout:
             gevent.sleep(0.005)
+            links = list(self.servers.links())
+            replied = max(started, *(link.last_reply_time for link in links))
+            # A greenlet that has just received a reply may not have sent its next command yet.
+            is_idle = replied <= now and not any(link.is_busy for link in links)
+            if is_idle or now > replied + self._timeout:
+                return
 
     def key(self, channel: str, kind: str = "") -> bytes:
         return f"{self._prefix}{{:{channel}}}{kind}".encode(errors="surrogatepass")
