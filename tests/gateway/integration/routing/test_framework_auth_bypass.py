@@ -74,7 +74,7 @@ TRAVERSALS = [
 SLASHES = ["//", "%2F", "%2f", "/%2F", "%2F/", "%5C", "%252F", "/./", "/%2e/", "/x/../", "/x/..%2F", "/x/..;/", ";a/"]
 SUFFIXES = ["/", "//", "%0A", "%0D%0A", "%20", "%09", ";a", "%3F", "%23", "%00", ".", "/.", "/..", "%2F..", "%C2%A0"]
 SLASHES += ["\\", "/x\\..\\", "\xc0\xaf"]
-SUFFIXES += ["\xa0", "\x85", "\xc2\xa0", "\xef\xbb\xbf", "\xff", "\\", '"']
+SUFFIXES += ["\xa0", "\x85", "\xc2\xa0", "\xef\xbb\xbf", "\xfe", "\\", '"']
 
 
 def escape_one(text: str, rng: random.Random) -> str:
