@@ -501,3 +501,14 @@ def test_startup_removes_the_temporary_config_history_left_by_a_killed_gateway(
         killed.stop()
     start_gateway(ROUTES.format(**targets))
     assert not directory.exists()
+
+
+def test_half_written_config_file_is_not_loaded(start_gateway: Callable[..., Gateway]) -> None:
+    gateway = start_gateway("")
+    with gateway.file.open("a") as file:
+        print("\nroutes:\n- path: /\n  respond: secret", file=file, flush=True)
+        gateway.file.with_name("unrelated").touch()  # Any change in the directory wakes the watcher.
+        eventually(lambda: "open for writing" in gateway.log_text() or gateway.request(get()).status != 404)
+        assert gateway.request(get()).status == 404
+        print("  ip_filter: {deny: [127.0.0.1]}", file=file)
+    eventually(lambda: gateway.request(get()).status == 403, "the complete file is active")

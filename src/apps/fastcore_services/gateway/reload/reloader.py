@@ -37,6 +37,7 @@ from fastcore_services.gateway.config.restart_required import RESTART_ONLY, chan
 from fastcore_services.gateway.data.plane import PREFIX, DataPlane
 from fastcore_services.gateway.reload.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.reload.compiler import Compiler
+from fastcore_services.gateway.reload.file_watch import WriterCheck
 from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.time_slicing import TimeSlicer
@@ -49,6 +50,7 @@ PROPAGATION_SECONDS = 5.0
 RELOAD_SECONDS = 60.0
 POLL_SECONDS = 5.0  # Polling interval for file systems without change notifications, such as NFS.
 RETRY_SECONDS = 1.0
+WRITER_POLL_SECONDS = 0.1
 CONTROL_SETTINGS = ("control_token", "control_hosts", "audit_log")  # Changing these rebuilds the control plane.
 TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 WORKER_POLL_SECONDS = 0.005
@@ -76,6 +78,7 @@ class Reloader:
         self._last_attempted = self.number
         self._route_cache: dict[bytes, Route] = config_source.route_cache
         self._greenlets: list[Any] = []
+        self._writers = WriterCheck()
         self._applying = gevent.lock.RLock()
         self._is_following = False
         self._changes = metrics.counter(f"{PREFIX}_config_changes", "Configuration changes applied by workers")
@@ -356,8 +359,8 @@ class Reloader:
                 watch = watch or DirectoryWatch(file.parent)
                 if watch.read() is None:
                     watch = None
-                if self._metrics.is_leader():
-                    self._check_file(file)
+                while self._metrics.is_leader() and not self._check_file(file):
+                    gevent.sleep(WRITER_POLL_SECONDS)
             except OSError as error:  # The error may be transient, such as EMFILE, so retry later.
                 log.error("cannot watch the config file: %s", error)
                 watch = None
@@ -367,20 +370,25 @@ class Reloader:
                 with contextlib.suppress(TimeoutError):
                     wait_read(watch.fileno(), timeout=POLL_SECONDS)
 
-    def _check_file(self, file: Path) -> None:
-        """Reload the config file if it has changed.
+    def _check_file(self, file: Path) -> bool:
+        """Reload the config file if it has changed. Return False if it is still being written.
 
         The file's last fingerprint is stored in the history, so that another worker can take over watching it.
         """
         with in_thread(self._history.lock_changes):
             fingerprint = file_version(str(file))
             if fingerprint and fingerprint != self._history.last_fingerprint():
+                if self._writers.must_wait([str(file)]):
+                    return False
                 self._reload_file(file, fingerprint)
                 in_thread(self._history.record_fingerprint, fingerprint)
+        return True
 
     def _reload_file(self, file: Path, fingerprint: str) -> None:
         try:
             text = in_thread(read_settings, str(file))
+            if file_version(str(file)) != fingerprint:  # Another write has begun, which the next check will find.
+                return
             if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
                 log.error(REFUSAL_MESSAGE, f"{file}: {EMPTY_CONFIG}")
                 return

@@ -1,7 +1,8 @@
-"""Watches files in a root master, because workers that have dropped root can neither read them nor request a reload."""
+"""Detects completed changes of files. Half of a config file can be valid, and lack a route's access checks."""
 
 import fcntl
 import logging
+import math
 import os
 import signal
 import time
@@ -12,10 +13,25 @@ from fastcore_services.common.config.referenced_files import file_version
 log = logging.getLogger("fastcore.gateway")
 
 WRITER_PAUSE_SECONDS_MAX = 60  # A limit is needed because NFS and SMB can refuse a lease even without a writer.
+SETTLE_SECONDS = 1  # Without leases, a file counts as complete once it has been unchanged for this long.
+
+
+class WriterCheck:
+    """Finds files that are still being written, and logs each wait once."""
+
+    def __init__(self) -> None:
+        self._awaited: str | None = None
+
+    def must_wait(self, files: Iterable[str]) -> bool:
+        """Return whether any of the files is being written."""
+        previous, self._awaited = self._awaited, next(filter(_has_writer, files), None)
+        if self._awaited not in (None, previous):
+            log.info("%s may be open for writing; reloading when it is complete", self._awaited)
+        return self._awaited is not None
 
 
 class MasterWatch:
-    """Polls files for completed changes.
+    """Polls files in a root master, because workers that have dropped root can neither read them nor request a reload.
 
     Args:
         versions: The `file_version` with which each file was loaded.
@@ -24,30 +40,28 @@ class MasterWatch:
 
     def __init__(self, versions: dict[str, str], trusted: Iterable[str]):
         self._versions, self._trusted = versions, set(trusted)
-        self._awaited: str | None = None
+        self._writers = WriterCheck()
 
     def needs_reload(self) -> bool:
         """Return True once for each change, as soon as no changed trusted file is being written."""
         changed = {file: new for file, old in self._versions.items() if (new := file_version(file)) != old}
-        # Half of a config file can be valid, and lack a route's access checks.
-        previous, self._awaited = self._awaited, next(filter(_has_writer, changed.keys() & self._trusted), None)
-        if self._awaited is not None:
-            if self._awaited != previous:
-                log.info("%s is open for writing; reloading when it is closed", self._awaited)
+        if self._writers.must_wait(changed.keys() & self._trusted):
             return False
         self._versions.update(changed)
         return bool(changed)
 
 
 def _has_writer(file: str) -> bool:
-    """Return whether the kernel refuses a read lease because the file is open for writing (fcntl(2))."""
+    """Return whether the file is open for writing, in which case the kernel refuses a read lease (fcntl(2))."""
+    age = math.inf
     try:
         with os.fdopen(os.open(file, os.O_RDONLY | os.O_NONBLOCK), "rb") as stream:
-            if abs(time.time() - os.fstat(stream.fileno()).st_mtime) > WRITER_PAUSE_SECONDS_MAX:
-                return False
+            age = abs(time.time() - os.fstat(stream.fileno()).st_mtime)
             # A writer that arrives during the lease causes a signal. Unlike the default, SIGIO, this one is ignored.
             fcntl.fcntl(stream, fcntl.F_SETSIG, signal.SIGURG)
             fcntl.fcntl(stream, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-    except OSError as error:
-        return isinstance(error, BlockingIOError)
+    except BlockingIOError:
+        return age < WRITER_PAUSE_SECONDS_MAX
+    except OSError:  # Only root and the file's owner may take a lease.
+        return age < SETTLE_SECONDS
     return False
