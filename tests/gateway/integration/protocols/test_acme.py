@@ -153,3 +153,13 @@ def test_backoff_grows_to_an_hour_survives_a_restart_and_ends_with_changed_setti
         Storage(settings).record_attempts("a.test", count)
         assert Storage(settings).attempts("a.test") == (count, delay)
     assert Storage(settings.model_copy(update={"email": "x@a.test"})).attempts("a.test") == (0, 0)
+
+
+def test_rsa_account_key_does_not_stop_the_gateway(start_gateway: Start, pebble: Pebble, tmp_path: Path) -> None:
+    acme = pebble.settings(tmp_path, "a.test")
+    directory = Acme.model_validate(acme).account_directory()
+    context = write_certificate(directory / "a.test.pem", "a.test")
+    trustme.CA(key_type=trustme.KeyType.RSA).private_key_pem.write_to_path(directory / "account.key")
+    gateway, port = start_site(start_gateway, acme, None)
+    gateway.wait_log("must contain an unencrypted P-256 key")
+    assert served(port, "a.test", context)

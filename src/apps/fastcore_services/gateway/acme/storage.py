@@ -18,7 +18,9 @@ from dataclasses import dataclass
 from typing import IO
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 from josepy.jwk import JWK, JWKEC
 
 from fastcore import durable
@@ -59,16 +61,17 @@ class Storage:
         """The certificate that `load` last returned for each domain."""
 
     def account_key(self) -> JWK:
-        """Return the account's key, creating it if necessary. Raises ValueError if the file is damaged."""
+        """Return the account's key, creating it if necessary. Raises ValueError if the key is unusable."""
         file = self._directory / "account.key"
         if not file.exists():
             durable.make_directory(self._settings.storage)
             durable.make_directory(self._directory)
             durable.create(file, generate_key()[1])
-        try:
-            return JWKEC(key=serialization.load_pem_private_key(read(str(file)), None))
-        except (ValueError, TypeError):
-            raise ValueError(f"{file} is damaged; delete it to create a new account") from None
+        with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
+            key = serialization.load_pem_private_key(read(str(file)), None)
+            if isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(key.curve, ec.SECP256R1):
+                return JWKEC(key=key)
+        raise ValueError(f"{file} must contain an unencrypted P-256 key; delete it to create a new account")
 
     def load(self, domain: str) -> Certificate | None:
         """Return the domain's certificate, or None if it is missing or damaged."""
