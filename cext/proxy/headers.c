@@ -144,9 +144,10 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
         if (req->head.connection_names && named_by_connection(req->base, &req->head, id, name))
             return false;
         break;
-    /* X-Forwarded-For is not copied here, because put_forwarding rewrites it with the peer's address appended. */
+    /* put_forwarding appends the peer to X-Forwarded-For, and reduces X-Forwarded-Proto to the routed scheme. */
     case FORWARDING:
-        if (!exchange_peer_is_trusted(req) || (id == FC_FIELD_X_FORWARDED_FOR && settings->x_forwarded))
+        if (!exchange_peer_is_trusted(req) ||
+            ((id == FC_FIELD_X_FORWARDED_FOR || id == FC_FIELD_X_FORWARDED_PROTO) && settings->x_forwarded))
             return false;
         break;
     default:
@@ -244,14 +245,13 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
     const fc_http1_head *head = &req->head;
     char peer[FC_ADDR_TEXT_MAX]; /* "unix" for a Unix socket peer. */
     size_t peer_len = fc_addr_text(&req->conn->peer, peer);
-    bool has_host = false, has_proto = false;
+    bool has_host = false;
     if (proxy->settings.x_forwarded) {
         char *line = out->p;
         FC_TEXT_LIT(out, "X-Forwarded-For: ");
         for (uint32_t i = 0; peer_trusted && i < head->fields_len; i++) {
             const fc_http1_field *f = &head->fields[i];
             has_host |= f->id == FC_FIELD_X_FORWARDED_HOST;
-            has_proto |= f->id == FC_FIELD_X_FORWARDED_PROTO;
             if (f->id == FC_FIELD_X_FORWARDED_FOR && f->value.len) {
                 fc_text_slice(out, fc_slice_at(req->base, f->value));
                 FC_TEXT_LIT(out, ", ");
@@ -261,7 +261,7 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
         FC_TEXT_LIT(out, "\r\n");
         if (!ROUTE_KEEPS(route, "X-Forwarded-For"))
             out->p = line;
-        if (!has_proto && ROUTE_KEEPS(route, "X-Forwarded-Proto"))
+        if (ROUTE_KEEPS(route, "X-Forwarded-Proto"))
             put_header(out, "X-Forwarded-Proto: ", exchange_scheme(req));
         if (!has_host && head->authority.len && ROUTE_KEEPS(route, "X-Forwarded-Host")) {
             FC_TEXT_LIT(out, "X-Forwarded-Host: ");

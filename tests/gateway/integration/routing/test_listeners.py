@@ -110,6 +110,15 @@ def test_only_a_trusted_proxy_can_state_the_scheme(
         assert site.request(listener, get(target, f"X-Forwarded-Proto: {proto}"), source).body == expected
 
 
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [(["http, https"], b"https"), (["https, http"], b"http"), (["https", "http"], b"http"), (["wss"], b"https")],
+)
+def test_upstream_receives_the_scheme_that_was_routed(site: Site, values: list[str], expected: bytes) -> None:
+    request = get("/both" if expected == b"https" else "/app/ops", *(f"X-Forwarded-Proto: {each}" for each in values))
+    assert site.request("inner", request, BALANCER).body == b"%s %s" % (expected, BALANCER.encode())
+
+
 def test_route_of_one_listener_cannot_be_reached_from_another(site: Site) -> None:
     assert site.request("inner", get("/app/ops")).status == 200
     for path in ("/app/ops", "/app%2Fops", "/app/OPS", "/app/ops;x", "/app/x/..%2Fops"):
