@@ -280,8 +280,11 @@ void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edi
 
 /* --- transform/location.c ----------------------------------------------------------------------------------------- */
 
-/* Write the public form of a URL from the upstream. Returns false, having written nothing, if no rule applies. */
-bool exchange_put_public_url(fc_text *out, const fc_exchange *ex, fc_slice url);
+/* Return a trusted proxy's X-Forwarded-Prefix without its final slash, or an empty slice unless it is a plain path. */
+fc_slice exchange_forwarded_prefix(const fc_http_req *req);
+/* Write the public form of a URL from the upstream, with `prefix` before the gateway's own paths. Returns false, having
+ * written nothing, if no rule applies. */
+bool exchange_put_public_url(fc_text *out, const fc_exchange *ex, fc_slice prefix, fc_slice url);
 /* Rewrite the header line at the end of `out`, which has this `value`, if it is the upstream's Location or Refresh. */
 void exchange_rewrite_location(fc_text *out, const fc_exchange *ex, fc_slice name, fc_slice value);
 

@@ -420,7 +420,8 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
 {
     char merged[CACHED_URL_MAX], buffer[CACHED_URL_MAX];
     fc_text rewritten = fc_text_at(buffer, sizeof buffer);
-    if (ex->route->location.enabled && exchange_put_public_url(&rewritten, ex, reference) && !rewritten.overflow)
+    if (ex->route->location.enabled && exchange_put_public_url(&rewritten, ex, (fc_slice){"", 0}, reference) &&
+        !rewritten.overflow)
         reference = (fc_slice){buffer, fc_text_len(&rewritten)};
     url_parts parts = split_reference(reference);
     /* Resolve a relative path against the request's path (RFC 3986 5.2.2). */

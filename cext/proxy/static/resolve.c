@@ -130,12 +130,14 @@ static fc_slice media_type_of(const fc_static_files *files, fc_slice path)
 static void redirect_to_directory(fc_exchange *ex)
 {
     fc_slice prefix = ex->route->files->prefix, path = path_of(ex->transfer);
-    fc_slice query = fc_http_slice(ex->req, ex->req->head.query);
-    fc_buf *buf = proxy_alloc_response(ex, 256 + 3 * (prefix.n + path.n) + query.n + exchange_route_headers_size(ex));
+    fc_slice query = fc_http_slice(ex->req, ex->req->head.query), forwarded = exchange_forwarded_prefix(ex->req);
+    fc_buf *buf = proxy_alloc_response(ex, 256 + forwarded.n + 3 * (prefix.n + path.n) + query.n +
+                                               exchange_route_headers_size(ex));
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
     FC_TEXT_LIT(&out, "HTTP/1.1 301 Moved Permanently\r\nContent-Length: 0\r\nLocation: ");
+    fc_text_slice(&out, forwarded);
     put_encoded_path(&out, prefix);
     if (!fc_slice_is_nocase(path, ".")) {
         FC_TEXT_LIT(&out, "/");
@@ -155,7 +157,7 @@ static void on_missing(fc_exchange *ex)
     if (has_upstream(ex->route)) {
         exchange_static_end(ex);
         exchange_resume_upstream(ex);
-    } else if (fallback.n && !t->is_fallback && !is_protected(ex, fallback)) {
+    } else if (fallback.n && !t->is_fallback && !is_protected(ex, fallback) && !has_protected_alias(ex, fallback)) {
         t->is_fallback = true;
         t->may_redirect = false;
         t->path.p = fc_slice_write(t->path.start, fallback);

@@ -61,12 +61,24 @@ static const fc_location_rule *take_rule(const fc_exchange *ex, fc_slice *url)
     return names_upstream(ex, parts) && take_prefix(url, policy->prefixes.upstream) ? &policy->prefixes : NULL;
 }
 
+static bool is_alnum_or(fc_slice text, const char *punctuation)
+{
+    for (size_t i = 0; i < text.n; i++)
+        if (!fc_ascii_is_alnum(text.p[i]) && !strchr(punctuation, text.p[i]))
+            return false;
+    return true;
+}
+
 static bool is_valid_authority(fc_slice authority)
 {
-    for (size_t i = 0; i < authority.n; i++)
-        if (!fc_ascii_is_alnum(authority.p[i]) && !strchr("-._:[]", authority.p[i]))
-            return false;
-    return authority.n && authority.n <= FC_ORIGIN_MAX - strlen("https://");
+    return authority.n && authority.n <= FC_ORIGIN_MAX - strlen("https://") && is_alnum_or(authority, "-._:[]");
+}
+
+fc_slice exchange_forwarded_prefix(const fc_http_req *req)
+{
+    fc_slice prefix = without_suffix(public_url(req).prefix, "/");
+    bool is_path = prefix.n > 1 && prefix.p[0] == '/' && prefix.p[1] != '/' && is_alnum_or(prefix, "/-._~%:@+=");
+    return is_path && prefix.n <= FC_FORWARDED_PREFIX_MAX ? prefix : (fc_slice){"", 0};
 }
 
 /* Write the scheme and host that the client used, or nothing for an HTTP/1.0 request without Host. */
@@ -80,14 +92,17 @@ static void put_origin(fc_text *out, const fc_http_req *req)
     fc_text_slice(out, authority);
 }
 
-bool exchange_put_public_url(fc_text *out, const fc_exchange *ex, fc_slice url)
+bool exchange_put_public_url(fc_text *out, const fc_exchange *ex, fc_slice prefix, fc_slice url)
 {
     const fc_location_rule *rule = take_rule(ex, &url);
     if (!rule)
         return false;
     char *start = out->p;
-    if (!rule->client.n || rule->client.p[0] == '/')
+    if (!rule->client.n || rule->client.p[0] == '/') {
         put_origin(out, ex->req);
+        fc_text_slice(out, prefix);
+        take_prefix(&url, prefix); /* An upstream that honours X-Forwarded-Prefix has added it already. */
+    }
     fc_text_slice(out, rule->client);
     if (!rule->client.n && !fc_slice_starts_with_nocase(url, "/"))
         FC_TEXT_LIT(out, "/");
@@ -119,7 +134,7 @@ void exchange_rewrite_location(fc_text *out, const fc_exchange *ex, fc_slice nam
     fc_slice url = refresh ? refresh_url(value) : value, tail = skip(value, (size_t)(url.p + url.n - value.p));
     fc_text line = *out;
     line.p -= url.n + tail.n + strlen("\r\n");
-    if (!exchange_put_public_url(&line, ex, url))
+    if (!exchange_put_public_url(&line, ex, exchange_forwarded_prefix(ex->req), url))
         return;
     put_header(&line, "", tail);
     *out = line;

@@ -330,6 +330,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t types_len
         bint precompressed, dotfiles
     enum: FC_ORIGIN_MAX
+    enum: FC_FORWARDED_PREFIX_MAX
     ctypedef struct fc_location_rule:
         fc_slice upstream, client
     ctypedef struct fc_location_policy:

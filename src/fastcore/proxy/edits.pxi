@@ -152,7 +152,7 @@ cdef class _Policies:
         for i, (prefix, replacement) in enumerate((*spec.rules, spec.prefixes)):
             rules[i].upstream = self.slice(prefix.rstrip("/"))
             rules[i].client = self.slice(replacement.rstrip("/"))
-            out.growth = max(out.growth, 2 * <uint32_t>(FC_ORIGIN_MAX + rules[i].client.n))
+            out.growth = max(out.growth, 2 * <uint32_t>(FC_ORIGIN_MAX + FC_FORWARDED_PREFIX_MAX + rules[i].client.n))
         out.enabled = True
         out.upstream_tls = spec.upstream_tls
         out.rules = rules

@@ -154,8 +154,9 @@ typedef struct fc_static_files {
     bool precompressed, dotfiles;
 } fc_static_files;
 
-/* Maximum length of "scheme://host:port" in a rewritten Location. */
+/* Maximum lengths of "scheme://host:port" and of X-Forwarded-Prefix in a rewritten Location. */
 #define FC_ORIGIN_MAX 272
+#define FC_FORWARDED_PREFIX_MAX 128
 
 /* A URL or path prefix as the upstream writes it and as the client needs it. Neither ends with a slash. */
 typedef struct fc_location_rule {

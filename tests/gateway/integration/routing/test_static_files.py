@@ -87,8 +87,9 @@ routes:
   - {{path: /, static: {root}}}
   - {{path: /private, static: {root}/private, auth: keys}}
   - {{regex: '/report|/staff/index.html', static: {root}, auth: keys}}
-  - {{regex: '/guarded/(sub/|a.css)', respond: {{status: 403}}}}
+  - {{regex: '/guarded/(sub/|a.css|spa/)', respond: {{status: 403}}}}
   - {{path: /guarded, static: {{directory: {root}, fallback: /a.css}}}}
+  - {{path: /guarded/spa, static: {{directory: {root}, fallback: /index.html}}}}
   - {{path: /members, static: {root}, auth: keys}}
   - {{exact: /members/, static: {{directory: {root}}}}}
   - {{path: /alias, static: {{directory: {root}, precompressed: true}}}}
@@ -157,7 +158,7 @@ def test_no_spelling_reaches_a_hidden_or_protected_file(gateway: Gateway, root: 
         assert gateway.request(get(path, "X-Key: letmein")).body == SECRET
 
 
-@pytest.mark.parametrize("name", ["sub/index.html", "sub/index.html.gz", "missing"])
+@pytest.mark.parametrize("name", ["sub/index.html", "sub/index.html.gz", "missing", "spa/index.html", "spa/missing"])
 def test_index_or_fallback_does_not_reveal_a_protected_url(gateway: Gateway, name: str) -> None:
     assert gateway.request(get(f"/guarded/{name}")).status == 404
     assert gateway.request(get("/guarded/index.html")).status == 200

@@ -39,6 +39,7 @@ routes:
   - {{path: /off, upstream: app, rewrite: {{location: false}}}}
   - {{path: /named, upstream: app, cache: true, rewrite: {{host: app.internal, strip_prefix: /named}}}}
   - {{path: /set, upstream: app, response_headers: {{set: {{Location: /fixed}}}}}}
+  - {{path: /files, static: {Path(__file__).parent}}}
   - path: /rules
     upstream: app
     rewrite: {{location: [{{from: 'http://old.test/', to: 'https://new.test/x/'}}, {{from: /, to: /rules/}}]}}
@@ -120,9 +121,34 @@ def test_cache_hits_get_the_origin_of_their_own_client(gateway: Gateway) -> None
             assert ("; hit" in (response["cache-status"] or "")) == hit
 
 
+@pytest.mark.parametrize(
+    ("source", "prefix", "path", "url", "expected"),
+    [
+        (TRUSTED, "/edge/", "/named/7", "http://app.internal/a", "http://a.test/edge/named/a"),
+        (TRUSTED, "/edge", "/rules", "/edge/a", "http://a.test/edge/rules/a"),
+        (TRUSTED, "/edge", "/rules", "http://old.test/edge", "https://new.test/x/edge"),
+        (TRUSTED, "/edge", "/files", "", "/edge/files/"),
+        ("", "/edge", "/rules", "/a", "http://a.test/rules/a"),
+        *(
+            (TRUSTED, prefix, "/files", "", "/files/")
+            for prefix in ("/", "//evil.test", "/\\evil.test", "/\t/evil.test", "@evil.test", "/a?", "/a" * 200)
+        ),
+    ],
+)
+def test_redirects_get_a_valid_forwarded_prefix_of_a_trusted_proxy(
+    gateway: Gateway, source: str, prefix: str, path: str, url: str, expected: str
+) -> None:
+    with gateway.connect(source) as client:
+        client.send(get(path, f"X-Forwarded-Prefix: {prefix}", f"X-Reply: Location: {url}"))
+        assert client.read_response()["location"] == expected
+
+
 def test_post_invalidates_the_rewritten_location(gateway: Gateway) -> None:
     gateway.request(get("/named/item", "X-Reply: X-Version: 1"))
-    gateway.request(get("/named/new", "X-Reply: Location: http://app.internal/item", method="POST"))
+    with gateway.connect(TRUSTED) as client:
+        lines = ("X-Reply: Location: http://app.internal/item", "X-Forwarded-Prefix: /edge")
+        client.send(get("/named/new", *lines, method="POST"))
+        client.read_response()
     assert gateway.request(get("/named/item", "X-Reply: X-Version: 2"))["x-version"] == "2"
 
 
