@@ -26,8 +26,8 @@ from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY
 from fastcore_services.gateway.config.user import account_of, check_installation
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield, verify_revocations_move
-from fastcore_services.gateway.reload.history import History, private_history
 from fastcore_services.gateway.reload.file_watch import MasterWatch
+from fastcore_services.gateway.reload.history import History, private_history
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.service import GatewayApp
 
