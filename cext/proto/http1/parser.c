@@ -12,7 +12,7 @@ typedef struct parser {
     fc_http1_head *head;
     fc_http1_rules rules;
     fc_scan scan;
-    bool lf_only; /* The request line ended with a bare LF, so all other lines must too. */
+    bool lf_only; /* The start line ended with a bare LF, so all other lines must too. */
 } parser;
 
 static bool is_blank(char c) { return c == ' ' || c == '\t'; }
@@ -29,7 +29,7 @@ static inline int line_end(parser *p, size_t eol, fc_http1_error other)
         if (FC_LIKELY(p->buf[eol + 1] == '\n' && !p->lf_only))
             return (int)(eol + 2);
     } else if (p->buf[eol] == '\n') {
-        p->rules.close |= p->lf_only || (p->rules.flags & FC_HTTP1_LENIENT_RESPONSE);
+        p->rules.close |= p->lf_only;
         if (p->lf_only || (p->rules.flags & FC_HTTP1_LENIENT_BARE_LF))
             return (int)(eol + 1);
     } else {
@@ -164,6 +164,8 @@ static int parse_status_line(parser *p)
         return fc_http1_fail(head, FC_HTTP1_BAD_STATUS, at);
     size_t eol = fc_scan_ctl(&p->scan, at);
     head->reason = (fc_span){(uint32_t)at, (uint32_t)(eol - at)};
+    /* Mixed line endings stay invalid, because the bare LF may have been injected into a value (RFC 9112 11.1). */
+    p->lf_only = eol < p->n && p->buf[eol] == '\n' && (p->rules.flags & FC_HTTP1_LENIENT_RESPONSE);
     return line_end(p, eol, FC_HTTP1_BAD_REASON);
 }
 
@@ -313,8 +315,7 @@ int fc_http1_parse_response(const char *buf, size_t len, size_t last_len, const 
     if (!parser_init(&p, buf, len, last_len, limits, FC_RULES_RESPONSE, head))
         return FC_HTTP1_PARTIAL;
     if (p.rules.flags & FC_HTTP1_LENIENT_RESPONSE)
-        p.rules.flags |= FC_HTTP1_LENIENT_BARE_LF | FC_HTTP1_LENIENT_NO_REASON_SPACE |
-                         FC_HTTP1_LENIENT_REPEATED_LENGTH | FC_HTTP1_LENIENT_STATUS;
+        p.rules.flags |= FC_HTTP1_LENIENT_NO_REASON_SPACE | FC_HTTP1_LENIENT_REPEATED_LENGTH | FC_HTTP1_LENIENT_STATUS;
     int result = parse_status_line(&p);
     if (result > 0)
         result = parse_fields(&p, (size_t)result);

@@ -32,7 +32,8 @@
  * and unknown expectations. Also accept a head in which every line ends with a bare LF, which disables keep-alive. */
 #define FC_HTTP1_LENIENT_REQUEST 0x80u
 /* Accept unambiguous faults in a response: NO_REASON_SPACE, REPEATED_LENGTH, STATUS and repeated spaces before the
- * status. Also accept BARE_LF and a 204 that declares a body, both of which disable keep-alive. */
+ * status. Also accept a head in which every line ends with a bare LF, and a 204 that declares a body. Both disable
+ * keep-alive. */
 #define FC_HTTP1_LENIENT_RESPONSE 0x100u
 #define FC_HTTP1_LENIENT_STATUS 0x200u /* Accept statuses from 600 to 999. */
 /* Disable SIMD scanning. This does not affect which input is accepted. */
