@@ -183,7 +183,7 @@ static bool read_metadata(const fc_proxy *proxy, fc_slice meta, cached_head *h)
     return h->text_len == meta.n - sizeof *h &&
            fc_http1_parse_response(meta.p + sizeof *h, h->text_len, 0, &proxy->settings.http.parse, FC_METHOD_GET,
                                    &head) == (int)h->text_len &&
-           head.status == h->status && h->status >= 200 && h->status <= 599 && h->status != 304 &&
+           head.status == h->status && h->status >= 200 && h->status != 304 &&
            is_header_value(&head, h->etag_at, h->etag_len) && is_header_value(&head, h->modified_at, h->modified_len);
 }
 

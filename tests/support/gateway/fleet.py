@@ -23,7 +23,7 @@ class Fleet(contextlib.ExitStack):
     """Starts gateways, and stops them on exit.
 
     The upstream copies each X-Reply request header into its response, pads the body to X-Size bytes, and holds the
-    response to a request with X-Hold until `release` is set. X-Unmodified gives a 304.
+    response to a request with X-Hold until `release` is set. X-Unmodified gives a 304, and X-Status any status.
     It tags each response with its path.
     """
 
@@ -43,7 +43,9 @@ class Fleet(contextlib.ExitStack):
             if request["X-Hold"]:
                 self.holding.set()
                 self.release.wait(SECONDS)
-            status, body = ("304 Not Modified", b"") if request["X-Unmodified"] else ("200 OK", body)
+            status = f"{request['X-Status'] or 200} OK"
+            if request["X-Unmodified"]:
+                status, body = "304 Not Modified", b""
             reply = build_response(body, f"Cache-Tag: {request.target}", *request.fields.all("X-Reply"), status=status)
             wire.send(reply.removesuffix(body) if request.start.startswith("HEAD") else reply)
 

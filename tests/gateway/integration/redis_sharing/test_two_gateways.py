@@ -87,6 +87,14 @@ def test_response_fetched_through_one_gateway_is_a_hit_on_the_other(a: Gateway, 
     assert b.metrics()["shared_cache_total"] == before, "a local hit must not involve Redis"
 
 
+def test_response_with_a_status_above_599_is_shared(a: Gateway, b: Gateway) -> None:
+    request, stored = get(new_path(), "X-Status: 999", "X-Reply: Cache-Control: max-age=600"), operations(a, "stored")
+    body = a.request(request).body
+    eventually(lambda: operations(a, "stored") > stored)
+    response = b.request(request)
+    assert (response.status, response.body) == (999, body)
+
+
 def test_age_includes_the_time_in_redis(a: Gateway, b: Gateway) -> None:
     path = new_path()
     store(a, path, "X-Reply: Age: 100")
