@@ -2,6 +2,7 @@
 
 import urllib.request
 from collections.abc import Callable
+from urllib.parse import urlsplit
 
 from fastcore_services.common.jwt.config import check_https, issuer_url
 from fastcore_services.common.jwt.parser import json_object
@@ -34,6 +35,9 @@ def discovering_fetcher(issuer: str, timeout: float, ca_file: str | None, allow_
         if metadata.get("issuer") != issuer:
             raise ValueError(f"the discovered issuer must be {issuer!r}, not {metadata.get('issuer')!r:.200}")
         url = issuer_url(str(metadata.get("jwks_uri")))
+        # The exception for loopback must not let a remote issuer send requests to local services.
+        if not allow_http and (urlsplit(issuer).scheme, urlsplit(url).scheme) == ("https", "http"):
+            raise ValueError("the discovered jwks_uri must use https, as the issuer does")
         for _, problem in check_https((), url, allow_http):
             raise ValueError(f"the discovered jwks_uri {problem}")
         return _get(opener, url, timeout)

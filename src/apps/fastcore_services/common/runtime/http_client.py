@@ -1,11 +1,55 @@
 """An HTTP client for worker greenlets. It limits time and response size, and ignores redirects and proxies."""
 
+import io
 import ssl
 import urllib.request
-from http.client import HTTPException
+from http.client import HTTPException, HTTPResponse
 from typing import Any
 
 import gevent
+
+WIRE_BYTES_MAX = 4 << 20  # Limit for a response including its headers and framing.
+
+
+class _BoundedStream(io.RawIOBase):
+    """Limits the bytes read from a socket, and yields to the event loop between reads.
+
+    http.client reads interim responses, trailers and a chunk of negative size without any limit.
+    """
+
+    def __init__(self, stream: Any):
+        self._stream, self._received = stream, 0
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        gevent.sleep()
+        count: int = self._stream.readinto(buffer)
+        self._received += count
+        if self._received > WIRE_BYTES_MAX:
+            raise OSError(f"the response is longer than {WIRE_BYTES_MAX} bytes")
+        return count
+
+    def close(self) -> None:
+        self._stream.close()
+        super().close()
+
+
+class _BoundedResponse(HTTPResponse):
+    def begin(self) -> None:
+        self.fp = io.BufferedReader(_BoundedStream(self.fp.detach()))
+        super().begin()
+
+
+class _BoundedHandler(urllib.request.HTTPSHandler, urllib.request.HTTPHandler):
+    def do_open(self, http_class: Any, req: urllib.request.Request, **options: Any) -> HTTPResponse:
+        def connect(*args: Any, **kwargs: Any) -> Any:
+            connection = http_class(*args, **kwargs)
+            connection.response_class = _BoundedResponse
+            return connection
+
+        return super().do_open(connect, req, **options)
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
@@ -17,10 +61,10 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 def opener(url: str, ca_file: str | None = None) -> urllib.request.OpenerDirector:
     """Return an opener for `url` that follows no redirects and ignores HTTP_PROXY and related variables."""
-    handlers: list[Any] = [urllib.request.ProxyHandler({}), _NoRedirects()]
-    if url.startswith("https:"):
-        handlers.append(urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca_file)))
-    return urllib.request.build_opener(*handlers)
+    context = ssl.create_default_context(cafile=ca_file) if url.lower().startswith("https:") else None
+    return urllib.request.build_opener(
+        urllib.request.ProxyHandler({}), _NoRedirects(), _BoundedHandler(context=context)
+    )
 
 
 def read(
