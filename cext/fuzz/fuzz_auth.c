@@ -12,7 +12,7 @@ static fc_auth_found reference_parse(const char *p, size_t n, size_t *from)
     char scheme[8] = "";
     for (size_t i = 0; i < n && i < 7; i++)
         scheme[i] = (char)(p[i] >= 'A' && p[i] <= 'Z' ? p[i] - 'A' + 'a' : p[i]);
-    if (strcmp(scheme, "bearer") != 0 && strcmp(scheme, "bearer ") != 0)
+    if (strcmp(scheme, "bearer") != 0 && strcmp(scheme, "bearer ") != 0 && strcmp(scheme, "bearer\t") != 0)
         return FC_AUTH_ABSENT;
     size_t spaces = strspn(p + 6, " "), token = 6 + spaces, plain = 0, equals = 0;
     while (token + plain < n && p[token + plain] != '=' &&

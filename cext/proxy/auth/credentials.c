@@ -36,7 +36,8 @@ static bool is_visible(fc_slice s)
 static fc_auth_found parse_authorization(fc_slice value, const char *scheme, fc_slice *token)
 {
     size_t from = strlen(scheme);
-    if (!fc_slice_starts_with_nocase(value, scheme) || (value.n > from && value.p[from] != ' '))
+    if (!fc_slice_starts_with_nocase(value, scheme) ||
+        (value.n > from && value.p[from] != ' ' && value.p[from] != '\t'))
         return FC_AUTH_ABSENT;
     while (from < value.n && value.p[from] == ' ')
         from++;
@@ -90,14 +91,35 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
     return found != FC_AUTH_ABSENT && seen > 1 ? FC_AUTH_AMBIGUOUS : found;
 }
 
-static fc_auth_found find_in_cookies(fc_slice wanted, const fc_http1_head *head, const char *base, fc_slice *value)
+/* Return whether an upstream could find the cookie `name` in `pair`. Some parsers ignore letter case, or also split at
+ * whitespace or commas. */
+static bool hides_cookie(fc_slice pair, fc_slice name)
 {
+    for (size_t at = 0; at + name.n < pair.n; at++) {
+        if ((at && !memchr(" \t,", pair.p[at - 1], 3)) || !fc_slice_equal_nocase((fc_slice){pair.p + at, name.n}, name))
+            continue;
+        size_t end = at + name.n;
+        while (end + 1 < pair.n && (pair.p[end] == ' ' || pair.p[end] == '\t'))
+            end++;
+        if (pair.p[end] == '=')
+            return true;
+    }
+    return false;
+}
+
+static fc_auth_found find_in_cookies(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
+                                     fc_slice *value)
+{
+    fc_slice wanted = provider->cookie;
     *value = (fc_slice){NULL, 0};
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice header = fc_slice_at(base, head->fields[i].value);
         for (fc_cookie cookie; head->fields[i].id == FC_FIELD_COOKIE && fc_cookie_next(&header, &cookie);) {
-            if (!fc_query_equals(cookie.name, wanted))
+            if (!fc_query_equals(cookie.name, wanted)) {
+                if (provider->forward && hides_cookie(cookie.pair, wanted))
+                    return FC_AUTH_AMBIGUOUS;
                 continue;
+            }
             /* Some upstreams decode cookie names. Accepting an encoded name would defeat the prefix __Host-. */
             if (value->p || !fc_slice_equal(cookie.name, wanted) || !(*value = fc_cookie_unquote(cookie.value)).p)
                 return FC_AUTH_AMBIGUOUS;
@@ -117,11 +139,16 @@ static bool merge_token(fc_slice value, char buffer[FC_AUTH_CREDENTIAL_MAX], fc_
     return at == value.n && is_token68(*token) && (!earlier.n || fc_slice_equal(earlier, *token));
 }
 
-static bool has_authorization(const fc_http1_head *head)
+/* Return whether an Authorization header may hold a token. Basic credentials, which browsers send unprompted, do not
+ * count unless they contain a dot, as a JWT does. */
+static bool may_hold_token(const fc_http1_head *head, const char *base)
 {
-    for (uint32_t i = 0; i < head->fields_len; i++)
-        if (head->fields[i].id == FC_FIELD_AUTHORIZATION)
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        fc_slice value = fc_slice_at(base, head->fields[i].value), basic;
+        if (head->fields[i].id == FC_FIELD_AUTHORIZATION &&
+            (parse_authorization(value, "basic", &basic) != FC_AUTH_FOUND || memchr(basic.p, '.', basic.n)))
             return true;
+    }
     return false;
 }
 
@@ -139,13 +166,13 @@ fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http
     }
     /* An outdated cookie beside an explicit token is harmless, unless the upstream receives it and may trust it. */
     if (provider->cookie.n && (!token->n || provider->forward)) {
-        fc_auth_found found = find_in_cookies(provider->cookie, head, base, &value);
+        fc_auth_found found = find_in_cookies(provider, head, base, &value);
         if (found == FC_AUTH_AMBIGUOUS ||
             (found == FC_AUTH_FOUND && !merge_token(value, buffer + FC_AUTH_CREDENTIAL_MAX, token)))
             return FC_AUTH_AMBIGUOUS;
     }
     /* The upstream could take an unverified header, such as "Authorization: JWT x", for the verified token. */
-    if (primary == FC_AUTH_ABSENT && token->n && provider->forward && has_authorization(head))
+    if (primary == FC_AUTH_ABSENT && token->n && provider->forward && may_hold_token(head, base))
         return FC_AUTH_AMBIGUOUS;
     return token->n ? FC_AUTH_FOUND : FC_AUTH_ABSENT;
 }

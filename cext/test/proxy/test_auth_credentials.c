@@ -43,7 +43,6 @@ static void test_bearer_token_is_found_only_if_unique_and_well_formed(void)
         "Authorization: Bearerabc\r\n",
         "Authorization: Bear abc\r\n",
         "Authorization:\r\n",
-        "Authorization: Bearer\tabc\r\n", /* RFC 9110 11.4: 1*SP */
         "Proxy-Authorization: Bearer abc\r\n",
         "X-Authorization: Bearer abc\r\n",
         "Authorization: Basic a\r\nAuthorization: Digest b\r\n",
@@ -52,6 +51,7 @@ static void test_bearer_token_is_found_only_if_unique_and_well_formed(void)
         CHECK(find_status(&bearer, "/", absent[i]) == FC_AUTH_ABSENT);
     static const char *const ambiguous[] = {
         "Authorization: Bearer\r\n",
+        "Authorization: Bearer\tabc\r\n", /* RFC 9110 11.4: 1*SP */
         "Authorization: Bearer a b\r\n",
         "Authorization: Bearer a,b\r\n",
         "Authorization: Bearer a, Bearer b\r\n",
