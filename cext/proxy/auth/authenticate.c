@@ -145,12 +145,16 @@ static void await_verification(fc_exchange *ex, const fc_auth_provider *provider
         fc_http_pause(ex->req); /* Do not read more of the body until verification completes. */
 }
 
-/* Write the client's address as a line. The verifier uses it to share its capacity fairly between clients. */
+/* Write the client's address as a line. The verifier uses it to share its capacity fairly between clients. An
+ * unknown address is 0.0.0.0, because a forward auth service may grant more access to that of the trusted proxy. */
 static void put_client(fc_text *out, const fc_exchange *ex)
 {
     char text[FC_ADDR_TEXT_MAX];
-    fc_addr client = exchange_client(ex->req);
-    fc_text_put(out, text, fc_addr_text(&client, text));
+    fc_addr client;
+    if (exchange_find_client(ex->req, &client))
+        fc_text_put(out, text, fc_addr_text(&client, text));
+    else
+        FC_TEXT_LIT(out, "0.0.0.0");
     FC_TEXT_LIT(out, "\r\n");
 }
 
@@ -164,6 +168,22 @@ static void await_forward_auth(fc_exchange *ex, const fc_auth_provider *provider
     auth->requests++;
     fc_auth_key(auth, provider, (fc_slice){(const char *)&auth->requests, sizeof auth->requests}, key);
     await_verification(ex, provider, key, (fc_slice){out->start, fc_text_len(out)});
+}
+
+/* Return the reason to report after all providers have failed. The result of forward auth overrides a rejected cookie,
+ * because a browser keeps sending an expired token and must still reach the login page. */
+static fc_auth_reason final_reason(const fc_exchange *ex, char *buffer)
+{
+    const fc_route_auth *auth = ex->route->auth;
+    for (uint32_t i = 0; i < auth->providers_len; i++) {
+        if (auth->providers[i]->source == FC_AUTH_REQUEST)
+            return (fc_auth_reason)exchange_auth_result(ex)->reason;
+        fc_auth_provider without_cookie = *auth->providers[i];
+        without_cookie.cookie.n = 0;
+        if (find_credential(&without_cookie, ex->req, buffer, &(fc_slice){NULL, 0}) != FC_AUTH_ABSENT)
+            break;
+    }
+    return (fc_auth_reason)ex->auth_reason;
 }
 
 /* Try the remaining providers. Returns true if the request may proceed, or false if it was rejected or is waiting for
@@ -219,7 +239,7 @@ static bool try_providers(fc_exchange *ex)
         count_auth(ex, FC_AUTH_CELL_ANONYMOUS);
         return true;
     }
-    reject(ex, (fc_auth_reason)ex->auth_reason);
+    reject(ex, final_reason(ex, buffer));
     return false;
 }
 

@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import json
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,8 +15,9 @@ from tests.support import conda
 from tests.support.gateway.echo import echo_requests, echoed
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
-from tests.support.issuers import revoke
+from tests.support.issuers import bearer, make_token, revoke
 from tests.support.ports import free_ports
+from tests.support.tokens import jwk, rsa_key
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
@@ -51,6 +53,7 @@ def service() -> Iterator[RawUpstream]:
 @pytest.fixture(scope="module")
 def gateway(start_shared_gateway: Callable[..., Gateway], service: RawUpstream) -> Iterator[Gateway]:
     url = f"url: 'http://{service.address}/check?a=1'"
+    jwks = json.dumps({"keys": [jwk(rsa_key(0), kid="a")]})
     with contextlib.closing(RawUpstream().serve(echo_requests)) as upstream:
         yield start_shared_gateway(f"""
 trusted_proxies: [127.0.0.2]
@@ -62,13 +65,15 @@ auth:
       headers: {{X-Mail: X-Email}}
     login: {{forward_auth: {{{url}, login_url: 'https://id.test/in?b=2'}}}}
     hasty: {{forward_auth: {{{url}, timeout: 100ms}}}}
+    tokens: {{jwt: {{issuer: [], audience: api, jwks: {jwks}, cookie: t, query: t}}}}
     keys: {{api_keys: {{query: key, keys: [{{sha256: '{"0" * 64}', subject: a}}]}}}}
 upstreams: {{u: {{targets: ['{upstream.address}']}}}}
 routes:
 - {{path: /, upstream: u, auth: sso, response_headers: {{remove: [X-Internal]}}}}
 - {{path: /open, upstream: u}}
 - {{path: /maybe, upstream: u, auth: {{providers: sso, required: false}}}}
-- {{path: /login, upstream: u, auth: [keys, login]}}
+- {{path: /login, upstream: u, auth: [keys, tokens, login]}}
+- {{path: /optional, upstream: u, auth: {{providers: [tokens, login], required: false}}}}
 - {{path: /hasty, upstream: u, auth: hasty}}
 - {{path: /limited, respond: ok, auth: sso, rate_limits: [one]}}
 - {{path: /shared, upstream: u, auth: sso, cache: {{default_ttl: 1h, store_set_cookie: true}}}}
@@ -160,6 +165,28 @@ def test_401_redirects_to_login_url_with_return_address(gateway: Gateway) -> Non
     assert gateway.request(get("/login", reply(403))).status == 403
     assert gateway.request(get("/login?key=wrong", reply(401))).status == 401
     assert "wrong" not in str(seen[-1])
+
+
+@pytest.mark.parametrize("path", ["/login", "/optional"])
+def test_service_decides_after_expired_cookie_but_not_after_expired_explicit_token(gateway: Gateway, path: str) -> None:
+    expired = make_token(exp=1)
+    cookie = f"Cookie: t={expired}"
+    for status, expected in (200, 200), (401, 302), (403, 403), (500, 503):
+        assert gateway.request(get(path, cookie, reply(status))).status == expected
+    assert gateway.request(get(path, cookie, bearer(expired), reply(401))).status == 401
+    assert gateway.request(get(f"{path}?t={expired}", reply(401))).status == 401
+
+
+def test_client_with_malformed_address_is_not_described_as_its_proxy(gateway: Gateway) -> None:
+    with gateway.connect("127.0.0.2") as wire:
+        wire.send(get("/", reply(200), "X-Forwarded-For: unknown"))
+        assert wire.read_response().status == 200
+    assert seen[-1]["x-forwarded-for"] == seen[-1]["x-real-ip"] == "0.0.0.0"
+
+
+@pytest.mark.parametrize("user", ["ann\nX-Forwarded-Groups: admin", "admin\n\nann"])
+def test_line_feed_in_user_name_cannot_forge_identity(gateway: Gateway, user: str) -> None:
+    assert gateway.request(get("/", reply(200, f"X-User: {user}"), "X-Close: 1")).status == 503
 
 
 def test_optional_auth_admits_only_clients_that_are_not_logged_in(gateway: Gateway) -> None:

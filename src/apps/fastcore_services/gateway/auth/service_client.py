@@ -99,6 +99,7 @@ class ServiceClient:
 def _read_response(sock: socket.socket, parser: h11.Connection) -> Response:
     status, headers, body = 0, HeaderList(), b""
     while len(body) <= BODY_BYTES_MAX:
+        unparsed = b"" if status else parser.trailing_data[0]
         match parser.next_event():
             case h11.NEED_DATA:
                 # Without an immediate ACK, a service that writes its head and body separately waits for 40 ms.
@@ -106,9 +107,16 @@ def _read_response(sock: socket.socket, parser: h11.Connection) -> Response:
                 gevent.sleep()  # A service that sends endlessly must not block the event loop and the timeout.
                 parser.receive_data(sock.recv(HEAD_BYTES_MAX))
             case h11.Response(status_code=status) as head:
+                _check_line_endings(unparsed.removesuffix(parser.trailing_data[0]))
                 headers = [(name.decode(), value.decode("latin-1")) for name, value in head.headers.raw_items()]
             case h11.Data(data=data):
                 body += data
             case h11.EndOfMessage():
                 return Response(status, headers, body)
     return Response(status, headers, b"")
+
+
+def _check_line_endings(head: bytes) -> None:
+    """Raise OSError for a bare LF among CRLFs. It may be part of a user's name, but h11 takes it for a line ending."""
+    if 0 < head.count(b"\r\n") < head.count(b"\n"):
+        raise OSError("a response header contains a line feed")
