@@ -196,3 +196,32 @@ def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_acros
         relay.restore()
         eventually(lambda: fetch(a, path).body != body and not accepts(a, credential), "the changes are shared")
         check_sharing(a, b)
+
+
+@pytest.mark.full
+def test_purge_is_shared_after_reloads_have_removed_and_restored_redis(tmp_path: Path) -> None:
+    with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
+        a, path, settings = fleet.start({"url": server.url}), new_path(), fleet.settings({"url": server.url})
+
+        def reload(text: str) -> None:
+            worker = a.worker
+            a.write(text)
+            eventually(lambda: not Path(f"/proc/{worker}").exists(), "the old worker has exited")
+
+        settle(a)
+        body = store(a, path)
+        reload(settings.replace("\nredis:", "\n# redis:").replace("shared: true", "shared: false"))
+        assert a.request(get(path, method="DELETE")).status == 200
+        reload(settings)
+        settle(a)
+        assert fetch(a, path).body != body
+
+
+@pytest.mark.full
+def test_shutdown_with_unsent_purges_logs_a_warning(tmp_path: Path) -> None:
+    with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
+        a = fleet.start({"url": server.url})
+        server.stop()
+        assert a.request(get(new_path(), method="DELETE")).status == 200
+        a.stop()
+        assert "stopping with unsent purges" in "".join(a.log)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import gevent
 
 from fastcore.metrics import Metrics
+from fastcore.proxy import CachePeers
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
@@ -283,6 +284,10 @@ class DataPlane:
             self.proxy.use_cache(cache)
             if self._sharing is not None:
                 self._sharing.share_cache(self.proxy, entries=settings.cache.shared)
+            elif "proxy.purge_outbox" in self._region.sections():
+                # A reload has removed `redis`. Keep recording purges, or the purged entries would return from Redis
+                # if another reload restores it.
+                CachePeers(self.proxy)
         limits = self._limits.with_settings(settings)
         if limits.shared:
             self._start_quota_client(settings)

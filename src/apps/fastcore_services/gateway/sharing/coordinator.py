@@ -1,6 +1,7 @@
 """Starts and stops the features of one worker that use Redis, and reports their health."""
 
 import hashlib
+import logging
 from collections.abc import Callable
 
 import gevent
@@ -16,6 +17,8 @@ from fastcore_services.gateway.sharing.change_log import ChangeLog
 from fastcore_services.gateway.sharing.outage import CONSEQUENCES, Outage
 from fastcore_services.gateway.sharing.purges import PurgeExchange
 from fastcore_services.gateway.sharing.revocations import RevocationExchange
+
+log = logging.getLogger("fastcore.gateway")
 
 BACKGROUND_TIMEOUT_SECONDS = 0.5  # Lower bound of the Redis timeout for calls that no proxied request waits for.
 FLUSH_SECONDS = 2.0  # How long the admin API, and a worker that starts or stops, wait for an exchange.
@@ -72,8 +75,13 @@ class Coordinator:
         return [feature for feature, outage in self._outages.items() if outage.workers.value]
 
     def stop(self) -> None:
-        if "purges" in self._exchanges and not self._outages["purges"].error:
-            self.flush("purges")
+        purges = self._exchanges.get("purges")
+        if isinstance(purges, PurgeExchange) and purges.has_unsent() and (error := self.flush("purges")):
+            log.warning(
+                "purges: a worker is stopping with unsent purges (%s); if the whole gateway stops, they are lost, so "
+                "purge the whole cache when Redis is available again",
+                error,
+            )
         gevent.killall(self._greenlets, block=False)
         self.deployment.close()
 

@@ -65,6 +65,9 @@ class PurgeExchange:
             self._peers.set_position(applied.epoch, applied.sequence)
         return self._progress
 
+    def has_unsent(self) -> bool:
+        return self.progress().sent < self._peers.outbox_end
+
     def run(self) -> None:
         while True:
             gevent.sleep(POLL_SECONDS)
