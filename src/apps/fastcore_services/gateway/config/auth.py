@@ -141,7 +141,7 @@ class Provider(Section):
     basic: BasicAuth | None = None
     """User names and passwords, as `Authorization: Basic` (RFC 7617)."""
     forward_auth: ForwardAuth | None = None
-    """An HTTP service that decides about every request, like nginx's `auth_request` and Traefik's ForwardAuth."""
+    """An HTTP service that allows or denies requests, like nginx's `auth_request` and Traefik's ForwardAuth."""
     forward: bool = False
     """Forward the credential to the upstream. By default it is removed from the request."""
     headers: dict[ClaimHeader, Claim] = {}
@@ -172,10 +172,10 @@ class Auth(Section):
     used recently are evicted. Changing it requires a restart.
     """
     revocations: str | None = None
-    """File that persists revocations across restarts. Without it, they are lost when the gateway stops."""
+    """File that persists revocations across restarts. Without it, only those shared through `redis` are kept."""
     max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1024
-    """Maximum number of credentials awaiting verification per worker. Requests beyond that receive 503. Passwords and
-    forward auth requests are each counted separately, and their queues may fill three quarters of it.
+    """Maximum number of credentials awaiting verification per worker. Requests beyond that receive 503. Passwords
+    and forward auth requests have separate queues, each limited to three quarters of this number.
     """
 
     @property

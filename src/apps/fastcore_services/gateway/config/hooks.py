@@ -37,7 +37,7 @@ class Hooks(Section):
     """Action when a hook fails: `refuse` responds with 500, and `pass` skips the hook."""
     request_body: Annotated[Size, Field(le=BODY_MAX)] = 0
     """Buffer request bodies up to this size so that `on_request` can read and modify them. Larger requests receive 413.
-    With 0, bodies are streamed and the hook sees only the request line and headers.
+    With 0, the hook sees only the request line and headers.
     """
     response_body: Annotated[Size, Field(le=BODY_MAX)] = 0
     """Buffer response bodies up to this size for `on_response`. Larger responses are replaced with 500."""

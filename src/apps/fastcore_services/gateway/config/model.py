@@ -485,7 +485,7 @@ class Gateway(ProcessSettings):
     user: str | int | None = None
     """The user as which the workers and helpers run, if root starts the gateway. Changing it requires a restart."""
     group: str | int | None = None
-    """The group as which they run. The default is the primary group of `user`. Changing it requires a restart."""
+    """The group of the workers and helpers, by default the primary group of `user`. Changing it requires a restart."""
     access_log: Annotated[AccessLog, short_for("path")] = AccessLog()
     """Access log in JSON Lines format (see PROTOCOL.md): `off`, `-` for standard output, a file path, or a mapping."""
     audit_log: Annotated[str, Field(min_length=1)] = "-"

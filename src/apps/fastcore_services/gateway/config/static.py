@@ -77,7 +77,7 @@ class Static(Section):
     index: Annotated[FileName, BeforeValidator(lambda value: "" if str(value).lower() == "false" else value)] = (
         "index.html"
     )
-    """The file for paths that end with a slash. `false` disables it, and the redirect that adds the slash."""
+    """The file for paths that end with a slash. `false` disables both it and the redirect that adds the slash."""
     fallback: InnerPath | None = None
     """A file in `directory` to serve in place of missing files, for single-page applications. It is sent with
     `Cache-Control: no-cache`.
