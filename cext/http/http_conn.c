@@ -679,6 +679,7 @@ fc_http_conn *fc_http_conn_new_stream(const fc_http_conn *session)
     fc_conn_open_over(&c->conn, server->loop, NULL, false, &conn_ops);
     register_conn(c, server, &session->peer);
     c->secure = session->secure;
+    c->unknown_source = session->unknown_source;
     c->listener = session->listener;
     c->stream = true;
     server->stats.streams++;

@@ -43,7 +43,8 @@ void fc_http_proxy_header_read(fc_http_conn *c)
         fc_http_conn_close(c);
         return;
     }
-    int length = fc_proxy_protocol_parse(c->in->data, have + (size_t)n, &c->peer);
+    fc_addr source = {0};
+    int length = fc_proxy_protocol_parse(c->in->data, have + (size_t)n, &source);
     size_t wanted = length > 0 ? (size_t)length - have : (size_t)n;
     if (length < 0 || recv(c->conn.io.fd, end, wanted, 0) != (ssize_t)wanted) {
         fc_http_proxy_header_reject(c, "did not send a valid PROXY header");
@@ -51,6 +52,9 @@ void fc_http_proxy_header_read(fc_http_conn *c)
     }
     c->in->used += (uint32_t)wanted;
     if (length > 0) {
+        c->unknown_source = !source.is_ip;
+        if (source.is_ip)
+            c->peer = source;
         drop_input(c);
         fc_http_conn_begin(c);
     }

@@ -192,7 +192,7 @@ bool proxy_trusts(const fc_proxy *proxy, const fc_addr *a)
 bool exchange_peer_is_trusted(const fc_http_req *req)
 {
     const fc_proxy *proxy = proxy_of(req);
-    return proxy->settings.trusted_len && proxy_trusts(proxy, &req->conn->peer);
+    return proxy->settings.trusted_len && !req->conn->unknown_source && proxy_trusts(proxy, &req->conn->peer);
 }
 
 /* X-Forwarded-For grows to the right, so the client is the rightmost address that is not one of our own proxies. */

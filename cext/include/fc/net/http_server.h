@@ -208,6 +208,7 @@ struct fc_http_conn {
     bool borrowed;
     bool orphan;          /* This stream is counted in stats.orphans. */
     bool in_header_block; /* An HTTP/2 header block has been partly received. */
+    bool unknown_source;  /* The PROXY header had no address, so the requests may not come from `peer`. */
     fc_h2 *h2;            /* The connection's HTTP/2 session, while it is in state FC_HTTP_SESSION. */
     fc_addr peer;         /* The source address of the PROXY header if there is one, and otherwise the socket's peer. */
 };

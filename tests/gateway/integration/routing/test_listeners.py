@@ -179,6 +179,14 @@ def test_proxy_header_sets_the_client_however_it_is_split(site: Site, header: by
     assert site.request("proxied_tls", get("/app/ops"), BALANCER, header).body.decode() == f"https {client}"
 
 
+@pytest.mark.parametrize("header", [b"PROXY UNKNOWN\r\n", V2 + b"\x20\0\0\0", V2 + b"\x21\0\0\0"])
+def test_client_without_an_address_cannot_forge_headers(site: Site, header: bytes) -> None:
+    request = get("/app/ops", "X-Forwarded-For: 192.0.2.66", "X-Forwarded-Proto: https")
+    assert site.request("proxied", header + request, BALANCER).body.decode() == f"http {BALANCER}"
+    trusted = V1.replace(b"192.0.2.1", BALANCER.encode())
+    assert site.request("proxied", trusted + request, BALANCER).status == 403
+
+
 def test_proxied_client_is_logged_and_limited_and_cannot_forge_headers(site: Site) -> None:
     request = V1 + get("/limited", "X-Forwarded-For: 10.0.0.1", "X-Forwarded-Proto: https")
     assert site.request("proxied", request, BALANCER).body == b"http 192.0.2.1"
