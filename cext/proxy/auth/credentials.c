@@ -91,6 +91,22 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
     return found != FC_AUTH_ABSENT && seen > 1 ? FC_AUTH_AMBIGUOUS : found;
 }
 
+/* Count the parameters that an upstream could take for `name`. Some ignore letter case, or also split at semicolons. */
+static unsigned count_similar_parameters(fc_slice query, fc_slice name)
+{
+    unsigned count = 0;
+    for (size_t start = 0; start < query.n; start++) {
+        if (start && query.p[start - 1] != '&' && query.p[start - 1] != ';')
+            continue;
+        size_t at = start, n = 0;
+        while (n < name.n && at < query.n &&
+               fc_ascii_lower(percent_decode_next(query, &at)) == fc_ascii_lower(name.p[n]))
+            n++;
+        count += n == name.n && at < query.n && query.p[at] == '=';
+    }
+    return count;
+}
+
 /* Return whether an upstream could find the cookie `name` in `pair`. Some parsers ignore letter case, or also split at
  * whitespace or commas. */
 static bool hides_cookie(fc_slice pair, fc_slice name)
@@ -160,7 +176,10 @@ fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http
     if (primary == FC_AUTH_AMBIGUOUS)
         return FC_AUTH_AMBIGUOUS;
     if (provider->query.n) {
-        fc_auth_found found = find_in_query(provider->query, fc_slice_at(base, head->query), &value);
+        fc_slice query = fc_slice_at(base, head->query);
+        fc_auth_found found = find_in_query(provider->query, query, &value);
+        if (provider->forward && count_similar_parameters(query, provider->query) > (found == FC_AUTH_FOUND ? 1u : 0u))
+            return FC_AUTH_AMBIGUOUS;
         if (found == FC_AUTH_AMBIGUOUS || (found == FC_AUTH_FOUND && !merge_token(value, buffer, token)))
             return FC_AUTH_AMBIGUOUS;
     }
