@@ -125,6 +125,7 @@ class RouteFactory:
             settings.compress,
             settings.buffering,
             limits.body_bytes,
+            "body_bytes" in limits.model_fields_set,
             timeouts,
             settings.auth.key_parameters,
             has_cache,
