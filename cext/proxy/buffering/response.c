@@ -4,11 +4,12 @@
  * has unread bytes, either the client's `drain` callback or the spool's `wake` callback is due. */
 #include "proxy/exchange.h"
 
-/* Return whether the response could block its upstream, because the same client has nearly filled the storage. */
+/* Return whether the response could block its upstream, because the same client has nearly filled the storage. The
+ * response to a write is always delivered, because an error would invite the client to repeat the write. */
 static bool exceeds_client_share(const fc_exchange *ex, const fc_http1_head *head)
 {
     const fc_proxy *proxy = proxy_of(ex->req);
-    return proxy->spool.responses.files && ex->buffers_response && !ex->background &&
+    return proxy->spool.responses.files && ex->buffers_response && !ex->background && !exchange_is_unsafe(ex->req) &&
            (head->framing != FC_BODY_LENGTH || head->content_length > proxy->spool.memory_bytes) &&
            spool_overused_by(proxy, exchange_client(ex->req));
 }

@@ -163,6 +163,9 @@ def test_unread_responses_of_one_client_do_not_block_the_workers(
             with gateway.connect(source="127.0.0.2") as wire:
                 wire.send(get("/16384?sized") + get(f"/{MB}?sized"))
                 assert [wire.read_response().status for _ in range(2)] == [200, 503]
+            with gateway.connect(source="127.0.0.2") as wire:
+                wire.send(get(f"/{MB}", method="DELETE"))
+                assert wire.read_response().body == bytes(MB)
         eventually(lambda: gateway.metrics()["spool_files"] == 0)
         with gateway.connect(source="127.0.0.2") as wire:
             wire.send(get(f"/{MB}"))
