@@ -93,6 +93,7 @@ class TestKilled:
         worker.wait_for_line("holds")
         children = worker.children()
         worker.process.kill()
+        worker.process.wait()
         eventually(lambda: all(map(has_exited, children)), "the children to exit")
         eventually(lambda: broker.counts() == {"ready": 2}, "the jobs to be requeued")
 
