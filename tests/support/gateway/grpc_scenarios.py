@@ -30,7 +30,7 @@ class Service(grpc.GenericRpcHandler):
     def _run(self, messages: Iterator[bytes], context: grpc.ServicerContext) -> Iterator[bytes]:
         for message in messages:
             if message == b"wait":
-                time.sleep(1)
+                time.sleep(1)  # The silence is the input that tests the timeouts.
             elif message == MEGABYTE:
                 continue
             elif message != b"echo" and self._faulty:
@@ -54,7 +54,7 @@ def call(port: int, ca: bytes, path: str, script: str, seconds: float = SECONDS)
     def messages() -> Iterator[bytes]:
         for word in script.split():
             if word == "pause":
-                time.sleep(1)
+                time.sleep(1)  # The silence is the input that tests the timeouts.
             else:
                 yield MEGABYTE if word == "megabyte" else word.encode()
 

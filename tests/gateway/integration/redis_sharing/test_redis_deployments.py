@@ -171,7 +171,7 @@ def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> Non
             assert operations(a, "skipped") == skipped + 2, "neither the lookup nor the store may wait for Redis"
             assert not accepts(a, credential) and a.get("/readyz")[0] == 200
             purge(a, tag=path, shared=carries_purges)
-            revoke(a, sub="anybody", shared=carries_purges)
+            revoke(a, sub="unused-subject", shared=carries_purges)
             end()
             check_sharing(a, b)
 
