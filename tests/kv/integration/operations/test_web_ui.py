@@ -15,7 +15,7 @@ from tests.support.waiting import eventually
 
 SMALL = "limits: {request: 1MB, segment: 4MB}\n"
 HOSTILE = "<img src=x onerror=\"window.owned='yes'\">"
-BUSY = "for i = 1, 3000000 do end return ARGV[1]"
+BUSY = "for i = 1, tonumber(ARGV[2]) do end"
 
 
 @pytest.fixture(scope="module")
@@ -49,15 +49,19 @@ def press(browser: Browser, text: str, within: str) -> None:
 
 
 def run_slow_script(client: redis.Redis) -> None:
-    """Put a long line in the node's slow log. The node redirects the script while it leads no group."""
+    """Put a long line in the node's slow log, by doubling a script's work until it is slow on this machine."""
+    iterations = 100_000
 
-    def is_accepted() -> bool:
+    def is_logged() -> bool:
+        nonlocal iterations
         try:
-            return bool(client.eval(BUSY, 0, HOSTILE))
-        except (MovedError, TryAgainError, ClusterDownError):
+            client.eval(BUSY, 0, HOSTILE, iterations)
+        except (MovedError, TryAgainError, ClusterDownError):  # The node does not lead a group yet.
             return False
+        iterations *= 2
+        return BUSY in str(client.slowlog_get())
 
-    eventually(is_accepted, "the node to lead a group", 60)
+    eventually(is_logged, "the script to appear in the slow log", 60)
 
 
 def test_node_can_be_drained_and_resumed_from_the_ui(browser: Browser, cluster: KvCluster) -> None:
