@@ -60,6 +60,13 @@ void fc_http_conn_idle(fc_http_conn *c, bool idle);
 void fc_http_conn_read_deadline(fc_http_conn *c, uint32_t in_ms);
 void fc_http_conn_body_deadline(fc_http_conn *c);
 
+/* --- http_head.c */
+/* Read and dispatch pipelined requests for as long as they complete synchronously. */
+void fc_http_conn_read_heads(fc_http_conn *c);
+/* Reject a partly received request with 408. */
+void fc_http_conn_head_timeout(fc_http_conn *c);
+
+/* --- http_body.c */
 void fc_http_conn_read_body(fc_http_conn *c);
 void fc_http_conn_read_tunnel(fc_http_conn *c);
 void fc_http_conn_read_linger(fc_http_conn *c);

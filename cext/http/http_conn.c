@@ -291,156 +291,6 @@ void fc_http_conn_after_response(fc_http_conn *c)
         fc_conn_force_read(&c->conn);
 }
 
-/* --- request headers --- */
-
-static void begin_request(fc_http_conn *c, int head_len)
-{
-    fc_http_req *req = c->req;
-    fc_http_server *server = c->server;
-    c->pos += (uint32_t)head_len;
-    c->last_len = 0;
-    c->requests++;
-    server->stats.requests++;
-    req->started_ns = c->conn.loop->now_ns;
-    uint64_t max = server->settings.body_bytes_max;
-    switch (req->head.framing) {
-    case FC_BODY_LENGTH:
-        req->body_left = req->head.content_length;
-        break;
-    case FC_BODY_CHUNKED:
-        fc_chunked_init(&req->chunked, server->settings.chunk_ext_max);
-        break;
-    default:
-        req->body_done = true;
-    }
-    if (req->body_done) {
-        c->state = FC_HTTP_RESPONSE;
-        fc_http_conn_read_deadline(c, 0);
-    } else {
-        c->state = FC_HTTP_BODY;
-        c->body_clock_ms = now_ms(c);
-        fc_http_conn_body_deadline(c);
-    }
-    if (max && req->head.framing == FC_BODY_LENGTH && req->head.content_length > max) {
-        c->close_after = true;
-        server->stats.refused++;
-        server->ops->refuse(req, 413, "the request body is larger than this server accepts");
-        return;
-    }
-    server->ops->request(req);
-    if (c->req == req && req->body_done && !req->ended)
-        server->ops->body_end(req, NULL, NULL);
-}
-
-/* Have the application reject a request with invalid or incomplete headers. The connection closes afterwards. */
-static void refuse(fc_http_conn *c, int status, const char *reason)
-{
-    c->req->body_done = true;
-    c->req->started_ns = c->conn.loop->now_ns;
-    c->state = FC_HTTP_RESPONSE;
-    c->close_after = true;
-    c->server->stats.refused++;
-    c->server->ops->refuse(c->req, status, reason);
-}
-
-/* Replace the head of `len` bytes with a copy whose target is percent-encoded, so that the application sees only valid
- * URLs. Servers disagree about raw bytes: some read 0xA0 as white space, or a backslash as a slash. Returns false after
- * setting req->head.error. */
-static bool escape_target(fc_http_req *req, size_t len)
-{
-    size_t size = len + 2 * (size_t)req->head.target.len;
-    fc_buf *copy = fc_buf_get(req->server->loop->bufs, size < FC_BUF_LARGE ? size : FC_BUF_LARGE);
-    if (copy) {
-        fc_text out = fc_text_at(copy->data, copy->cap);
-        fc_http1_escape_target(req->base, len, &req->head, &out);
-        if (!out.overflow) {
-            fc_buf_unref(req->head_buf);
-            req->head_buf = copy;
-            req->base = copy->data;
-            return fc_http1_parse_request(req->base, fc_text_len(&out), 0, &req->server->settings.parse, &req->head) >
-                   0;
-        }
-        fc_buf_unref(copy);
-    }
-    req->head.error = FC_HTTP1_TARGET_TOO_LONG;
-    return false;
-}
-
-/* Parse the buffered request headers and dispatch the request. Returns false if more input is needed. */
-static bool parse_head(fc_http_conn *c)
-{
-    if (!c->req) {
-        fc_http_conn_idle(c, false);
-        fc_http_conn_read_deadline(c, c->server->settings.header_timeout_ms);
-        if (!(c->req = fc_http_conn_req_new(c))) {
-            fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
-            return false;
-        }
-    }
-    fc_http_req *req = c->req;
-    size_t len = input_len(c);
-    const char *base = c->in->data + c->pos;
-    int rc = fc_http1_parse_request(base, len, c->last_len, &c->server->settings.parse, &req->head);
-    if (rc == FC_HTTP1_PARTIAL) {
-        c->last_len = (uint32_t)len;
-        return false;
-    }
-    req->base = base;
-    req->head_buf = fc_buf_ref(c->in);
-    if (rc > 0 && (FC_LIKELY(!req->head.raw_target) || escape_target(req, (size_t)rc))) {
-        begin_request(c, rc);
-    } else {
-        fc_http1_error error = (fc_http1_error)req->head.error;
-        c->requests++;
-        c->linger_left = FC_HTTP_LINGER_BYTES;
-        fc_http_conn_read_deadline(c, 0);
-        refuse(c, fc_http1_error_status(error), fc_http1_error_text(error));
-    }
-    return true;
-}
-
-/* Read and dispatch pipelined requests for as long as they complete synchronously. */
-static void read_heads(fc_http_conn *c)
-{
-    c->processing = true;
-    while (c->state == FC_HTTP_HEAD && !c->conn.dead) {
-        if (fc_conn_full(&c->conn))
-            /* The client sends requests without reading the responses. on_drain resumes this loop once it reads
-             * them. */
-            break;
-        bool unknown = c->server->settings.h2 && !c->requests && !c->req && !c->stream;
-        int detected = unknown ? fc_http_session_detect(c) : 0;
-        if (detected > 0)
-            return;
-        if (detected == 0 && input_len(c) > c->last_len && parse_head(c))
-            continue;
-        if (c->conn.dead || !c->conn.readable)
-            break;
-        /* Start with a small buffer. Partial headers move to a larger one only after they have filled the current
-         * one. */
-        size_t have = input_len(c);
-        size_t capacity = have == 0                  ? FC_BUF_SMALL
-                          : have < FC_BUF_MEDIUM / 2 ? FC_BUF_MEDIUM - have
-                                                     : FC_BUF_LARGE - have;
-        bool fits = have && c->in->refs == 1 && fc_buf_available(c->in) > 0;
-        if (!fits && !fc_http_conn_input_reserve(c, capacity)) {
-            fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
-            break;
-        }
-        ssize_t n = fc_http_conn_input_read(c);
-        if (n > 0)
-            continue;
-        if (n == 0)
-            fc_http_conn_finish(c); /* A partly received request gets no response. */
-        else if (n != -EAGAIN)
-            fc_http_conn_kill(c, FC_HTTP_CLIENT_CLOSED);
-        break;
-    }
-    if (!c->conn.dead && input_len(c) == 0)
-        drop_input(c);
-    c->processing = false;
-}
-
 /* --- events ------------------------------------------------------------------------------------------------------ */
 
 void fc_http_conn_flush(fc_http_conn *c)
@@ -485,7 +335,7 @@ static void read_input(fc_http_conn *c)
     }
     switch ((enum fc_http_state)c->state) {
     case FC_HTTP_HEAD:
-        read_heads(c);
+        fc_http_conn_read_heads(c);
         if (!c->conn.dead && !c->conn.paused && c->state == FC_HTTP_BODY)
             fc_http_conn_read_body(c); /* Part of the body may have arrived with the headers. */
         break;
@@ -550,17 +400,6 @@ static void on_drain(fc_conn *conn)
         fc_conn_force_read(&c->conn);
 }
 
-static void head_timeout(fc_http_conn *c)
-{
-    fc_http_req *req = c->req;
-    fc_http1_head *head = &req->head;
-    /* Clear the partly parsed request headers, so that the application does not see incomplete values. */
-    *head = (fc_http1_head){.fields = head->fields, .fields_max = head->fields_max};
-    req->head_buf = fc_buf_ref(c->in);
-    req->base = c->in->data + c->pos;
-    refuse(c, 408, "timed out waiting for the request headers");
-}
-
 static void on_timeout(fc_conn *conn)
 {
     fc_http_conn *c = http_conn_of(conn);
@@ -585,7 +424,7 @@ static void on_timeout(fc_conn *conn)
     switch ((enum fc_http_state)c->state) {
     case FC_HTTP_HEAD:
         if (c->req)
-            head_timeout(c);
+            fc_http_conn_head_timeout(c);
         else if (c->conn.out.len) /* The last response is still being sent, so the write deadline applies. */
             await_request(c);
         else if (!fc_http_conn_extend_idle(c, c->server->draining ? s->drain_idle_ms : s->idle_timeout_ms))

@@ -6,6 +6,7 @@
 #include "fc/base/slice.h"
 #include "fc/proto/utf8.h"
 #include "percent.h"
+#include "proxy/cache/response_cache.h"
 
 /* Large enough for any line: path and query are truncated to TARGET_MAX each, and escaping expands a byte to at most
  * six. */

@@ -1,6 +1,9 @@
 /* Exchange lifecycle: routing, the order of request stages, and cleanup. fc/proxy/proxy.h has the state diagram.
  * forward.c sends the request to the upstream, and relay.c relays the response. */
 #include "exchange.h"
+#include "proxy/auth/access_control.h"
+#include "proxy/cache/response_cache.h"
+#include "proxy/transform/content_coding.h"
 
 /* --- completion and errors ---------------------------------------------------------------------------------------- */
 

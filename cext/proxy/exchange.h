@@ -181,6 +181,9 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field);
 /* Return whether the peer is a trusted proxy. */
 bool exchange_peer_is_trusted(const fc_http_req *req);
 
+/* Return whether a response header is end-to-end and so is forwarded. */
+bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head, const fc_http1_field *field);
+
 /* --- request_check.c ---------------------------------------------------------------------------------------------- */
 
 /* Return why the method, host or a header name must be rejected with 400, or NULL. */
@@ -362,59 +365,6 @@ void exchange_hook_body_end(fc_exchange *ex);
 /* Cancel the hook call. REQUIRES ex->hook. */
 void exchange_hook_cancel(fc_exchange *ex);
 
-/* --- transform/compress.c ----------------------------------------------------------------------------------------- */
-
-/* Decide whether to compress or decompress the response, before its head is built. Compression sets ex->encoder and
- * requires chunked framing. Decompression sets ex->response_decoder and makes the length unknown. REQUIRES
- * ex->route->coding. */
-void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head);
-/* Return whether the route compresses this response for clients that accept it. REQUIRES ex->route->coding. */
-bool exchange_may_compress(const fc_exchange *ex, const char *base, const fc_http1_head *head);
-/* Parse the request's Accept-Encoding headers. */
-fc_accept_coding exchange_accepted_codings(const fc_exchange *ex);
-/* Write the Content-Encoding and Vary headers. REQUIRES ex->coding_varies. */
-void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out);
-/* Set ex->request_decoder if the request body should be decompressed. Call this before building the request head. */
-void exchange_select_request_decoding(fc_exchange *ex);
-/* Return whether a header becomes invalid when the content encoding changes. */
-bool exchange_is_encoding_header(fc_slice name);
-/* Compress body bytes and send them as chunks. Returns 0 or -errno. REQUIRES ex->encoder. */
-int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op);
-/* Finish the compressed stream and free the encoder. The caller sends the last chunk. Returns 0 or -errno. */
-int exchange_encode_end(fc_exchange *ex);
-void exchange_encode_free(fc_exchange *ex);
-
-/* Send a block of the response body to the client. The data starts at offset FC_CHUNK_HEAD_MAX of `buf`, which leaves
- * space for a chunk header if the response is chunked. REQUIRES: 2 bytes are free after the data, for a CRLF. */
-int exchange_send_block(fc_exchange *ex, fc_buf *buf);
-
-/* --- transform/decompress.c --------------------------------------------------------------------------------------- */
-
-enum decode_state {
-    DECODE_NEEDS_INPUT, /* All input is consumed, and more may be supplied. */
-    DECODE_BLOCKED,     /* Paused for a slow receiver or to let other connections run. Resumes automatically. */
-    DECODE_ENDED,       /* The request has finished or failed, so `ex` must not be used. */
-};
-
-/* Start decompressing the response. Sets ex->response_decoder unless allocation fails. */
-void exchange_decode_begin(fc_exchange *ex, fc_coding coding);
-/* Supply compressed response bytes, to be processed by exchange_decode_pump. REQUIRES: ex->response_decoder is set and
- * has no pending input. */
-void exchange_decode(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
-enum decode_state exchange_decode_pump(fc_exchange *ex);
-bool exchange_decode_pending(const fc_exchange *ex);
-/* Mark the end of the compressed response. The exchange ends once all output is queued. */
-void exchange_decode_end(fc_exchange *ex);
-/* Free the request or response decompressor in *decoder, and set *decoder to NULL. */
-void exchange_decode_free(struct decompressor **decoder);
-/* Start decompressing the request body. Call this before building the request head. */
-void exchange_decode_request_begin(fc_exchange *ex, fc_coding coding);
-/* Decompress and forward request bytes, pausing the client while input is pending. REQUIRES ex->request_decoder. */
-void exchange_decode_request(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
-void exchange_decode_request_end(fc_exchange *ex);
-/* Resume request decompression after the upstream's output queue has drained. */
-void exchange_decode_request_drained(fc_exchange *ex);
-
 /* --- upstream/mirror.c -------------------------------------------------------------------------------------------- */
 
 /* Mirror the request, subject to the sampling and concurrency limit in `spec`. REQUIRES ex->head_out. */
@@ -430,6 +380,8 @@ void exchange_mirrors_end(fc_proxy *proxy);
 
 /* Select a branch of the traffic split and return its route. */
 const fc_route *exchange_split(fc_exchange *ex);
+
+/* --- response headers that a route adds --------------------------------------------------------------------------- */
 
 /* Return the last provider's result. REQUIRES ex->identity. */
 static inline const fc_auth_result *exchange_auth_result(const fc_exchange *ex)
@@ -479,79 +431,6 @@ const fc_limit *exchange_rejecting_limit(const fc_exchange *ex);
 const fc_limit *exchange_dry_run_limit(const fc_exchange *ex);
 /* Release concurrency permits and update the limits' metrics. REQUIRES ex->limit_state. */
 void exchange_limit_end(fc_exchange *ex);
-
-/* --- auth/ip_filter.c -------------------------------------------------------------------------------------------- */
-
-/* Check the client's address against an IP filter. Returns false after responding with 403. */
-bool exchange_check_address(fc_exchange *ex, fc_slice filter);
-
-/* --- auth/authenticate.c ------------------------------------------------------------------------------------------ */
-
-/* Authenticate the request and set ex->subject. Returns false if the request was rejected or is waiting for
- * verification. A waiting request resumes in exchange_resume_user_limits. REQUIRES ex->route->auth. */
-bool exchange_authenticate(fc_exchange *ex);
-/* Return whether any auth provider sets this header, in which case clients may not send it on any route. */
-bool exchange_is_identity_header(const fc_route_table *table, fc_slice name);
-
-/* --- auth/forward_auth.c ----------------------------------------------------------------------------------------- */
-
-/* Write the line "METHOD SCHEME HOST TARGET" and the header lines for the auth service. Returns false after responding
- * with an error. */
-bool exchange_describe_request(fc_exchange *ex, fc_text *out);
-/* Send the response in ex->identity, and end the exchange. */
-void exchange_relay_denial(fc_exchange *ex);
-
-/* --- auth/withhold.c --------------------------------------------------------------------------------------------- */
-
-/* Return whether this header carries a credential that must not be forwarded. REQUIRES ex->route->auth. */
-bool exchange_withholds(const fc_exchange *ex, fc_http_field id, fc_slice name);
-bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name);
-/* Write "?" and the query without the credentials that must not be forwarded. Writes nothing if no parameter
- * remains. */
-void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);
-/* Like exchange_put_query, but omit even the credentials that `route` forwards, as redirects must. `route` may be NULL.
- */
-void exchange_put_public_query(fc_text *out, const fc_http_req *req, const fc_route *route);
-/* Remove the token cookies from the last header in `out`, which starts at `line` and has the value `cookies`. */
-void exchange_withhold_cookies(fc_text *out, const fc_exchange *ex, char *line, fc_slice cookies);
-/* Return whether a cookie can authenticate a request on this route. REQUIRES ex->route->auth. */
-bool exchange_auth_reads_cookies(const fc_exchange *ex);
-
-/* --- response cache (cache/internal.h) ---------------------------------------------------------------------------- */
-
-/* Looks the request up in the response cache. Returns true if the cache handles it, either by responding or by calling
- * exchange_send_upstream later. `match` may be NULL if ex->head_out is built. REQUIRES: the route has a cache, and all
- * access checks have passed. */
-bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match);
-/* Returns whether the method may change a resource (RFC 9110 9.2.1). */
-bool exchange_is_unsafe(const fc_http_req *req);
-/* Invalidates the URLs that this response to an unsafe request affects (RFC 9111 4.4). `head` is NULL if the request
- * ended without a response, in which case the upstream may have executed it. */
-void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1_head *head);
-/* Pass the upstream's response head to the cache. `reusable` is whether its connection can be pooled. Returns true if
- * the cache has responded or resent the request, in which case the caller must not use `ex` again. This and the
- * following functions REQUIRE ex->cache. */
-bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
-                             bool reusable);
-/* Append body bytes to the cache entry being written. REQUIRES exchange_cache_storing. */
-void exchange_cache_store(fc_exchange *ex, const char *p, size_t n);
-void exchange_cache_commit(fc_exchange *ex);
-bool exchange_cache_storing(const fc_exchange *ex);
-/* Serve a stale response after an upstream error, if stale-if-error allows it. Returns whether it did. */
-bool exchange_cache_serve_stale(fc_exchange *ex, const char *why);
-/* Serve the entry that the lookup found. Returns false, having sent nothing, if it can no longer be read. */
-bool exchange_cache_serve(fc_exchange *ex);
-void exchange_cache_drain(fc_exchange *ex);
-size_t exchange_cache_headers_size(const fc_exchange *ex);
-void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out);
-/* Return whether `name` is a conditional request header or Range. */
-bool exchange_is_condition(fc_slice name);
-void exchange_cache_end(fc_exchange *ex);
-/* Return the cache status for the access log: "hit", "stale", "revalidated", "miss", "refresh" or NULL. */
-const char *exchange_cache_log_status(const fc_exchange *ex);
-
-/* Return whether a response header is end-to-end and so is forwarded. Defined in headers.c. */
-bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head, const fc_http1_field *field);
 
 /* --- access_log.c ------------------------------------------------------------------------------------------------- */
 

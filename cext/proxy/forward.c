@@ -2,6 +2,8 @@
 #include <errno.h>
 
 #include "exchange.h"
+#include "proxy/auth/access_control.h"
+#include "proxy/transform/content_coding.h"
 
 static int replay_body(fc_exchange *ex, fc_conn *to);
 

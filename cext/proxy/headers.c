@@ -4,6 +4,9 @@
 
 #include "exchange.h"
 #include "fc/base/slice.h"
+#include "proxy/auth/access_control.h"
+#include "proxy/cache/response_cache.h"
+#include "proxy/transform/content_coding.h"
 
 /* Upper bound on the size of the added Via, forwarding, framing, trace and Connection headers. */
 #define EXTRA_BYTES 1024

@@ -2,6 +2,7 @@
 #include <stdio.h>
 
 #include "exchange.h"
+#include "proxy/auth/access_control.h"
 
 bool exchange_is_https(const fc_http_req *req)
 {

@@ -3,6 +3,8 @@
 #include <errno.h>
 
 #include "exchange.h"
+#include "proxy/cache/response_cache.h"
+#include "proxy/transform/content_coding.h"
 
 /* Maximum number of headers in an upstream response. */
 #define REPLY_FIELDS_MAX 256

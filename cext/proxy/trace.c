@@ -1,6 +1,7 @@
 /* W3C Trace Context: continues or starts a trace, propagates it to the upstream, and queues sampled spans for export.
  * See fc/proto/trace.h for the header format. */
 #include "exchange.h"
+#include "proxy/cache/response_cache.h"
 
 static uint64_t new_id(fc_proxy *proxy)
 {

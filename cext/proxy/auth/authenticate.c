@@ -1,4 +1,5 @@
 /* Request authentication: tries the route's providers in order until one accepts the credential. */
+#include "proxy/auth/access_control.h"
 #include "proxy/exchange.h"
 
 /* Error details for clients. They are static, so they cannot leak any part of a credential. */

@@ -1,5 +1,7 @@
 /* The proxy's side of forward auth: describes a request to the verifier, which calls the auth service, and relays that
  * service's denial to the client. */
+#include "proxy/auth/access_control.h"
+#include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 
 /* Return whether an upstream could resolve `path` to one outside the prefix that the auth service sees. The router

@@ -1,4 +1,5 @@
 /* Allow and deny lists of client addresses. */
+#include "proxy/auth/access_control.h"
 #include "proxy/exchange.h"
 
 #define KEY_BYTES 17

@@ -1,5 +1,6 @@
 /* Removes credentials from forwarded requests and from redirects. */
 #include "fc/proxy/cookie.h"
+#include "proxy/auth/access_control.h"
 #include "proxy/exchange.h"
 
 bool exchange_withholds(const fc_exchange *ex, fc_http_field id, fc_slice name)

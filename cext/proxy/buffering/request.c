@@ -2,6 +2,7 @@
 #include <errno.h>
 
 #include "proxy/exchange.h"
+#include "proxy/transform/content_coding.h"
 
 void exchange_fail_body(fc_exchange *ex, int rc)
 {

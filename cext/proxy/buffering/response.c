@@ -2,6 +2,7 @@
  *
  * The spool holds the response as it goes on the wire, after compression and with chunk framing and trailers. While it
  * has unread bytes, either the client's `drain` callback or the spool's `wake` callback is due. */
+#include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 
 /* Return whether the response could block its upstream, because the same client has nearly filled the storage. The

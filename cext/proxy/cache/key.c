@@ -8,6 +8,8 @@
 #include "fc/proto/utf8.h"
 #include "fc/proxy/path.h"
 #include "internal.h"
+#include "proxy/auth/access_control.h"
+#include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 #include "proxy/url.h"
 

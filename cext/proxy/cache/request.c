@@ -1,6 +1,7 @@
 /* Parses the request that will be sent upstream, and adds conditional headers to it for revalidation. The cache reads
  * this final request, so it does not need to know how transforms and hooks changed the client's original. */
 #include "internal.h"
+#include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 
 typedef struct parsed_head {

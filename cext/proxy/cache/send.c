@@ -1,6 +1,8 @@
 /* Sends a stored response to the client, and writes the headers that the cache adds. */
 #include "internal.h"
+#include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
+#include "proxy/transform/content_coding.h"
 
 #define PIECES_PER_ITERATION 16
 #define HEAD_EXTRA 512 /* Maximum bytes that exchange_build_reply adds, excluding route and cache headers. */

@@ -1,6 +1,7 @@
 /* Serves responses from the cache: lookup, freshness checks and request collapsing. store.c writes the entries, and
  * send.c sends them. */
 #include "internal.h"
+#include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 
 /* While another request is fetching the same response, a request polls the cache. The interval starts at WAIT_STEP_MS

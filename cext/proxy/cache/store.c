@@ -1,6 +1,7 @@
 /* Storing an upstream's response while it is relayed, and renewing a stored response after a 304. */
 #include "fc/base/slice.h"
 #include "internal.h"
+#include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 
 static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }

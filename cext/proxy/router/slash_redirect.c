@@ -3,6 +3,7 @@
  * alike. */
 #include <stdlib.h>
 
+#include "proxy/auth/access_control.h"
 #include "proxy/exchange.h"
 
 /* Return the route that the path with a slash appended unambiguously matches, if it has higher precedence (a lower

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "internal.h"
+#include "proxy/transform/content_coding.h"
 
 #define WINDOW_BYTES (2u << 20)
 #define WINDOW_MS 1000

@@ -4,7 +4,9 @@
 #include <limits.h>
 
 #include "internal.h"
+#include "proxy/auth/access_control.h"
 #include "proxy/percent.h"
+#include "proxy/transform/content_coding.h"
 
 #define SUFFIX_LEN 3
 #define PRECOMPRESSED (1u << FC_CODING_GZIP | 1u << FC_CODING_BR)

@@ -4,6 +4,7 @@
 #include <errno.h>
 
 #include "internal.h"
+#include "proxy/transform/content_coding.h"
 
 #define HEAD_EXTRA 512 /* Maximum bytes that exchange_build_reply adds, excluding route and limit headers. */
 

@@ -5,6 +5,7 @@
 
 #include "fc/base/slice.h"
 #include "proxy/exchange.h"
+#include "proxy/transform/content_coding.h"
 
 /* Return whether a Content-Type is compressible under the policy. Parameters are ignored, and an entry such as "text/"
  * matches all subtypes. */

@@ -7,6 +7,7 @@
 
 #include "fc/proto/decoder.h"
 #include "proxy/exchange.h"
+#include "proxy/transform/content_coding.h"
 
 /* Output blocks (256 KB in total) to produce before yielding to other connections. */
 #define BLOCKS_PER_ITERATION 16

@@ -1,4 +1,5 @@
 /* Header and query transforms, and expansion of their value templates. */
+#include "proxy/auth/access_control.h"
 #include "proxy/exchange.h"
 #include "proxy/percent.h"
 

@@ -43,49 +43,6 @@ from fastcore.proxy.resilience import Retry
 from fastcore.shm import RegionError
 
 
-cdef extern from *:
-    """
-    #include <arpa/inet.h>
-    #include <netinet/in.h>
-    #include <string.h>
-    #include <sys/un.h>
-
-    static int fc_py_sockaddr(struct sockaddr_storage *sa, socklen_t *len, const char *host, unsigned port)
-    {
-        struct sockaddr_in *in = (struct sockaddr_in *)sa;
-        struct sockaddr_in6 *in6 = (struct sockaddr_in6 *)sa;
-        memset(sa, 0, sizeof *sa);
-        if (inet_pton(AF_INET, host, &in->sin_addr) == 1) {
-            in->sin_family = AF_INET;
-            in->sin_port = htons((unsigned short)port);
-            *len = sizeof *in;
-            return 0;
-        }
-        if (inet_pton(AF_INET6, host, &in6->sin6_addr) == 1) {
-            in6->sin6_family = AF_INET6;
-            in6->sin6_port = htons((unsigned short)port);
-            *len = sizeof *in6;
-            return 0;
-        }
-        return -1;
-    }
-
-    static int fc_py_sockaddr_unix(struct sockaddr_storage *sa, socklen_t *len, const char *path, size_t n)
-    {
-        struct sockaddr_un *un = (struct sockaddr_un *)sa;
-        memset(sa, 0, sizeof *sa);
-        if (n == 0 || n >= sizeof un->sun_path)
-            return -1;
-        un->sun_family = AF_UNIX;
-        memcpy(un->sun_path, path, n);
-        *len = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + n + (path[0] != 0));
-        return 0;
-    }
-    """
-    int fc_py_sockaddr(sockaddr_storage *sa, socklen_t *len, const char *host, unsigned port)
-    int fc_py_sockaddr_unix(sockaddr_storage *sa, socklen_t *len, const char *path, size_t n)
-
-
 BALANCE = dict(_POLICIES)
 
 RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT, "unavailable": FC_RETRY_UNAVAILABLE}
@@ -104,48 +61,8 @@ HASH_ON = {
     "query": FC_HASH_QUERY,
 }
 
-# The proxy's counter metrics, as (name without prefix, help text). The order must match the C enum fc_proxy_cell.
-CELLS = (
-    ("received_bytes", "Request body bytes received from clients"),
-    ("sent_bytes", "Bytes queued for clients"),
-    ("upstream_connects", "Connections opened to endpoints"),
-    ("upstream_reuses", "Requests sent over a pooled connection"),
-    ("upstream_stale_retries", "Requests retried because the endpoint had closed a pooled connection"),
-    ("upstream_retries", "Requests retried on another endpoint"),
-    ("refused_requests", "Requests rejected before routing as malformed or too large"),
-    ("unrouted_requests", "Requests that matched no route"),
-    ("ip_denied_requests", "Requests rejected by an IP filter"),
-    ("client_aborts", "Requests aborted by a client disconnect or a client timeout"),
-    ("write_timeouts", "Client connections and streams closed because the client read nothing for timeouts.write"),
-    ("upstream_failures", "Requests that failed because of the upstream"),
-    ("log_dropped_lines", "Access log lines dropped because the disk is slower than the traffic"),
-    ("static_errors", "Requests for static files that could not be read, or that changed during the transfer"),
-    ("static_disk_waits", "Opens and reads of static files that ran on a thread because they might block"),
-    ("cache_hits", "Requests served from the response cache"),
-    ("cache_misses", "Requests on caching routes that were forwarded to an upstream"),
-    ("cache_stale_hits", "Cache hits that served a stale response"),
-    ("cache_revalidated", "Cached responses that an upstream revalidated"),
-    ("cache_stored", "Responses stored in the cache"),
-    ("cache_refreshes", "Background revalidations started"),
-    ("cache_refreshes_failed", "Background revalidations that failed and left the stale response in place"),
-    ("cache_refreshes_skipped", "Background revalidations not started because the worker was at its limit or stopping"),
-    ("cache_collapsed", "Requests that waited for another request to fetch the same response"),
-    ("spans", "Sampled requests queued for the trace exporter"),
-    ("spans_dropped", "Sampled requests dropped because the trace exporter's queue was full"),
-    ("mirrored_requests", "Requests mirrored to another upstream"),
-    ("mirrored_responses", "Mirrored requests that received a response of any status"),
-    ("mirrored_failed", "Mirrored requests that failed because of the mirror upstream"),
-    ("mirrored_dropped", "Mirrored requests dropped because of the concurrency limit, a slow mirror or a client abort"),
-    ("compressed_responses", "Responses compressed by the gateway"),
-    ("decompressed_responses", "Responses decompressed for clients that do not accept their content coding"),
-    ("decompressed_requests", "Request bodies decompressed for the upstream"),
-    ("hook_calls", "Calls of Python hooks and JSON transforms"),
-)
-
-# The status classes by which a route's requests are counted, in the order of fc_route.cells.
-CLASSES = ("1xx", "2xx", "3xx", "4xx", "5xx", "none")
-
-
+include "sockaddr.pxi"
+include "counters.pxi"
 include "auth.pxi"
 include "edits.pxi"
 include "cache.pxi"
