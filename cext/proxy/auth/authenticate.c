@@ -98,6 +98,13 @@ static void reject(fc_exchange *ex, fc_auth_reason reason)
     proxy_send_error(ex, (enum problem)(PROBLEM_AUTH + reason), reasons[reason], out.overflow ? NULL : lines);
 }
 
+static void reject_ambiguous(fc_exchange *ex)
+{
+    count_auth(ex, FC_AUTH_CELL_REFUSED + FC_AUTH_MALFORMED);
+    proxy_send_error(ex, PROBLEM_BAD_REQUEST, "the credential is malformed or was sent more than once",
+                     "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
+}
+
 /* Apply the verification result in ex->identity. Returns true if the credential is valid and has the required
  * scopes. */
 static bool apply_result(fc_exchange *ex)
@@ -187,6 +194,15 @@ static fc_auth_reason final_reason(const fc_exchange *ex, char *buffer)
     return (fc_auth_reason)ex->auth_reason;
 }
 
+/* Return whether the route's upstream expects verified tokens in the Authorization header. */
+static bool forwards_tokens(const fc_route_auth *auth)
+{
+    for (uint32_t i = 0; i < auth->providers_len; i++)
+        if (auth->providers[i]->source == FC_AUTH_BEARER && auth->providers[i]->forward)
+            return true;
+    return false;
+}
+
 /* Try the remaining providers. Returns true if the request may proceed, or false if it was rejected or is waiting for
  * verification. */
 static bool try_providers(fc_exchange *ex)
@@ -212,9 +228,7 @@ static bool try_providers(fc_exchange *ex)
             return false;
         }
         if (found == FC_AUTH_AMBIGUOUS) {
-            count_auth(ex, FC_AUTH_CELL_REFUSED + FC_AUTH_MALFORMED);
-            proxy_send_error(ex, PROBLEM_BAD_REQUEST, "the credential is malformed or was sent more than once",
-                             "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
+            reject_ambiguous(ex);
             return false;
         }
         fc_auth_key(auth, provider, credential, key);
@@ -237,6 +251,10 @@ static bool try_providers(fc_exchange *ex)
         return false;
     }
     if ((ex->auth_reason == FC_AUTH_MISSING || ex->auth_reason == FC_AUTH_LOGIN) && !wanted->required) {
+        if (forwards_tokens(wanted) && fc_auth_may_hold_token(&req->head, req->base)) {
+            reject_ambiguous(ex);
+            return false;
+        }
         count_auth(ex, FC_AUTH_CELL_ANONYMOUS);
         return true;
     }

@@ -48,16 +48,58 @@ static fc_auth_found parse_authorization(fc_slice value, const char *scheme, fc_
 /* Return whether `s` is a token that is the same before and after URL decoding, as every generated API key is. */
 static bool is_plain(fc_slice s) { return is_token68(s) && !memchr(s.p, '+', s.n) && !memchr(s.p, '/', s.n); }
 
-static fc_auth_found find_in_query(fc_slice wanted, fc_slice query, fc_slice *credential)
+/* Some upstreams ignore the letter case of parameter and cookie names, and PHP replaces these characters with '_'. */
+static char fold_name_byte(char c) { return memchr(" +.[", c, 4) ? '_' : fc_ascii_lower(c); }
+
+/* Return whether an upstream could read the text at offset `at` as an assignment to `name`. PHP ends a name at a NUL
+ * byte, and many parsers read "name[]" as `name`. */
+static bool may_assign(fc_slice text, size_t at, fc_slice name)
 {
-    unsigned seen = 0;
+    for (size_t i = 0; i < name.n; i++)
+        if (at == text.n || fold_name_byte(percent_decode_next(text, &at)) != fold_name_byte(name.p[i]))
+            return false;
+    while (at < text.n) {
+        char c = percent_decode_next(text, &at);
+        if (!memchr(" \t]", c, 3))
+            return c == '=' || c == '[' || c == 0;
+    }
+    return false;
+}
+
+/* Count the parameters that an upstream could take for `name`. Some also split at semicolons, or skip leading spaces
+ * and brackets. */
+static unsigned count_similar_parameters(fc_slice query, fc_slice name)
+{
+    unsigned count = 0;
+    bool starts_name = true;
+    for (size_t at = 0; at < query.n;) {
+        count += starts_name && may_assign(query, at, name);
+        char raw = query.p[at], decoded = percent_decode_next(query, &at);
+        starts_name = raw == '&' || raw == ';' || (starts_name && memchr(" +[]", decoded, 4));
+    }
+    return count;
+}
+
+/* Return whether an upstream could find the cookie `name` in `pair`. Some also split at whitespace or commas. */
+static bool hides_cookie(fc_slice pair, fc_slice name)
+{
+    pair = fc_slice_trim(pair);
+    for (size_t at = 0; at < pair.n; at++)
+        if ((!at || memchr(" \t,", pair.p[at - 1], 3)) && may_assign(pair, at, name))
+            return true;
+    return false;
+}
+
+static fc_auth_found find_in_query(fc_slice wanted, bool forwarded, fc_slice query, fc_slice *credential)
+{
+    unsigned seen = 0, similar = forwarded ? count_similar_parameters(query, wanted) : 0;
     fc_slice name, value;
     while (fc_query_next(&query, &name, &value))
         if (fc_query_equals(name, wanted)) {
             seen++;
             *credential = value;
         }
-    return seen > 1 ? FC_AUTH_AMBIGUOUS : seen ? FC_AUTH_FOUND : FC_AUTH_ABSENT;
+    return seen > 1 || similar > seen ? FC_AUTH_AMBIGUOUS : seen ? FC_AUTH_FOUND : FC_AUTH_ABSENT;
 }
 
 fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
@@ -66,7 +108,7 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
     unsigned seen = 0;
     fc_auth_found found = FC_AUTH_ABSENT;
     if (provider->source == FC_AUTH_QUERY) {
-        found = find_in_query(provider->name, fc_slice_at(base, head->query), credential);
+        found = find_in_query(provider->name, provider->forward, fc_slice_at(base, head->query), credential);
         bool malformed = found == FC_AUTH_FOUND && (!is_plain(*credential) || credential->n > FC_AUTH_CREDENTIAL_MAX);
         return malformed ? FC_AUTH_AMBIGUOUS : found;
     }
@@ -89,38 +131,6 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
     }
     /* Authorization must not be repeated, even with different schemes (RFC 9110 5.3). */
     return found != FC_AUTH_ABSENT && seen > 1 ? FC_AUTH_AMBIGUOUS : found;
-}
-
-/* Count the parameters that an upstream could take for `name`. Some ignore letter case, or also split at semicolons. */
-static unsigned count_similar_parameters(fc_slice query, fc_slice name)
-{
-    unsigned count = 0;
-    for (size_t start = 0; start < query.n; start++) {
-        if (start && query.p[start - 1] != '&' && query.p[start - 1] != ';')
-            continue;
-        size_t at = start, n = 0;
-        while (n < name.n && at < query.n &&
-               fc_ascii_lower(percent_decode_next(query, &at)) == fc_ascii_lower(name.p[n]))
-            n++;
-        count += n == name.n && at < query.n && query.p[at] == '=';
-    }
-    return count;
-}
-
-/* Return whether an upstream could find the cookie `name` in `pair`. Some parsers ignore letter case, or also split at
- * whitespace or commas. */
-static bool hides_cookie(fc_slice pair, fc_slice name)
-{
-    for (size_t at = 0; at + name.n < pair.n; at++) {
-        if ((at && !memchr(" \t,", pair.p[at - 1], 3)) || !fc_slice_equal_nocase((fc_slice){pair.p + at, name.n}, name))
-            continue;
-        size_t end = at + name.n;
-        while (end + 1 < pair.n && (pair.p[end] == ' ' || pair.p[end] == '\t'))
-            end++;
-        if (pair.p[end] == '=')
-            return true;
-    }
-    return false;
 }
 
 static fc_auth_found find_in_cookies(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
@@ -155,9 +165,7 @@ static bool merge_token(fc_slice value, char buffer[FC_AUTH_CREDENTIAL_MAX], fc_
     return at == value.n && is_token68(*token) && (!earlier.n || fc_slice_equal(earlier, *token));
 }
 
-/* Return whether an Authorization header may hold a token. Basic credentials, which browsers send unprompted, do not
- * count unless they contain a dot, as a JWT does. */
-static bool may_hold_token(const fc_http1_head *head, const char *base)
+bool fc_auth_may_hold_token(const fc_http1_head *head, const char *base)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice value = fc_slice_at(base, head->fields[i].value), basic;
@@ -176,10 +184,7 @@ fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http
     if (primary == FC_AUTH_AMBIGUOUS)
         return FC_AUTH_AMBIGUOUS;
     if (provider->query.n) {
-        fc_slice query = fc_slice_at(base, head->query);
-        fc_auth_found found = find_in_query(provider->query, query, &value);
-        if (provider->forward && count_similar_parameters(query, provider->query) > (found == FC_AUTH_FOUND ? 1u : 0u))
-            return FC_AUTH_AMBIGUOUS;
+        fc_auth_found found = find_in_query(provider->query, provider->forward, fc_slice_at(base, head->query), &value);
         if (found == FC_AUTH_AMBIGUOUS || (found == FC_AUTH_FOUND && !merge_token(value, buffer, token)))
             return FC_AUTH_AMBIGUOUS;
     }
@@ -191,7 +196,7 @@ fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http
             return FC_AUTH_AMBIGUOUS;
     }
     /* The upstream could take an unverified header, such as "Authorization: JWT x", for the verified token. */
-    if (primary == FC_AUTH_ABSENT && token->n && provider->forward && may_hold_token(head, base))
+    if (primary == FC_AUTH_ABSENT && token->n && provider->forward && fc_auth_may_hold_token(head, base))
         return FC_AUTH_AMBIGUOUS;
     return token->n ? FC_AUTH_FOUND : FC_AUTH_ABSENT;
 }

@@ -72,6 +72,9 @@ typedef struct fc_auth_provider {
  * trailers are not searched. */
 fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
                            fc_slice *credential);
+/* Return whether an Authorization header may hold a token. Basic credentials, which browsers send unprompted, do not
+ * count unless they contain a dot, as a JWT does. */
+bool fc_auth_may_hold_token(const fc_http1_head *head, const char *base);
 /* Like fc_auth_find, but also search provider->query and provider->cookie. A token from these is percent-decoded into
  * `buffer`. The cookie is a fallback, and otherwise all tokens in the request must be equal. */
 fc_auth_found fc_auth_find_token(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,

@@ -1,6 +1,7 @@
 """Tokens in cookies and queries, large claims, tokens without an issuer (G30), and OIDC discovery (G32)."""
 
 import contextlib
+import hashlib
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -31,11 +32,16 @@ auth:
   providers:
     main: {{jwt: {jwt}, headers: {{X-User: sub, X-Groups: groups}}}}
     kept: {{jwt: {jwt}, forward: true}}
+    named: {{jwt: {jwt.replace(": t", ": my_t")}, forward: true}}
+    keys: {{api_keys: {{query: my_t, keys: [{{sha256: {hashlib.sha256(b"key").hexdigest()}, subject: a}}]}}, forward: true}}
     opaque: {{introspection: {{url: '{issuer.url}', client_id: a, client_secret_env: PATH, cookie: t, query: t}}}}
 upstreams: {{u: {{targets: ['{upstream.address}']}}}}
 routes:
 - {{path: /main, upstream: u, auth: main}}
 - {{path: /kept, upstream: u, auth: kept}}
+- {{path: /named, upstream: u, auth: named}}
+- {{path: /keys, upstream: u, auth: keys}}
+- {{path: /maybe-kept, upstream: u, auth: {{providers: [kept, keys], required: false}}}}
 - {{path: /opaque, upstream: u, auth: opaque}}
 - {{path: /cached, upstream: u, auth: main, cache: {{default_ttl: 1h, ignore_cookies: true}}}}
 - {{path: /maybe, upstream: u, auth: {{providers: main, required: false}}, cache: true}}
@@ -120,6 +126,28 @@ def test_query_token_is_not_forwarded_logged_or_redirected(gateway: Gateway, nam
 )
 def test_conflicting_tokens_never_reach_upstream(gateway: Gateway, target: str, lines: list[str], status: int) -> None:
     assert gateway.request(get(target, *lines).replace(b"@", make_token().encode())).status == status
+
+
+@pytest.mark.parametrize(
+    "name", ["MY_T", "a=1;my_t", "my.t", "my+t", "my%20t", "my[t", "+my_t", "my_t%00a", "my_t[]", "%5Bmy_t%5D"]
+)
+def test_parameter_that_resembles_forwarded_credential_is_rejected(gateway: Gateway, name: str) -> None:
+    for target in f"/named?my_t={make_token()}", "/keys?my_t=key", "/maybe-kept?a":
+        assert gateway.request(get(f"{target}&_my_t=1&my-t=2&my_t_=3&a[my_t]=4")).status == 200
+        assert gateway.request(get(f"{target}&{name}=forged")).status == 400
+
+
+@pytest.mark.parametrize("name", [b"my.t", b"my t", b"my[t", b"my_t[a]", b"%4Dy_t", b"\xc2\xa0my_t", b"my_t\xc2\xa0"])
+def test_cookie_that_resembles_forwarded_token_is_rejected(gateway: Gateway, name: bytes) -> None:
+    request = get("/named", f"Cookie: my_t={make_token()}; _my_t=1; my_t.sig=2; a=[1,my_t]; @=forged")
+    assert gateway.request(request).status == 200
+    assert gateway.request(request.replace(b"@", name)).status == 400
+
+
+@pytest.mark.parametrize(("value", "status"), [(b"JWT x", 400), (b"Bearer\xa0x", 400), (b"Basic YTpi", 200)])
+def test_anonymous_request_cannot_forward_unverified_token(gateway: Gateway, value: bytes, status: int) -> None:
+    assert gateway.request(get("/maybe-kept", "Authorization: @").replace(b"@", value)).status == status
+    assert echoed(gateway.request(get("/maybe", "Authorization: @").replace(b"@", value)))["authorization"] is None
 
 
 def test_encoded_token_is_decoded_for_introspection_and_revocation(gateway: Gateway, issuer: Issuer) -> None:
