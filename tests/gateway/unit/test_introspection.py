@@ -98,3 +98,15 @@ def test_concurrent_introspection_requests_are_limited() -> None:
     release.set()
     assert [greenlet.get(timeout=5).subject for greenlet in waiting] == ["alice"] * 10
     assert peak == 3
+
+
+@pytest.mark.parametrize("field", ["token_type", "token_use", "typ"])
+def test_response_that_describes_a_refresh_token_is_rejected(field: str) -> None:
+    kinds = "refresh_token", "Refresh", "Offline", "access_token", "Bearer"
+    assert [reason({**GOOD, field: kind}) for kind in kinds] == ["inactive"] * 3 + ["ok"] * 2
+
+
+def test_required_claims_reject_a_refresh_token_without_a_type() -> None:
+    required = {"token_type": "Bearer"}
+    assert reason(GOOD, required_claims=required) == "claim"
+    assert reason(GOOD | required, required_claims=required) == "ok"

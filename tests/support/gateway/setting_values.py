@@ -266,6 +266,7 @@ changes(
     },
     url="https://$closed/other",
     client_id="b",
+    required_claims={"token_type": "Bearer"},
     allow_http=Also(True, url="http://$closed/"),
     cookie="token",
     query="token",

@@ -7,7 +7,7 @@ import gevent.lock
 
 from fastcore_services.common.jwt.issuer_http import PostForm, form_poster
 from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date
-from fastcore_services.gateway.auth.verifiers import Identity, audience_matches, parse_scopes
+from fastcore_services.gateway.auth.verifiers import Identity, audience_matches, check_required_claims, parse_scopes
 from fastcore_services.gateway.config.auth import Introspection
 
 
@@ -43,7 +43,7 @@ class Introspector:
 
     def _validate_response(self, document: dict[str, object], now: float) -> Identity:
         settings = self._settings
-        if document.get("active") is not True:
+        if document.get("active") is not True or _is_refresh_token(document):
             raise CredentialError("inactive")
         if settings.issuer and document.get("iss") not in settings.issuer:
             raise CredentialError("issuer")
@@ -54,6 +54,7 @@ class Introspector:
             raise CredentialError("expired")
         if not_before is not None and not_before > now:
             raise CredentialError("early")
+        check_required_claims(document, settings.required_claims)
         subject, jti = document.get(settings.subject), document.get("jti")
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
             raise CredentialError("claim", settings.subject)
@@ -66,6 +67,12 @@ class Introspector:
             jti,
             numeric_date(document, "iat"),
         )
+
+
+def _is_refresh_token(document: dict[str, object]) -> bool:
+    """Return whether the response is marked as that for a refresh token, which RFC 7662 also reports as active."""
+    kinds = (str(document.get(field)).lower() for field in ("token_type", "token_use", "typ"))
+    return any(kind in ("refresh_token", "refresh", "offline") for kind in kinds)
 
 
 def _basic_auth(client: str, secret: str) -> str:

@@ -4,7 +4,6 @@ The verifier does no I/O or caching. If a signing key is missing, it raises Keys
 after fetching the keys.
 """
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -14,7 +13,7 @@ from fastcore_services.gateway.auth.verifiers import (
     Identity,
     KeysNeededError,
     audience_matches,
-    get_claim,
+    check_required_claims,
     parse_scopes,
 )
 from fastcore_services.gateway.config.auth import Jwt
@@ -79,9 +78,7 @@ class JwtVerifier:
         not_before, issued = numeric_date(claims, "nbf"), numeric_date(claims, "iat")
         if max(not_before or 0.0, issued or 0.0) > now + self._leeway:
             raise CredentialError("early")
-        for name, accepted in settings.required_claims.items():
-            if not _claim_matches(claims, name, accepted):
-                raise CredentialError("claim", name)
+        check_required_claims(claims, settings.required_claims)
         subject, jti = claims.get(settings.subject), claims.get("jti")
         if isinstance(subject, int) and not isinstance(subject, bool):
             subject = str(subject)
@@ -94,15 +91,3 @@ class JwtVerifier:
 def _media_type(value: str) -> str:
     """Normalize a `typ` value, in which the prefix application/ is optional (RFC 7515, section 4.1.9)."""
     return value.lower().removeprefix("application/")
-
-
-def _claim_matches(claims: Mapping[str, Any], name: str, accepted: tuple[str | int | bool, ...]) -> bool:
-    """Return whether the JWT claim `name` equals one of `accepted`. For a list claim, one matching element suffices.
-
-    An empty `accepted` only requires the claim to exist. Types must match too, so `true` does not equal 1.
-    """
-    value = get_claim(claims, name)
-    if value is None:
-        return False
-    values = value if isinstance(value, list) else [value]
-    return not accepted or any(type(item) is type(wanted) and item == wanted for item in values for wanted in accepted)

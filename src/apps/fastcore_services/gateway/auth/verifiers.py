@@ -115,6 +115,25 @@ def audience_matches(audience: Any, accepted: tuple[str, ...]) -> bool:
     return all(isinstance(name, str) for name in audiences) and any(name in accepted for name in audiences)
 
 
+def check_required_claims(claims: Mapping[str, Any], required: Mapping[str, tuple[str | int | bool, ...]]) -> None:
+    """Raise CredentialError unless each claim in `required` has one of its accepted values."""
+    for name, accepted in required.items():
+        if not _claim_matches(claims, name, accepted):
+            raise CredentialError("claim", name)
+
+
+def _claim_matches(claims: Mapping[str, Any], name: str, accepted: tuple[str | int | bool, ...]) -> bool:
+    """Return whether the claim `name` equals one of `accepted`. For a list claim, one matching element suffices.
+
+    An empty `accepted` only requires the claim to exist. Types must match too, so `true` does not equal 1.
+    """
+    value = get_claim(claims, name)
+    if value is None:
+        return False
+    values = value if isinstance(value, list) else [value]
+    return not accepted or any(type(item) is type(wanted) and item == wanted for item in values for wanted in accepted)
+
+
 def parse_scopes(value: Any) -> frozenset[str]:
     """Parse a scope claim, which is a space-separated string or a list."""
     if isinstance(value, str):

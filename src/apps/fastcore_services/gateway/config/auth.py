@@ -42,6 +42,7 @@ def _accepted_values(value: Any) -> Any:
 
 Scope = Annotated[str, AfterValidator(_scope)]
 Claim = Annotated[str, Field(min_length=1, max_length=256)]
+RequiredClaims = dict[Claim, Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted_values)]]
 
 
 class TokenSources(Section):
@@ -62,7 +63,7 @@ class Jwt(TokenSources, KeySources):
     """Accepted values of the `aud` claim. Set it to `[]` explicitly to accept any audience."""
     type: str | None = None
     """Required value of the token's `typ` header, such as at+jwt (RFC 9068)."""
-    required_claims: dict[Claim, Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted_values)]] = {}
+    required_claims: RequiredClaims = {}
     """Claims that a token must have, each with its accepted values. null accepts any value."""
     subject: Claim = "sub"
     """The claim that identifies the client. Tokens without it are rejected."""
@@ -101,6 +102,8 @@ class Introspection(TokenSources):
     """If set, the response's `iss` must be one of these values."""
     audience: Annotated[tuple[str, ...], Listed] = ()
     """If set, the response's `aud` must contain one of these values."""
+    required_claims: RequiredClaims = {}
+    """Fields that the response must have, each with its accepted values. null accepts any value."""
     subject: Claim = "sub"
     """The field of the introspection response that identifies the client. Tokens without it are rejected."""
     scopes: Claim = "scope"
