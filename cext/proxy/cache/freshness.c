@@ -183,8 +183,6 @@ static int number(const char *p, int digits)
 {
     int n = 0;
     for (int i = 0; i < digits; i++) {
-        if (p[i] == ' ' && i == 0 && digits == 2) /* The asctime format pads a one-digit day with a space. */
-            continue;
         if (p[i] < '0' || p[i] > '9')
             return -1;
         n = n * 10 + (p[i] - '0');
@@ -197,9 +195,9 @@ static int64_t seconds_of(const char *day, const char *month, const char *year, 
     struct tm tm = {0};
     while (tm.tm_mon < 12 && !fc_slice_equal_nocase((fc_slice){months + 3 * tm.tm_mon, 3}, (fc_slice){month, 3}))
         tm.tm_mon++;
-    tm.tm_mday = number(day, 2);
+    tm.tm_mday = *day == ' ' ? number(day + 1, 1) : number(day, 2); /* The asctime format pads the day with a space. */
     int y = number(year, year_digits);
-    if (tm.tm_mon == 12 || tm.tm_mday < 1 || tm.tm_mday > 31 || y < 0 || clock[2] != ':' || clock[5] != ':')
+    if (tm.tm_mon == 12 || tm.tm_mday < 1 || y < 0 || clock[2] != ':' || clock[5] != ':')
         return -1;
     tm.tm_hour = number(clock, 2);
     tm.tm_min = number(clock + 3, 2);
@@ -210,13 +208,28 @@ static int64_t seconds_of(const char *day, const char *month, const char *year, 
      * but the rule in RFC 9110 would make that the year 2070. */
     if (year_digits == 2)
         y += y < 70 ? 2000 : 1900;
+    bool leap = y % 4 == 0 && (y % 100 != 0 || y % 400 == 0);
+    const int days[] = {31, 28 + leap, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
+    if (tm.tm_mday > days[tm.tm_mon])
+        return -1;
     tm.tm_year = y - 1900;
     int64_t timestamp = (int64_t)timegm(&tm);
     return timestamp < 0 ? 0 : timestamp;
 }
 
+static bool starts_with_weekday(fc_slice text)
+{
+    static const char *const names[] = {"Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
+        if (fc_slice_starts_with_nocase(text, names[i]))
+            return true;
+    return false;
+}
+
 int64_t fc_http_date(fc_slice t)
 {
+    if (!starts_with_weekday(t))
+        return -1;
     const char *p = t.p;
     if (t.n == 29 && p[3] == ',' && p[4] == ' ' && p[7] == ' ' && p[11] == ' ' && p[16] == ' ' &&
         fc_slice_is_nocase((fc_slice){p + 25, 4}, " GMT"))
@@ -579,7 +592,9 @@ fc_range_result fc_range_of(const fc_http1_head *head, const char *base, fc_slic
         range.p++, range.n--;
         if (!take_number(&range, &last) || range.n)
             return FC_RANGE_NONE;
-        if (last == 0 || n == 0)
+        if (last && n == 0) /* Satisfiable (RFC 9110 14.1.2), but Content-Range cannot describe an empty part. */
+            return FC_RANGE_NONE;
+        if (last == 0)
             return FC_RANGE_UNSATISFIABLE;
         *len = last < n ? last : n;
         *from = n - *len;

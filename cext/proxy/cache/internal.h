@@ -80,7 +80,7 @@ typedef struct cached_context {
     struct cached_sharing *sharing; /* NULL unless the request missed a cache that is shared with other machines. */
     bool found, validating, storing, hit, waited, unsafe, renewed;
     bool bypass;         /* The response is not stored, because another request is revalidating the entry. */
-    bool withdrawn;      /* The upstream no longer allows storing the entry. It is deleted when the exchange ends. */
+    bool withdrawn;      /* The entry could not be updated after a 304. It is deleted when the exchange ends. */
     const char *forward; /* The `fwd` reason for Cache-Status, or NULL if the request was not forwarded. */
     const char *detail;
     uint32_t age; /* Age of the entry, in seconds. */

@@ -66,16 +66,21 @@ static bool stays_in_304(fc_slice name)
     return false;
 }
 
-static void keep_for_304(fc_http1_head *head, const char *base)
+/* Return whether a 416 keeps this header. With the entry's lifetime, a downstream cache could serve the 416 to others.
+ */
+static bool stays_in_416(fc_slice name)
+{
+    return fc_slice_is_nocase(name, "Date") || fc_slice_is_nocase(name, "ETag") || fc_slice_is_nocase(name, "Vary") ||
+           fc_slice_is_nocase(name, "Set-Cookie") || fc_slice_starts_with_nocase(name, "Access-Control-");
+}
+
+static void keep_headers(fc_http1_head *head, const char *base, bool (*stays)(fc_slice name))
 {
     uint32_t kept = 0;
     for (uint32_t i = 0; i < head->fields_len; i++)
-        if (stays_in_304(fc_slice_at(base, head->fields[i].name)))
+        if (stays(fc_slice_at(base, head->fields[i].name)))
             head->fields[kept++] = head->fields[i];
     head->fields_len = kept;
-    head->has_length = false;
-    head->status = 304;
-    head->reason = (fc_span){0, 0};
 }
 
 /* Selects the whole stored response, a range of it or a 304 for this request, and adjusts `head` to match. */
@@ -95,7 +100,10 @@ static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *b
         return;
     /* Without Last-Modified, If-Modified-Since is compared with Date (RFC 9111 4.3.2). */
     if (fc_not_modified(q, use->forwarded_base, etag, modified.n ? use->head.last_modified : use->head.date)) {
-        keep_for_304(head, base);
+        keep_headers(head, base, stays_in_304);
+        head->has_length = false;
+        head->status = 304;
+        head->reason = (fc_span){0, 0};
         use->body_left = 0;
         return;
     }
@@ -109,6 +117,7 @@ static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *b
         use->body_left = head->content_length = use->range_len;
         break;
     case FC_RANGE_UNSATISFIABLE:
+        keep_headers(head, base, stays_in_416);
         head->status = 416;
         use->unsatisfiable = true;
         use->body_left = head->content_length = 0;

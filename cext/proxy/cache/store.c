@@ -8,8 +8,14 @@ static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
 
 /* --- the stored head ---------------------------------------------------------------------------------------------- */
 
-/* Serialize a response head for storage, without hop-by-hop headers, Content-Length, Age and Cache-Status. Returns its
- * length. */
+/* Return whether the header applies to one response only. RFC 9111 3.1 forbids storing proxy authentication headers. */
+static bool is_never_stored(fc_slice name)
+{
+    return fc_slice_is_nocase(name, "Age") || fc_slice_is_nocase(name, "Cache-Status") ||
+           fc_slice_starts_with_nocase(name, "Proxy-Auth");
+}
+
+/* Serialize a response head for storage, without hop-by-hop headers and Content-Length. Returns its length. */
 static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head, const fc_response_info *info,
                        cached_head *h)
 {
@@ -18,8 +24,7 @@ static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
         fc_slice name = fc_slice_at(base, f->name), value = fc_slice_at(base, f->value);
-        if (!exchange_forwards_reply_header(base, head, f) || fc_slice_is_nocase(name, "Age") ||
-            fc_slice_is_nocase(name, "Cache-Status"))
+        if (!exchange_forwards_reply_header(base, head, f) || is_never_stored(name))
             continue;
         has_date |= f->id == FC_FIELD_DATE;
         fc_text_slice(out, name);
@@ -258,8 +263,9 @@ static bool describes_body(fc_slice name)
 }
 
 /* Merge the cached headers `old` with the headers `fresh` of a 304 response into `out` (RFC 9111 3.2). The offsets in
- * `out` refer to one buffer that holds the text of `old` at offset 0 and the text of `fresh` at offset `shift`. */
-static void merge(const fc_http1_head *old, const char *old_base, const fc_http1_head *fresh, const char *base,
+ * `out` refer to one buffer that holds the text of `old` at offset 0 and the text of `fresh` at offset `shift`.
+ * Returns false if there are too many headers. */
+static bool merge(const fc_http1_head *old, const char *old_base, const fc_http1_head *fresh, const char *base,
                   uint32_t shift, fc_http1_head *out)
 {
     uint32_t n = 0;
@@ -270,16 +276,19 @@ static void merge(const fc_http1_head *old, const char *old_base, const fc_http1
         if (lists_dependencies(name) || describes_body(name) || !has_header(fresh, base, name, NULL))
             out->fields[n++] = old->fields[i];
     }
-    for (uint32_t i = 0; i < fresh->fields_len && n < out->fields_max; i++) {
+    for (uint32_t i = 0; i < fresh->fields_len; i++) {
         fc_slice name = fc_slice_at(base, fresh->fields[i].name), value = fc_slice_at(base, fresh->fields[i].value);
         if (!exchange_forwards_reply_header(base, fresh, &fresh->fields[i]) || describes_body(name) ||
             (lists_dependencies(name) && has_header(old, old_base, name, &value)))
             continue;
+        if (n == out->fields_max)
+            return false;
         out->fields[n] = fresh->fields[i];
         out->fields[n].name.off += shift;
         out->fields[n++].value.off += shift;
     }
     out->fields_len = n;
+    return true;
 }
 
 /* Copy the old entry's body into the entry being written. Aborts the write and returns false on failure. */
@@ -300,11 +309,16 @@ static bool copy_body(fc_exchange *ex)
     return true;
 }
 
-static bool forbids_storing(const fc_exchange *ex, const fc_response_info *info)
+/* Return whether an update may have been refused only because of this request: it is personal or has no-store. */
+static bool request_prevents_storing(const fc_exchange *ex, const fc_response_info *info)
 {
-    const fc_request_info *request = &ex->cache->request;
-    return (info->cc.no_store || (info->cc.is_private && !request->keyed_by_user)) &&
-           !fc_request_is_personal(request, ex->route->cache);
+    const fc_cache_policy *policy = ex->route->cache;
+    fc_request_info request = ex->cache->request;
+    const char *why;
+    if (fc_may_store(&request, info, policy, &why))
+        return false;
+    request.cc.no_store = false;
+    return fc_request_is_personal(&request, policy) || fc_may_store(&request, info, policy, &why);
 }
 
 /* Make `head`, the cached headers as updated by a 304 response, the headers to serve. If the result is cacheable, also
@@ -323,9 +337,9 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     use->age = use->head.initial_age;
     if (!fc_may_store(&use->request, info, ex->route->cache, &use->detail) ||
         (use->detail = begin(ex, base, head, info, text, use->item.value_len)) || !copy_body(ex)) {
-        /* The updated response was not stored. The old entry can stay until the next revalidation, unless that would
-         * happen in the background again, or the upstream has forbidden storing for everybody who uses this key. */
-        use->withdrawn = ex->background || forbids_storing(ex, info);
+        /* An entry that cannot be updated must not stay in use with its old headers (RFC 9111 4.3.4). If the cause is
+         * this request, the entry stays for other clients, unless it would be refreshed in the background again. */
+        use->withdrawn = ex->background || !request_prevents_storing(ex, info);
         return true;
     }
     exchange_cache_commit(ex);
@@ -358,9 +372,10 @@ static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
         fc_http1_head head = old;
         fc_response_info info;
         head.fields = merged;
-        merge(&old, both->data, fresh, base, (uint32_t)old_len, &head);
-        fc_response_info_parse(&head, both->data, wall_s(), &info);
-        usable = replace(ex, both->data, &head, old_len + fresh_len, &info);
+        if (merge(&old, both->data, fresh, base, (uint32_t)old_len, &head)) {
+            fc_response_info_parse(&head, both->data, wall_s(), &info);
+            usable = replace(ex, both->data, &head, old_len + fresh_len, &info);
+        }
     }
     fc_buf_unref(both);
     return usable;

@@ -79,6 +79,10 @@ CASES = [
         fetched_again("3", f"status {status} is request-specific and is not stored", FRESH, status=status, last_status=status)
         for status in (401, 412, 417, 421, 428, 429, 431, 511)
     ),
+    *(
+        stored("3.1", f"{name} is not stored", FRESH, f"{name}: secret", fields={name: None})
+        for name in ("Proxy-Authenticate", "Proxy-Authentication-Info", "Proxy-Authorization")
+    ),
     fetched_again("3.3", "partial content is not stored", FRESH, "Content-Range: bytes 0-3/9", status=206, last_status=206),
     # --- 3.5: Authorization ---
     fetched_again("3.5", "a shared cache must not use a response to a request with Authorization", FRESH, requests=[AUTH, AUTH]),
@@ -108,6 +112,11 @@ CASES = [
     stored("5.2", "unknown directives are ignored", 'Cache-Control: x-new="a, no-store", max-age=100'),
     stored("5.2", "whitespace around directives is ignored", "Cache-Control:   public ,\tmax-age=100  "),
     fetched_again("5.2", "a directive inside quotes is ignored", 'Cache-Control: x="max-age=100"'),
+    *(
+        fetched_again("5.3", f"{text} is invalid", f"Expires: {text} GMT")
+        for text in ("Sun, 29 Feb 2099 00:00:00", "123, 01 Feb 2099 00:00:00", "Sun, 01 Feb 2099  0: 0: 0")
+    ),
+    stored("5.3", "a leap second on a leap day is valid", "Expires: Wed, 29 Feb 2096 23:59:60 GMT"),
     fetched_again("5.3", "an invalid Expires is in the past", "Expires: 0", 'ETag: "x"'),
     fetched_again("5.3", "conflicting Expires headers are stale", f"Expires: {date(100)}", "Expires: -1", 'ETag: "x"'),
     # --- 4.2.2: heuristics ---
@@ -211,6 +220,7 @@ CASES = [
     stored("RFC 9110, 14.1.2", "a suffix range longer than the body", FRESH, requests=[{}, {"Range": "bytes=-99"}], last_status=206, fields={"Content-Range": "bytes 0-3/4"}),
     stored("RFC 9110, 14.1.2", "a range that ends after the body", FRESH, requests=[{}, {"Range": "bytes=1-99"}], last_status=206, fields={"Content-Range": "bytes 1-3/4"}),
     stored("RFC 9110, 15.5.17", "a range that starts after the body", FRESH, requests=[{}, {"Range": "bytes=4-"}], last_status=416, fields={"Content-Range": "bytes */4"}),
+    stored("RFC 9110, 15.5.17", "a 416 has neither the lifetime nor the coding of the entry", FRESH, f"CDN-{FRESH}", f"Expires: {date(100)}", "Content-Encoding: gzip", requests=[{}, {"Range": "bytes=4-"}], last_status=416, fields=dict.fromkeys(("Cache-Control", "CDN-Cache-Control", "Expires", "Content-Encoding"))),
     stored("RFC 9110, 14.2", "several ranges may be ignored", FRESH, requests=[{}, {"Range": "bytes=0-1,2-3"}]),
     stored("RFC 9110, 14.2", "another unit is ignored", FRESH, requests=[{}, {"Range": "lines=0-1"}]),
     stored("RFC 9110, 14.1.1", "a reversed range is ignored", FRESH, requests=[{}, {"Range": "bytes=3-1"}]),

@@ -294,6 +294,54 @@ def test_304_that_forbids_storing_removes_a_fresh_entry(site: Site, origin: Orig
 
 
 @pytest.mark.parametrize(
+    "update",
+    [
+        "Cache-Control: no-cache",
+        "Cache-Control: private;",
+        "Vary: *",
+        "Vary: Cookie\r\nSet-Cookie: a=b",
+        "Cache-Tag: =?utf-8?q?a?=",
+    ],
+)
+def test_304_that_cannot_be_stored_removes_a_fresh_entry(site: Site, origin: Origin, update: str) -> None:
+    origin.headers = (SHARED, JANUARY)
+    site.fill("/x")
+    origin.handler = lambda request: not_modified(update)
+    assert site.request("/x", "Cache-Control: no-cache").status == 200
+    origin.handler = None
+    assert not site.hits("/x")
+
+
+@pytest.mark.parametrize(("line", "control"), [("Cache-Control: no-store", "public"), ("Cookie: a=b", "private")])
+def test_304_that_is_not_stored_because_of_its_request_keeps_the_entry(
+    site: Site, origin: Origin, line: str, control: str
+) -> None:
+    origin.headers = (SHARED, JANUARY)
+    site.fill("/x")
+    origin.handler = lambda request: not_modified(f"Cache-Control: {control}")
+    site.request("/x", "Cache-Control: no-cache", line)
+    assert site.hits("/x")
+
+
+def test_304_with_too_many_headers_to_merge_does_not_renew_the_entry(site: Site, origin: Origin) -> None:
+    origin.handler = lambda request: (
+        not_modified(f"Date: {formatdate(usegmt=True)}", *["B: 1"] * 100, "Cache-Control: private")
+        if request["If-None-Match"]
+        else build_response(b"ok", "Cache-Control: max-age=0", 'ETag: "1"', *["A: 1"] * 200)
+    )
+    for _ in range(3):
+        response = site.request("/x")
+        assert (response.status, is_hit(response)) == (200, False)
+
+
+def test_suffix_range_is_ignored_for_an_empty_entry(site: Site, origin: Origin) -> None:
+    origin.handler = lambda request: build_response(b"", SHARED)
+    site.request("/x")
+    response = site.request("/x", "Range: bytes=-5")
+    assert (response.status, is_hit(response)) == (200, True)
+
+
+@pytest.mark.parametrize(
     ("age", "headers", "hits"),
     [
         (900, 'ETag: "1"\r\nContent-Length: 2', True),
