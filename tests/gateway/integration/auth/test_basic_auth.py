@@ -168,3 +168,30 @@ def test_reload_invalidates_changed_and_removed_passwords(
     file.write_text("")
     gateway.process.send_signal(signal.SIGHUP)
     eventually(lambda: statuses() == [401, 401])
+
+
+@pytest.mark.full
+def test_edited_file_applies_without_a_reload(start_gateway: Callable[..., Gateway], tmp_path: Path) -> None:
+    file = tmp_path / "users"
+    file.write_text(f"{htpasswd('ann')}\n{htpasswd('bob')}\n")
+    gateway = start_gateway(
+        f"auth: {{providers: {{p: {{basic: {{file: {file}}}}}}}}}\nroutes: [{{path: /, respond: ok, auth: p}}]"
+    )
+
+    def accepted() -> list[str]:
+        return [user for user in ("ann", "bob") if gateway.request(get("/", basic(user))).status == 200]
+
+    assert accepted() == ["ann", "bob"]
+    gateway.write("routes: invalid")
+    gateway.wait_log("new settings refused")
+    subprocess.run(["htpasswd", "-D", file, "ann"], check=True)
+    eventually(lambda: accepted() == ["bob"], "the cached result is not used")
+    os.kill(worker := gateway.worker, signal.SIGKILL)
+    eventually(lambda: worker not in children(gateway.process.pid))
+    assert accepted() == ["bob"]
+    file.unlink()
+    eventually(lambda: accepted() == [], "a missing file has no users")
+    file.write_text(f"bob:hunter2\n{htpasswd('ann')}\n")
+    eventually(lambda: accepted() == ["ann"], "only the invalid line is skipped")
+    gateway.wait_log("users:1: ")
+    assert "hunter2" not in gateway.log_text() and gateway.log_text().count("No such file") == 1

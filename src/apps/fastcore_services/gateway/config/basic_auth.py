@@ -7,7 +7,7 @@ from pydantic import AfterValidator, Field, PrivateAttr
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Finding, Section
-from fastcore_services.common.config.referenced_files import describe_error, read
+from fastcore_services.common.config.referenced_files import describe_error, file_version, read
 from fastcore_services.common.config.yaml_source import Path
 
 
@@ -19,7 +19,9 @@ def _realm(value: str) -> str:
 
 class BasicAuth(Section):
     file: str | None = None
-    """An htpasswd file with bcrypt, apr1, MD5-crypt, SHA-crypt or SHA-1 hashes. Every reload reads it again."""
+    """An htpasswd file with bcrypt, apr1, MD5-crypt, SHA-crypt or SHA-1 hashes. With `reload.watch`, edits apply
+    without a reload.
+    """
     users: dict[str, Annotated[str, masking.Secret]] = {}
     """Password hashes by user name, in addition to those in `file`. `htpasswd -nB NAME` generates one."""
     realm: Annotated[str, Field(min_length=1, max_length=128), AfterValidator(_realm)] = "Restricted"
@@ -27,6 +29,8 @@ class BasicAuth(Section):
 
     _hashes: dict[str, tuple[str, str]] = PrivateAttr(default_factory=dict)
     """Maps each user to the cost class of the password hash, and the hash."""
+    _version: str | None = PrivateAttr(default=None)
+    """The `file_version` with which `file` was read, or None if reading failed."""
 
 
 def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
@@ -40,8 +44,10 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
     ]
     try:
         if settings.file is not None:
+            settings._version = file_version(settings.file)
             entries += [(("file",), *entry) for entry in _read_htpasswd(settings.file)]
     except (OSError, ValueError) as error:
+        settings._version = None
         yield (*at, "file"), describe_error(error)
     settings._hashes = hashes = {}
     for key, location, user, hashed in entries:

@@ -10,7 +10,7 @@ from fastcore_services.common.config.units import Whole
 
 class Reload(Section):
     watch: bool = True
-    """Watch the config file and apply valid changes immediately. If false, only HUP and `PUT /config` apply changes."""
+    """Watch the config file and htpasswd files, and apply changes. If false, only HUP and `PUT /config` apply them."""
     keep: Annotated[int, Field(ge=1, le=1000), Whole] = 10
     """Number of configurations to keep for comparison and rollback."""
     directory: str | None = None

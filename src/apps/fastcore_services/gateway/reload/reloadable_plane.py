@@ -6,6 +6,7 @@ from collections.abc import Callable
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker
 from fastcore_services.gateway.data.plane import DataPlane
+from fastcore_services.gateway.reload.htpasswd import refresh_users
 from fastcore_services.gateway.reload.reloader import Reloader
 from fastcore_services.gateway.reload.source import ConfigSource
 
@@ -19,7 +20,7 @@ class ReloadablePlane(DataPlane):
 
     def __init__(self, config_source: ConfigSource, on_control_change: Callable[[], None]):
         self._config_source, self._on_control_change = config_source.newest(), on_control_change
-        super().__init__(self._config_source.settings)
+        super().__init__(refresh_users(self._config_source.settings))
         self.reloader: Reloader | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:

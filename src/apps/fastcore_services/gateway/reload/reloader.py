@@ -39,6 +39,7 @@ from fastcore_services.gateway.reload.compiled import Compiled, verify_revocatio
 from fastcore_services.gateway.reload.compiler import Compiler
 from fastcore_services.gateway.reload.file_watch import WriterCheck
 from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError
+from fastcore_services.gateway.reload.htpasswd import find_changed_files, refresh_users
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
@@ -50,6 +51,7 @@ PROPAGATION_SECONDS = 5.0
 RELOAD_SECONDS = 60.0
 POLL_SECONDS = 5.0  # Polling interval for file systems without change notifications, such as NFS.
 RETRY_SECONDS = 1.0
+HTPASSWD_POLL_SECONDS = 1.0
 WRITER_POLL_SECONDS = 0.1
 CONTROL_SETTINGS = ("control_token", "control_hosts", "audit_log")  # Changing these rebuilds the control plane.
 TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
@@ -94,7 +96,7 @@ class Reloader:
         self._history.record_running(self.number)
         _freeze_gc()
         self._is_following = True
-        self._greenlets = [background.spawn(self._watch_history, watch)]
+        self._greenlets = [background.spawn(self._watch_history, watch), background.spawn(self._watch_htpasswd)]
         if (
             self._config_source.file is not None
             and self._plane.settings.reload.watch
@@ -350,7 +352,21 @@ class Reloader:
                 return running
             gevent.sleep(WORKER_POLL_SECONDS)
 
-    # --- Watching the config file ---
+    # --- Watching files ---
+
+    def _watch_htpasswd(self) -> None:
+        writers = WriterCheck()
+        while True:
+            gevent.sleep(HTPASSWD_POLL_SECONDS)
+            with self._applying:
+                files = find_changed_files(self._plane.settings).values()
+                if writers.must_wait(files) or not files:
+                    continue
+                try:
+                    if (settings := in_thread(refresh_users, self._plane.settings)) is not self._plane.settings:
+                        self._plane.reconfigure(settings, TimeSlicer(TIME_SLICE_SECONDS))
+                except (OSError, ValueError, RegionError) as error:
+                    log.error("cannot apply the changes in %s: %s; retrying", ", ".join(files), error)
 
     def _watch_file(self, file: Path) -> None:
         watch: DirectoryWatch | None = None
@@ -464,7 +480,7 @@ class Reloader:
         before = self._plane.settings
         if changes_needing_new_workers(before, settings):
             return False
-        self._plane.reconfigure(settings, maybe_yield)
+        self._plane.reconfigure(in_thread(refresh_users, settings), maybe_yield)
         self._route_cache = route_cache
         _freeze_gc()
         if any(getattr(before, name) != getattr(settings, name) for name in CONTROL_SETTINGS):
