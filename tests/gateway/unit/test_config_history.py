@@ -11,6 +11,7 @@ import pytest
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import changes_needing_new_workers
+from fastcore_services.gateway.reload import file_watch
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield
 from fastcore_services.gateway.reload.compiler import handle_request
 from fastcore_services.gateway.reload.history import History
@@ -184,3 +185,9 @@ def test_config_text_is_readable_from_history_even_if_its_pickle_refers_to_a_ren
 def test_showing_a_saved_config_with_a_renamed_key_is_an_error_that_gives_the_new_key() -> None:
     error = handle_request("describe", TEXT + "hooks: {folder: .}\n", "g.yaml", None)
     assert isinstance(error, InvalidSettingsError) and "renamed to directory" in str(error)
+
+
+def test_master_reloads_once_if_workers_ignore_a_proposal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(file_watch, "PROPOSAL_SECONDS_MAX", 0)
+    watch = file_watch.MasterWatch({str(tmp_path): "old"}, (), propose=bool, has_proposal=lambda: True)
+    assert [watch.needs_reload() for _ in range(3)] == [False, True, False]

@@ -15,7 +15,7 @@ from fastcore_services.common.config.referenced_files import describe_error, fil
 from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
-from fastcore_services.common.runtime.privileges import Account, acting_as
+from fastcore_services.common.runtime.privileges import Account, RootOnlyFiles, acting_as
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.common.runtime.shared_region import size_region
@@ -23,7 +23,7 @@ from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.hook_import import forget_imports
 from fastcore_services.gateway.config.loader import worker_account
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.config.restart_required import RESTART_ONLY
+from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
 from fastcore_services.gateway.config.user import account_of, check_installation
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield, verify_revocations_move
 from fastcore_services.gateway.reload.file_watch import MasterWatch
@@ -52,7 +52,7 @@ def plan(launch: Launch) -> Plan:
     account = _first_account(launch.file) if launch.directory is None else None
     if account is not None:
         return _plan_for_account(launch, account)
-    result, settings = _plan(launch, drops_root=False)
+    result, settings, _ = _plan(launch, drops_root=False)
     wanted = account_of(dict(settings))
     if wanted and not launch.is_reload and (wanted.uid, wanted.gid) != (os.geteuid(), os.getegid()):
         raise InvalidSettingsError(
@@ -67,12 +67,31 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
     with acting_as(account) as files:
         for _, message in check_installation(account, launch.file):
             raise InvalidSettingsError(f"user: {message}")
-        result, settings = _plan(launch, drops_root=True)
+        result, settings, history = _plan(launch, drops_root=True)
     os.setgroups(account.groups)  # gunicorn sets the workers' user and group, but they inherit these.
     watched = versions | files.versions if settings.reload.watch else {}
-    for tls in filter(None, (settings.tls, settings.control_tls)):
-        if files.versions.keys() & tls.files():
-            watched |= {file: files.versions.get(file) or file_version(file) for file in tls.files()}
+    tls_files = _watched_tls_files(settings, files)
+    watched |= {file: files.versions.get(file) or file_version(file) for file in tls_files}
+
+    def propose(changed: set[str]) -> bool:
+        """Pass an edit of the config file to the running workers, if it needs nothing else from root."""
+        if launch.file is None or changed != {launch.file}:
+            return False
+        # After any failure, the master falls back to a full reload, which reports the cause.
+        with acting_as(account) as new_files, contextlib.suppress(Exception):
+            if any(check_installation(account, launch.file)):
+                return False
+            forget_imports()
+            compiled = compile_text(read_settings(launch.file), launch.file, launch.flags)
+            new = compiled.general_settings()
+            if (
+                not changes_needing_new_workers(settings, new)
+                and new_files.contents | {launch.file: b""} == files.contents | {launch.file: b""}
+                and _watched_tls_files(new, new_files) == tls_files
+            ):
+                history.propose(compiled)
+                return True
+        return False
 
     def load() -> Any:
         os.environ.update(account.environment())
@@ -86,12 +105,18 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
         restart_only={**result.restart_only, "auth.revocations": settings.auth.revocations},
         on_commit=acting_as(account)(result.on_commit),
         on_refusal=acting_as(account)(result.on_refusal),
-        needs_reload=MasterWatch(watched, trusted=versions | files.versions).needs_reload,
+        needs_reload=MasterWatch(watched, versions | files.versions, propose, history.has_proposal).needs_reload,
     )
 
 
-def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway]:
-    """Return the plan and its settings. With `drops_root`, nothing that a worker can write is unpickled."""
+def _watched_tls_files(settings: Gateway, root_only: RootOnlyFiles) -> set[str]:
+    """Return all files of the TLS blocks that have a root-only file."""
+    blocks = filter(None, (settings.tls, settings.control_tls))
+    return {file for tls in blocks if root_only.versions.keys() & tls.files() for file in tls.files()}
+
+
+def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
+    """Return the plan, settings and history. With `drops_root`, nothing that a worker can write is unpickled."""
     file, flags = launch.file, launch.flags
     if launch.is_reload:
         forget_imports()
@@ -106,6 +131,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway]:
     with _history_errors():
         history = History(directory) if directory else _private_history()
         history.record_fingerprint(fingerprint)
+        history.remove_proposal()
         # During a reload, do not add the new configuration to the history yet, because the reload may still fail. The
         # `on_commit` callback adds it once the reload has succeeded.
         entry = history.current() if launch.is_reload else None
@@ -131,7 +157,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway]:
         on_commit=functools.partial(_record_reload, history, compiled, fingerprint),
         on_refusal=history.record_refusal,
     )
-    return result, settings
+    return result, settings, history
 
 
 def _record_reload(history: History, compiled: Compiled, fingerprint: str) -> None:

@@ -217,3 +217,59 @@ def test_large_upload_is_buffered_although_tmpdir_belongs_to_root(
     routes = f"upstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]"
     with running(home, f"user: nobody\n{routes}") as gateway:
         assert gateway.request(get("/", "Content-Length: 2000000", method="POST") + bytes(2_000_000)).status == 200
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("directory", ["own", "private"])
+def test_user_removed_from_htpasswd_file_loses_access(home: Path, directory: str) -> None:
+    file, request = home / directory / "users", get("/", "Authorization: Basic YTpi")
+    subprocess.run(["htpasswd", "-cb", file, "a", "b"], check=True)
+    auth = f"auth: {{providers: {{p: {{basic: {{file: {file}}}}}}}}}"
+    with running(home, f"user: nobody\n{auth}\nroutes: [{{path: /, respond: ok, auth: p}}]") as gateway:
+        assert gateway.request(request).status == 200
+        file.write_text("")
+        eventually(lambda: gateway.request(request).status == 401)
+
+
+@pytest.mark.full
+def test_edit_replaces_workers_only_if_they_cannot_apply_it(home: Path) -> None:
+    (home / "private/page").write_text("page")
+    settings = f"user: nobody\ncontrol_token_file: {home}/private/secret\nroutes: [{{path: /, respond: BODY}}]\n"
+    with running(home / "private", settings) as gateway:
+
+        def edit(body: str, expected: bytes, more: str = "") -> set[int]:
+            gateway.write(settings.replace("BODY", body) + more)
+            eventually(lambda: gateway.request(get()).body == expected)
+            eventually(lambda: len(children(gateway.process.pid)) == 1)
+            return set(children(gateway.process.pid))
+
+        (worker,) = children(gateway.process.pid)
+        with gateway.connect() as client:
+            for body in ("one", "two"):
+                assert edit(body, body.encode()) == {worker}
+                client.send(get())
+                assert client.read_response().body == body.encode()
+        os.kill(worker, signal.SIGKILL)
+        eventually(lambda: worker not in children(gateway.process.pid))
+        assert gateway.request(get()).body == b"two"
+        generations = [
+            set(children(gateway.process.pid)),
+            edit(f"{{file: {home}/private/page}}", b"page"),
+            edit("three", b"three"),  # The workers must lose their copy of the root-only page.
+            edit("four", b"four", "server_name: other"),
+        ]
+        assert len(set.union(*generations)) == 4
+
+
+@pytest.mark.full
+def test_edit_that_workers_refuse_changes_nothing(home: Path, upstream: RawUpstream) -> None:
+    settings = (
+        f"user: nobody\ncache: {{memory: 128MB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        "routes: [{path: /, respond: %s}, {path: /cached, upstream: u, cache: {max_body: %s}}]"
+    )
+    with running(home, settings % ("old", "1KB")) as gateway:
+        gateway.write(settings % ("refused", "16MB"))
+        gateway.wait_log("new settings refused")
+        assert (gateway.request(get()).body, count_rejected(gateway)) == (b"old", 1)
+        gateway.write(settings % ("new", "1KB"))
+        eventually(lambda: gateway.request(get()).body == b"new")

@@ -6,13 +6,14 @@ import math
 import os
 import signal
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from fastcore_services.common.config.referenced_files import file_version
 
 log = logging.getLogger("fastcore.gateway")
 
 WRITER_PAUSE_SECONDS_MAX = 60  # A limit is needed because NFS and SMB can refuse a lease even without a writer.
+PROPOSAL_SECONDS_MAX = 30  # The master replaces workers that have not handled a proposal within this time.
 SETTLE_SECONDS = 1  # Without leases, a file counts as complete once it has been unchanged for this long.
 
 
@@ -36,18 +37,38 @@ class MasterWatch:
     Args:
         versions: The `file_version` with which each file was loaded.
         trusted: The files that root may open, because the workers' user cannot redirect them.
+        propose: Receives the changed files, and returns whether it has passed the change to the running workers.
+        has_proposal: Returns whether the workers have yet to handle that change.
     """
 
-    def __init__(self, versions: dict[str, str], trusted: Iterable[str]):
+    def __init__(
+        self,
+        versions: dict[str, str],
+        trusted: Iterable[str],
+        propose: Callable[[set[str]], bool],
+        has_proposal: Callable[[], bool],
+    ):
         self._versions, self._trusted = versions, set(trusted)
+        self._propose, self._has_proposal = propose, has_proposal
+        self._deadline: float | None = None
         self._writers = WriterCheck()
 
     def needs_reload(self) -> bool:
-        """Return True once for each change, as soon as no changed trusted file is being written."""
+        """Return True once for each change that needs new workers, when no changed trusted file is being written."""
+        # Handle one change at a time, so that a slow worker cannot activate an older edit after a newer one.
+        if self._deadline is not None and self._has_proposal():
+            if time.monotonic() < self._deadline:
+                return False
+            self._deadline = None
+            return True
+        self._deadline = None
         changed = {file: new for file, old in self._versions.items() if (new := file_version(file)) != old}
         if self._writers.must_wait(changed.keys() & self._trusted):
             return False
         self._versions.update(changed)
+        if changed and self._propose(set(changed)):
+            self._deadline = time.monotonic() + PROPOSAL_SECONDS_MAX
+            return False
         return bool(changed)
 
 

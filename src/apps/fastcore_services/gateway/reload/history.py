@@ -6,6 +6,7 @@
     draining       Exists while the gateway is draining.
     seen           The fingerprint of the config file when it was last read.
     refusal        The reason why the master refused the last reload.
+    proposal       An edit of the config file that a root master has compiled, until the leader worker has handled it.
 
 The directory must have mode 0700, because the settings contain secrets and are unpickled. All methods do blocking file
 I/O, so call them in a thread if the directory may be on a disk.
@@ -42,6 +43,7 @@ INDEX = "index.json"
 SEEN = "seen"
 DRAINING = "draining"
 REFUSAL = "refusal"
+PROPOSAL = "proposal"
 RUNNING = "running-"
 PREFIX = "fastcore-gateway-"
 
@@ -210,6 +212,23 @@ class History:
             return None
         (self.directory / REFUSAL).unlink()
         return reason
+
+    # --- Proposals ---
+
+    def propose(self, compiled: Compiled) -> None:
+        """Pass a configuration from a root master to the leader worker, which applies or refuses it."""
+        self._write(PROPOSAL, pickle.dumps(compiled, PROTOCOL))
+
+    def has_proposal(self) -> bool:
+        return os.path.lexists(self.directory / PROPOSAL)
+
+    def load_proposal(self) -> Compiled:
+        """Return the proposed configuration. A root master must never call this, because workers can replace it."""
+        compiled: Compiled = pickle.loads((self.directory / PROPOSAL).read_bytes())  # noqa: S301
+        return compiled
+
+    def remove_proposal(self) -> None:
+        (self.directory / PROPOSAL).unlink(missing_ok=True)
 
     # --- Draining ---
 

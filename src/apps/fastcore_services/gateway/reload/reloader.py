@@ -432,8 +432,11 @@ class Reloader:
                     if self._catch_up():
                         continue
                 # A root master validates edits of the config file itself, but only workers have metrics.
-                if self._config_source.drops_root and self._metrics.is_leader() and self._history.take_refusal():
-                    self._rejected.inc()
+                if self._config_source.drops_root and self._metrics.is_leader():
+                    if self._history.take_refusal():
+                        self._rejected.inc()
+                    if self._history.has_proposal():
+                        self._apply_proposal()
             except OSError as error:
                 log.error("cannot reload the settings: %s; retrying", error)
                 gevent.sleep(RETRY_SECONDS)
@@ -446,6 +449,15 @@ class Reloader:
             # Stop watching if the config history directory has been deleted, which happens during shutdown.
             if watch.read() is None:
                 return
+
+    def _apply_proposal(self) -> None:
+        with in_thread(self._history.lock_changes):
+            try:
+                self._apply(in_thread(self._history.load_proposal), "file", "")
+            except InvalidSettingsError as error:
+                self._rejected.inc()
+                log.error(REFUSAL_MESSAGE, error)
+            self._history.remove_proposal()
 
     def _catch_up(self) -> bool:
         """Try to apply the newest configuration in the shared history. Return False if this worker has already tried
