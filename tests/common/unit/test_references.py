@@ -65,6 +65,14 @@ def test_braces_in_an_inserted_value_are_not_placeholders():
     assert settings.routes[0].response_headers.set == {"A": "{client.ip} {{user}}}}"}
 
 
+@pytest.mark.parametrize("route", ["template: '/{id}', rewrite: {path: '/${A}/{id}'}", "template: '/${A}/{other}'"])
+def test_braces_inserted_into_a_path_with_parameters_are_refused(route):
+    text = f"upstreams: {{u: {{targets: 'a:1'}}}}\nroutes: [{{{route}, upstream: u}}]"
+    load(text, A="v1")
+    (problem,) = load_settings(text=text, environ={"A": "{id}"}).problems
+    assert "must not insert braces" in str(problem)
+
+
 @pytest.mark.parametrize(
     ("line", "message"),
     [

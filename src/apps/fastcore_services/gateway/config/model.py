@@ -42,7 +42,12 @@ from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.config.limits import DEFAULT_KEYS, Names, RateLimit, TableKeys
 from fastcore_services.gateway.config.listeners import HttpsRedirectOrSwitch, Listener, Listeners
 from fastcore_services.gateway.config.location import Location, LocationOrRules
-from fastcore_services.gateway.config.patterns import regex_parameters, rewrite_parameters, template_parameters
+from fastcore_services.gateway.config.patterns import (
+    refuse_inserted_braces,
+    regex_parameters,
+    rewrite_parameters,
+    template_parameters,
+)
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.config.reload import Reload
 from fastcore_services.gateway.config.static import StaticOrPath
@@ -134,9 +139,9 @@ HostPattern = Annotated[str, AfterValidator(_host_pattern)]
 AbsolutePath = Annotated[str, AfterValidator(_absolute_path)]
 HashSource = Annotated[str, AfterValidator(_hash_source)]
 RewrittenHost = Annotated[str, AfterValidator(_rewritten_host)]
-Template = Annotated[AbsolutePath, _checked_by(template_parameters)]
+Template = Annotated[AbsolutePath, BeforeValidator(refuse_inserted_braces), _checked_by(template_parameters)]
 Regex = Annotated[str, Field(min_length=1, max_length=4096), _checked_by(regex_parameters)]
-RewrittenPath = Annotated[AbsolutePath, _checked_by(rewrite_parameters)]
+RewrittenPath = Annotated[AbsolutePath, BeforeValidator(refuse_inserted_braces), _checked_by(rewrite_parameters)]
 NetworkText = Annotated[
     Network,
     PlainValidator(_network),

@@ -4,11 +4,20 @@ All functions raise ValueError with a user-facing message if the pattern is inva
 """
 
 import re
+from typing import Any
 
 from fastcore._internal import regex
+from fastcore_services.common.config.references import Expanded
 
 _PARAMETER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 _BRACES = re.compile(r"\{([^{}]*)\}")
+
+
+def refuse_inserted_braces(value: Any) -> Any:
+    """Return a path unchanged, unless a reference inserted braces. Paths have no escape that keeps those literal."""
+    if isinstance(value, Expanded) and value.template != value:
+        raise ValueError("a reference must not insert braces into this path; write its parameters in the config file")
+    return value
 
 
 def template_parameters(template: str) -> frozenset[str]:
