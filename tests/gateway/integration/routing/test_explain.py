@@ -46,6 +46,12 @@ def upstream(make_upstream):
     return make_upstream()
 
 
+def test_temporary_directory_may_be_longer_than_a_socket_address(explain, tmp_path, monkeypatch):
+    (directory := tmp_path / ("x" * 200)).mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(directory))
+    assert explain("GET", "/api/1")["Request to upstream app"][0] == "GET /v2/1 HTTP/1.1"
+
+
 def test_documented_example(tmp_path):
     Tutorial("docs/gateway/explain.md", tmp_path, {}, {}).run({})
 

@@ -6,6 +6,7 @@ credential is accepted, and rate limits, hooks, JSON transforms and mirroring ar
 
 import contextlib
 import json
+import os
 import socket
 import tempfile
 import time
@@ -65,7 +66,9 @@ class DryRun(contextlib.ExitStack):
     def __init__(self, settings: Gateway, request: Request):
         super().__init__()
         self._settings, self._request = settings, request
-        self._directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        directory = os.open(self.enter_context(tempfile.TemporaryDirectory()), os.O_PATH)
+        self.callback(os.close, directory)
+        self._directory = Path(f"/proc/self/fd/{directory}")  # TMPDIR may exceed the 107 bytes of a socket address.
         self._reactor = Reactor()
         self._proxy = create_proxy(self._reactor, settings.model_copy(update={"access_log": Gateway().access_log}))
         region = Region()
