@@ -77,6 +77,10 @@ def exposition(start_gateway: Callable[..., Gateway], issuer: Issuer, tmp_path: 
 class TestMonitoring(MonitoringContract):
     service = "gateway"
 
+    def test_dashboard_shows_every_spool_metric(self, exposition: str) -> None:
+        name = re.compile(r"fastcore_gateway_spool_\w+")
+        assert set(name.findall(" ".join(self.expressions()))) == set(name.findall(exposition)) != set()
+
 
 def test_statsd_receives_counters_summed_over_workers(start_gateway: Callable[..., Gateway]) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as statsd:
