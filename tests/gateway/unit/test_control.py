@@ -122,6 +122,11 @@ def test_openapi_document_lists_endpoints_that_all_respond() -> None:
         assert (head.status_code, head.content) == (200, b""), path
 
 
+def test_openapi_document_lists_the_statuses_of_drain() -> None:
+    responses = client().simulate_get("/openapi.json").json["paths"]["/drain"]["post"]["responses"]
+    assert "400" in responses and "409" not in responses
+
+
 def test_web_ui_has_strict_content_security_policy() -> None:
     response = client().simulate_get("/")
     assert response.headers["content-type"] == "text/html; charset=utf-8"

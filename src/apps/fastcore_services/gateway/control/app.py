@@ -131,7 +131,7 @@ class _Control:
                 "/drain",
                 "Start or stop draining. While draining, /readyz fails but requests are still served.",
                 self.drain,
-                responses={200: "applied in all workers", 409: "the data plane is not running"},
+                responses={200: "applied in all workers", 400: "the body is invalid"},
                 method="POST",
                 body=DRAIN_SCHEMA,
             ),
