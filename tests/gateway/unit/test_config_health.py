@@ -160,3 +160,12 @@ def test_per_try_timeout_applies_when_first_byte_is_unlimited() -> None:
     retries = "http2: true\n    retries: {on: [timeout], per_try_timeout: 2s}"
     route = engine_route(settings(retries, "{path: /, upstream: u, timeouts: {first_byte: 0}}"))
     assert route.first_byte_timeout == route.grpc.first_byte_timeout == 2
+
+
+def test_reload_that_states_the_default_body_limit_applies_it_to_grpc_calls() -> None:
+    implicit = settings("http2: true")
+    limits = implicit.limits.model_copy(update={"body_bytes": implicit.limits.body_bytes})
+    explicit = implicit.model_copy(update={"limits": limits})  # As in a reload, the route objects stay the same.
+    factory, dependencies = RouteFactory(), RouteDependencies(lambda name: None)
+    routes = [factory.make(each, dependencies, maybe_yield=no_yield)[0] for each in (implicit, explicit, implicit)]
+    assert [route.grpc.unlimited_body for route in routes] == [True, False, True]
