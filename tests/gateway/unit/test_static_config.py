@@ -4,6 +4,7 @@ import pytest
 
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.privileged import TokenRequiredError, check_unprivileged
+from fastcore_services.gateway.config.static import Static
 
 
 def config(route: str) -> str:
@@ -35,6 +36,12 @@ def test_invalid_route_is_rejected_with_its_line(route: str, message: str) -> No
     [problem] = map(str, load_settings("g.yaml", text=config(route), environ={}).problems)
     assert problem.startswith("g.yaml:2:")
     assert message in problem
+
+
+def test_only_extensions_known_from_nginx_get_a_type_that_can_run_scripts() -> None:
+    types = Static(directory=".").engine("/").types
+    active = {extension for extension, name in types if name.endswith(("/html", "/xml", "+xml", "/rfc822"))}
+    assert active == {"atom", "htm", "html", "rss", "svg", "xhtml", "xml"}
 
 
 def test_missing_directory_is_a_warning() -> None:

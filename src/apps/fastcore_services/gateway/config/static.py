@@ -15,7 +15,7 @@ from fastcore.proxy import StaticFiles
 from fastcore_services.common.config.base import Finding, Section
 from fastcore_services.common.config.yaml_source import Path
 
-# Types that Python's built-in table lacks, or that differ between its versions.
+# Types that Python's built-in table lacks, that differ between its versions, or that are filtered out of it.
 WEB_TYPES = {
     "apng": "image/apng",
     "atom": "application/atom+xml",
@@ -27,6 +27,7 @@ WEB_TYPES = {
     "ics": "text/calendar",
     "js": "text/javascript",
     "m4a": "audio/mp4",
+    "m4v": "video/mp4",
     "map": "application/json",
     "md": "text/markdown",
     "mjs": "text/javascript",
@@ -34,6 +35,7 @@ WEB_TYPES = {
     "otf": "font/otf",
     "pptx": "application/vnd.openxmlformats-officedocument.presentationml.presentation",
     "rss": "application/rss+xml",
+    "svg": "image/svg+xml",
     "ts": "video/mp2t",
     "ttf": "font/ttf",
     "webp": "image/webp",
@@ -41,13 +43,18 @@ WEB_TYPES = {
     "woff2": "font/woff2",
     "xhtml": "application/xhtml+xml",
     "xlsx": "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet",
+    "xml": "text/xml",
 }
+# Browsers render these types as pages. Python's table assigns them to extensions that nginx serves as downloads and
+# that upload filters overlook, such as .rdf and .xsl, so only WEB_TYPES may assign them.
+_PAGE_TYPE_SUFFIXES = ("/xml", "+xml", "/rfc822")
 
 
 @functools.lru_cache
 def _media_types(overrides: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
     # A new MimeTypes instance excludes /etc/mime.types, which differs between servers.
-    built_in = {suffix[1:]: name for suffix, name in mimetypes.MimeTypes().types_map[True].items()}
+    table = mimetypes.MimeTypes().types_map[True]
+    built_in = {suffix[1:]: name for suffix, name in table.items() if not name.endswith(_PAGE_TYPE_SUFFIXES)}
     return tuple((built_in | WEB_TYPES | dict(overrides)).items())
 
 
