@@ -210,6 +210,23 @@ def test_unsafe_or_unusable_location_is_refused_at_start(
         gateway.kill()
 
 
+@pytest.mark.full
+@pytest.mark.parametrize(("name", "mode"), [("account.key", 0o600), ("a.test.pem", 0o600), ("a.test.lock", 0o644)])
+def test_acme_file_left_by_root_is_refused_at_start(home: Path, name: str, mode: int) -> None:
+    directory = home / "own/ca.test"
+    directory.mkdir()
+    os.chown(directory, directory.parent.stat().st_uid, -1)
+    (directory / name).touch(mode)
+    acme = f"{{domains: a.test, agree_to_terms: true, storage: {home}/own, directory_url: 'https://ca.test'}}"
+    settings = f"user: nobody\ntls: {{listen: 'unix:{home}/tls.sock', acme: {acme}}}"
+    gateway = Gateway(home, settings, ready=False, limit=prepare_master)
+    try:
+        gateway.wait_log(name)
+        assert gateway.process.wait(SECONDS) != 0
+    finally:
+        gateway.kill()
+
+
 def test_large_upload_is_buffered_although_tmpdir_belongs_to_root(
     home: Path, upstream: RawUpstream, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -66,3 +66,12 @@ def check_acme(acme: Acme, has_cleartext_listener: bool) -> Iterator[Finding]:
     existing = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
     if not os.access(existing, os.W_OK | os.X_OK) or not existing.is_dir():
         yield (*at, "storage"), f"cannot write to {existing}; storage must be a directory that the gateway's user owns"
+    elif file := next(_inaccessible_files(directory), None):
+        yield (*at, "storage"), f"cannot use {file}; the gateway's user must own the files in the storage"
+
+
+def _inaccessible_files(directory: Path) -> Iterator[Path]:
+    """Yield the stored files that this user cannot use, such as those from an earlier run as root."""
+    for pattern, access in (("*.key", os.R_OK), ("*.pem", os.R_OK), ("*.attempts", os.R_OK), ("*.lock", os.W_OK)):
+        # A running gateway may delete a file after it was listed.
+        yield from (file for file in directory.glob(pattern) if not os.access(file, access) and file.exists())
