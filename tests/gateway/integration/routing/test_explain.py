@@ -5,6 +5,7 @@ import re
 import pytest
 
 from fastcore_services.cli.main import parser
+from fastcore_services.common.runtime.exits import CommandError
 from tests.support.http1 import build_response, get
 from tests.support.tutorial import Tutorial
 
@@ -101,6 +102,22 @@ def test_port_selects_the_listener(explain, tmp_path):
     )
     assert explain("GET", "http://a.test:9000/explained.yaml", settings=settings)["Response"][0] == "HTTP/1.1 200 OK"
     assert explain("GET", "/", settings=settings)["Routes not selected"] == ["#0: does not match listeners [ops]"]
+
+
+def test_peer_of_a_unix_listener_has_no_ip_address(explain):
+    settings = "listen: ['unix:/tmp/explained.sock']" + ROUTES.replace("10.0.0.0/8", "127.0.0.1")
+    assert "X-Forwarded-For: unix" in explain("GET", "/api/7", settings=settings)["Request to upstream app"]
+    assert explain("GET", "/office", settings=settings)["Response"][0] == "HTTP/1.1 403 Forbidden"
+    with pytest.raises(CommandError, match="no IP address"):
+        explain("GET", "/", "--client", "10.0.0.1", settings=settings)
+
+
+@pytest.mark.parametrize(
+    "listen", ["'unix:/tmp/a.sock', ':9000'", "{address: 'unix:/tmp/a.sock', proxy_protocol: true}"]
+)
+def test_client_address_applies_to_tcp_and_proxy_protocol_listeners(explain, listen):
+    sections = explain("GET", "/office", "--client", "10.0.0.1", settings=f"listen: [{listen}]" + ROUTES)
+    assert "X-Forwarded-For: 10.0.0.1" in sections["Request to upstream app"]
 
 
 def test_listener_behind_tls_makes_the_scheme_https(explain):

@@ -50,9 +50,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         type=functools.partial(parse_argument, _header),
         help="a request header as 'Name: value'; may be repeated",
     )
-    parser.add_argument(
-        "--client", metavar="IP", type=ip_address, default="127.0.0.1", help="the peer's address (127.0.0.1)"
-    )
+    parser.add_argument("--client", metavar="IP", type=ip_address, help="the peer's address (127.0.0.1)")
     parser.add_argument(
         "--listener", metavar="NAME", help="the listener's name (default: chosen by the URL's port and scheme)"
     )
@@ -76,7 +74,14 @@ def run(arguments: argparse.Namespace) -> int:
     url = arguments.url
     listener = _listener(loaded.settings, url, arguments.listener)
     https = url.scheme == "https" or _serves_https(loaded.settings, listener)
-    request = Request(_head(arguments.method, url, arguments.header), arguments.client, https, listener.name)
+    client = arguments.client or ip_address("127.0.0.1")
+    if listener.address.path and not listener.proxy_protocol:
+        if arguments.client:
+            raise CommandError(
+                f"--client must be omitted, because peers of {listener.address} have no IP address", USAGE
+            )
+        client = None
+    request = Request(_head(arguments.method, url, arguments.header), client, https, listener.name)
     with acting_as(worker_account(file)):  # Static files must be readable by the workers.
         print(*explain(loaded, request), sep="\n")
     return OK
@@ -120,6 +125,7 @@ def _listener(settings: Gateway, url: SplitResult, name: str | None) -> Listener
             one.address.port == (url.port or (443 if https else 80)),
             https == _serves_https(settings, one),
             one.address.host == url.hostname,
+            not one.address.path,
         ),
     )
 

@@ -35,10 +35,10 @@ USER_ID = b"<hash of claims>"  # The engine requires 16 bytes.
 
 @dataclass(frozen=True)
 class Request:
-    """A serialized HTTP/1.1 request head, and the connection on which it arrives."""
+    """A serialized HTTP/1.1 request head, and the connection on which it arrives. A Unix socket has no `client`."""
 
     head: bytes
-    client: IPv4Address | IPv6Address
+    client: IPv4Address | IPv6Address | None
     https: bool
     listener: str | None
 
@@ -80,7 +80,12 @@ class DryRun(contextlib.ExitStack):
             self._proxy.serve_acme_challenges(settings.tls.acme.domains, "<thumbprint>")
         self._backend = self._listen("upstream")
         self._upstreams: dict[str, engine.Upstream] = {}
-        self._proxy.listen(self._listen("gateway"), name=request.listener, https=request.https, proxy_protocol=True)
+        self._proxy.listen(
+            self._listen("gateway"),
+            name=request.listener,
+            https=request.https,
+            proxy_protocol=request.client is not None,
+        )
         self.callback(self._proxy.stop)
 
     def run(self) -> Outcome:
@@ -138,11 +143,14 @@ class DryRun(contextlib.ExitStack):
 
     def _send(self) -> bytes:
         """Send the request, and return the start of the forwarded request or else of the response."""
-        address = ip_address(self._request.client.packed)  # The PROXY protocol has no IPv6 zones.
+        head = self._request.head
+        if self._request.client is not None:
+            address = ip_address(self._request.client.packed)  # The PROXY protocol has no IPv6 zones.
+            head = f"PROXY TCP{address.version} {address} {address} 1 1\r\n".encode() + head
         with contextlib.ExitStack() as sockets:
             source = client = sockets.enter_context(socket.socket(socket.AF_UNIX))
             client.connect(str(self._directory / "gateway"))
-            client.sendall(f"PROXY TCP{address.version} {address} {address} 1 1\r\n".encode() + self._request.head)
+            client.sendall(head)
             message, deadline = b"", time.monotonic() + TIMEOUT_SECONDS
             while b"\r\n\r\n" not in message:
                 self._step(deadline)
