@@ -34,7 +34,7 @@ tracing:
   export_interval: 50ms
   export_timeout: 200ms
   sample: 1
-redis: {{url: 'redis://:CANARY-4@127.0.0.1:{closed}/0'}}
+redis: {{url: 'redis://:CANARY-4@127.0.0.1:{closed}/0', wait_for_revocations: false}}
 rate_limits: {{shared: {{rate: 1000, shared: true}}}}
 auth:
   providers:

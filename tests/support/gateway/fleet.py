@@ -66,9 +66,11 @@ routes:
 - {{path: /, upstream: u, cache: {{default_ttl: 1h, max_body: 4MB}}}}
 """
 
-    def start(self, redis: dict[str, Any], workers: int = 1, **options: Any) -> Gateway:
-        gateway = Gateway(self.directory, self.settings(redis, **options), workers=workers)
+    def start(self, redis: dict[str, Any], workers: int = 1, *, ready: bool = True, **options: Any) -> Gateway:
+        gateway = Gateway(self.directory, self.settings(redis, **options), workers=workers, ready=ready)
         self.callback(gateway.stop)
+        gateway.wait_log("Listening at")
+        gateway.get("/healthz")  # The reply shows that a worker has started.
         return gateway
 
 

@@ -22,7 +22,7 @@ BASE: dict[str, Any] = {
     "control_token": "first-token",
     "workers": 1,
     "hooks": {"directory": "$hooks"},
-    "redis": {"url": "redis://$closed"},
+    "redis": {"url": "redis://$closed", "wait_for_revocations": False},
     "rate_limits": {"wide": {"rate": 1_000_000}},
     "auth": {"providers": {"keys": {"api_keys": {"header": "X-Key", "keys": [API_KEY]}}}},
     "upstreams": {"main": {"targets": ["$target"]}, "other": {"targets": ["$other_target"]}},
@@ -306,6 +306,7 @@ changes(
     subject="dns",
     allowed=["a.test"],
 )
+changes("redis", {"auth.revocations": "$own/revocations"}, wait_for_revocations=True)
 changes("redis.sentinel", {"redis.sentinel.master": "a"}, master="b", username=Also("u", password="p"), password="p")
 changes("cache", memory="128MB", shared=True)
 changes("tracing", service_name="other", sample=1.0, trust=False, export="http://$closed/v1/traces")

@@ -66,7 +66,7 @@ def test_every_feature_works_on_each_kind_of_deployment(tmp_path: Path, kind: st
 @pytest.mark.full
 def test_untrusted_redis_certificate_is_refused(tmp_path: Path) -> None:
     with deployment("tls", tmp_path) as redis, Fleet(tmp_path) as fleet:
-        fleet.start({**redis, "ca_file": None}).wait_log("CERTIFICATE_VERIFY_FAILED")
+        fleet.start({**redis, "ca_file": None}, ready=False).wait_log("CERTIFICATE_VERIFY_FAILED")
 
 
 @pytest.mark.parametrize("crash", [True, pytest.param(False, marks=pytest.mark.full)])
@@ -184,12 +184,15 @@ def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_acros
         Fleet(tmp_path) as fleet,
     ):
         a, path, credential = fleet.start({"url": server.url}), new_path(), new_token()
-        body = store(a, path)
         relay.cut()
-        b = Gateway(tmp_path, fleet.settings({"url": f"redis://127.0.0.1:{relay.port}"}))
+        b = Gateway(tmp_path, fleet.settings({"url": f"redis://127.0.0.1:{relay.port}", "wait_for_revocations": False}))
         b.stop()  # From here on, `b` is only a client for the ports of its config file.
         stock = StockGunicorn("gateway", b.file, b.control, ["-b", f"127.0.0.1:{b.port}"])
         fleet.callback(stock.stop)
+        relay.restore()
+        settle(b, a)
+        body = store(a, path)
+        relay.cut()
         purge(b, tag=path, shared=False)
         revoke(b, token=credential, shared=False)
         stock.reload()

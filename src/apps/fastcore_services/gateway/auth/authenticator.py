@@ -102,6 +102,9 @@ class AuthService:
         self._file = RevocationFile(settings.auth.revocations) if settings.auth.revocations else None
         self.on_revoke: Callable[[RevocationRecord], object] = bool
         """Called with each revocation that is requested from this worker."""
+        self.has_revocation_file = self._file is not None
+        if settings.redis is None and self._file is None:
+            self.revocations.mark_loaded()  # There is nothing to load. A reload that adds `redis` must keep serving.
         self._load_revocations()
         self._numbers = itertools.count()
         self._providers: dict[str, ProviderState] = {}
@@ -274,6 +277,7 @@ class AuthService:
             return
         for record in self.revocations.restore(lines):
             self.verified.invalidate_tag(bytes.fromhex(record.mark))
+        self.revocations.mark_loaded()
         self.revocations.problem = None
 
     def _retry_loading(self) -> None:

@@ -31,6 +31,7 @@ POLL_SECONDS = 0.01
 ALL_PROVIDERS = ""  # Pass this to `tag` as the provider name for a revocation that applies to every provider.
 
 _ISSUED = struct.Struct("<d")
+_COMPLETE = b"complete"  # A key in the index. Its value is b"1" while the table holds every known revocation.
 
 
 class TableFullError(Exception):
@@ -75,8 +76,19 @@ class Revocations:
         """
         self._table, self._index = table, index
         self._saved: dict[bytes, RevocationRecord] = {}
+        self._incomplete_until = 0.0
+        """The Unix time until which `_saved` may hold revocations that the table lacks."""
         self.problem: str | None = None
         """Why this worker could not load the saved revocations. While it is set, the table may be incomplete."""
+
+    def is_table_complete(self) -> bool:
+        """Return whether a worker has loaded the saved revocations, and all of them are in the shared table."""
+        return self._index.get(_COMPLETE) == b"1"
+
+    def mark_loaded(self) -> None:
+        """Record that this worker has loaded the saved revocations, so that later workers can rely on the table."""
+        if self._incomplete_until < time.time() and not self.is_table_complete():
+            self._index.set(_COMPLETE, b"1")
 
     def add(self, mark: bytes, seconds: float, now: float | None = None) -> None:
         """Revoke a token, token ID or subject for `seconds`. An existing revocation is never shortened.
@@ -161,6 +173,10 @@ class Revocations:
             # The shared table is locked, so stop copying revocations into it. They are still enforced, because every
             # worker also reads the revocation file and Redis.
             pass
+        else:
+            return new
+        self._incomplete_until = max(self._incomplete_until, *(line.until for line in new))
+        self._index.set(_COMPLETE, b"0")
         return new
 
     def covers(self, marks: Iterable[bytes], subject: bytes, issued: float | None) -> bool:

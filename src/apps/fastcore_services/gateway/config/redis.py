@@ -22,6 +22,10 @@ class Redis(RedisConnection):
     max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 4096
     """Maximum requests per worker that wait for Redis. Further requests receive 503 from a shared rate
     limit, and skip the shared cache."""
+    wait_for_revocations: bool = True
+    """Refuse credentials after a start until the revocations have been loaded, from Redis or from `auth.revocations`.
+    If false, a gateway that starts during an outage without that file accepts revoked credentials until Redis returns.
+    """
 
 
 def check_redis(redis: Redis | None, *, shares_cache: bool) -> Iterator[Finding]:

@@ -13,6 +13,7 @@ from fastcore_services.gateway.control.sharing import NOT_SHARED, Sharer, share_
 
 VALUE_LENGTH_MAX = 16_384  # Maximum length of a token, token ID or subject.
 
+REVOCATION_NOT_SHARED = f"{NOT_SHARED} (a restart before then loses it, unless `auth.revocations` is set)"
 REVOCATION_SCHEMA = {
     "type": "object",
     "properties": {
@@ -59,7 +60,7 @@ class AuthViews:
                 "/tokens/revoke",
                 "Revoke a credential. All workers reject it by the time the response is sent.",
                 self.revoke,
-                responses={200: "revoked; `until` is the expiry of the revocation", 202: NOT_SHARED},
+                responses={200: "revoked; `until` is the expiry of the revocation", 202: REVOCATION_NOT_SHARED},
                 method="POST",
                 body=REVOCATION_SCHEMA,
             ),
@@ -113,4 +114,4 @@ class AuthViews:
         if until is None:
             raise falcon.HTTPConflict(description="cannot revoke the credential: no auth provider is configured")
         resp.media = {"revoked": kinds[0], "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}
-        share_and_report(self._service, "revocations", req, resp)
+        share_and_report(self._service, "revocations", req, resp, REVOCATION_NOT_SHARED)

@@ -20,11 +20,13 @@ class Sharer(Protocol):
         ...
 
 
-def share_and_report(service: Sharer, feature: str, req: falcon.Request, resp: falcon.Response) -> None:
+def share_and_report(
+    service: Sharer, feature: str, req: falcon.Request, resp: falcon.Response, not_shared: str = NOT_SHARED
+) -> None:
     """Share the change that `req` has made, and add the result to the response and the audit log."""
     if (error := service.share(feature)) is None:
         return
     resp.media["shared"] = details(req)["shared"] = not error
     if error:
         resp.status = falcon.HTTP_202
-        resp.media["detail"] = f"{NOT_SHARED}: {error}"
+        resp.media["detail"] = f"{not_shared}: {error}"

@@ -4,6 +4,9 @@ The log is a sorted set that maps each record to the sequence number of its late
 given record was appended after some position. The score of the empty member is the floor: records up to it have been
 discarded. A hash holds the latest sequence number and a random epoch. The log begins again with a new epoch if either
 key is missing, or if the server's replication ID has changed, because a restart or failover can lose writes.
+
+The hash also holds a heartbeat for each registered writer. A writer that disappears without unregistering may have had
+unsent records, so the next new writer, which is usually its replacement, truncates the log.
 """
 
 import os
@@ -16,6 +19,8 @@ from fastcore_services.common.runtime.redis_connection import Client
 RECORDS_MAX = 100_000
 PAGE = 1000  # Maximum number of records that one call reads, and that it should append.
 ID_BYTES = 16
+HEARTBEAT_MS = 500
+HEARTBEAT_TIMEOUT_MS = 2000
 
 _OPEN = """
 local meta, log, server = KEYS[1], KEYS[2], ''
@@ -30,6 +35,7 @@ local now = time[1] * 1000 + math.floor(time[2] / 1000)
 # The first write changes nothing. It fails on a replica, and it exempts the rest of the script from `maxmemory`, so
 # that a Redis that is full of cached responses still carries purges and revocations.
 _EXCHANGE = f"""{_OPEN}
+local function is_older(heartbeat, ms) return math.abs(now - (tonumber(heartbeat) or 0)) > ms end
 local position, written_to, secret = tonumber(ARGV[3]), ARGV[4], saved[4]
 redis.call('HDEL', meta, '')
 if not secret or #secret ~= 16 then secret, intact = ARGV[6], false end
@@ -45,12 +51,23 @@ if missed then position = ARGV[7] == 'keep' and floor or head end
 local records = redis.call('ZRANGEBYSCORE', log, position + 1, '+inf', 'LIMIT', 0, {PAGE})
 local more, before = #records == {PAGE}, head
 if more then position = tonumber(redis.call('ZSCORE', log, records[#records])) end
-if ARGV[7] == 'truncate' or (ARGV[7] ~= 'keep' and written_to ~= '' and written_to ~= server) then
+local truncate = ARGV[7] == 'truncate'
+if ARGV[8] ~= '' then
+  local writer, fields = 'writer:' .. ARGV[8], ARGV[2] == '' and redis.call('HGETALL', meta) or {{}}
+  for i = 1, #fields, 2 do
+    if string.sub(fields[i], 1, 7) == 'writer:' and is_older(fields[i + 1], {HEARTBEAT_TIMEOUT_MS}) then
+      redis.call('HDEL', meta, fields[i])
+      truncate = true
+    end
+  end
+  if is_older(redis.call('HGET', meta, writer), {HEARTBEAT_MS}) then redis.call('HSET', meta, writer, now) end
+end
+if truncate or (ARGV[7] ~= 'keep' and written_to ~= '' and written_to ~= server) then
   head = head + 1
   redis.call('UNLINK', log)
   redis.call('ZADD', log, head, '')
 end
-for i = 8, #ARGV do
+for i = 9, #ARGV do
   head = head + 1
   redis.call('ZADD', log, head, ARGV[i])
 end
@@ -111,11 +128,18 @@ class ChangeLog:
         self._client, self._detects_rollbacks, self._is_state = client, int(settings.detect_rollbacks), is_state
         self._meta, self._log = (f"{settings.prefix}:{{{name}}}:{part}" for part in ("meta", "log"))
 
-    def exchange(self, cursor: Cursor, records: Sequence[bytes] = (), *, truncate: bool = False) -> Page:
-        """Read the page after `cursor`, then append `records`. With `truncate`, all other readers see `missed`."""
+    def exchange(
+        self, cursor: Cursor, records: Sequence[bytes] = (), *, truncate: bool = False, writer: str = ""
+    ) -> Page:
+        """Read the page after `cursor`, then append `records`.
+
+        Args:
+            truncate: Make all other readers see `missed`.
+            writer: A unique ID to register. The caller must then poll continuously until it calls `unregister`.
+        """
         mode = "keep" if self._is_state else "truncate" if truncate else ""
         proposed = os.urandom(ID_BYTES), cursor.secret or os.urandom(ID_BYTES)
-        *after, found, missed, now_ms = self._run(_EXCHANGE, *cursor[:3], *proposed, mode, *records)
+        *after, found, missed, now_ms = self._run(_EXCHANGE, *cursor[:3], *proposed, mode, writer, *records)
         return Page(Cursor(*after), found, bool(missed), now_ms / 1000)
 
     def last_appends(self, records: Sequence[bytes], deadline: float | None) -> tuple[Cursor, float, dict[bytes, int]]:
@@ -125,6 +149,10 @@ class ChangeLog:
         """
         epoch, head, now_ms, found = self._run(_LAST_APPENDS, *records, deadline=deadline)
         return Cursor(epoch, head), now_ms / 1000, dict(zip(records, found, strict=False))
+
+    def unregister(self, writer: str, deadline: float) -> None:
+        """Record that `writer` has no unsent records. Its next exchange registers it again."""
+        self._client.execute(("HDEL", self._meta, f"writer:{writer}"), deadline=deadline)
 
     def discard(self, records: Sequence[bytes]) -> None:
         """Remove records that no reader needs any longer."""

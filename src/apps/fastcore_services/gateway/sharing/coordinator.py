@@ -16,7 +16,7 @@ from fastcore_services.gateway.sharing.cache_tier import CacheTier
 from fastcore_services.gateway.sharing.change_log import ChangeLog
 from fastcore_services.gateway.sharing.outage import CONSEQUENCES, Outage
 from fastcore_services.gateway.sharing.purges import PurgeExchange
-from fastcore_services.gateway.sharing.revocations import RevocationExchange
+from fastcore_services.gateway.sharing.revocations import NOT_LOADED, RevocationExchange
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -60,7 +60,12 @@ class Coordinator:
         changes = ChangeLog(self._client(), self._settings, "revocations", is_state=True)
         self._exchanges["revocations"] = exchange = RevocationExchange(changes, auth, self._outages["revocations"])
         auth.on_revoke = exchange.add
+        knows_revocations = auth.has_revocation_file or auth.revocations.is_table_complete()
+        if self._settings.wait_for_revocations and not knows_revocations:
+            auth.revocations.problem = NOT_LOADED
         self.flush("revocations")
+        if auth.revocations.problem == NOT_LOADED:
+            log.error("%s", NOT_LOADED)
         self._spawn(exchange.run)
 
     def flush(self, feature: str) -> str:
@@ -78,11 +83,13 @@ class Coordinator:
         purges = self._exchanges.get("purges")
         if isinstance(purges, PurgeExchange) and purges.has_unsent() and (error := self.flush("purges")):
             log.warning(
-                "purges: a worker is stopping with unsent purges (%s); if the whole gateway stops, they are lost, so "
-                "purge the whole cache when Redis is available again",
+                "purges: a worker is stopping with unsent purges (%s); if the whole gateway stops, the other gateways "
+                "can serve the purged responses until it is started again",
                 error,
             )
         gevent.killall(self._greenlets, block=False)
+        if isinstance(purges, PurgeExchange):
+            purges.unregister(FLUSH_SECONDS)
         self.deployment.close()
 
     def _client(self) -> Client:

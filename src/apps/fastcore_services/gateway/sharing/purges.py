@@ -2,7 +2,8 @@
 
 The proxy engine writes every purge to an outbox in shared memory, where it survives the worker. The workers of a
 machine take turns to append the outbox to the log in Redis, and to apply the purges of other machines. A machine that
-may have missed a purge clears its cache. One whose outbox has overflowed makes all the others clear theirs.
+may have missed a purge clears its cache. One whose outbox has overflowed makes all the others clear theirs. So does
+one that starts during an outage, because a restart may have destroyed an outbox with unsent purges.
 
 The turns are only an optimization: if two workers overlap, or an older `Progress` is used, purges are repeated.
 """
@@ -10,6 +11,7 @@ The turns are only an optimization: if two workers overlap, or an older `Progres
 import contextlib
 import logging
 import time
+import uuid
 from typing import NamedTuple
 
 import gevent
@@ -42,6 +44,8 @@ class Progress(NamedTuple):
     attempted: float = 0.0
     """The monotonic time at which the latest exchange began."""
     error: str = ""
+    writer: str = ""
+    """Identifies this machine's outbox in Redis."""
 
 
 class PurgeExchange:
@@ -54,7 +58,7 @@ class PurgeExchange:
     def __init__(self, changes: ChangeLog, peers: CachePeers, name: bytes, outage: Outage, resets: Counter):
         self._changes, self._peers, self._name, self._outage, self._resets = changes, peers, name, outage, resets
         self._shared = SharedCache(peers.cache.region, section="gateway.purges", capacity=1 << 16, shards=1)
-        self._progress = Progress()
+        self._progress = Progress(writer=uuid.uuid4().hex)
 
     def progress(self) -> Progress:
         """Return the latest progress of any worker, and make the proxy engine label new cache entries with it."""
@@ -67,6 +71,12 @@ class PurgeExchange:
 
     def has_unsent(self) -> bool:
         return self.progress().sent < self._peers.outbox_end
+
+    def unregister(self, deadline: float) -> None:
+        """Record in Redis that stopping now loses no purge, if that is true. Any remaining worker registers again."""
+        if not self.has_unsent() and not self._progress.error:
+            with contextlib.suppress(RedisUnavailableError):
+                self._changes.unregister(self._progress.writer, deadline)
 
     def run(self) -> None:
         while True:
@@ -108,10 +118,11 @@ class PurgeExchange:
         sent = min(end, before.sent + PAGE)
         records = self._read_outbox(before.sent, sent)
         is_lost = records is None
-        if records is None or any(record.startswith(EVERYTHING) for record in records):
+        started_in_outage = bool(before.error) and not before.cursor.epoch
+        if records is None or started_in_outage or any(record.startswith(EVERYTHING) for record in records):
             records, sent = None, end
         try:
-            page = self._changes.exchange(before.cursor, records or (), truncate=records is None)
+            page = self._changes.exchange(before.cursor, records or (), truncate=records is None, writer=before.writer)
         except RedisUnavailableError as error:
             self._save(before, before._replace(attempted=started, error=str(error)))
             return False
@@ -119,6 +130,8 @@ class PurgeExchange:
             return True  # Another worker has taken over, and has applied this page or will read it again.
         if is_lost:
             log.warning("purges: the queue of unsent purges overflowed, so the other gateways clear their caches")
+        if started_in_outage:
+            log.warning("purges: this gateway started without Redis and may have lost purges; all caches are cleared")
         if page.missed:
             self._peers.cache.clear()
             if before.cursor.epoch:
@@ -126,7 +139,9 @@ class PurgeExchange:
                 log.info("purges: cleared the cache, because all of it was purged or purges may have been missed")
         for record in page.records:
             self._peers.cache.invalidate_tag(record[1:], soft=record.startswith(SOFT))
-        self._save(before, Progress(page.cursor, sent, stamp if sent == end else before.stamp, started))
+        self._save(
+            before, Progress(page.cursor, sent, stamp if sent == end else before.stamp, started, writer=before.writer)
+        )
         return page.missed or bool(page.records) or sent < end
 
     def _read_outbox(self, start: int, end: int) -> list[bytes] | None:

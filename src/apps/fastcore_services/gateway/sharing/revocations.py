@@ -3,11 +3,16 @@
 Every worker follows the log in Redis. When it starts, after an outage, and when Redis may have lost records, it
 appends the revocations that this machine enforces and Redis lacks. A revocation therefore
 survives as long as Redis or any gateway has it.
+
+By default, a worker that finds the earlier revocations neither in a file nor in shared memory refuses credentials until
+it has read the log.
 """
 
 import contextlib
 import logging
 import struct
+import time
+from operator import attrgetter
 
 import gevent
 import gevent.lock
@@ -21,8 +26,13 @@ from fastcore_services.gateway.sharing.outage import Outage
 log = logging.getLogger("fastcore.gateway")
 
 POLL_SECONDS = 0.2
-SWEEP_SECONDS = 60.0  # Interval at which expired revocations are removed from Redis.
+SWEEP_SECONDS = 60.0  # Interval at which expired and superseded revocations are removed from Redis.
+REFILL_SECONDS = 1.0  # After an outage, other gateways get this long to restore the revocations that Redis has lost.
 MARK_BYTES_MAX = 64
+NOT_LOADED = (
+    "credentials are refused until the revocations have been loaded from Redis; to start without Redis, set "
+    "`auth.revocations` or `redis.wait_for_revocations: false`"
+)
 _TIMES = struct.Struct("<dd")
 
 
@@ -35,7 +45,8 @@ class RevocationExchange:
         self._in_redis: set[RevocationRecord] = set()
         self._unsent: list[RevocationRecord] = []
         self._must_compare = True
-        self._swept = 0.0
+        self._swept, self._sweep_threshold = 0.0, PAGE
+        self._refilled_at = 0.0
         self._lock = gevent.lock.Semaphore()
 
     def run(self) -> None:
@@ -64,6 +75,12 @@ class RevocationExchange:
                 self._must_compare = True
                 self._outage.report(str(error))
                 raise
+            if self._outage.error:
+                self._refilled_at = time.monotonic() + REFILL_SECONDS
+            elif time.monotonic() >= self._refilled_at:
+                self._auth.revocations.mark_loaded()
+                if self._auth.revocations.problem == NOT_LOADED:
+                    self._auth.revocations.problem = None
             self._outage.report("")
 
     def _exchange(self, unsent: list[RevocationRecord]) -> None:
@@ -80,15 +97,20 @@ class RevocationExchange:
             self._cursor = page.cursor
             if not unsent and len(page.records) < PAGE:
                 break
-        if abs(page.now - self._swept) > SWEEP_SECONDS:
+        if abs(page.now - self._swept) > SWEEP_SECONDS or len(self._in_redis) > self._sweep_threshold:
             self._sweep(page.now)
 
     def _sweep(self, now: float) -> None:
+        """Remove obsolete records, which would otherwise displace needed ones from the bounded log."""
         self._swept = now
         self._auth.revocations.drop_expired()
-        if expired := {record for record in self._in_redis if record.until < now}:
-            self._changes.discard([_encode(record) for record in expired])
-            self._in_redis -= expired
+        live = [record for record in self._in_redis if record.until >= now]
+        latest = {record.mark: record for record in sorted(live, key=attrgetter("at", "until"))}
+        longest = {record.mark: record for record in sorted(live, key=attrgetter("until", "at"))}
+        if obsolete := self._in_redis.difference(latest.values(), longest.values()):
+            self._changes.discard([_encode(record) for record in obsolete])
+            self._in_redis -= obsolete
+        self._sweep_threshold = 2 * len(self._in_redis) + PAGE
 
 
 def _encode(record: RevocationRecord) -> bytes:
