@@ -172,3 +172,8 @@ def test_waiting_gateway_gives_the_others_a_second_to_refill_an_empty_redis(flee
     relay.restore()
     eventually(lambda: status_for(a, new_token()) == 200, "credentials are accepted")
     assert time.monotonic() - restored >= 1
+
+
+def test_gateway_that_starts_with_an_empty_redis_waits_for_the_refill(fleet: Fleet, server: RedisServer) -> None:
+    assert accepts(fleet.start({"url": server.url}), new_token())
+    assert time.time() - int(server.client().hget("fastcore:{revocations}:meta", "began")) / 1000 >= 1

@@ -44,7 +44,7 @@ if not intact or (epoch == ARGV[2] and position > head) then
   if ARGV[7] ~= 'keep' or not tonumber(saved[2]) then redis.call('UNLINK', log) end
   floor = 0
   redis.call('ZADD', log, floor, '')
-  redis.call('HSET', meta, 'epoch', epoch, 'head', head, 'server', server, 'secret', secret)
+  redis.call('HSET', meta, 'epoch', epoch, 'head', head, 'server', server, 'secret', secret, 'began', now)
 end
 local missed = epoch ~= ARGV[2] or position < floor
 if missed then position = ARGV[7] == 'keep' and floor or head end
@@ -81,7 +81,8 @@ if head > before then
     redis.call('ZADD', log, floor, '')
   end
 end
-return {{epoch, more and position or head, written_to, secret, records, missed and 1 or 0, now}}
+local age = math.abs(now - (tonumber(redis.call('HGET', meta, 'began')) or 0))
+return {{epoch, more and position or head, written_to, secret, records, missed and 1 or 0, now, age}}
 """
 
 _LAST_APPENDS = f"""{_OPEN}
@@ -112,6 +113,8 @@ class Page(NamedTuple):
     """Whether the reader may have missed records that the log no longer has."""
     now: float
     """The Unix time according to Redis."""
+    epoch_age: float
+    """Seconds since the epoch began."""
 
 
 class ChangeLog:
@@ -139,8 +142,8 @@ class ChangeLog:
         """
         mode = "keep" if self._is_state else "truncate" if truncate else ""
         proposed = os.urandom(ID_BYTES), cursor.secret or os.urandom(ID_BYTES)
-        *after, found, missed, now_ms = self._run(_EXCHANGE, *cursor[:3], *proposed, mode, writer, *records)
-        return Page(Cursor(*after), found, bool(missed), now_ms / 1000)
+        *after, found, missed, now_ms, age_ms = self._run(_EXCHANGE, *cursor[:3], *proposed, mode, writer, *records)
+        return Page(Cursor(*after), found, bool(missed), now_ms / 1000, age_ms / 1000)
 
     def last_appends(self, records: Sequence[bytes], deadline: float | None) -> tuple[Cursor, float, dict[bytes, int]]:
         """Return the end of the log, Redis's time, and the highest sequence number that each record may have had.

@@ -16,7 +16,7 @@ from fastcore_services.gateway.sharing.cache_tier import CacheTier
 from fastcore_services.gateway.sharing.change_log import ChangeLog
 from fastcore_services.gateway.sharing.outage import CONSEQUENCES, Outage
 from fastcore_services.gateway.sharing.purges import PurgeExchange
-from fastcore_services.gateway.sharing.revocations import NOT_LOADED, RevocationExchange
+from fastcore_services.gateway.sharing.revocations import NOT_LOADED, POLL_SECONDS, RevocationExchange
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -63,7 +63,9 @@ class Coordinator:
         knows_revocations = auth.has_revocation_file or auth.revocations.is_table_complete()
         if self._settings.wait_for_revocations and not knows_revocations:
             auth.revocations.problem = NOT_LOADED
-        self.flush("revocations")
+        with gevent.Timeout(FLUSH_SECONDS, False):  # type: ignore[arg-type]
+            while not self.flush("revocations") and auth.revocations.problem == NOT_LOADED:
+                gevent.sleep(POLL_SECONDS)
         if auth.revocations.problem == NOT_LOADED:
             log.error("%s", NOT_LOADED)
         self._spawn(exchange.run)

@@ -11,7 +11,6 @@ it has read the log.
 import contextlib
 import logging
 import struct
-import time
 from operator import attrgetter
 
 import gevent
@@ -27,7 +26,7 @@ log = logging.getLogger("fastcore.gateway")
 
 POLL_SECONDS = 0.2
 SWEEP_SECONDS = 60.0  # Interval at which expired and superseded revocations are removed from Redis.
-REFILL_SECONDS = 1.0  # After an outage, other gateways get this long to restore the revocations that Redis has lost.
+REFILL_SECONDS = 1.0  # In a new epoch, other gateways get this long to restore the revocations that Redis has lost.
 MARK_BYTES_MAX = 64
 NOT_LOADED = (
     "credentials are refused until the revocations have been loaded from Redis; to start without Redis, set "
@@ -46,7 +45,7 @@ class RevocationExchange:
         self._unsent: list[RevocationRecord] = []
         self._must_compare = True
         self._swept, self._sweep_threshold = 0.0, PAGE
-        self._refilled_at = 0.0
+        self._epoch_age = 0.0
         self._lock = gevent.lock.Semaphore()
 
     def run(self) -> None:
@@ -75,9 +74,7 @@ class RevocationExchange:
                 self._must_compare = True
                 self._outage.report(str(error))
                 raise
-            if self._outage.error:
-                self._refilled_at = time.monotonic() + REFILL_SECONDS
-            elif time.monotonic() >= self._refilled_at:
+            if self._epoch_age > REFILL_SECONDS:
                 self._auth.revocations.mark_loaded()
                 if self._auth.revocations.problem == NOT_LOADED:
                     self._auth.revocations.problem = None
@@ -94,7 +91,7 @@ class RevocationExchange:
                 log.error("revocations: ignored %d invalid records in Redis", invalid)
             self._auth.accept_revocations(received)
             self._in_redis.update(received, batch)
-            self._cursor = page.cursor
+            self._cursor, self._epoch_age = page.cursor, page.epoch_age
             if not unsent and len(page.records) < PAGE:
                 break
         if abs(page.now - self._swept) > SWEEP_SECONDS or len(self._in_redis) > self._sweep_threshold:
