@@ -478,7 +478,7 @@ static bool overrides_with_write(const fc_http_req *req)
 
 void exchange_send_upstream(fc_exchange *ex)
 {
-    if (cancel_if_client_left(ex))
+    if (cancel_if_client_left(ex) || (FC_UNLIKELY(ex->grpc) && exchange_probe_grpc(ex)))
         return;
     if (!ex->request_done && ex->route->buffer_requests && !exchange_is_duplex(ex) && exchange_buffer_request(ex))
         return;

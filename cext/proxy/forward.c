@@ -26,7 +26,7 @@ void exchange_restart_timeout(fc_exchange *ex)
 /* Select the timeouts for an attempt. If it may be quiet indefinitely, TCP keepalive detects a vanished peer. */
 static void select_timeouts(fc_exchange *ex)
 {
-    ex->grpc_timeouts = ex->req->no_body_timeout = ex->grpc && exchange_expects_grpc(ex);
+    ex->grpc_timeouts = ex->req->no_body_timeout = exchange_is_duplex(ex);
     if (FC_UNLIKELY(ex->grpc || !ex->route->first_byte_ms || !ex->route->between_bytes_ms)) {
         fc_conn_keepalive(fc_h2_underlying(&ex->req->conn->conn));
         fc_conn_keepalive(fc_h2_underlying(exchange_upstream(ex)));

@@ -58,13 +58,6 @@ bool exchange_is_grpc(const fc_http_req *req)
     return req->conn->stream && req->head.method_id == FC_METHOD_POST && has_grpc_type(req->base, &req->head);
 }
 
-bool exchange_expects_grpc(const fc_exchange *ex)
-{
-    const fc_route *route = ex->route;
-    return route->grpc.enabled &&
-           (route->grpc.declared || route->upstream->served_grpc || !route->upstream->served_http);
-}
-
 uint32_t exchange_grpc_timeout(const fc_http_req *req)
 {
     fc_slice v = exchange_header(req, (fc_slice){"grpc-timeout", 12});
@@ -139,6 +132,11 @@ static int read_status(const char *base, const fc_http1_head *fields)
     return -1;
 }
 
+bool exchange_is_grpc_response(const char *base, const fc_http1_head *head)
+{
+    return head->status == 200 && (has_grpc_type(base, head) || read_status(base, head) >= 0);
+}
+
 static bool report_status(fc_exchange *ex, int status)
 {
     if (ex->route->grpc.failures >> status & 1)
@@ -146,13 +144,13 @@ static bool report_status(fc_exchange *ex, int status)
     return status != CANCELLED && status != DEADLINE_EXCEEDED && exchange_report_grpc_outcome(ex, FC_OUTCOME_SUCCESS);
 }
 
-static void set_grpc_timeouts(fc_exchange *ex, bool enabled)
+static void restore_timeouts(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
-    if (ex->grpc_timeouts == enabled)
+    if (!ex->grpc_timeouts)
         return;
-    ex->grpc_timeouts = req->no_body_timeout = enabled;
-    if (!req->body_done && !req->conn->conn.paused) { /* Resuming starts or stops the body timeout. */
+    ex->grpc_timeouts = req->no_body_timeout = false;
+    if (!req->body_done && !req->conn->conn.paused) { /* Resuming starts the body timeout. */
         fc_http_pause(req);
         fc_http_resume(req);
     }
@@ -161,13 +159,11 @@ static void set_grpc_timeouts(fc_exchange *ex, bool enabled)
 bool exchange_grpc_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
     int status = read_status(base, head);
-    if (head->status != 200 || (status < 0 && !has_grpc_type(base, head))) {
-        set_grpc_timeouts(ex, false);
+    if (!exchange_is_grpc_response(base, head)) {
+        restore_timeouts(ex);
         if (exchange_retry_status(ex, head->status, false))
             return true;
     } else {
-        ex->route->upstream->served_grpc = true;
-        set_grpc_timeouts(ex, ex->route->grpc.enabled);
         exchange_report_grpc_head(ex);
         if (status >= 0 && report_status(ex, status) && status == UNAVAILABLE && exchange_retry_unavailable(ex))
             return true;

@@ -17,7 +17,7 @@ static bool exceeds_client_share(const fc_exchange *ex, const fc_http1_head *hea
 
 bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
-    ex->buffers_response = ex->route->buffer_responses && !exchange_is_duplex(ex);
+    ex->buffers_response = ex->route->buffer_responses && !ex->grpc_timeouts;
     for (const fc_http1_field *f = head->fields; f < head->fields + head->fields_len; f++)
         if (fc_slice_is_nocase(fc_slice_at(base, f->name), "X-Accel-Buffering") &&
             fc_slice_is_nocase(fc_slice_at(base, f->value), "no"))

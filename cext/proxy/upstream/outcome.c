@@ -70,8 +70,6 @@ static uint64_t measure_latency(fc_exchange *ex)
 bool exchange_report_status(fc_exchange *ex, uint32_t status)
 {
     fc_lease *lease = &ex->lease;
-    if (ex->route->grpc.enabled && status < 400)
-        ex->route->upstream->served_http = true;
     bool counts = status < 300 || exchange_upstream_at_fault(ex, PROBLEM_BAD_RESPONSE);
     ex->latency_ns = counts ? measure_latency(ex) : 0;
     if (counts) {

@@ -76,7 +76,7 @@ class GrpcPolicy:
 
     Attributes:
         failures: gRPC status codes that count for circuit breakers and outlier ejection.
-        declared: Use these timeouts even if the upstream has sent only responses other than gRPC so far.
+        declared: The upstream is known to serve gRPC. Otherwise it is probed before the first call.
         unlimited_body: Exempt calls that use these timeouts from the route's `body_bytes_max`.
     """
 

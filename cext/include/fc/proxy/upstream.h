@@ -121,7 +121,8 @@ struct fc_upstream {
     fc_adaptive *adaptive;                 /* NULL if adaptive concurrency is disabled. */
     uint64_t shed;                         /* Requests rejected by the adaptive concurrency limit. */
     uint64_t grpc_calls[FC_GRPC_STATUSES]; /* Finished gRPC calls by status. */
-    bool served_grpc, served_http;         /* It has sent a gRPC response, or another with a status below 400. */
+    uint64_t next_grpc_probe_ms; /* Until this time, the upstream is assumed not to serve gRPC. */
+    bool grpc_detected; /* It has sent a gRPC response to a probe. */
 };
 
 typedef enum fc_lease_failure {

@@ -37,6 +37,8 @@ def stall(request: ReceivedRequest) -> None:
         request.head(GRPC[0])
         request.session.h2.send_headers(request.stream, list(LARGE_TRAILERS.items()), end_stream=True)
         request.session.flush()
+    elif str(request[":path"]).endswith("Health/Check"):
+        request.head(GRPC[0], ("grpc-status", "12"), ends=True)
     elif str(request[":path"]).endswith("/ok"):
         request.respond()
     elif str(request[":path"]).endswith("/freeze"):
@@ -170,7 +172,7 @@ def test_grpc_content_type_does_not_lift_other_timeouts(site: Site, path: str, e
     site.http1.no_pending_connection()  # Discard the abandoned connection.
 
 
-def test_upstream_that_has_served_only_plain_http_keeps_its_timeouts(site: Site) -> None:
+def test_plain_http_response_does_not_impose_timeouts_on_later_calls(site: Site) -> None:
     def stalled_call(path: str) -> str:
         with h2.Client(site.gateway.connect()) as client:
             client.send_request(h2.request(path, *GRPC, ("grpc-timeout", "600m"), method="POST"), ends=False)
@@ -178,10 +180,6 @@ def test_upstream_that_has_served_only_plain_http_keeps_its_timeouts(site: Site)
 
     for name in ("web", "declared"):
         assert site.gateway.request(get(f"/{name}/ok")).status == 200
-    with h2.Client(site.gateway.connect()) as client:
-        client.send_request(h2.request("/web/Before", *GRPC, method="POST"), ends=False)
-        assert site.gateway.access_of("/web/Before")["error"] == "body_timeout"
-        client.read_response(client.send_request(h2.request("/web/trailers", *GRPC, method="POST")))
     assert stalled_call("/web/After") == stalled_call("/declared/Call") == "total_timeout"
 
 
@@ -190,7 +188,7 @@ def test_quiet_calls_give_up_their_adaptive_permits_and_stay_open(start_gateway:
         gateway = start_gateway(f"""
 access_log: '-'
 timeouts: {{first_byte: 0}}
-upstreams: {{u: {{targets: ['{target.address}'], http2: true, adaptive: true}}}}
+upstreams: {{u: {{targets: ['{target.address}'], http2: true, grpc: true, adaptive: true}}}}
 routes: [{{path: /, upstream: u}}]
 """)
         with h2.Client(gateway.connect()) as client:

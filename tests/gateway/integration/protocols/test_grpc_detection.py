@@ -1,0 +1,112 @@
+"""Only the configuration or the upstream exempts gRPC calls from buffering and timeouts, never the client."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.support.gateway import http2_frames as h2
+from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
+from tests.support.gateway.process import Gateway
+from tests.support.waiting import eventually
+
+GRPC = ("content-type", "application/grpc")
+PROBE = "/grpc.health.v1.Health/Check"
+PAGE = bytes(4 << 20)
+REFUSED_STREAM = 7
+
+Handler = Callable[[ReceivedRequest], None]
+Start = Callable[..., tuple[Gateway, Http2Target]]
+
+
+def web(request: ReceivedRequest) -> None:
+    if request[":path"] == "/echo":
+        request.respond(request.body, ("content-type", str(request["content-type"])))
+    elif request[":path"] == "/page":
+        request.respond(PAGE)
+    elif request[":path"] != "/hang":
+        request.respond(status=404)
+
+
+def unimplemented(request: ReceivedRequest) -> None:
+    request.head(GRPC, ("grpc-status", "12"), ends=True)
+
+
+@pytest.fixture
+def start(start_gateway: Callable[..., Gateway]) -> Iterator[Start]:
+    def start(handler: Handler, upstream: str = "", timeouts: str = "") -> tuple[Gateway, Http2Target]:
+        target = stack.enter_context(contextlib.closing(Http2Target(handler)))
+        settings = f"""
+access_log: '-'
+timeouts: {{{timeouts}}}
+upstreams: {{u: {{targets: ['{target.address}'], http2: true, {upstream}}}}}
+routes: [{{path: /, upstream: u}}]
+"""
+        return start_gateway(settings), target
+
+    with contextlib.ExitStack() as stack:
+        yield start
+
+
+def call(client: h2.Client, path: str, *, ends: bool = True) -> int:
+    stream = client.send_request(h2.request(path, GRPC, method="POST"), ends=False)
+    client.data(stream, b"x", ends=ends)
+    return stream
+
+
+def paths(target: Http2Target) -> list[str | None]:
+    """Return the paths of all requests whose headers have reached `target`."""
+    return [request[":path"] for session in target.sessions for request in list(session.requests.values())]
+
+
+def test_claimed_call_to_a_web_server_is_buffered_and_times_out(start: Start) -> None:
+    gateway, target = start(web, timeouts="body: 300ms, first_byte: 300ms")
+    with h2.Client(gateway.connect()) as client:
+        call(client, "/first", ends=False)
+        assert gateway.access_of("/first")["error"] == "body_timeout"
+        client.read_response(call(client, "/echo"))  # A reflected content type must prove nothing.
+        call(client, "/second", ends=False)
+        assert gateway.access_of("/second")["error"] == "body_timeout"
+        call(client, "/hang")
+        assert gateway.access_of("/hang")["error"] == "first_byte_timeout"
+    assert set(paths(target)) == {PROBE, "/echo", "/hang"}
+
+
+@pytest.mark.parametrize("upstream", ["", "grpc: true"])
+def test_ordinary_response_to_a_claimed_call_is_buffered(start: Start, upstream: str) -> None:
+    gateway, _ = start(web, upstream)
+    with h2.Client(gateway.connect(), settings={h2.INITIAL_WINDOW_SIZE: 0}) as client:
+        call(client, "/page")
+        eventually(lambda: gateway.metrics()["spool_files"] == 1)
+
+
+@pytest.mark.parametrize(("upstream", "probes"), [("", [PROBE]), ("grpc: true", [])])
+def test_first_call_to_a_grpc_server_is_streamed(start: Start, upstream: str, probes: list[str]) -> None:
+    gateway, target = start(unimplemented, upstream)
+    with h2.Client(gateway.connect()) as client:
+        call(client, "/first", ends=False)
+        eventually(lambda: "/first" in paths(target))
+        call(client, "/second", ends=False)
+        eventually(lambda: paths(target) == [*probes, "/first", "/second"])
+
+
+@pytest.mark.parametrize(
+    "fault", [lambda r: r.reset(REFUSED_STREAM), lambda r: r.respond(status=503)], ids=["reset", "503"]
+)
+def test_detection_is_repeated_after_an_outage(start: Start, fault: Handler) -> None:
+    handlers = [fault]
+    gateway, target = start(lambda request: handlers[-1](request))
+    with h2.Client(gateway.connect()) as client:
+        call(client, "/first")
+        assert gateway.access_of("/first")["grpc_status"] == 14
+        handlers.append(unimplemented)
+        call(client, "/second", ends=False)
+        eventually(lambda: "/second" in paths(target))
+
+
+@pytest.mark.full
+def test_call_is_buffered_if_the_probe_gets_no_response(start: Start) -> None:
+    gateway, target = start(lambda request: None if request[":path"] == PROBE else web(request))
+    with h2.Client(gateway.connect()) as client:
+        assert client.read_response(call(client, "/echo")).body == b"x"
+    assert target.seen[-1]["content-length"] == "1"
