@@ -49,7 +49,7 @@ struct fc_exchange {
     bool response_started; /* a final response head has been queued for the client */
     bool upgrade;          /* The client's Upgrade header is forwarded. */
     bool grpc;             /* The request is a gRPC call. */
-    bool grpc_checked; /* exchange_probe_grpc has been called. */
+    bool grpc_checked;     /* exchange_probe_grpc has been called. */
     bool grpc_timeouts;    /* The timeouts and the body limit in route->grpc apply. */
     int8_t grpc_status;    /* The response's grpc-status, or -1 if unknown. */
     bool keep_client;
@@ -531,7 +531,10 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_outq *to, const char *base, cons
 /* --- buffering/request.c, buffering/response.c -------------------------------------------------------------------- */
 
 /* Return whether this is a gRPC call to an upstream that is known to serve gRPC, so that it must be streamed. */
-static inline bool exchange_is_duplex(const fc_exchange *ex) { return ex->grpc && ex->route->grpc.enabled && (ex->route->grpc.declared || ex->route->upstream->grpc_detected); }
+static inline bool exchange_is_duplex(const fc_exchange *ex)
+{
+    return ex->grpc && ex->route->grpc.enabled && (ex->route->grpc.declared || ex->route->upstream->grpc_detected);
+}
 /* Create ex->body. Returns false if allocation fails. */
 bool exchange_open_body(fc_exchange *ex, spool_kind kind);
 /* Start receiving the request body. The exchange continues with exchange_send_upstream. Returns false if the

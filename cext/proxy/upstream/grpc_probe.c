@@ -21,20 +21,36 @@ static void forward_call(fc_lease *lease)
     exchange_send_upstream(ex);
 }
 
+/* Repeat the probe, on another endpoint if there is one. Returns false if the route allows no further attempt. */
+static bool retry(fc_lease *lease)
+{
+    fc_exchange *ex = exchange_of_lease(lease);
+    if (lease->attempts >= ex->route->attempts)
+        return false;
+    if (fc_lease_has_other(lease))
+        fc_lease_avoid(lease, false);
+    fc_lease_release(lease, false, 0, false);
+    exchange_drop_input(ex);
+    fc_upstream_acquire(lease->upstream, lease, lease->ops, ex->hash, false);
+    return true;
+}
+
+static void on_timeout(fc_lease *lease)
+{
+    if (!fc_lease_has_other(lease) || !retry(lease))
+        forward_call(lease);
+}
+
 static void on_broken(fc_lease *lease, int err)
 {
     (void)err;
     fc_exchange *ex = exchange_of_lease(lease);
     if (!fc_h2_rejected(exchange_upstream(ex)))
         fc_lease_report_close(lease);
-    if (fc_lease_has_other(lease))
-        fc_lease_avoid(lease, false);
+    if (retry(lease))
+        return;
     fc_lease_release(lease, false, 0, false);
-    exchange_drop_input(ex);
-    if (lease->attempts < ex->route->attempts)
-        fc_upstream_acquire(lease->upstream, lease, lease->ops, ex->hash, false);
-    else
-        exchange_fail(ex, PROBLEM_UPSTREAM_CLOSED, "the upstream closed the connection during gRPC detection", NULL);
+    exchange_fail(ex, PROBLEM_UPSTREAM_CLOSED, "the upstream closed the connection during gRPC detection", NULL);
 }
 
 static void on_ready(fc_lease *lease)
@@ -52,7 +68,8 @@ static void on_ready(fc_lease *lease)
         exchange_fail_no_buffers(ex);
         return;
     }
-    exchange_set_timeout(ex, TIMEOUT_MS);
+    uint32_t route_ms = ex->route->grpc.first_byte_ms;
+    exchange_set_timeout(ex, route_ms && route_ms < TIMEOUT_MS ? route_ms : TIMEOUT_MS);
     int rc = fc_conn_flush(to);
     if (rc < 0)
         on_broken(lease, rc);
@@ -91,7 +108,7 @@ static const fc_lease_ops probe_ops = {
     .read = on_read,
     .drain = ignore_event,
     .sent = ignore_event,
-    .timeout = forward_call,
+    .timeout = on_timeout,
     .broken = on_broken,
 };
 

@@ -110,3 +110,25 @@ def test_call_is_buffered_if_the_probe_gets_no_response(start: Start) -> None:
     with h2.Client(gateway.connect()) as client:
         assert client.read_response(call(client, "/echo")).body == b"x"
     assert target.seen[-1]["content-length"] == "1"
+
+
+def test_probe_of_a_frozen_target_does_not_outlast_the_per_try_timeout(start: Start) -> None:
+    gateway, _ = start(lambda request: None, "retries: {on: [timeout], per_try_timeout: 50ms}", "total: 4900ms")
+    with h2.Client(gateway.connect()) as client:
+        call(client, "/first")
+        assert gateway.access_of("/first")["error"] == "first_byte_timeout"
+
+
+@pytest.mark.full
+def test_probe_moves_from_a_frozen_target_to_another(start_gateway: Callable[..., Gateway]) -> None:
+    def ignore_first(request: ReceivedRequest) -> None:
+        if len(a.seen + b.seen) > 1:
+            unimplemented(request)
+
+    with contextlib.closing(Http2Target(ignore_first)) as a, contextlib.closing(Http2Target(ignore_first)) as b:
+        gateway = start_gateway(
+            f"upstreams: {{u: {{targets: {[a.address, b.address]}, http2: true}}}}\nroutes: [{{path: /, upstream: u}}]"
+        )
+        with h2.Client(gateway.connect()) as client:
+            call(client, "/first", ends=False)
+            eventually(lambda: "/first" in paths(a) + paths(b))
