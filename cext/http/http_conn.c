@@ -373,8 +373,14 @@ static void read_input(fc_http_conn *c)
 
 static void on_read(fc_conn *conn)
 {
-    read_input(http_conn_of(conn));
-    if (FC_UNLIKELY(conn->peer_closed) && !conn->dead)
+    fc_http_conn *c = http_conn_of(conn);
+    read_input(c);
+    if (FC_LIKELY(!conn->peer_closed && !conn->reset) || conn->dead)
+        return;
+    /* If the reset arrived together with the end of the request, no further event reports it. */
+    if (conn->reset && c->stream && c->req && c->state == FC_HTTP_RESPONSE)
+        handle_reset(c);
+    else
         on_hangup(conn);
 }
 

@@ -219,7 +219,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
 static bool cancel_if_client_left(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
-    if (FC_LIKELY(!req->conn->conn.peer_closed) || ex->route->ignore_client_abort)
+    if (FC_LIKELY(!req->conn->conn.peer_closed && !req->conn->conn.reset) || ex->route->ignore_client_abort)
         return false;
     bool truncated = ex->response_started;
     on_failed(req, FC_HTTP_CLIENT_CLOSED);
