@@ -17,6 +17,7 @@ from fastcore_services.common.config.yaml_source import Path
 
 # Types that Python's built-in table lacks, that differ between its versions, or that are filtered out of it.
 WEB_TYPES = {
+    "3gp": "video/3gpp",
     "apng": "image/apng",
     "atom": "application/atom+xml",
     "docx": "application/vnd.openxmlformats-officedocument.wordprocessingml.document",
@@ -31,10 +32,14 @@ WEB_TYPES = {
     "map": "application/json",
     "md": "text/markdown",
     "mjs": "text/javascript",
+    "odp": "application/vnd.oasis.opendocument.presentation",
+    "ods": "application/vnd.oasis.opendocument.spreadsheet",
+    "odt": "application/vnd.oasis.opendocument.text",
     "ogg": "audio/ogg",
     "otf": "font/otf",
     "pptx": "application/vnd.openxmlformats-officedocument.presentationml.presentation",
     "rss": "application/rss+xml",
+    "rtf": "application/rtf",
     "svg": "image/svg+xml",
     "ts": "video/mp2t",
     "ttf": "font/ttf",
