@@ -1,7 +1,7 @@
 /* Direct responses for routes without an upstream: redirects and configured static bodies. */
 #include "exchange.h"
 
-static fc_slice reason_of(unsigned status)
+fc_slice proxy_reason_phrase(unsigned status)
 {
     static const struct {
         uint16_t status;
@@ -46,7 +46,7 @@ void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
-    put_status_line(&out, fixed->status, reason_of(fixed->status));
+    put_status_line(&out, fixed->status, proxy_reason_phrase(fixed->status));
     if (fixed->location.parts_len) {
         FC_TEXT_LIT(&out, "Location: ");
         char *location = out.p;

@@ -324,8 +324,11 @@ bool exchange_grpc_failed(const fc_exchange *ex);
 /* End a partially sent gRPC response with error trailers. Returns false if trailers cannot be sent. */
 bool exchange_grpc_abort(fc_exchange *ex, enum problem problem);
 
-/* --- direct_response.c; REQUIRES ex->route->fixed ----------------------------------------------------------------- */
+/* --- direct_response.c -------------------------------------------------------------------------------------------- */
 
+/* Return the reason phrase of a common status, or an empty slice. */
+fc_slice proxy_reason_phrase(unsigned status);
+/* REQUIRES ex->route->fixed. */
 void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match);
 
 /* --- static files (static/internal.h) ----------------------------------------------------------------------------- */

@@ -142,13 +142,12 @@ static void fail_unreachable(fc_exchange *ex)
     char detail[160];
     fc_text out = fc_text_at(detail, sizeof detail - 1);
     FC_TEXT_LIT(&out, "could not connect to any upstream endpoint");
-    if (ex->lease.tls_error) {
-        FC_TEXT_LIT(&out, ": TLS failed: ");
-        fc_text_put(&out, ex->lease.tls_error, strlen(ex->lease.tls_error));
+    if (ex->lease.handshake_error) {
+        FC_TEXT_LIT(&out, ": handshake failed: ");
+        fc_text_put(&out, ex->lease.handshake_error, strlen(ex->lease.handshake_error));
     }
     *out.p = 0;
-    exchange_fail(ex, PROBLEM_CONNECT_FAILED, out.overflow ? "the TLS handshake with the upstream failed" : detail,
-                  NULL);
+    exchange_fail(ex, PROBLEM_CONNECT_FAILED, out.overflow ? "the handshake with the upstream failed" : detail, NULL);
 }
 
 void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)

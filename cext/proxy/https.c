@@ -81,7 +81,7 @@ static void send_redirect(fc_exchange *ex, fc_slice host)
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
-    put_status_line(&out, ex->table->https_redirect_status, (fc_slice){"Redirect", 8});
+    put_status_line(&out, ex->table->https_redirect_status, proxy_reason_phrase(ex->table->https_redirect_status));
     FC_TEXT_LIT(&out, "Location: https://");
     fc_text_slice(&out, host);
     if (ex->table->https_port != 443) {

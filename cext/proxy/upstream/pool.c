@@ -481,7 +481,7 @@ static void connect_failed(fc_upconn *c, bool timed_out)
     fc_lease *lease = c->lease;
     fc_upstream *u = c->endpoint->upstream;
     c->endpoint->connect_failures++;
-    lease->tls_error = fc_conn_error_text(&c->conn);
+    lease->handshake_error = fc_conn_error_text(&c->conn);
     fc_lease_record(lease, FC_OUTCOME_FAILURE);
     fc_lease_avoid(lease, true);
     lease_detach(c, 0, true);

@@ -182,9 +182,9 @@ struct fc_lease {
     /* Set by the caller if the request may have trailers. It then gets its own HTTP/2 connection, because nginx treats
      * request trailers as a connection error. */
     bool may_have_trailers;
-    uint8_t trials;        /* Bitmask of the half-open circuit breakers that admitted this request as a trial. */
-    bool outcome_recorded; /* This attempt's outcome has been recorded. */
-    const char *tls_error; /* Static message for the last TLS handshake failure, or NULL. */
+    uint8_t trials;              /* Bitmask of the half-open circuit breakers that admitted this request as a trial. */
+    bool outcome_recorded;       /* This attempt's outcome has been recorded. */
+    const char *handshake_error; /* Static message for the last TLS or HTTP/2 handshake failure, or NULL. */
     /* Address of the last endpoint tried, such as "10.0.0.7:8080", truncated to fit. Initially empty. */
     char label[64];
 };

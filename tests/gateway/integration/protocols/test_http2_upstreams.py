@@ -383,7 +383,7 @@ def test_tls_target_that_does_not_negotiate_h2_gives_502(
         gateway = start_gateway(settings(upstream.address, upstream=trust))
         response = gateway.request(get())
         assert response.status == 502
-        assert "TLS failed" in response.problem["detail"]
+        assert "handshake failed" in response.problem["detail"]
 
 
 def test_connect_failure_fails_over_or_gives_502_if_no_target_is_left(

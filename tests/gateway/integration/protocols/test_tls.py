@@ -373,7 +373,7 @@ def test_renewed_certificate_is_reloaded_and_invalid_key_is_ignored(
     with pki.connect() as kept:
         assert request_status(kept) == 200
         pki.issue("server", "api.test")
-        gateway.wait_log("certificates loaded again")
+        gateway.wait_log("reloaded the certificates")
         assert serial(pki) != first
         assert request_status(kept) == 200  # Existing connections stay open.
     second = serial(pki)
@@ -382,7 +382,7 @@ def test_renewed_certificate_is_reloaded_and_invalid_key_is_ignored(
     assert serial(pki) == second
     assert eventually(lambda: gateway.metrics()["tls_reload_failing"] == 1)
     pki.issue("server", "api.test")
-    gateway.wait_log("certificates loaded again", times=2)
+    gateway.wait_log("reloaded the certificates", times=2)
     assert serial(pki) != second
     gateway.process.send_signal(signal.SIGHUP)  # TLS must also work after a full reload.
     assert eventually(lambda: serial(pki))
@@ -503,7 +503,7 @@ def test_target_with_invalid_certificate_gives_502_unless_verification_is_off(
     upstream = shared.serve_tls(name)
     response = shared.gateway.request(get(f"/{name}/verified"))
     assert response.status == 502
-    assert "TLS failed" in response.problem["detail"]
+    assert "handshake failed" in response.problem["detail"]
     assert message in response.problem["detail"]
     assert not upstream.received
     assert shared.gateway.request(get(f"/{name}/unverified")).status == 200
@@ -518,7 +518,7 @@ def test_tls_to_plaintext_target_gives_502(start_gateway: Callable[..., Gateway]
         gateway = start_gateway(upstream_settings(upstream, "true"))
         response = send_request(gateway)
         assert response.status == 502
-        assert "TLS failed" in response.problem["detail"]
+        assert "handshake failed" in response.problem["detail"]
 
 
 def test_gateway_presents_client_certificate_to_target(shared: SharedGateway) -> None:

@@ -100,7 +100,7 @@ class TlsWatcher:
             self.failing = True
             return False
         self.failing = False
-        log.info("%s: certificates loaded again", self._name)
+        log.info("%s: reloaded the certificates", self._name)
         return True
 
 

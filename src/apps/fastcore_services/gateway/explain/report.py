@@ -94,7 +94,7 @@ def _other_routes(dry_run: DryRun, routes: tuple[Route, ...], selected: int | No
             shown = masking.dump(route, exclude_defaults=True)
             yield index, "does not match " + ", ".join(f"{key} {_format(shown[key])}" for key in failed)
         elif selected is None:
-            yield index, "matches, but the gateway responds without using a route"
+            yield index, "matches, but the gateway responds first, with an error or the HTTPS redirect"
         elif route.priority < routes[selected].priority:
             yield index, "matches, but has a lower priority"
         else:
