@@ -32,6 +32,7 @@ static const struct {
     [PROBLEM_OVERLOADED] = {503, "overloaded", "Service Unavailable", "overload"},
     [PROBLEM_SHED] = {503, "overloaded", "Service Unavailable", "shed"},
     [PROBLEM_SPOOL] = {503, "buffering-failed", "Service Unavailable", "spool"},
+    [PROBLEM_RESPONSE_DISCARDED] = {502, "response-discarded", "Bad Gateway", "spool"},
     [PROBLEM_CONNECT_TIMEOUT] = {504, "connect-timeout", "Gateway Timeout", "connect_timeout"},
     [PROBLEM_SEND_TIMEOUT] = {504, "response-timeout", "Gateway Timeout", "send_timeout"},
     [PROBLEM_FIRST_BYTE_TIMEOUT] = {504, "response-timeout", "Gateway Timeout", "first_byte_timeout"},

@@ -5,14 +5,13 @@
 #include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 
-/* Return whether the response could block its upstream, because the same client has nearly filled the storage. The
- * response to a write is always delivered, because an error would invite the client to repeat the write. */
+/* Return whether the response could block its upstream, because the same client has nearly filled the storage. */
 static bool exceeds_client_share(const fc_exchange *ex, const fc_http1_head *head)
 {
     const fc_proxy *proxy = proxy_of(ex->req);
-    return proxy->spool.responses.files && ex->buffers_response && !ex->background && !exchange_is_unsafe(ex->req) &&
+    return proxy->spool.responses.files && ex->buffers_response && !ex->background &&
            (head->framing != FC_BODY_LENGTH || head->content_length > proxy->spool.memory_bytes) &&
-           spool_overused_by(proxy, exchange_client(ex->req));
+           spool_overused_by(proxy, exchange_client(ex->req), exchange_is_unsafe(ex->req));
 }
 
 bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head)
@@ -25,7 +24,9 @@ bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1
     if (!exceeds_client_share(ex, head))
         return true;
     fc_lease_release(&ex->lease, false, 0, false);
-    proxy_send_error(ex, PROBLEM_SPOOL, "this client has too many unread responses in temporary storage", NULL);
+    /* A 503 would invite the client to repeat a write that the upstream has executed. */
+    proxy_send_error(ex, exchange_is_unsafe(ex->req) ? PROBLEM_RESPONSE_DISCARDED : PROBLEM_SPOOL,
+                     "the upstream has handled the request, but this client has too many unread responses", NULL);
     return false;
 }
 

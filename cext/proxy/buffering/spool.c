@@ -21,6 +21,7 @@
  * remains for responses. The remainder lets the responses that have already begun finish. */
 #define OVERUSE_FILES 16u
 #define OVERUSE_RATIO 4u
+#define OVERUSE_WRITE_RATIO 19
 
 typedef struct spool spool;
 
@@ -385,14 +386,15 @@ void spool_set_client(spool_reader *reader, fc_addr client)
         s->account = &s->proxy->spool.uploads[index];
 }
 
-bool spool_overused_by(const fc_proxy *proxy, fc_addr client)
+bool spool_overused_by(const fc_proxy *proxy, fc_addr client, bool is_write)
 {
     const fc_spool_storage *storage = &proxy->spool;
     const fc_spool_account *held = &storage->downloads[client_index(proxy, client)];
     uint64_t free_bytes = smaller(storage->total_disk_bytes - storage->stats.disk_bytes, storage->file_system_free);
+    unsigned ratio = is_write ? OVERUSE_WRITE_RATIO : OVERUSE_RATIO;
     return held->files >= OVERUSE_FILES &&
-           (held->disk_bytes / OVERUSE_RATIO > allowance(free_bytes, storage->responses.disk_bytes) ||
-            held->files / OVERUSE_RATIO > files_available(storage, &storage->responses));
+           (held->disk_bytes / ratio > allowance(free_bytes, storage->responses.disk_bytes) ||
+            held->files / ratio > files_available(storage, &storage->responses));
 }
 
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner)

@@ -143,6 +143,25 @@ def test_one_client_cannot_use_up_the_spool(
             assert post(gateway, bytes(200_000)) == accepted(bytes(200_000))
 
 
+def leave_responses_unread(gateway: Gateway, client: Client, method: str, count: int) -> None:
+    for _ in range(count):
+        client.send_request(request(f"/{MB}", method=method))
+        client.until(lambda frame: frame.type == HEADERS)
+        eventually(lambda: gateway.get("/upstreams")[1][0]["targets"][0]["in_use"] == 0, "the upstream to be released")
+
+
+def test_unread_responses_to_writes_do_not_block_the_workers(start_gateway: Callable[..., Gateway], site: str) -> None:
+    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 128MB}}")
+    with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
+        leave_responses_unread(gateway, greedy, "DELETE", 120)
+        assert gateway.request(get(f"/{MB}", method="DELETE")).body == bytes(MB)
+        with gateway.connect(source="127.0.0.2") as wire:
+            wire.send(get(f"/{MB}", method="DELETE"))
+            response = wire.read_response()
+            assert response.status == 502
+            assert "the upstream has handled the request" in response.problem["detail"]
+
+
 @pytest.mark.parametrize(
     "scarce", ["quota", *(pytest.param(name, marks=pytest.mark.full) for name in ("disk", "files"))]
 )
@@ -156,9 +175,7 @@ def test_unread_responses_of_one_client_do_not_block_the_workers(
             limit=limit_files if scarce == "files" else None,
         )
         with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
-            for _ in range(80):
-                greedy.send_request(request(f"/{MB}"))
-                greedy.until(lambda frame: frame.type == HEADERS)
+            leave_responses_unread(gateway, greedy, "GET", 80)
             assert gateway.request(get(f"/{MB}")).body == bytes(MB)
             with gateway.connect(source="127.0.0.2") as wire:
                 wire.send(get("/16384?sized") + get(f"/{MB}?sized"))
