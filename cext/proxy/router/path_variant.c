@@ -61,16 +61,21 @@ static char decode_merged(fc_slice path, size_t *at, uint32_t variant)
  * that must not act as a slash. */
 static bool is_space(char c) { return c != 0 && (uint8_t)c <= ' '; }
 
+/* Return whether the undecoded byte `raw` belongs to ";parameters", given whether the preceding byte does. */
+static bool is_raw_parameter(char raw, bool preceding) { return raw == ';' || (preceding && raw != '/'); }
+
 uint32_t fc_path_variant_flags(fc_slice path)
 {
     uint32_t flags = 0;
     size_t dots = 0;
-    bool first = true, has_name = false, in_parameters = false;
+    bool first = true, has_name = false, in_parameters = false, in_raw_parameters = false;
     char c = '/';
     for (size_t at = 1; at < path.n;) {
+        in_raw_parameters = is_raw_parameter(path.p[at], in_raw_parameters);
         c = decode(path, &at, FC_VARIANT_DECODE_TWICE, &flags);
         if (c == '/' || c == '\\') {
             flags |= c == '\\' ? FC_VARIANT_BACKSLASH : 0;
+            flags |= in_raw_parameters ? FC_VARIANT_RAW_PARAMETERS : 0;
             if (!has_name && dots == 0)
                 flags |= first ? FC_VARIANT_KEEP_LEADING | FC_VARIANT_AUTHORITY : FC_VARIANT_KEEP_INNER;
             else if (!has_name && dots <= 2)
@@ -123,8 +128,12 @@ size_t fc_path_variant(fc_slice path, uint32_t variant, char *out)
 {
     uint32_t unused = 0;
     size_t n = 0;
+    bool in_raw_parameters = false;
     for (size_t at = 0; at < path.n;) {
+        in_raw_parameters = is_raw_parameter(path.p[at], in_raw_parameters);
         char c = decode(path, &at, variant, &unused);
+        if (in_raw_parameters && (variant & FC_VARIANT_RAW_PARAMETERS) && (c == '/' || c == '\\'))
+            c = 0;
         out[n++] = c == '\\' && (variant & FC_VARIANT_BACKSLASH) ? '/' : c;
     }
     /* Trim trailing white space. The path starts with '/', so n cannot reach 0. */

@@ -35,6 +35,8 @@ enum {
     FC_VARIANT_TRIM = 0x100,
     /* The path is decoded twice, as by a proxy and then an application, so %252F becomes a slash. */
     FC_VARIANT_DECODE_TWICE = 0x200,
+    /* The upstream finds ";parameters" before decoding, so only a literal slash ends them (Tomcat). */
+    FC_VARIANT_RAW_PARAMETERS = 0x400,
 };
 
 /* Return the upstream behaviors (FC_VARIANT_* flags) that would change how `path` is decoded. FC_VARIANT_RESOLVE_DOTS
