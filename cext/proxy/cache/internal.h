@@ -80,7 +80,7 @@ typedef struct cached_context {
     struct cached_sharing *sharing; /* NULL unless the request missed a cache that is shared with other machines. */
     bool found, validating, storing, hit, waited, unsafe, renewed;
     bool bypass;         /* The response is not stored, because another request is revalidating the entry. */
-    bool withdrawn;      /* The entry could not be updated after a 304. It is deleted when the exchange ends. */
+    bool withdrawn;      /* The entry could not be updated after a 304. It is deleted once its body is copied. */
     const char *forward; /* The `fwd` reason for Cache-Status, or NULL if the request was not forwarded. */
     const char *detail;
     uint32_t age; /* Age of the entry, in seconds. */
@@ -97,6 +97,8 @@ typedef struct cached_context {
 
 /* Return whether the entry in ex->cache->item has been neither purged nor replaced since the lookup. */
 bool cached_entry_exists(const struct fc_exchange *ex);
+/* Delete the entry in ex->cache->item, which was found under `key`, and the copy that other machines can load. */
+void cached_delete_entry(struct fc_exchange *ex, const uint64_t key[2]);
 /* Create ex->cache, whose timer calls `on_timer`. Returns NULL if no buffer is available. */
 cached_context *cached_begin(struct fc_exchange *ex, void (*on_timer)(fc_timer *timer, void *ctx));
 /* Record the purge counters and add the validators, before the request is sent upstream. */

@@ -59,13 +59,7 @@ static cached_sharing *sharing_of(fc_exchange *ex)
     return ex->cache->sharing = s;
 }
 
-void cached_sharing_end(fc_exchange *ex)
-{
-    const fc_cache_peers *peers = &proxy_of(ex->req)->peers;
-    if (ex->cache->withdrawn)
-        peers->on_store(peers->owner, &(fc_peer_entry){.key = key_slice(ex->cache->key)}, &peers->position);
-    free(sharing_of(ex));
-}
+void cached_sharing_end(fc_exchange *ex) { free(sharing_of(ex)); }
 
 bool cached_await_peers(fc_exchange *ex)
 {

@@ -163,6 +163,8 @@ bool exchange_cache_serve(fc_exchange *ex)
         ready = fc_cache_read(proxy->cache, &use->item, (uint32_t)use->body_at, out.p, (uint32_t)inline_len);
     else if (ready && use->body_left)
         ready = (use->body = cached_body_open(proxy, &use->item, use->body_at, use->body_left)) != NULL;
+    if (use->withdrawn)
+        cached_delete_entry(ex, use->key);
     if (!ready) {
         use->hit = use->partial = use->unsatisfiable = false;
         if (ex->encoder)

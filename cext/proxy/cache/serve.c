@@ -27,12 +27,12 @@ void exchange_cache_end(fc_exchange *ex)
     cached_context *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
     fc_loop_timer_cancel(exchange_loop(ex), &use->timer);
+    if (use->withdrawn)
+        cached_delete_entry(ex, use->key);
     if (use->sharing)
         cached_sharing_end(ex);
     if (use->storing)
         fc_cache_put_abort(cache, &use->put);
-    if (use->withdrawn && cached_entry_exists(ex))
-        fc_cache_delete(cache, key_slice(use->key), now_ns(ex));
     if (use->claimed_until)
         cached_release_claim(ex);
     if (ex->background)
@@ -52,6 +52,16 @@ bool cached_entry_exists(const fc_exchange *ex)
     fc_cache_item item;
     return fc_cache_find(cache, key_slice(ex->cache->key), now_ns(ex), &item) != FC_CACHE_MISS &&
            fc_cache_unchanged(cache, &ex->cache->item);
+}
+
+void cached_delete_entry(fc_exchange *ex, const uint64_t key[2])
+{
+    fc_proxy *proxy = proxy_of(ex->req);
+    ex->cache->withdrawn = false;
+    if (ex->cache->sharing)
+        proxy->peers.on_store(proxy->peers.owner, &(fc_peer_entry){.key = key_slice(key)}, &proxy->peers.position);
+    if (fc_cache_unchanged(proxy->cache, &ex->cache->item))
+        fc_cache_delete(proxy->cache, key_slice(key), now_ns(ex));
 }
 
 static uint32_t current_age(const fc_exchange *ex)

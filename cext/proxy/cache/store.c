@@ -335,8 +335,13 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     use->text = text;
     memcpy(&use->head, text->data, sizeof use->head);
     use->age = use->head.initial_age;
-    if (!fc_may_store(&use->request, info, ex->route->cache, &use->detail) ||
-        (use->detail = begin(ex, base, head, info, text, use->item.value_len)) || !copy_body(ex)) {
+    uint64_t old_key[2] = {use->key[0], use->key[1]};
+    bool copied = fc_may_store(&use->request, info, ex->route->cache, &use->detail) &&
+                  !(use->detail = begin(ex, base, head, info, text, use->item.value_len)) && copy_body(ex);
+    /* A longer Vary changes the key. The old entry would be found again once a response has the shorter Vary. */
+    if (memcmp(old_key, use->key, sizeof old_key) != 0)
+        cached_delete_entry(ex, old_key);
+    if (!copied) {
         /* An entry that cannot be updated must not stay in use with its old headers (RFC 9111 4.3.4). If the cause is
          * this request, the entry stays for other clients, unless it would be refreshed in the background again. */
         use->withdrawn = ex->background || !request_prevents_storing(ex, info);
@@ -378,6 +383,8 @@ static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
         }
     }
     fc_buf_unref(both);
+    if (!usable)
+        cached_delete_entry(ex, use->key);
     return usable;
 }
 

@@ -334,6 +334,39 @@ def test_304_with_too_many_headers_to_merge_does_not_renew_the_entry(site: Site,
         assert (response.status, is_hit(response)) == (200, False)
 
 
+def test_304_with_too_many_headers_to_merge_removes_a_fresh_entry(site: Site, origin: Origin) -> None:
+    origin.headers = (SHARED, 'ETag: "1"', *["A: 1"] * 200)
+    site.fill("/x")
+    origin.handler = lambda request: (
+        not_modified(*["B: 1"] * 100, "Cache-Control: private") if request["If-None-Match"] else build_response()
+    )
+    assert site.request("/x", "Cache-Control: no-cache").status == 200
+    assert not site.hits("/x")
+
+
+def test_slow_client_does_not_delay_the_removal_of_an_entry(site: Site, origin: Origin) -> None:
+    body = bytes(7_000_000)
+    origin.handler = lambda request: build_response(body, SHARED, 'ETag: "1"')
+    site.request("/x")
+    assert site.hits("/x")
+    origin.handler = lambda request: not_modified("Cache-Control: private")
+    with site.send("/x", "Cache-Control: no-cache") as slow:
+        assert slow.read_head().status == 200
+        origin.handler = None
+        assert not site.hits("/x")
+        assert slow.read(len(body)) == body
+
+
+def test_entry_does_not_return_with_its_old_vary_after_a_304_extended_it(site: Site, origin: Origin) -> None:
+    origin.headers = (SHARED, 'ETag: "1"', "Vary: X-A")
+    site.fill("/x", "X-A: 1", "Cookie: ann")
+    origin.handler = lambda request: not_modified("Vary: Cookie")
+    assert site.request("/x", "X-A: 1", "Cookie: ann", "Cache-Control: no-cache").status == 200
+    origin.handler = None
+    site.fill("/x", "X-A: 2")
+    assert site.fill("/x", "X-A: 1", "Cookie: eve")["Cookie"] == "eve"
+
+
 def test_suffix_range_is_ignored_for_an_empty_entry(site: Site, origin: Origin) -> None:
     origin.handler = lambda request: build_response(b"", SHARED)
     site.request("/x")
