@@ -52,14 +52,16 @@ static bool is_plain(fc_slice s) { return is_token68(s) && !memchr(s.p, '+', s.n
 static char fold_name_byte(char c) { return memchr(" +.[", c, 4) ? '_' : fc_ascii_lower(c); }
 
 /* Return whether an upstream could read the text at offset `at` as an assignment to `name`. PHP ends a name at a NUL
- * byte, and many parsers read "name[]" as `name`. */
-static bool may_assign(fc_slice text, size_t at, fc_slice name)
+ * byte, and many parsers read "name[]" as `name`. In a query, Express also reads "[name]x" as `name`. */
+static bool may_assign(fc_slice text, size_t at, fc_slice name, bool in_query)
 {
     for (size_t i = 0; i < name.n; i++)
         if (at == text.n || fold_name_byte(percent_decode_next(text, &at)) != fold_name_byte(name.p[i]))
             return false;
     while (at < text.n) {
         char c = percent_decode_next(text, &at);
+        if (in_query && c == ']')
+            return true;
         if (!memchr(" \t]", c, 3))
             return c == '=' || c == '[' || c == 0;
     }
@@ -73,7 +75,7 @@ static unsigned count_similar_parameters(fc_slice query, fc_slice name)
     unsigned count = 0;
     bool starts_name = true;
     for (size_t at = 0; at < query.n;) {
-        count += starts_name && may_assign(query, at, name);
+        count += starts_name && may_assign(query, at, name, true);
         char raw = query.p[at], decoded = percent_decode_next(query, &at);
         starts_name = raw == '&' || raw == ';' || (starts_name && memchr(" +[]", decoded, 4));
     }
@@ -85,7 +87,7 @@ static bool hides_cookie(fc_slice pair, fc_slice name)
 {
     pair = fc_slice_trim(pair);
     for (size_t at = 0; at < pair.n; at++)
-        if ((!at || memchr(" \t,", pair.p[at - 1], 3)) && may_assign(pair, at, name))
+        if ((!at || memchr(" \t,", pair.p[at - 1], 3)) && may_assign(pair, at, name, false))
             return true;
     return false;
 }
@@ -169,7 +171,7 @@ bool fc_auth_may_hold_token(const fc_http1_head *head, const char *base)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice value = fc_slice_at(base, head->fields[i].value), basic;
-        if (head->fields[i].id == FC_FIELD_AUTHORIZATION &&
+        if (head->fields[i].id == FC_FIELD_AUTHORIZATION && value.n &&
             (parse_authorization(value, "basic", &basic) != FC_AUTH_FOUND || memchr(basic.p, '.', basic.n)))
             return true;
     }

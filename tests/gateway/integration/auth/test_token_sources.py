@@ -129,7 +129,8 @@ def test_conflicting_tokens_never_reach_upstream(gateway: Gateway, target: str, 
 
 
 @pytest.mark.parametrize(
-    "name", ["MY_T", "a=1;my_t", "my.t", "my+t", "my%20t", "my[t", "+my_t", "my_t%00a", "my_t[]", "%5Bmy_t%5D"]
+    "name",
+    ["MY_T", "a=1;my_t", "my.t", "my+t", "my%20t", "my[t", "+my_t", "my_t%00a", "my_t[]", "%5Bmy_t%5D", "[my_t]x"],
 )
 def test_parameter_that_resembles_forwarded_credential_is_rejected(gateway: Gateway, name: str) -> None:
     for target in f"/named?my_t={make_token()}", "/keys?my_t=key", "/maybe-kept?a":
@@ -144,7 +145,9 @@ def test_cookie_that_resembles_forwarded_token_is_rejected(gateway: Gateway, nam
     assert gateway.request(request.replace(b"@", name)).status == 400
 
 
-@pytest.mark.parametrize(("value", "status"), [(b"JWT x", 400), (b"Bearer\xa0x", 400), (b"Basic YTpi", 200)])
+@pytest.mark.parametrize(
+    ("value", "status"), [(b"JWT x", 400), (b"Bearer\xa0x", 400), (b"Basic YTpi", 200), (b"", 200)]
+)
 def test_anonymous_request_cannot_forward_unverified_token(gateway: Gateway, value: bytes, status: int) -> None:
     assert gateway.request(get("/maybe-kept", "Authorization: @").replace(b"@", value)).status == status
     assert echoed(gateway.request(get("/maybe", "Authorization: @").replace(b"@", value)))["authorization"] is None
