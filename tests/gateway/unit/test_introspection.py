@@ -100,7 +100,7 @@ def test_concurrent_introspection_requests_are_limited() -> None:
     assert peak == 3
 
 
-@pytest.mark.parametrize("field", ["token_type", "token_use", "typ"])
+@pytest.mark.parametrize("field", ["token_type", "token_use", "token_usage", "typ"])
 def test_response_that_describes_a_refresh_token_is_rejected(field: str) -> None:
     kinds = "refresh_token", "Refresh", "Offline", "access_token", "Bearer"
     assert [reason({**GOOD, field: kind}) for kind in kinds] == ["inactive"] * 3 + ["ok"] * 2

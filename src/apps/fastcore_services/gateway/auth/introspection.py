@@ -71,7 +71,7 @@ class Introspector:
 
 def _is_refresh_token(document: dict[str, object]) -> bool:
     """Return whether the response is marked as that for a refresh token, which RFC 7662 also reports as active."""
-    kinds = (str(document.get(field)).lower() for field in ("token_type", "token_use", "typ"))
+    kinds = (str(document.get(field)).lower() for field in ("token_type", "token_use", "token_usage", "typ"))
     return any(kind in ("refresh_token", "refresh", "offline") for kind in kinds)
 
 
