@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import signal
 import time
 from collections.abc import Iterator
@@ -13,7 +14,7 @@ from fastcore_services.common.config.redis import RedisConnection
 from fastcore_services.common.runtime.redis_connection import Client, Deployment
 from fastcore_services.gateway.auth.revocation_file import RevocationRecord
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, tag
-from fastcore_services.gateway.sharing.change_log import RECORDS_MAX, ChangeLog, Cursor
+from fastcore_services.gateway.sharing.change_log import HEARTBEAT_TIMEOUT_MS, RECORDS_MAX, ChangeLog, Cursor
 from fastcore_services.gateway.sharing.revocations import _encode
 from tests.support.gateway.fleet import Fleet, accepts, fetch, new_path, new_token, purge, revoke, settle, store
 from tests.support.gateway.process import Gateway
@@ -177,3 +178,32 @@ def test_waiting_gateway_gives_the_others_a_second_to_refill_an_empty_redis(flee
 def test_gateway_that_starts_with_an_empty_redis_waits_for_the_refill(fleet: Fleet, server: RedisServer) -> None:
     assert accepts(fleet.start({"url": server.url}), new_token())
     assert time.time() - int(server.client().hget("fastcore:{revocations}:meta", "began")) / 1000 >= 1
+
+
+def test_sweep_keeps_a_revocation_that_no_single_other_one_covers(fleet: Fleet, server: RedisServer) -> None:
+    now, mark, settings = time.time(), tag("sub", ALL_PROVIDERS, "ann").hex(), RedisConnection(url=server.url)
+    records = [_encode(RevocationRecord(mark, now - hours * 3600, now + hours * 3600)) for hours in (3, 2, 1)]
+    changes = ChangeLog(Client(Deployment(settings), SECONDS), settings, "revocations", is_state=True)
+    changes.exchange(Cursor(), records)
+    fleet.start({"url": server.url}).stop()
+    changes.discard(records[-1:])  # The latest revocation expires first.
+    assert not accepts(fleet.start({"url": server.url}), new_token(sub="ann", iat=now - 2.5 * 3600))
+
+
+def test_heartbeat_has_expired_once_a_gateway_has_stopped_with_unsent_purges(
+    fleet: Fleet, server: RedisServer, relay: Relay
+) -> None:
+    a = fleet.start(through(relay))
+    relay.cut()
+    purge(a, tag="unsent", shared=False)
+    a.stop()
+    ((_, heartbeat),) = server.client().hscan_iter("fastcore:{purges}:meta", "writer:*")
+    assert time.time() * 1000 - int(heartbeat) > HEARTBEAT_TIMEOUT_MS
+
+
+def test_readiness_does_not_depend_on_revocations_while_auth_is_not_configured(fleet: Fleet, relay: Relay) -> None:
+    relay.cut()
+    a = fleet.start(through(relay), ready=False)
+    a.write(re.sub(r".*auth:.*\n", "", fleet.settings(through(relay))))
+    eventually(lambda: a.request(get("/me")).status == 200, "the reload")
+    assert a.get("/readyz")[0] == 200

@@ -188,7 +188,9 @@ class DataPlane:
         An unhealthy upstream is not such a reason, because routes to other upstreams still work.
         """
         reasons = ["draining: this worker takes no new connections"] if self.proxy.draining else []
-        if self.auth is not None and self.auth.revocations.problem:
+        # `self.auth` also exists while a reload is still adding `auth`, and after one has removed it.
+        uses_auth = self.settings.auth.providers or self.settings.auth.revocations
+        if uses_auth and self.auth is not None and self.auth.revocations.problem:
             reasons.append(self.auth.revocations.problem)
         return reasons + self._pending_first_checks()
 

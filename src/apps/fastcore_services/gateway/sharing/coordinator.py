@@ -13,7 +13,7 @@ from fastcore_services.common.runtime.redis_connection import Client, Deployment
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.sharing.cache_tier import CacheTier
-from fastcore_services.gateway.sharing.change_log import ChangeLog
+from fastcore_services.gateway.sharing.change_log import HEARTBEAT_TIMEOUT_MS, ChangeLog
 from fastcore_services.gateway.sharing.outage import CONSEQUENCES, Outage
 from fastcore_services.gateway.sharing.purges import PurgeExchange
 from fastcore_services.gateway.sharing.revocations import NOT_LOADED, POLL_SECONDS, RevocationExchange
@@ -89,6 +89,8 @@ class Coordinator:
                 "can serve the purged responses until it is started again",
                 error,
             )
+            # Let the heartbeat expire, so that even an immediate restart detects the loss. Retries continue meanwhile.
+            gevent.sleep(HEARTBEAT_TIMEOUT_MS / 1000)
         gevent.killall(self._greenlets, block=False)
         if isinstance(purges, PurgeExchange):
             purges.unregister(FLUSH_SECONDS)

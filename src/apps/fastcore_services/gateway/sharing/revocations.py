@@ -101,10 +101,15 @@ class RevocationExchange:
         """Remove obsolete records, which would otherwise displace needed ones from the bounded log."""
         self._swept = now
         self._auth.revocations.drop_expired()
-        live = [record for record in self._in_redis if record.until >= now]
-        latest = {record.mark: record for record in sorted(live, key=attrgetter("at", "until"))}
-        longest = {record.mark: record for record in sorted(live, key=attrgetter("until", "at"))}
-        if obsolete := self._in_redis.difference(latest.values(), longest.values()):
+        # A record is needed if it outlasts all later revocations of the same item.
+        covered_until: dict[str, float] = {}
+        obsolete = set()
+        for record in sorted(self._in_redis, key=attrgetter("at", "until"), reverse=True):
+            if record.until > covered_until.get(record.mark, now):
+                covered_until[record.mark] = record.until
+            else:
+                obsolete.add(record)
+        if obsolete:
             self._changes.discard([_encode(record) for record in obsolete])
             self._in_redis -= obsolete
         self._sweep_threshold = 2 * len(self._in_redis) + PAGE
