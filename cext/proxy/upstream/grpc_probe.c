@@ -9,6 +9,7 @@
 
 #define TIMEOUT_MS 5000u
 #define NEGATIVE_TTL_MS 10000u
+#define STALL_MS 2000u
 #define FIELDS_MAX 64
 
 static void forward_call(fc_lease *lease)
@@ -35,22 +36,25 @@ static bool retry(fc_lease *lease)
     return true;
 }
 
-static void on_timeout(fc_lease *lease)
+/* Buffer the call after an inconclusive probe. A client that waits for a response before it ends its stream gets
+ * UNAVAILABLE after STALL_MS, so that it can try again. */
+static void give_up(fc_lease *lease)
+{
+    exchange_of_lease(lease)->req->body_idle_ms = STALL_MS;
+    forward_call(lease);
+}
+
+static void try_other_endpoint(fc_lease *lease)
 {
     if (!fc_lease_has_other(lease) || !retry(lease))
-        forward_call(lease);
+        give_up(lease);
 }
 
 static void on_broken(fc_lease *lease, int err)
 {
     (void)err;
-    fc_exchange *ex = exchange_of_lease(lease);
-    if (!fc_h2_rejected(exchange_upstream(ex)))
-        fc_lease_report_close(lease);
-    if (retry(lease))
-        return;
-    fc_lease_release(lease, false, 0, false);
-    exchange_fail(ex, PROBLEM_UPSTREAM_CLOSED, "the upstream closed the connection during gRPC detection", NULL);
+    if (!retry(lease))
+        give_up(lease);
 }
 
 static void on_ready(fc_lease *lease)
@@ -60,10 +64,11 @@ static void on_ready(fc_lease *lease)
                               "\0\0\0\0\0"; /* An empty message. */
     fc_exchange *ex = exchange_of_lease(lease);
     fc_conn *to = exchange_upstream(ex);
-    const char *host = lease->conn->endpoint->spec.host;
+    const char *target = lease->conn->endpoint->spec.host;
+    fc_slice host = ex->route->host_mode == FC_HOST_LITERAL ? ex->route->host : (fc_slice){target, strlen(target)};
     count(proxy_of(ex->req), fc_upconn_reused(lease->conn) ? FC_CELL_REUSES : FC_CELL_CONNECTS, 1);
     if (!(ex->in = fc_buf_get(to->loop->bufs, FC_BUF_MEDIUM)) || fc_conn_write(to, NULL, start, sizeof start - 1) < 0 ||
-        fc_outq_push_copy(&to->out, to->loop->bufs, host, strlen(host)) < 0 ||
+        fc_outq_push_copy(&to->out, to->loop->bufs, host.p, host.n) < 0 ||
         fc_conn_write(to, NULL, end, sizeof end - 1) < 0) {
         exchange_fail_no_buffers(ex);
         return;
@@ -93,9 +98,13 @@ static void on_read(fc_lease *lease)
         rc = fc_http1_parse_response(in->data, in->used, 0, &proxy_of(ex->req)->settings.http.parse, FC_METHOD_POST,
                                      &head);
     }
+    if (rc > 0 && head.status >= 500) { /* The target may be a proxy whose gRPC server is down. */
+        try_other_endpoint(lease);
+        return;
+    }
     if (rc > 0 && exchange_is_grpc_response(in->data, &head))
         lease->upstream->grpc_detected = true;
-    else if (rc <= 0 || head.status < 500) /* A 5xx may come from a proxy whose gRPC server is about to start. */
+    else
         lease->upstream->next_grpc_probe_ms = fc_loop_now_ms(exchange_loop(ex)) + NEGATIVE_TTL_MS;
     forward_call(lease);
 }
@@ -108,7 +117,7 @@ static const fc_lease_ops probe_ops = {
     .read = on_read,
     .drain = ignore_event,
     .sent = ignore_event,
-    .timeout = on_timeout,
+    .timeout = try_other_endpoint,
     .broken = on_broken,
 };
 

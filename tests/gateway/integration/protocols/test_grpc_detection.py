@@ -1,6 +1,7 @@
 """Only the configuration or the upstream exempts gRPC calls from buffering and timeouts, never the client."""
 
 import contextlib
+import threading
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -13,6 +14,7 @@ from tests.support.waiting import eventually
 GRPC = ("content-type", "application/grpc")
 PROBE = "/grpc.health.v1.Health/Check"
 PAGE = bytes(4 << 20)
+INTERNAL_ERROR = 2
 REFUSED_STREAM = 7
 
 Handler = Callable[[ReceivedRequest], None]
@@ -34,13 +36,13 @@ def unimplemented(request: ReceivedRequest) -> None:
 
 @pytest.fixture
 def start(start_gateway: Callable[..., Gateway]) -> Iterator[Start]:
-    def start(handler: Handler, upstream: str = "", timeouts: str = "") -> tuple[Gateway, Http2Target]:
+    def start(handler: Handler, upstream: str = "", timeouts: str = "", route: str = "") -> tuple[Gateway, Http2Target]:
         target = stack.enter_context(contextlib.closing(Http2Target(handler)))
         settings = f"""
 access_log: '-'
 timeouts: {{{timeouts}}}
 upstreams: {{u: {{targets: ['{target.address}'], http2: true, {upstream}}}}}
-routes: [{{path: /, upstream: u}}]
+routes: [{{path: /, upstream: u, {route}}}]
 """
         return start_gateway(settings), target
 
@@ -49,8 +51,9 @@ routes: [{{path: /, upstream: u}}]
 
 
 def call(client: h2.Client, path: str, *, ends: bool = True) -> int:
-    stream = client.send_request(h2.request(path, GRPC, method="POST"), ends=False)
-    client.data(stream, b"x", ends=ends)
+    stream = client.new_stream()
+    head = client.head(stream, h2.request(path, GRPC, method="POST"), ends=False)
+    client.wire.send(head + client.bytes_of(h2.DATA, h2.END_STREAM if ends else 0, stream, b"x"))
     return stream
 
 
@@ -69,15 +72,22 @@ def test_claimed_call_to_a_web_server_is_buffered_and_times_out(start: Start) ->
         assert gateway.access_of("/second")["error"] == "body_timeout"
         call(client, "/hang")
         assert gateway.access_of("/hang")["error"] == "first_byte_timeout"
-    assert set(paths(target)) == {PROBE, "/echo", "/hang"}
+    eventually(lambda: set(paths(target)) == {PROBE, "/echo", "/hang"})
 
 
 @pytest.mark.parametrize("upstream", ["", "grpc: true"])
 def test_ordinary_response_to_a_claimed_call_is_buffered(start: Start, upstream: str) -> None:
-    gateway, _ = start(web, upstream)
+    def handler(request: ReceivedRequest) -> None:
+        web(request)
+        if request[":path"] == "/page":
+            sent.set()
+
+    sent = threading.Event()
+    gateway, _ = start(handler, upstream)
     with h2.Client(gateway.connect(), settings={h2.INITIAL_WINDOW_SIZE: 0}) as client:
         call(client, "/page")
         eventually(lambda: gateway.metrics()["spool_files"] == 1)
+        eventually(sent.is_set)
 
 
 @pytest.mark.parametrize(("upstream", "probes"), [("", [PROBE]), ("grpc: true", [])])
@@ -90,6 +100,23 @@ def test_first_call_to_a_grpc_server_is_streamed(start: Start, upstream: str, pr
         eventually(lambda: paths(target) == [*probes, "/first", "/second"])
 
 
+def test_probe_has_the_configured_host(start: Start) -> None:
+    gateway, target = start(unimplemented, route="rewrite: {host: grpc.test}")
+    with h2.Client(gateway.connect()) as client:
+        client.read_response(call(client, "/first"))
+    assert [request[":authority"] for request in target.seen] == ["grpc.test"] * 2
+
+
+def test_call_is_buffered_if_the_probe_is_reset(start: Start) -> None:
+    gateway, target = start(
+        lambda request: request.reset(INTERNAL_ERROR) if request[":path"] == PROBE else web(request)
+    )
+    with h2.Client(gateway.connect()) as client:
+        assert client.read_response(call(client, "/echo")).body == b"x"
+    assert target.seen[-1]["content-length"] == "1"
+
+
+@pytest.mark.full
 @pytest.mark.parametrize(
     "fault", [lambda r: r.reset(REFUSED_STREAM), lambda r: r.respond(status=503)], ids=["reset", "503"]
 )
@@ -99,6 +126,8 @@ def test_detection_is_repeated_after_an_outage(start: Start, fault: Handler) -> 
     with h2.Client(gateway.connect()) as client:
         call(client, "/first")
         assert gateway.access_of("/first")["grpc_status"] == 14
+        call(client, "/open", ends=False)
+        assert gateway.access_of("/open")["grpc_status"] == 14
         handlers.append(unimplemented)
         call(client, "/second", ends=False)
         eventually(lambda: "/second" in paths(target))
@@ -120,12 +149,15 @@ def test_probe_of_a_frozen_target_does_not_outlast_the_per_try_timeout(start: St
 
 
 @pytest.mark.full
-def test_probe_moves_from_a_frozen_target_to_another(start_gateway: Callable[..., Gateway]) -> None:
-    def ignore_first(request: ReceivedRequest) -> None:
+@pytest.mark.parametrize("fault", [lambda r: None, lambda r: r.respond(status=502)], ids=["frozen", "502"])
+def test_probe_moves_from_a_faulty_target_to_another(start_gateway: Callable[..., Gateway], fault: Handler) -> None:
+    def fail_first(request: ReceivedRequest) -> None:
         if len(a.seen + b.seen) > 1:
             unimplemented(request)
+        else:
+            fault(request)
 
-    with contextlib.closing(Http2Target(ignore_first)) as a, contextlib.closing(Http2Target(ignore_first)) as b:
+    with contextlib.closing(Http2Target(fail_first)) as a, contextlib.closing(Http2Target(fail_first)) as b:
         gateway = start_gateway(
             f"upstreams: {{u: {{targets: {[a.address, b.address]}, http2: true}}}}\nroutes: [{{path: /, upstream: u}}]"
         )
