@@ -7,6 +7,7 @@ import os
 import pwd
 import re
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -290,3 +291,25 @@ def test_edit_that_workers_refuse_changes_nothing(home: Path, upstream: RawUpstr
         assert (gateway.request(get()).body, count_rejected(gateway)) == (b"old", 1)
         gateway.write(settings % ("new", "1KB"))
         eventually(lambda: gateway.request(get()).body == b"new")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("user", ["user: nobody", ""])
+def test_edit_applies_while_an_old_worker_is_draining(home: Path, user: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as backend:
+        backend.settimeout(SECONDS)
+        settings = (
+            f"{user}\ntimeouts: {{drain: 1h, first_byte: 1h}}\n"
+            f"upstreams: {{u: {{targets: '127.0.0.1:{backend.getsockname()[1]}'}}}}\n"
+            "routes: [{path: /, respond: BODY}, {path: /slow, upstream: u}]"
+        )
+        with running(home, settings) as gateway, gateway.connect() as client:
+            old = str(gateway.worker)
+            client.send(get("/slow"))
+            with backend.accept()[0]:
+                gateway.process.send_signal(signal.SIGHUP)
+                eventually(lambda: old not in gateway.get("/config/history")[1]["workers"], "the old worker drains")
+                new = gateway.worker
+                gateway.write(settings.replace("BODY", "edited"))
+                eventually(lambda: gateway.request(get()).body == b"edited")
+                assert gateway.worker == new

@@ -6,7 +6,7 @@
     draining       Exists while the gateway is draining.
     seen           The fingerprint of the config file when it was last read.
     refusal        The reason why the master refused the last reload.
-    proposal       An edit of the config file that a root master has compiled, until the leader worker has handled it.
+    proposal       An edit of the config file that a root master has compiled, until a worker has handled it.
 
 The directory must have mode 0700, because the settings contain secrets and are unpickled. All methods do blocking file
 I/O, so call them in a thread if the directory may be on a disk.
@@ -208,15 +208,15 @@ class History:
         """Return and delete the saved reason why the master refused the last reload. Return None if there is none."""
         try:
             reason = (self.directory / REFUSAL).read_text()
+            (self.directory / REFUSAL).unlink()  # Succeeds in only one worker.
         except FileNotFoundError:
             return None
-        (self.directory / REFUSAL).unlink()
         return reason
 
     # --- Proposals ---
 
     def propose(self, compiled: Compiled) -> None:
-        """Pass a configuration from a root master to the leader worker, which applies or refuses it."""
+        """Pass a configuration from a root master to one worker, which applies or refuses it."""
         self._write(PROPOSAL, pickle.dumps(compiled, PROTOCOL))
 
     def has_proposal(self) -> bool:

@@ -375,7 +375,7 @@ class Reloader:
                 watch = watch or DirectoryWatch(file.parent)
                 if watch.read() is None:
                     watch = None
-                while self._metrics.is_leader() and not self._check_file(file):
+                while self._is_edited(file) and self._handles_edits() and not self._check_file(file):
                     gevent.sleep(WRITER_POLL_SECONDS)
             except OSError as error:  # The error may be transient, such as EMFILE, so retry later.
                 log.error("cannot watch the config file: %s", error)
@@ -385,6 +385,13 @@ class Reloader:
             else:
                 with contextlib.suppress(TimeoutError):
                     wait_read(watch.fileno(), timeout=POLL_SECONDS)
+
+    def _is_edited(self, file: Path) -> bool:
+        return file_version(str(file)) != self._history.last_fingerprint()
+
+    def _handles_edits(self) -> bool:
+        """Return whether this worker applies edits of the config file. The metrics leader may be draining."""
+        return min(self.running(), default=os.getpid()) == os.getpid()
 
     def _check_file(self, file: Path) -> bool:
         """Reload the config file if it has changed. Return False if it is still being written.
@@ -432,10 +439,10 @@ class Reloader:
                     if self._catch_up():
                         continue
                 # A root master validates edits of the config file itself, but only workers have metrics.
-                if self._config_source.drops_root and self._metrics.is_leader():
+                if self._config_source.drops_root:
                     if self._history.take_refusal():
                         self._rejected.inc()
-                    if self._history.has_proposal():
+                    if self._history.has_proposal() and self._handles_edits():
                         self._apply_proposal()
             except OSError as error:
                 log.error("cannot reload the settings: %s; retrying", error)
@@ -452,6 +459,8 @@ class Reloader:
 
     def _apply_proposal(self) -> None:
         with in_thread(self._history.lock_changes):
+            if not self._history.has_proposal():  # It was handled or withdrawn during the wait for the lock.
+                return
             try:
                 self._apply(in_thread(self._history.load_proposal), "file", "")
             except InvalidSettingsError as error:
