@@ -15,6 +15,7 @@ import pytest
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.basic_verifier import BasicVerifier
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.reload.htpasswd import refresh_users
 from tests.support.gateway.config_api import put
 from tests.support.gateway.echo import echo_requests, echoed
 from tests.support.gateway.process import Gateway
@@ -195,3 +196,14 @@ def test_edited_file_applies_without_a_reload(start_gateway: Callable[..., Gatew
     eventually(lambda: accepted() == ["ann"], "only the invalid line is skipped")
     gateway.wait_log("users:1: ")
     assert "hunter2" not in gateway.log_text() and gateway.log_text().count("No such file") == 1
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [("# Jürgen", {"ann", "bob"}), ("jürgen:{SHA}" + "A" * 27 + "=", {"ann", "bob"}), ("ann:!", {"bob"})],
+)
+def test_invalid_line_in_an_edit_locks_out_exactly_its_user(tmp_path: Path, line: str, expected: set[str]) -> None:
+    (file := tmp_path / "users").touch()
+    settings = load_settings(text=f"auth: {{providers: {{p: {{basic: {{file: {file}}}}}}}}}").settings
+    file.write_text(f"{line}\n{htpasswd('ann')}\n{htpasswd('bob')}\n", encoding="latin-1")
+    assert refresh_users(settings).auth.providers["p"].basic._hashes.keys() == expected

@@ -1,5 +1,6 @@
 """Settings for HTTP Basic authentication, and the parser for htpasswd files."""
 
+import re
 from collections.abc import Iterator
 from typing import Annotated
 
@@ -50,10 +51,14 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
         settings._version = None
         yield (*at, "file"), describe_error(error)
     settings._hashes = hashes = {}
+    seen: set[str] = set()  # As in nginx, the first line of a user decides, even if its hash is invalid.
     for key, location, user, hashed in entries:
         try:
-            if not user or ":" in user or user in hashes:
+            if not user or ":" in user or user in seen:
                 raise ValueError("the user name must be unique and not empty, and must not contain ':'")
+            seen.add(user)
+            if re.search("[\ud800-\udfff]", user):
+                raise ValueError("the user name must be UTF-8 text")
             hashes[user] = cost_class(hashed), hashed
         except ValueError as error:
             yield (*at, *key), f"{location}{error}"
@@ -62,7 +67,7 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
 def _read_htpasswd(file: str) -> Iterator[tuple[str, str, str]]:
     """Yield (location, user, hash) for each line of the form `user:hash` or `user:hash:comment`."""
     # An empty file is valid. Otherwise removing the last user would fail the reload, and that user would keep access.
-    for number, line in enumerate(read(file, allow_empty=True).decode("utf-8-sig").split("\n"), 1):
+    for number, line in enumerate(read(file, allow_empty=True).decode("utf-8-sig", "surrogateescape").split("\n"), 1):
         if line.strip() and not line.lstrip().startswith("#"):
             user, _, rest = line.strip().partition(":")
             yield f"{file}:{number}: ", user, rest.partition(":")[0]
