@@ -512,3 +512,14 @@ def test_half_written_config_file_is_not_loaded(start_gateway: Callable[..., Gat
         assert gateway.request(get()).status == 404
         print("  ip_filter: {deny: [127.0.0.1]}", file=file)
     eventually(lambda: gateway.request(get()).status == 403, "the complete file is active")
+
+
+@pytest.mark.full
+def test_rollback_honors_save_parameter_and_if_match(start_gateway: Callable[..., Gateway]) -> None:
+    gateway = start_gateway("routes: [{path: /, respond: old}]")
+    assert put(gateway, "routes: [{path: /, respond: new}]")[0] == 200
+    saved = gateway.file.read_text()
+    for tag, status, expected in (('"1"', 412, b"new"), ('"2"', 200, b"old")):
+        headers = {"Content_Type": "application/json", "If_Match": tag}
+        assert control(gateway, "POST", "/config/rollback?save=false", '{"number": 1}', **headers)[0] == status
+        assert (body(gateway, "/"), gateway.file.read_text()) == (expected, saved)

@@ -45,7 +45,7 @@ class Configuration(Protocol):
     def running(self) -> dict[int, int]: ...
     def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]: ...
     def put(self, text: str, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]: ...
-    def roll_back(self, number: int, *, by: str, save: bool = True) -> dict[str, Any]: ...
+    def roll_back(self, number: int, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]: ...
     @property
     def draining(self) -> bool: ...
     def drain(self, on: bool) -> None: ...
@@ -97,6 +97,7 @@ class ConfigViews:
                 self.roll_back,
                 method="POST",
                 body=ROLLBACK_SCHEMA,
+                query={"save": "false leaves the config file unchanged"},
                 responses={**CHANGE_RESPONSES, 404: "the configuration is not in the history"},
             ),
         )
@@ -152,8 +153,10 @@ class ConfigViews:
                 description='the body must have the form {"number": 12}, where 12 is the configuration to restore'
             )
         by = req.env.get("REMOTE_ADDR", "?")
+        save = req.get_param_as_bool("save", default=True) and save
+        expect = _expected_number(req)
         details(req).update(to=number, save=save, before=self._configuration.number)
-        _respond_to_change(req, resp, lambda: self._configuration.roll_back(number, by=by, save=save))
+        _respond_to_change(req, resp, lambda: self._configuration.roll_back(number, by=by, save=save, expect=expect))
 
 
 def _respond_to_change(req: falcon.Request, resp: falcon.Response, change: Callable[[], dict[str, Any]]) -> None:

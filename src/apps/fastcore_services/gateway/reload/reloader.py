@@ -136,18 +136,19 @@ class Reloader:
         """
         return self._change(text, "put", by, save, expect)
 
-    def roll_back(self, number: int, *, by: str, save: bool = True) -> dict[str, Any]:
+    def roll_back(self, number: int, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]:
         """Apply the earlier configuration `number` in all workers. Raises KeyError if it is not in the history.
 
         Args:
             by: The address of the requesting client, which is recorded in the history.
             save: Also write the restored configuration to the config file.
+            expect: Apply the change only if this configuration number is active.
         """
         text = in_thread(self._history.load_text, number)
         # An empty text means that the gateway started without a config file, so restore the default settings.
         if is_empty(text):
             text = "{}\n"
-        return self._change(text, f"rollback to {number}", by, save, None)
+        return self._change(text, f"rollback to {number}", by, save, expect)
 
     def entries(self) -> list[Entry]:
         return in_thread(self._history.entries)
