@@ -50,7 +50,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         if (at > n)
             abort();
         check_is_normal(normal, at, flags);
-        check_variants((fc_slice){normal, at}, (uint32_t)(data[0] >> 3 | (size & 63) << 5));
+        check_variants((fc_slice){normal, at}, (uint32_t)(data[0] >> 3 | (size & 255) << 5));
         if (fc_path_normalise(normal, at, flags, again, at, &again_at) != FC_PATH_SAME || again_at != at)
             abort();
     }

@@ -34,6 +34,7 @@ static inline char decode(fc_slice path, size_t *at, uint32_t variant, uint32_t 
     if (*at - start == 1)
         return c;
     uint32_t flag = c == '/' ? FC_VARIANT_KEEP_SLASH : is_pchar(c) ? FC_VARIANT_KEEP_ESCAPES : 0;
+    flag |= c == ';' ? FC_VARIANT_KEEP_SEMICOLON : 0;
     *flags |= flag;
     if (variant & flag)
         return c == '/' ? 0 : '%';
@@ -42,7 +43,9 @@ static inline char decode(fc_slice path, size_t *at, uint32_t variant, uint32_t 
         return c;
     bool escaped_digits = *at - start > 5; /* The hex digits are themselves escaped, as in %25%32F. */
     *flags |= FC_VARIANT_DECODE_TWICE | (escaped_digits ? FC_VARIANT_KEEP_ESCAPES : 0);
-    return (char)again;
+    flag = again == ';' ? FC_VARIANT_KEEP_SEMICOLON_TWICE : 0;
+    *flags |= flag;
+    return variant & flag ? '%' : (char)again;
 }
 
 /* Decode the next byte. A run of slashes counts as one. */

@@ -37,6 +37,10 @@ enum {
     FC_VARIANT_DECODE_TWICE = 0x200,
     /* The upstream finds ";parameters" before decoding, so only a literal slash ends them (Tomcat). */
     FC_VARIANT_RAW_PARAMETERS = 0x400,
+    /* %3B does not start ";parameters", although other escapes are decoded (Tomcat). */
+    FC_VARIANT_KEEP_SEMICOLON = 0x800,
+    /* Likewise for %253B in a path that is decoded twice. */
+    FC_VARIANT_KEEP_SEMICOLON_TWICE = 0x1000,
 };
 
 /* Return the upstream behaviors (FC_VARIANT_* flags) that would change how `path` is decoded. FC_VARIANT_RESOLVE_DOTS
