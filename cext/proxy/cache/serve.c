@@ -60,7 +60,12 @@ void cached_delete_entry(fc_exchange *ex, const uint64_t key[2])
     ex->cache->withdrawn = false;
     if (ex->cache->sharing)
         proxy->peers.on_store(proxy->peers.owner, &(fc_peer_entry){.key = key_slice(key)}, &proxy->peers.position);
-    if (fc_cache_unchanged(proxy->cache, &ex->cache->item))
+    if (!fc_cache_unchanged(proxy->cache, &ex->cache->item))
+        return;
+    /* The shared copy is deleted asynchronously. A marker keeps other requests from loading it in the meantime. */
+    uint64_t until = now_ns(ex) + CACHED_PASS_NS;
+    fc_cache_new marker = {.key = key_slice(key), .flags = CACHED_PASS, .fresh_until = until, .keep_until = until};
+    if (!ex->cache->sharing || fc_cache_set(proxy->cache, &marker, false, now_ns(ex)) != 1)
         fc_cache_delete(proxy->cache, key_slice(key), now_ns(ex));
 }
 

@@ -131,6 +131,25 @@ def test_response_that_the_upstream_has_withdrawn_does_not_return_from_redis(a: 
     assert store(a, path) != body
 
 
+def test_withdrawn_response_is_not_loaded_before_redis_has_deleted_it(a: Gateway, server: RedisServer) -> None:
+    path, redis = new_path(), server.client()
+    body = store(a, path, 'X-Reply: ETag: "1"')
+    entries = {key: value for key in redis.keys("fastcore:cache:*") if (value := redis.get(key))}
+    store(a, path, "X-Unmodified: 1", "Cache-Control: no-cache", "X-Reply: Cache-Control: private")
+    for key, value in entries.items():
+        redis.set(key, value, ex=60)
+    assert a.request(get(path, "Cache-Control: only-if-cached")).status == 504
+    assert store(a, path) != body
+
+
+@pytest.mark.parametrize("control", ["no-cache", "max-age=0"])
+def test_304_that_ends_the_freshness_removes_the_copy_in_redis(a: Gateway, b: Gateway, control: str) -> None:
+    path = new_path()
+    body = store(a, path, 'X-Reply: ETag: "1"')
+    assert store(a, path, "X-Unmodified: 1", "Cache-Control: no-cache", f"X-Reply: Cache-Control: {control}") == body
+    assert store(b, path) != body
+
+
 def test_response_that_a_head_request_found_outdated_does_not_return_from_redis(a: Gateway, b: Gateway) -> None:
     path = new_path()
     body, stored = store(a, path, 'X-Reply: ETag: "1"'), operations(a, "stored")
