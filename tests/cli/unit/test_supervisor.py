@@ -129,8 +129,8 @@ def test_child_keeps_an_inherited_lock_after_the_parent_closes_it(tmp_path: Path
 
 
 def test_signal_mask_is_restored_after_the_supervisor_returns(tmp_path: Path) -> None:
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
+    before, threads = signal.pthread_sigmask(signal.SIG_BLOCK, []), set(threading.enumerate())
     test_signal_stops_children_in_reverse_order(tmp_path, signal.SIGTERM)
     assert signal.pthread_sigmask(signal.SIG_BLOCK, []) == before
-    assert threading.active_count() == 1
+    assert set(threading.enumerate()) <= threads
     assert subprocess.run(["true"], check=False).returncode == 0

@@ -252,6 +252,8 @@ def test_mirroring_works_over_http2(start_gateway: Callable[..., Gateway], prima
         eventually(lambda: mirror_counts(gateway) == (5, 5, 0, 0))
         assert [forwarded.body for forwarded in shadow.seen] == [b"x" * 50_000] * 5
         stream = client.send_request(request("/half", method="POST"), ends=False)
+        # A stream whose reset arrives together with its headers is never routed, so it has no mirror to drop.
+        eventually(lambda: mirror_counts(gateway)[0] == 6)
         client.send(RST_STREAM, 0, stream, struct.pack(">L", CANCEL))
         eventually(lambda: mirror_counts(gateway)[3] == 1)
     shadow.close()
