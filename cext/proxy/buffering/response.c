@@ -11,7 +11,8 @@ static bool exceeds_client_share(const fc_exchange *ex, const fc_http1_head *hea
     const fc_proxy *proxy = proxy_of(ex->req);
     return proxy->spool.responses.files && ex->buffers_response && !ex->background &&
            (head->framing != FC_BODY_LENGTH || head->content_length > proxy->spool.memory_bytes) &&
-           spool_overused_by(proxy, exchange_client(ex->req), exchange_is_unsafe(ex->req));
+           spool_overused_by(proxy, exchange_client(ex->req),
+                             head->framing == FC_BODY_LENGTH ? head->content_length : 0, exchange_is_unsafe(ex->req));
 }
 
 bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head)

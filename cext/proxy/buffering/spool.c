@@ -17,11 +17,14 @@
 #define READERS 2
 /* Holes end on a multiple of this size, because file systems free only whole blocks. */
 #define HOLE_ALIGNMENT 65536u
-/* A client's new responses are rejected once its unread ones have this many files, and hold this multiple of what
- * remains for responses. The remainder lets the responses that have already begun finish. */
-#define OVERUSE_FILES 16u
-#define OVERUSE_RATIO 4u
-#define OVERUSE_WRITE_RATIO 19
+/* A client's unread responses must leave a reserve of storage, in which responses that have already begun can finish.
+ * From FEW_FILES on, it is RESERVED_RESPONSES times the size of the next one, but no more than the client holds. From
+ * MANY_FILES on, it is also at least what the client holds, divided by a ratio. */
+#define FEW_FILES 4u
+#define MANY_FILES 16u
+#define RESERVED_RESPONSES 8u
+#define RESERVE_RATIO 4u
+#define RESERVE_WRITE_RATIO 19u
 
 typedef struct spool spool;
 
@@ -386,15 +389,21 @@ void spool_set_client(spool_reader *reader, fc_addr client)
         s->account = &s->proxy->spool.uploads[index];
 }
 
-bool spool_overused_by(const fc_proxy *proxy, fc_addr client, bool is_write)
+bool spool_overused_by(const fc_proxy *proxy, fc_addr client, uint64_t length, bool is_write)
 {
     const fc_spool_storage *storage = &proxy->spool;
     const fc_spool_account *held = &storage->downloads[client_index(proxy, client)];
+    if (held->files < FEW_FILES)
+        return false;
     uint64_t free_bytes = smaller(storage->total_disk_bytes - storage->stats.disk_bytes, storage->file_system_free);
-    unsigned ratio = is_write ? OVERUSE_WRITE_RATIO : OVERUSE_RATIO;
-    return held->files >= OVERUSE_FILES &&
-           (held->disk_bytes / ratio > allowance(free_bytes, storage->responses.disk_bytes) ||
-            held->files / ratio > files_available(storage, &storage->responses));
+    uint64_t available = allowance(free_bytes, storage->responses.disk_bytes);
+    uint64_t expected = length ? length : held->disk_bytes / held->files;
+    uint64_t reserve = smaller(expected, held->disk_bytes / RESERVED_RESPONSES) * RESERVED_RESPONSES;
+    if ((is_write ? reserve / 2 : reserve) > available)
+        return true;
+    unsigned ratio = is_write ? RESERVE_WRITE_RATIO : RESERVE_RATIO;
+    return held->files >= MANY_FILES && (held->disk_bytes / ratio > available ||
+                                         held->files / ratio > files_available(storage, &storage->responses));
 }
 
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner)

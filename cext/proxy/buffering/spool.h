@@ -28,9 +28,9 @@ typedef struct spool_reader spool_reader;
 spool_reader *spool_open(fc_proxy *proxy, spool_kind kind, void (*wake)(void *owner), void *owner);
 /* Charge a body to its client's account. REQUIRES: the spool is empty. */
 void spool_set_client(spool_reader *reader, fc_addr client);
-/* Return whether the client's unread responses hold most of the storage that is available to responses. The threshold
- * is higher with `is_write`, so that unread downloads alone do not reach it. */
-bool spool_overused_by(const fc_proxy *proxy, fc_addr client, bool is_write);
+/* Return whether the client's unread responses leave too little storage for another one of `length` bytes (0 if
+ * unknown). The threshold is higher with `is_write`, so that unread downloads alone do not reach it. */
+bool spool_overused_by(const fc_proxy *proxy, fc_addr client, uint64_t length, bool is_write);
 /* Return a second reader of a request body. Call this at most once for a spool. */
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner);
 /* Release *reader and set it to NULL. The spool is freed after its last reader. */

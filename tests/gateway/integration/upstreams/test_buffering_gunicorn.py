@@ -143,11 +143,25 @@ def test_one_client_cannot_use_up_the_spool(
             assert post(gateway, bytes(200_000)) == accepted(bytes(200_000))
 
 
-def leave_responses_unread(gateway: Gateway, client: Client, method: str, count: int) -> None:
+def leave_responses_unread(gateway: Gateway, client: Client, method: str, count: int, path: str = f"/{MB}") -> None:
     for _ in range(count):
-        client.send_request(request(f"/{MB}", method=method))
+        client.send_request(request(path, method=method))
         client.until(lambda frame: frame.type == HEADERS)
         eventually(lambda: gateway.get("/upstreams")[1][0]["targets"][0]["in_use"] == 0, "the upstream to be released")
+
+
+@pytest.mark.parametrize("method", ["GET", "DELETE"])
+@pytest.mark.parametrize("query", ["", "?sized"])
+def test_few_large_unread_responses_do_not_block_the_workers(
+    start_gateway: Callable[..., Gateway], site: str, method: str, query: str
+) -> None:
+    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 24MB}}")
+    with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
+        leave_responses_unread(gateway, greedy, method, 10, f"/{2 * MB}{query}")
+        assert gateway.request(get(f"/{2 * MB}")).status == 200
+        with gateway.connect(source="127.0.0.2") as wire:
+            wire.send(get("/131072?sized"))
+            assert wire.read_response().status == 200
 
 
 def test_unread_responses_to_writes_do_not_block_the_workers(start_gateway: Callable[..., Gateway], site: str) -> None:
