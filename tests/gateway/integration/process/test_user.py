@@ -194,6 +194,7 @@ def test_unprivileged_workers_obtain_a_certificate(home: Path) -> None:
         ("", "buffering: {directory: HOME}", "can create files"),
         ("", "audit_log: HOME/log", "must be able to write"),
         ("", "auth: {revocations: HOME/revoked}", "must be able to write"),
+        ("", "auth: {providers: {p: {basic: {file: HOME/private/secret}}}}", "workers must be able to read"),
         ("", "reload: {directory: HOME/history}", "reload.directory"),
         ("", "tls: {listen: ':1', acme: {domains: a.test, agree_to_terms: true, storage: HOME/a}}", "cannot write to"),
     ],
@@ -238,9 +239,8 @@ def test_large_upload_is_buffered_although_tmpdir_belongs_to_root(
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("directory", ["own", "private"])
-def test_user_removed_from_htpasswd_file_loses_access(home: Path, directory: str) -> None:
-    file, request = home / directory / "users", get("/", "Authorization: Basic YTpi")
+def test_user_removed_from_htpasswd_file_loses_access(home: Path) -> None:
+    file, request = home / "users", get("/", "Authorization: Basic YTpi")
     subprocess.run(["htpasswd", "-cb", file, "a", "b"], check=True)
     auth = f"auth: {{providers: {{p: {{basic: {{file: {file}}}}}}}}}"
     with running(home, f"user: nobody\n{auth}\nroutes: [{{path: /, respond: ok, auth: p}}]") as gateway:

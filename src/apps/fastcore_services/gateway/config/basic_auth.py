@@ -1,5 +1,6 @@
 """Settings for HTTP Basic authentication, and the parser for htpasswd files."""
 
+import pathlib
 import re
 from collections.abc import Iterator
 from typing import Annotated
@@ -66,6 +67,11 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
 
 def _read_htpasswd(file: str) -> Iterator[tuple[str, str, str]]:
     """Yield (location, user, hash) for each line of the form `user:hash` or `user:hash:comment`."""
+    try:
+        # A copy from a root master would be refreshed only by a reload, which any unrelated error can prevent.
+        pathlib.Path(file).open("rb").close()
+    except PermissionError as error:
+        raise ValueError(f"{describe_error(error)}; the workers must be able to read this file") from None
     # An empty file is valid. Otherwise removing the last user would fail the reload, and that user would keep access.
     for number, line in enumerate(read(file, allow_empty=True).decode("utf-8-sig", "surrogateescape").split("\n"), 1):
         if line.strip() and not line.lstrip().startswith("#"):

@@ -5,7 +5,7 @@ This bypasses validation and the history, so that no error in any file can prese
 
 import logging
 
-from fastcore_services.common.config.referenced_files import file_version, root_only_files, syncing_reads
+from fastcore_services.common.config.referenced_files import file_version, syncing_reads
 from fastcore_services.gateway.config.basic_auth import load_users
 from fastcore_services.gateway.config.model import Gateway
 
@@ -13,11 +13,11 @@ log = logging.getLogger("fastcore.gateway")
 
 
 def find_changed_files(settings: Gateway) -> dict[str, str]:
-    """Return the htpasswd files that must be read again, by provider name. The master watches root-only files."""
+    """Return the htpasswd files that must be read again, by provider name."""
     return {
         name: basic.file
         for name, provider in settings.auth.providers.items()
-        if settings.reload.watch and (basic := provider.basic) and basic.file and basic.file not in root_only_files
+        if settings.reload.watch and (basic := provider.basic) and basic.file
         if file_version(basic.file) != basic._version
     }
 
