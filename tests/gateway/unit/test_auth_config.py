@@ -248,3 +248,12 @@ def test_allow_http_permits_plain_issuer_urls() -> None:
     assert provider("jwt: {issuer: 'http://keycloak:8080', audience: a, discovery: true, allow_http: true}") == []
     text = "introspection: {url: 'http://keycloak/i', client_id: a, client_secret_env: S, allow_http: true}"
     assert provider(text, S="secret") == []
+
+
+@pytest.mark.parametrize("more", ["", "required_claims: {}", "required_claims: {token_type: Bearer}"])
+def test_introspection_without_required_claims_warns_about_refresh_tokens(more: str) -> None:
+    settings = f"{{url: 'https://as.test/', client_id: g, client_secret_env: KEY, {more}}}"
+    text = f"auth:\n  providers:\n    p:\n      introspection: {settings}"
+    loaded = load_settings("gateway.yaml", text=text, environ={"KEY": "secret"})
+    assert not loaded.problems
+    assert any("refresh tokens" in warning for warning in loaded.warnings) == (not more)

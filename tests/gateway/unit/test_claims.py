@@ -165,3 +165,10 @@ def test_api_key_is_looked_up_by_sha256() -> None:
         with pytest.raises(CredentialError) as refused:
             verifier.verify(invalid, NOW)
         assert refused.value.reason == "unknown"
+
+
+@pytest.mark.parametrize("method", ["jkt", "x5t#S256"])
+def test_bound_token_is_not_accepted_as_a_bearer_token(method: str) -> None:
+    bound = token(cnf={method: "thumbprint"})
+    assert reason(bound, jwt_verifier()) == "claim"
+    assert reason(bound, jwt_verifier(allow_bound_tokens=True)) == "ok"

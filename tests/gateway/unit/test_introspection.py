@@ -110,3 +110,9 @@ def test_required_claims_reject_a_refresh_token_without_a_type() -> None:
     required = {"token_type": "Bearer"}
     assert reason(GOOD, required_claims=required) == "claim"
     assert reason(GOOD | required, required_claims=required) == "ok"
+
+
+@pytest.mark.parametrize("binding", [{"cnf": {"x5t#S256": "thumbprint"}}, {"token_type": "DPoP"}])
+def test_bound_token_is_not_accepted_as_a_bearer_token(binding: dict[str, Any]) -> None:
+    assert reason(GOOD | binding) == "claim"
+    assert reason(GOOD | binding, allow_bound_tokens=True) == "ok"

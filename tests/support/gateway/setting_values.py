@@ -234,6 +234,7 @@ changes(
     audience=["b"],
     type="at+jwt",
     required_claims={"team": "a"},
+    allow_bound_tokens=True,
     subject="mail",
     scopes="scp",
 )
@@ -267,6 +268,7 @@ changes(
     url="https://$closed/other",
     client_id="b",
     required_claims={"token_type": "Bearer"},
+    allow_bound_tokens=True,
     allow_http=Also(True, url="http://$closed/"),
     cookie="token",
     query="token",

@@ -7,7 +7,13 @@ import gevent.lock
 
 from fastcore_services.common.jwt.issuer_http import PostForm, form_poster
 from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date
-from fastcore_services.gateway.auth.verifiers import Identity, audience_matches, check_required_claims, parse_scopes
+from fastcore_services.gateway.auth.verifiers import (
+    Identity,
+    audience_matches,
+    check_required_claims,
+    parse_scopes,
+    reject_bound_token,
+)
 from fastcore_services.gateway.config.auth import Introspection
 
 
@@ -54,6 +60,8 @@ class Introspector:
             raise CredentialError("expired")
         if not_before is not None and not_before > now:
             raise CredentialError("early")
+        if not settings.allow_bound_tokens:
+            reject_bound_token(document)
         check_required_claims(document, settings.required_claims)
         subject, jti = document.get(settings.subject), document.get("jti")
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):

@@ -15,6 +15,7 @@ from fastcore_services.gateway.auth.verifiers import (
     audience_matches,
     check_required_claims,
     parse_scopes,
+    reject_bound_token,
 )
 from fastcore_services.gateway.config.auth import Jwt
 
@@ -78,6 +79,8 @@ class JwtVerifier:
         not_before, issued = numeric_date(claims, "nbf"), numeric_date(claims, "iat")
         if max(not_before or 0.0, issued or 0.0) > now + self._leeway:
             raise CredentialError("early")
+        if not settings.allow_bound_tokens:
+            reject_bound_token(claims)
         check_required_claims(claims, settings.required_claims)
         subject, jti = claims.get(settings.subject), claims.get("jti")
         if isinstance(subject, int) and not isinstance(subject, bool):

@@ -115,6 +115,12 @@ def audience_matches(audience: Any, accepted: tuple[str, ...]) -> bool:
     return all(isinstance(name, str) for name in audiences) and any(name in accepted for name in audiences)
 
 
+def reject_bound_token(claims: Mapping[str, Any]) -> None:
+    """Raise CredentialError if the token is valid only with a proof of possession (RFC 7800, 8705 and 9449)."""
+    if claims.get("cnf") or str(claims.get("token_type")).lower() == "dpop":
+        raise CredentialError("claim", "cnf")
+
+
 def check_required_claims(claims: Mapping[str, Any], required: Mapping[str, tuple[str | int | bool, ...]]) -> None:
     """Raise CredentialError unless each claim in `required` has one of its accepted values."""
     for name, accepted in required.items():

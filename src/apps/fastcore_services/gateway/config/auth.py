@@ -45,16 +45,20 @@ Claim = Annotated[str, Field(min_length=1, max_length=256)]
 RequiredClaims = dict[Claim, Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted_values)]]
 
 
-class TokenSources(Section):
+class BearerTokens(Section):
     cookie: FieldToken | None = None
     """A cookie that may carry the token instead of the Authorization header. Browsers also attach cookies to requests
     that other sites trigger, so set it with `SameSite`.
     """
     query: Parameter | None = None
     """A query parameter that may carry the token instead of the Authorization header, such as access_token."""
+    allow_bound_tokens: bool = False
+    """Accept DPoP-bound and certificate-bound tokens as bearer tokens. The gateway does not check their proof of
+    possession, so the upstream must.
+    """
 
 
-class Jwt(TokenSources, KeySources):
+class Jwt(BearerTokens, KeySources):
     issuer: Annotated[tuple[str, ...], Listed]
     """Accepted values of the `iss` claim, compared exactly. Set it to `[]` explicitly to accept any issuer or none."""
     discovery: bool = False
@@ -75,7 +79,7 @@ class Jwt(TokenSources, KeySources):
         return self.discovery or self.jwks_url is not None
 
 
-class Introspection(TokenSources):
+class Introspection(BearerTokens):
     renamed_keys = {"authorities": "ca_file", "remember": "cache_ttl"}
 
     url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl]

@@ -1,7 +1,7 @@
 """Loads the gateway's settings and runs all validation checks."""
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
 from pydantic import ValidationError
@@ -102,15 +102,19 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         yield from check_imports(hooks, settings.hooks.directory)
     yield from validation.check_names(routes)
     yield from _limit_findings(loaded, routes)
-    yield from _auth_findings(providers, set(raw_providers), routes, environ)
+    yield from _auth_findings(providers, set(raw_providers), routes, environ, warn)
     yield from check_table(routes, settings, warn)
 
 
 def _auth_findings(
-    valid: Mapping[str, Provider], defined: set[str], routes: Mapping[int, Route], environ: Mapping[str, str]
+    valid: Mapping[str, Provider],
+    defined: set[str],
+    routes: Mapping[int, Route],
+    environ: Mapping[str, str],
+    warn: Callable[[Path, str], None],
 ) -> Iterator[Finding]:
     for name, provider in valid.items():
-        yield from provider_keys.check_provider(name, provider, environ)
+        yield from provider_keys.check_provider(name, provider, environ, warn)
     yield from provider_keys.check_claim_headers(valid)
     for index, route in routes.items():
         if route.auth is not None:

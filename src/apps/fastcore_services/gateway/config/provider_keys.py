@@ -1,6 +1,6 @@
 """Validation of auth providers that involves several keys or a referenced file."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.referenced_files import describe_error, find_problem
@@ -12,7 +12,9 @@ from fastcore_services.gateway.config.forward_auth import ForwardAuth
 from fastcore_services.gateway.config.model import Gateway
 
 
-def check_provider(name: str, provider: Provider, environ: Mapping[str, str]) -> Iterator[Finding]:
+def check_provider(
+    name: str, provider: Provider, environ: Mapping[str, str], warn: Callable[[Path, str], None]
+) -> Iterator[Finding]:
     """Load a provider's key material, and yield the errors in its settings."""
     at: Path = ("auth", "providers", name)
     if sum(getattr(provider, kind) is not None for kind in KINDS) != 1:
@@ -25,6 +27,12 @@ def check_provider(name: str, provider: Provider, environ: Mapping[str, str]) ->
             yield (*at, unused), f"{unused} has no effect with forward_auth, which keeps credentials and caches nothing"
     if provider.introspection is not None:
         yield from _check_introspection((*at, "introspection"), provider.introspection, environ)
+        if "required_claims" not in provider.introspection.model_fields_set:
+            warn(
+                (*at, "introspection"),
+                "refresh tokens are accepted unless the server marks them; set `required_claims: {token_type: Bearer}`,"
+                " or `required_claims: {}` if the server marks them or reports them as inactive",
+            )
     if provider.jwt is not None:
         yield from check_sources((*at, "jwt"), provider.jwt, environ)
         if provider.jwt.discovery:
