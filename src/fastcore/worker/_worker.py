@@ -15,6 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
+from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
@@ -174,6 +175,16 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         FastcoreWorker.metrics.claim()
         stackchunks.install()
         super().init_process()
+
+    def patch(self) -> None:
+        # gevent searches every installed package for plugins 25 times while it patches the standard library. With 170
+        # packages, that delays each worker's start by 0.4 s, so all searches use the result of one scan.
+        original = metadata.entry_points
+        metadata.entry_points = original().select
+        try:
+            super().patch()
+        finally:
+            metadata.entry_points = original
 
     def init_signals(self) -> None:
         super().init_signals()

@@ -268,3 +268,17 @@ def test_metrics_slot_is_released_when_worker_dies() -> None:
             server.wait_for("Booting worker", iteration)
         with Client(server.address) as client:
             assert client.get("/metrics").startswith(b"HTTP/1.1 200")
+
+
+def test_worker_scans_for_gevent_plugins_once_and_runs_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (package := tmp_path / "plugin-1.dist-info").mkdir()
+    (package / "entry_points.txt").write_text("[gevent.plugins.monkey.did_patch_all]\nreport = plugin:report\n")
+    (tmp_path / "plugin.py").write_text(
+        "import sys\nfiles = []\n"
+        "def post_fork(server, worker):\n"
+        "    sys.addaudithook(lambda event, args: event == 'open' and files.append(str(args[0])))\n"
+        f"def report(event): print('scans:', files.count('{package}/entry_points.txt'), flush=True)\n"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    with Gunicorn(APP, "-c", "python:plugin") as server:
+        assert server.wait_for(r"scans: (\d+)")[0][1] == "1"

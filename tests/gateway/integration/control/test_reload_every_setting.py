@@ -12,7 +12,6 @@ import signal
 import socket
 import ssl
 import string
-import sys
 import typing
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -52,11 +51,6 @@ SHORT = {
     "file": ("routes.0.rewrite.path", "rate_limit_keys", "control"),
     "hup": ("tls.listen", "auth.memory", "server_name"),
 }
-#: gevent searches all installed packages for plugins 25 times in each new worker, which would triple this test's time.
-LAUNCHER = (
-    "import runpy, gevent.events as events; events.notify_and_call_entry_points = events.notify; "
-    "runpy.run_module('fastcore_services.cli.main', run_name='__main__')"
-)
 
 Settings = dict[str, Any]
 
@@ -121,9 +115,6 @@ class Instance(ServiceProcess):
         self.settings = BASE
         (file := directory / "gateway.yaml").write_text(self.text(BASE))
         super().__init__("gateway", file, self.port("$control"), ENVIRONMENT)
-
-    def command_line(self) -> list[str]:
-        return [sys.executable, "-c", LAUNCHER, "gateway", "-c", str(self.file)]
 
     def text(self, settings: Settings) -> str:
         reload = {"watch": self.method != "hup", **settings.get("reload", {})}
