@@ -18,7 +18,7 @@
 /* Holes end on a multiple of this size, because file systems free only whole blocks. */
 #define HOLE_ALIGNMENT 65536u
 /* A client's unread responses must leave a reserve of storage, in which responses that have already begun can finish.
- * From FEW_FILES on, it is RESERVED_RESPONSES times the size of the next one, but no more than the client holds. From
+ * From FEW_FILES on, it is RESERVED_RESPONSES times the next one's length, but no more than the client holds. From
  * MANY_FILES on, it is also at least what the client holds, divided by a ratio. */
 #define FEW_FILES 4u
 #define MANY_FILES 16u
@@ -397,8 +397,7 @@ bool spool_overused_by(const fc_proxy *proxy, fc_addr client, uint64_t length, b
         return false;
     uint64_t free_bytes = smaller(storage->total_disk_bytes - storage->stats.disk_bytes, storage->file_system_free);
     uint64_t available = allowance(free_bytes, storage->responses.disk_bytes);
-    uint64_t expected = length ? length : held->disk_bytes / held->files;
-    uint64_t reserve = smaller(expected, held->disk_bytes / RESERVED_RESPONSES) * RESERVED_RESPONSES;
+    uint64_t reserve = smaller(length, held->disk_bytes / RESERVED_RESPONSES) * RESERVED_RESPONSES;
     if ((is_write ? reserve / 2 : reserve) > available)
         return true;
     unsigned ratio = is_write ? RESERVE_WRITE_RATIO : RESERVE_RATIO;

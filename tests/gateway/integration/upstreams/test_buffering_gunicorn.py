@@ -151,17 +151,16 @@ def leave_responses_unread(gateway: Gateway, client: Client, method: str, count:
 
 
 @pytest.mark.parametrize("method", ["GET", "DELETE"])
-@pytest.mark.parametrize("query", ["", "?sized"])
 def test_few_large_unread_responses_do_not_block_the_workers(
-    start_gateway: Callable[..., Gateway], site: str, method: str, query: str
+    start_gateway: Callable[..., Gateway], site: str, method: str
 ) -> None:
     gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 24MB}}")
     with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
-        leave_responses_unread(gateway, greedy, method, 10, f"/{2 * MB}{query}")
+        leave_responses_unread(gateway, greedy, method, 10, f"/{2 * MB}?sized")
         assert gateway.request(get(f"/{2 * MB}")).status == 200
         with gateway.connect(source="127.0.0.2") as wire:
-            wire.send(get("/131072?sized"))
-            assert wire.read_response().status == 200
+            wire.send(get("/131072?sized") + get("/131072"))
+            assert [wire.read_response().status for _ in range(2)] == [200, 200]
 
 
 def test_unread_responses_to_writes_do_not_block_the_workers(start_gateway: Callable[..., Gateway], site: str) -> None:
