@@ -1,5 +1,6 @@
 """Control plane endpoints that show, replace, compare and roll back the configuration."""
 
+import re
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeVar
@@ -170,7 +171,7 @@ def _expected_number(req: falcon.Request) -> int | None:
     tags = req.if_match
     if not tags or tags == ["*"]:
         return None
-    if len(tags) != 1 or not tags[0].isdigit():
+    if len(tags) != 1 or not re.fullmatch("[0-9]{1,20}", tags[0]):
         raise falcon.HTTPPreconditionFailed(description="If-Match must be an ETag from GET /config")
     return int(tags[0])
 
