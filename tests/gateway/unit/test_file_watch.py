@@ -1,5 +1,6 @@
 """Detection of files that are still being written."""
 
+import contextlib
 import os
 from pathlib import Path
 from unittest import mock
@@ -20,3 +21,10 @@ def test_wait_after_a_refused_lease_is_bounded(tmp_path: Path, error: type[OSErr
     with mock.patch.object(file_watch, "fcntl") as fcntl, mock.patch.object(file_watch, "time") as time:
         fcntl.fcntl.side_effect, time.time.return_value = error, age
         assert file_watch.WriterCheck().must_wait([str(file)]) is expected
+
+
+def test_checking_a_directory_leaks_no_descriptor(tmp_path: Path) -> None:
+    file_watch.WriterCheck().must_wait([str(tmp_path)])
+    for descriptor in Path("/proc/self/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            assert not descriptor.samefile(tmp_path)

@@ -207,3 +207,40 @@ def test_invalid_line_in_an_edit_locks_out_exactly_its_user(tmp_path: Path, line
     settings = load_settings(text=f"auth: {{providers: {{p: {{basic: {{file: {file}}}}}}}}}").settings
     file.write_text(f"{line}\n{htpasswd('ann')}\n{htpasswd('bob')}\n", encoding="latin-1")
     assert refresh_users(settings).auth.providers["p"].basic._hashes.keys() == expected
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("obstacle", ["writer", "fifo"])
+def test_edit_applies_while_another_file_cannot_be_read(
+    start_gateway: Callable[..., Gateway], tmp_path: Path, obstacle: str
+) -> None:
+    blocked, edited = tmp_path / "blocked", tmp_path / "edited"
+    for file in blocked, edited:
+        file.write_text(htpasswd("ann"))
+    gateway = start_gateway(
+        f"auth: {{providers: {{a: {{basic: {{file: {blocked}}}}}, b: {{basic: {{file: {edited}}}}}}}}}\n"
+        "routes: [{path: /blocked, respond: ok, auth: a}, {path: /edited, respond: ok, auth: b}]"
+    )
+    with blocked.open("w"):
+        gateway.wait_log("open for writing")
+        if obstacle == "fifo":
+            os.mkfifo(fifo := tmp_path / "fifo")
+            fifo.replace(blocked)
+            gateway.wait_log("must be a regular file")
+        edited.write_text("")
+        eventually(lambda: gateway.request(get("/edited", basic("ann"))).status == 401)
+        assert gateway.request(get("/blocked", basic("ann"))).status == (200 if obstacle == "writer" else 401)
+
+
+def test_edit_that_preserves_size_and_modification_time_applies(tmp_path: Path) -> None:
+    (file := tmp_path / "users").write_text(htpasswd("ann"))
+    before = file.stat()
+    settings = load_settings(text=f"auth: {{providers: {{p: {{basic: {{file: {file}}}}}}}}}").settings
+    file.write_text(htpasswd("bob"))
+
+    def restore_times() -> bool:
+        os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+        return file.stat().st_ctime_ns != before.st_ctime_ns
+
+    eventually(restore_times, "the file system's clock has advanced")
+    assert refresh_users(settings).auth.providers["p"].basic._hashes.keys() == {"bob"}

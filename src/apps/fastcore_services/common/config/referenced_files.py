@@ -98,11 +98,14 @@ def describe_error(error: OSError | ValueError) -> str:
     return f"{error.filename}: {error.strerror}" if isinstance(error, OSError) and error.strerror else str(error)
 
 
-def file_version(file: str) -> str:
-    """Return a string that changes when `file` is modified or replaced, or "" if the file is inaccessible."""
+def file_version(file: str, *, ctime: bool = False) -> str:
+    """Return a string that changes when `file` is modified or replaced, or "" if the file is inaccessible.
+
+    With `ctime`, it also changes with the file's permissions, and after an edit that preserves the modification time.
+    """
     try:
         # stat() follows symbolic links, so pointing a link at another file also counts as a change.
         stat = os.stat(file)  # noqa: PTH116
     except OSError:
         return ""
-    return f"{stat.st_dev} {stat.st_ino} {stat.st_mtime_ns} {stat.st_size}"
+    return f"{stat.st_dev} {stat.st_ino} {stat.st_ctime_ns if ctime else stat.st_mtime_ns} {stat.st_size}"

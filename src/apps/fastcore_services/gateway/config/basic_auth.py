@@ -2,6 +2,7 @@
 
 import pathlib
 import re
+import stat
 from collections.abc import Iterator
 from typing import Annotated
 
@@ -46,7 +47,7 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
     ]
     try:
         if settings.file is not None:
-            settings._version = file_version(settings.file)
+            settings._version = file_version(settings.file, ctime=True)
             entries += [(("file",), *entry) for entry in _read_htpasswd(settings.file)]
     except (OSError, ValueError) as error:
         settings._version = None
@@ -67,9 +68,12 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
 
 def _read_htpasswd(file: str) -> Iterator[tuple[str, str, str]]:
     """Yield (location, user, hash) for each line of the form `user:hash` or `user:hash:comment`."""
+    path = pathlib.Path(file)
     try:
+        if not stat.S_ISREG(path.stat().st_mode):  # Opening a FIFO would block all later reloads.
+            raise ValueError(f"{file} must be a regular file")
         # A copy from a root master would be refreshed only by a reload, which any unrelated error can prevent.
-        pathlib.Path(file).open("rb").close()
+        path.open("rb").close()
     except PermissionError as error:
         raise ValueError(f"{describe_error(error)}; the workers must be able to read this file") from None
     # An empty file is valid. Otherwise removing the last user would fail the reload, and that user would keep access.

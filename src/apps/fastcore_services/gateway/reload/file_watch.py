@@ -21,14 +21,18 @@ class WriterCheck:
     """Finds files that are still being written, and logs each wait once."""
 
     def __init__(self) -> None:
-        self._awaited: str | None = None
+        self._awaited: set[str] = set()
 
     def must_wait(self, files: Iterable[str]) -> bool:
         """Return whether any of the files is being written."""
-        previous, self._awaited = self._awaited, next(filter(_has_writer, files), None)
-        if self._awaited not in (None, previous):
-            log.info("%s may be open for writing; reloading when it is complete", self._awaited)
-        return self._awaited is not None
+        return bool(self.find_incomplete(files))
+
+    def find_incomplete(self, files: Iterable[str]) -> set[str]:
+        """Return the files that are being written."""
+        previous, self._awaited = self._awaited, set(filter(_has_writer, files))
+        for file in self._awaited - previous:
+            log.info("%s may be open for writing; reloading when it is complete", file)
+        return self._awaited
 
 
 class MasterWatch:
@@ -76,7 +80,7 @@ def _has_writer(file: str) -> bool:
     """Return whether the file is open for writing, in which case the kernel refuses a read lease (fcntl(2))."""
     age = math.inf
     try:
-        with os.fdopen(os.open(file, os.O_RDONLY | os.O_NONBLOCK), "rb") as stream:
+        with open(file, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as stream:
             age = abs(time.time() - os.fstat(stream.fileno()).st_mtime)
             # A writer that arrives during the lease causes a signal. Unlike the default, SIGIO, this one is ignored.
             fcntl.fcntl(stream, fcntl.F_SETSIG, signal.SIGURG)

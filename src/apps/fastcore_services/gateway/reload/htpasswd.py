@@ -18,18 +18,20 @@ def find_changed_files(settings: Gateway) -> dict[str, str]:
         name: basic.file
         for name, provider in settings.auth.providers.items()
         if settings.reload.watch and (basic := provider.basic) and basic.file
-        if file_version(basic.file) != basic._version
+        if file_version(basic.file, ctime=True) != basic._version
     }
 
 
 @syncing_reads()
-def refresh_users(settings: Gateway) -> Gateway:
+def refresh_users(settings: Gateway, files: set[str] | None = None) -> Gateway:
     """Return a copy of `settings` with the current users, or `settings` itself if no file has changed.
 
-    An invalid line is skipped, and an unreadable file has no users.
+    An invalid line is skipped, and an unreadable file has no users. If `files` is given, only those are read.
     """
     changed = {}
     for name, file in find_changed_files(settings).items():
+        if files is not None and file not in files:
+            continue
         provider = settings.auth.providers[name]
         assert provider.basic is not None
         basic = provider.basic.model_copy()

@@ -360,11 +360,12 @@ class Reloader:
         while True:
             gevent.sleep(HTPASSWD_POLL_SECONDS)
             with self._applying:
-                files = find_changed_files(self._plane.settings).values()
-                if writers.must_wait(files) or not files:
+                files = set(find_changed_files(self._plane.settings).values())
+                files -= writers.find_incomplete(files)
+                if not files:
                     continue
                 try:
-                    if (settings := in_thread(refresh_users, self._plane.settings)) is not self._plane.settings:
+                    if (settings := in_thread(refresh_users, self._plane.settings, files)) is not self._plane.settings:
                         self._plane.reconfigure(settings, TimeSlicer(TIME_SLICE_SECONDS))
                 except (OSError, ValueError, RegionError) as error:
                     log.error("cannot apply the changes in %s: %s; retrying", ", ".join(files), error)
