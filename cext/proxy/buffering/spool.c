@@ -17,9 +17,12 @@
 #define READERS 2
 /* Holes end on a multiple of this size, because file systems free only whole blocks. */
 #define HOLE_ALIGNMENT 65536u
-/* A client's unread responses must leave a reserve of storage, in which responses that have already begun can finish.
- * From FEW_FILES on, it is RESERVED_RESPONSES times the next one's length, but no more than the client holds. From
- * MANY_FILES on, it is also at least what the client holds, divided by a ratio. */
+/* Thresholds for spool_overused_by, which keeps storage free so that responses that have already begun can finish.
+ * A client's next response is rejected in either of these cases:
+ *  - The client holds at least FEW_FILES files and more disk space than is still available, and RESERVED_RESPONSES
+ *    responses of the new length would not fit. A response of unknown length passes this check.
+ *  - The client holds at least MANY_FILES files, and over RESERVE_RATIO times the available disk space or descriptors.
+ * For a response to a write, the first check doubles the available space, and the second uses RESERVE_WRITE_RATIO. */
 #define FEW_FILES 4u
 #define MANY_FILES 16u
 #define RESERVED_RESPONSES 8u
