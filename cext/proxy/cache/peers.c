@@ -133,6 +133,13 @@ static void report(fc_exchange *ex, const uint64_t key[2], fc_cache_item *item, 
     free(copy);
 }
 
+void cached_withdraw_shared(fc_proxy *proxy, const uint64_t key[2])
+{
+    /* The deletion is sent at once, but can be lost. The purge record survives outages and worker crashes. */
+    cached_share_purge(proxy, &(fc_purge_record){FC_PURGE_RECORD_HARD, {{UINT64_MAX, key[0], key[1]}}});
+    proxy->peers.on_store(proxy->peers.owner, &(fc_peer_entry){.key = key_slice(key)}, &proxy->peers.position);
+}
+
 void cached_share_entry(fc_exchange *ex)
 {
     const cached_context *use = ex->cache;
@@ -140,9 +147,15 @@ void cached_share_entry(fc_exchange *ex)
     fc_proxy *proxy = proxy_of(ex->req);
     uint64_t now = exchange_loop(ex)->now_ns;
     fc_cache_item item;
+    if (fc_cache_find(proxy->cache, key_slice(use->key), now, &item) != FC_CACHE_FRESH ||
+        item.value_len > proxy->peers.body_max) {
+        /* This entry cannot be shared, so it will not overwrite the shared copy of the one that it replaced. */
+        if (use->found && use->item.state == FC_CACHE_FRESH && use->item.value_len <= proxy->peers.body_max)
+            cached_withdraw_shared(proxy, use->key);
+        return;
+    }
     /* Another worker may have replaced the entry with one to which this request's position and tags do not apply. */
-    if (fc_cache_find(proxy->cache, key_slice(use->key), now, &item) != FC_CACHE_FRESH || item.stored != now ||
-        item.flags != CACHED_RESPONSE || item.value_len > proxy->peers.body_max)
+    if (item.stored != now || item.flags != CACHED_RESPONSE)
         return;
     fc_peer_entry entry = {
         .tags = s->tags, .tags_len = s->tags_len, .ttl_ns = item.fresh_until - now, .keep_ns = item.keep_until - now};

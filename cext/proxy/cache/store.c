@@ -350,9 +350,6 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     exchange_cache_commit(ex);
     fc_cache_item item;
     fc_cache_state state = fc_cache_find(proxy_of(ex->req)->cache, key_slice(use->key), now, &item);
-    /* Only fresh entries are shared, so a stale update has not overwritten the shared copy. */
-    if (use->sharing && use->item.state == FC_CACHE_FRESH && state != FC_CACHE_FRESH)
-        cached_delete_entry(ex, use->key);
     /* Use the entry only if it is the one just stored. Another worker may have replaced it with a body that does not
      * match our head. */
     use->renewed = state != FC_CACHE_MISS && item.flags == CACHED_RESPONSE && item.stored == now;

@@ -150,6 +150,27 @@ def test_304_that_ends_the_freshness_removes_the_copy_in_redis(a: Gateway, b: Ga
     assert store(b, path) != body
 
 
+@pytest.mark.parametrize("control", ["private", "max-age=0"])
+def test_response_withdrawn_during_an_outage_does_not_return_from_redis(
+    a: Gateway, b: Gateway, relay: Relay, control: str
+) -> None:
+    path = new_path()
+    body = store(b, path, 'X-Reply: ETag: "1"')
+    disconnect(relay, b)
+    fetch(b, path, "X-Unmodified: 1", "Cache-Control: no-cache", f"X-Reply: Cache-Control: {control}")
+    relay.restore()
+    settle(a, b)
+    assert store(a, path) != body
+
+
+@pytest.mark.parametrize("reason", ["X-Reply: Cache-Control: max-age=0", "X-Size: 2200000"], ids=["stale", "large"])
+def test_replacement_that_cannot_be_shared_removes_the_copy_in_redis(a: Gateway, b: Gateway, reason: str) -> None:
+    path = new_path()
+    body = store(a, path, 'X-Reply: ETag: "1"')
+    store(a, path, "Cache-Control: no-cache", 'X-Reply: ETag: "2"', reason)
+    assert store(b, path) != body
+
+
 def test_response_that_a_head_request_found_outdated_does_not_return_from_redis(a: Gateway, b: Gateway) -> None:
     path = new_path()
     body, stored = store(a, path, 'X-Reply: ETag: "1"'), operations(a, "stored")

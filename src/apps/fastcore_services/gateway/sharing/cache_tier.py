@@ -39,6 +39,7 @@ UNSENT_BYTES_MAX = 32 << 20
 BATCH = 32
 TTL_SECONDS_MAX = 86_400
 DIGEST_BYTES = 32
+WITHDRAWN = HARD + b"\xff" * 8  # With a cache key appended, the purge record that cached_withdraw_shared writes.
 
 Seconds = Annotated[float, Field(ge=0, le=2**33)]
 
@@ -56,9 +57,9 @@ class Entry(NamedTuple):
     meta: bytes
     body: bytes
 
-    def purge_records(self) -> list[bytes]:
-        """Return the records of the purge log that invalidate this entry."""
-        return [kind + tag for tag in self.tags for kind in (HARD, SOFT)]
+    def purge_records(self, key: bytes) -> list[bytes]:
+        """Return the records of the purge log that invalidate this entry, whose cache key is `key`."""
+        return [WITHDRAWN + key] + [kind + tag for tag in self.tags for kind in (HARD, SOFT)]
 
 
 _ENTRY = TypeAdapter(Entry, config=ConfigDict(strict=True))
@@ -191,14 +192,14 @@ class CacheTier:
             with self._ignoring_invalid():
                 if value:
                     entries[key] = decode(key, value)
-        records = {record for entry in entries.values() for record in entry.purge_records()}
+        records = {record for key, entry in entries.items() for record in entry.purge_records(key)}
         end, now, purged = self._read_log(list(records), deadline)
         hits = 0
         for key, entry in entries.items():
             age = max(0.0, now - entry.stored)
             if not purged or not entry.epoch == end.epoch == progress.cursor.epoch or age >= entry.ttl:
                 continue
-            if all(purged[record] <= entry.sequence <= end.sequence for record in entry.purge_records()):
+            if all(purged[record] <= entry.sequence <= end.sequence for record in entry.purge_records(key)):
                 with self._ignoring_invalid():
                     hits += self._peers.load(key, progress.stamp, entry.tags, age, *entry[4:])
         self._counts["hit"].inc(hits)
