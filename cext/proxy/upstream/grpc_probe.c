@@ -1,8 +1,11 @@
 /* Detects whether an HTTP/2 upstream serves gRPC, if the configuration does not say.
  *
  * Calls are exempt from buffering and idle timeouts, and any client can claim to send one. Until the result is known, a
- * call therefore first uses its lease for a probe that contains nothing from the client. A gRPC server responds to it
- * in gRPC even if it has no health service. The exchange stays in EX_LEASE, and its body is not read. */
+ * call therefore first uses its lease for a probe that contains nothing from the client. The exchange stays in
+ * EX_LEASE, and its body is not read.
+ *
+ * The probe calls an unknown method, which a gRPC library rejects without running a handler that could hang. A server
+ * behind an HTTP router may respond with a plain 404, so the health check is the fallback. */
 #include <errno.h>
 
 #include "proxy/exchange.h"
@@ -59,15 +62,16 @@ static void on_broken(fc_lease *lease, int err)
 
 static void on_ready(fc_lease *lease)
 {
-    static const char start[] = "POST /grpc.health.v1.Health/Check HTTP/1.1\r\nHost: ";
     static const char end[] = "\r\nContent-Type: application/grpc\r\nTE: trailers\r\nContent-Length: 5\r\n\r\n"
                               "\0\0\0\0\0"; /* An empty message. */
     fc_exchange *ex = exchange_of_lease(lease);
     fc_conn *to = exchange_upstream(ex);
+    const char *start = ex->grpc_fallback ? "POST /grpc.health.v1.Health/Check HTTP/1.1\r\nHost: "
+                                          : "POST /grpc.health.v1.Health/FastcoreProbe HTTP/1.1\r\nHost: ";
     const char *target = lease->conn->endpoint->spec.host;
     fc_slice host = ex->route->host_mode == FC_HOST_LITERAL ? ex->route->host : (fc_slice){target, strlen(target)};
     count(proxy_of(ex->req), fc_upconn_reused(lease->conn) ? FC_CELL_REUSES : FC_CELL_CONNECTS, 1);
-    if (!(ex->in = fc_buf_get(to->loop->bufs, FC_BUF_MEDIUM)) || fc_conn_write(to, NULL, start, sizeof start - 1) < 0 ||
+    if (!(ex->in = fc_buf_get(to->loop->bufs, FC_BUF_MEDIUM)) || fc_conn_write(to, NULL, start, strlen(start)) < 0 ||
         fc_outq_push_copy(&to->out, to->loop->bufs, host.p, host.n) < 0 ||
         fc_conn_write(to, NULL, end, sizeof end - 1) < 0) {
         exchange_fail_no_buffers(ex);
@@ -98,14 +102,19 @@ static void on_read(fc_lease *lease)
         rc = fc_http1_parse_response(in->data, in->used, 0, &proxy_of(ex->req)->settings.http.parse, FC_METHOD_POST,
                                      &head);
     }
-    if (rc > 0 && head.status >= 500) { /* The target may be a proxy whose gRPC server is down. */
+    /* The target may be a proxy that is overloaded, or whose gRPC server is down. */
+    if (rc > 0 && (head.status >= 500 || head.status == 408 || head.status == 429)) {
         try_other_endpoint(lease);
         return;
     }
-    if (rc > 0 && exchange_is_grpc_response(in->data, &head))
+    if (rc > 0 && exchange_is_grpc_response(in->data, &head)) {
         lease->upstream->grpc_detected = true;
-    else
+    } else if (!ex->grpc_fallback) {
+        ex->grpc_fallback = true;
+        ex->grpc_checked = false; /* Makes forward_call probe again. */
+    } else {
         lease->upstream->next_grpc_probe_ms = fc_loop_now_ms(exchange_loop(ex)) + NEGATIVE_TTL_MS;
+    }
     forward_call(lease);
 }
 

@@ -12,7 +12,8 @@ from tests.support.gateway.process import Gateway
 from tests.support.waiting import eventually
 
 GRPC = ("content-type", "application/grpc")
-PROBE = "/grpc.health.v1.Health/Check"
+PROBE = "/grpc.health.v1.Health/FastcoreProbe"
+HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 PAGE = bytes(4 << 20)
 INTERNAL_ERROR = 2
 REFUSED_STREAM = 7
@@ -72,7 +73,7 @@ def test_claimed_call_to_a_web_server_is_buffered_and_times_out(start: Start) ->
         assert gateway.access_of("/second")["error"] == "body_timeout"
         call(client, "/hang")
         assert gateway.access_of("/hang")["error"] == "first_byte_timeout"
-    eventually(lambda: set(paths(target)) == {PROBE, "/echo", "/hang"})
+    eventually(lambda: set(paths(target)) == {PROBE, HEALTH_CHECK, "/echo", "/hang"})
 
 
 @pytest.mark.parametrize("upstream", ["", "grpc: true"])
@@ -98,6 +99,31 @@ def test_first_call_to_a_grpc_server_is_streamed(start: Start, upstream: str, pr
         eventually(lambda: "/first" in paths(target))
         call(client, "/second", ends=False)
         eventually(lambda: paths(target) == [*probes, "/first", "/second"])
+
+
+def test_server_whose_health_check_hangs_is_detected(start: Start) -> None:
+    gateway, target = start(lambda request: None if request[":path"] == HEALTH_CHECK else unimplemented(request))
+    with h2.Client(gateway.connect()) as client:
+        call(client, "/first", ends=False)
+        eventually(lambda: "/first" in paths(target))
+
+
+def test_server_that_responds_404_to_unknown_methods_is_detected(start: Start) -> None:
+    gateway, target = start(lambda request: (unimplemented if request[":path"] == HEALTH_CHECK else web)(request))
+    with h2.Client(gateway.connect()) as client:
+        call(client, "/first", ends=False)
+        eventually(lambda: "/first" in paths(target))
+
+
+@pytest.mark.parametrize("status", [408, 429])
+def test_transient_rejection_of_the_probe_is_not_remembered(start: Start, status: int) -> None:
+    handlers: list[Handler] = [lambda request: request.respond(status=status)]
+    gateway, target = start(lambda request: handlers[-1](request))
+    with h2.Client(gateway.connect()) as client:
+        client.read_response(call(client, "/first"))
+        handlers.append(unimplemented)
+        call(client, "/second", ends=False)
+        eventually(lambda: "/second" in paths(target))
 
 
 def test_probe_has_the_configured_host(start: Start) -> None:

@@ -37,7 +37,7 @@ def stall(request: ReceivedRequest) -> None:
         request.head(GRPC[0])
         request.session.h2.send_headers(request.stream, list(LARGE_TRAILERS.items()), end_stream=True)
         request.session.flush()
-    elif str(request[":path"]).endswith("Health/Check"):
+    elif str(request[":path"]).endswith("Health/FastcoreProbe"):
         request.head(GRPC[0], ("grpc-status", "12"), ends=True)
     elif str(request[":path"]).endswith("/ok"):
         request.respond()
