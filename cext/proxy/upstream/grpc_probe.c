@@ -5,7 +5,7 @@
  * EX_LEASE, and its body is not read.
  *
  * The probe calls an unknown method, which a gRPC library rejects without running a handler that could hang. A server
- * behind an HTTP router may respond with a plain 404, so the health check is the fallback. */
+ * behind an HTTP router may respond with a plain 404 or 503, so the health check is the fallback. */
 #include <errno.h>
 
 #include "proxy/exchange.h"
@@ -103,11 +103,14 @@ static void on_read(fc_lease *lease)
                                      &head);
     }
     /* The target may be a proxy that is overloaded, or whose gRPC server is down. */
-    if (rc > 0 && (head.status >= 500 || head.status == 408 || head.status == 429)) {
-        try_other_endpoint(lease);
+    bool transient = rc > 0 && (head.status >= 500 || head.status == 408 || head.status == 429);
+    if (transient && fc_lease_has_other(lease) && retry(lease))
+        return;
+    if (transient && ex->grpc_fallback) {
+        give_up(lease);
         return;
     }
-    if (rc > 0 && exchange_is_grpc_response(in->data, &head)) {
+    if (rc > 0 && !transient && exchange_is_grpc_response(in->data, &head)) {
         lease->upstream->grpc_detected = true;
     } else if (!ex->grpc_fallback) {
         ex->grpc_fallback = true;

@@ -108,8 +108,9 @@ def test_server_whose_health_check_hangs_is_detected(start: Start) -> None:
         eventually(lambda: "/first" in paths(target))
 
 
-def test_server_that_responds_404_to_unknown_methods_is_detected(start: Start) -> None:
-    gateway, target = start(lambda request: (unimplemented if request[":path"] == HEALTH_CHECK else web)(request))
+@pytest.mark.parametrize("status", [404, 503])
+def test_server_behind_a_router_that_rejects_unknown_methods_is_detected(start: Start, status: int) -> None:
+    gateway, target = start(lambda r: unimplemented(r) if r[":path"] == HEALTH_CHECK else r.respond(status=status))
     with h2.Client(gateway.connect()) as client:
         call(client, "/first", ends=False)
         eventually(lambda: "/first" in paths(target))
