@@ -163,8 +163,8 @@ bool cached_await_peers(struct fc_exchange *ex);
 void cached_note_position(struct fc_exchange *ex);
 /* Record tag number `index` of the response being stored. REQUIRES, like the next two: ex->cache->sharing is set. */
 void cached_note_tag(const struct fc_exchange *ex, uint32_t index, const fc_purge_tag *tag);
-/* Keep all machines from loading the shared copy of an entry. Their local copies are not affected. */
-void cached_withdraw_shared(fc_proxy *proxy, const uint64_t key[2]);
+/* Keep all machines from loading the shared copy of ex->cache->item. Their local copies are not affected. */
+void cached_withdraw_shared(struct fc_exchange *ex, const uint64_t key[2]);
 /* Offer the entry that the request has just stored to other machines. */
 void cached_share_entry(struct fc_exchange *ex);
 void cached_sharing_end(struct fc_exchange *ex);

@@ -133,10 +133,13 @@ static void report(fc_exchange *ex, const uint64_t key[2], fc_cache_item *item, 
     free(copy);
 }
 
-void cached_withdraw_shared(fc_proxy *proxy, const uint64_t key[2])
+void cached_withdraw_shared(fc_exchange *ex, const uint64_t key[2])
 {
-    /* The deletion is sent at once, but can be lost. The purge record survives outages and worker crashes. */
-    cached_share_purge(proxy, &(fc_purge_record){FC_PURGE_RECORD_HARD, {{UINT64_MAX, key[0], key[1]}}});
+    fc_proxy *proxy = proxy_of(ex->req);
+    /* The deletion is sent at once, but can be lost. The purge record survives outages and worker crashes.
+     * Stale entries are never loaded from Redis, and their routine revalidations would flood the log. */
+    if (ex->cache->item.state == FC_CACHE_FRESH)
+        cached_share_purge(proxy, &(fc_purge_record){FC_PURGE_RECORD_HARD, {{UINT64_MAX, key[0], key[1]}}});
     proxy->peers.on_store(proxy->peers.owner, &(fc_peer_entry){.key = key_slice(key)}, &proxy->peers.position);
 }
 
@@ -151,7 +154,7 @@ void cached_share_entry(fc_exchange *ex)
         item.value_len > proxy->peers.body_max) {
         /* This entry cannot be shared, so it will not overwrite the shared copy of the one that it replaced. */
         if (use->found && use->item.state == FC_CACHE_FRESH && use->item.value_len <= proxy->peers.body_max)
-            cached_withdraw_shared(proxy, use->key);
+            cached_withdraw_shared(ex, use->key);
         return;
     }
     /* Another worker may have replaced the entry with one to which this request's position and tags do not apply. */

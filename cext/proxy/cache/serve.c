@@ -59,7 +59,7 @@ void cached_delete_entry(fc_exchange *ex, const uint64_t key[2])
     fc_proxy *proxy = proxy_of(ex->req);
     ex->cache->withdrawn = false;
     if (ex->cache->sharing)
-        cached_withdraw_shared(proxy, key);
+        cached_withdraw_shared(ex, key);
     if (!fc_cache_unchanged(proxy->cache, &ex->cache->item))
         return;
     /* The shared copy is deleted asynchronously. A marker keeps other requests from loading it in the meantime. */

@@ -163,6 +163,15 @@ def test_response_withdrawn_during_an_outage_does_not_return_from_redis(
     assert store(a, path) != body
 
 
+def test_withdrawal_of_a_stale_response_adds_no_purge_record(b: Gateway, server: RedisServer) -> None:
+    path, redis, log = new_path(), server.client(), "fastcore:{purges}:log"
+    before = redis.zcard(log)
+    body = fetch(b, path, 'X-Reply: ETag: "1"', "X-Reply: Cache-Control: no-cache").body
+    assert store(b, path, "X-Unmodified: 1", "X-Reply: Set-Cookie: session=1") == body
+    settle(b)
+    assert redis.zcard(log) == before > 0
+
+
 @pytest.mark.parametrize("reason", ["X-Reply: Cache-Control: max-age=0", "X-Size: 2200000"], ids=["stale", "large"])
 def test_replacement_that_cannot_be_shared_removes_the_copy_in_redis(a: Gateway, b: Gateway, reason: str) -> None:
     path = new_path()

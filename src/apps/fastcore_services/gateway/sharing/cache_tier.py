@@ -29,7 +29,7 @@ from fastcore_services.common.runtime.redis_connection import Client, Command, R
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.sharing.change_log import ChangeLog, Cursor
 from fastcore_services.gateway.sharing.outage import Outage
-from fastcore_services.gateway.sharing.purges import HARD, POLL_SECONDS, SOFT, PurgeExchange
+from fastcore_services.gateway.sharing.purges import HARD, POLL_SECONDS, SOFT, WITHDRAWN, PurgeExchange
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -39,7 +39,6 @@ UNSENT_BYTES_MAX = 32 << 20
 BATCH = 32
 TTL_SECONDS_MAX = 86_400
 DIGEST_BYTES = 32
-WITHDRAWN = HARD + b"\xff" * 8  # With a cache key appended, the purge record that cached_withdraw_shared writes.
 
 Seconds = Annotated[float, Field(ge=0, le=2**33)]
 

@@ -31,6 +31,7 @@ RETRY_SECONDS = 0.25
 LEASE_SECONDS = 0.7  # How long a worker that dies during its turn delays the others.
 WRITER_SECONDS = 0.5  # An outbox record that stays incomplete for this long counts as lost.
 HARD, SOFT, EVERYTHING = b"h", b"s", b"*"  # The first byte of a purge record. A tag follows.
+WITHDRAWN = HARD + b"\xff" * 8  # With a cache key appended, the purge record that cached_withdraw_shared writes.
 
 
 class Progress(NamedTuple):
@@ -138,7 +139,9 @@ class PurgeExchange:
                 self._resets.inc()
                 log.info("purges: cleared the cache, because all of it was purged or purges may have been missed")
         for record in page.records:
-            self._peers.cache.invalidate_tag(record[1:], soft=record.startswith(SOFT))
+            # No local entry has a withdrawal's tag, so invalidating it would only hit other tags in its hash slot.
+            if not record.startswith(WITHDRAWN):
+                self._peers.cache.invalidate_tag(record[1:], soft=record.startswith(SOFT))
         self._save(
             before, Progress(page.cursor, sent, stamp if sent == end else before.stamp, started, writer=before.writer)
         )

@@ -1,0 +1,18 @@
+"""Applying the purge records of other gateways."""
+
+from unittest import mock
+
+from fastcore_services.gateway.sharing import purges
+from fastcore_services.gateway.sharing.change_log import Cursor, Page
+
+
+def test_withdrawal_invalidates_no_local_tag() -> None:
+    changes, peers, tag = mock.Mock(), mock.Mock(outbox_end=0), bytes(24)
+    peers.stamp.return_value, peers.read_outbox.return_value = (0, 0), []
+    changes.exchange.side_effect = [
+        Page(Cursor(), records, False, 0, 0) for records in ([purges.WITHDRAWN + bytes(16), purges.HARD + tag], [])
+    ]
+    with mock.patch.object(purges, "SharedCache") as shared:
+        shared.return_value.get.return_value = None
+        purges.PurgeExchange(changes, peers, b"redis", mock.Mock(), mock.Mock()).flush()
+    peers.cache.invalidate_tag.assert_called_once_with(tag, soft=False)
