@@ -39,7 +39,7 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$(JOBS) --keep-going --output-sync
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full lint format docs check-c asan tsan refs fuzz bench annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-jitter lint format docs check-c asan tsan refs fuzz bench annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -74,6 +74,11 @@ test: lint ## test-fast plus integration tests, and all C tests and the fuzz cor
 test-full: test check-c docs ## test plus check-c, docs, chaos, leaks, all browser tests, Celery, RQ and packaging (45 minutes)
 	$(PYTEST_PARALLEL) -m full --ignore-glob '*/chaos/*' --ignore tests/packaging
 	$(PY) -m pytest tests/packaging tests/*/chaos
+
+# The fuzz test starts a sanitized server, which does not allow another preloaded library.
+test-jitter: dev ## run the integration tests (or TESTS=path) with random pauses, to expose races
+	$(CC) -O2 -shared -fPIC -o build/jitter.so tests/support/jitter.c
+	LD_PRELOAD=$(CURDIR)/build/jitter.so $(PYTEST_PARALLEL) -m 'not full' --ignore-glob '*/test_command_fuzz.py' $(or $(TESTS),tests/*/integration)
 
 lint: dev ## verify formatting, import layers, types (mypy --strict) and the .pyi stubs
 	$(VENV)/bin/ruff check .

@@ -311,6 +311,7 @@ class TestPython:
             assert (await client.rpc("greet", 1)).data == {"hello": 1, "user": "eve"}
 
             await asyncio.to_thread(server.api, "disconnect", user="eve", disconnect={"code": 3011, "reason": "again"})
+            assert (await client_events.next("connecting")).code == 3011
             await asyncio.to_thread(server.api, "publish", channel="python", data="missed")
             assert (await subscription_events.next("publication")).pub.data == "missed"
             await asyncio.to_thread(server.api, "disconnect", user="eve")

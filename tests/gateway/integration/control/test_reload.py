@@ -223,7 +223,8 @@ def test_config_versions_can_be_listed_compared_and_rolled_back(gateway: Gateway
     settings = "control_token: first-secret\n" + ROUTES.format(**{**targets, "a": targets["c"]})
     gateway.write(settings)  # Only the file can set the first token.
     token = {"Authorization": "Bearer first-secret"}
-    eventually(lambda: control(gateway, "GET", "/config/history")[0] == 401)
+    gateway.wait_log("configuration 2 is active (file)", times=2)
+    assert control(gateway, "GET", "/config/history")[0] == 401
     history = control(gateway, "GET", "/config/history", **token)[1]
     assert history["active"] == 2
     status, result = put(gateway, f"{settings}access_log: /nowhere/log\n", **token)

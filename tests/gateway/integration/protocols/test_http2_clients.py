@@ -359,7 +359,8 @@ def test_stream_with_closed_window_does_not_block_other_streams(
         if forwarded.target != "/large":
             wire.send(build_response(b"x" * 30_000))
             return
-        wire.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n")
+        # Without the last header, the gateway would spool the whole response to disk.
+        wire.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\nX-Accel-Buffering: no\r\n\r\n")
         while True:
             wire.send(bytes(100_000))
             sent_sizes.append(100_000)
