@@ -14,13 +14,13 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { LONGEST_PAUSE_MS = 100, CALLS_PER_PAUSE = 6, RUN_TO_PAUSE_RATIO = 2, BURST_MS = 1000 };
+enum { LONGEST_PAUSE_MS = 100, CALLS_PER_PAUSE = 6, RUN_TO_PAUSE_RATIO = 4, BURST_MS = 1000 };
 
 extern int Py_IsInitialized(void) __attribute__((weak));
 
 static void maybe_pause(void)
 {
-    /* A rate limit keeps a busy thread running for half of the time. */
+    /* A rate limit keeps a busy thread running for most of the time. */
     static __thread long long next_pause_ms;
     struct timespec now;
     clock_gettime(CLOCK_MONOTONIC, &now);

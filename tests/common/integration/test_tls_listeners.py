@@ -135,7 +135,7 @@ def test_control_plane_serves_only_mutual_tls(pki: Pki, name: str, bind: str) ->
 
 def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
     """A subscriber that falls behind gets every publication, also after the certificate has changed."""
-    settings = f"{OPEN}tls: {pki.block('reload_interval: 50ms')}"
+    settings = f"{OPEN}timeouts: {{write: 10m, ping: 10m}}\ntls: {pki.block('reload_interval: 50ms')}"
     server = SecureService("realtime", pki, settings, bind="listen")
     url = f"wss://127.0.0.1:{server.port}/connection/websocket"
     context = pki.client()

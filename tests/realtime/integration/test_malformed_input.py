@@ -23,6 +23,7 @@ from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = f"""{OPEN}\
 compress: 64
+timeouts: {{ping: 10m}}  # The shared client does not answer pings while it is unused.
 limits: {{message_bytes: 16k}}
 namespaces: {{closed: {{}}, quiet: {{allow_subscribe_for_client: true, allow_subscribe_for_anonymous: true}}}}
 """

@@ -139,8 +139,9 @@ def test_target_is_ejected_by_failure_percentage(start_gateway: Start, targets: 
     more = "outlier: {failures: 0, percent: 40, min_requests: 10, interval: 2s, ejection: 30s}"
     gateway = start_gateway(settings(group, more), workers=2)
     while not any(target_of(view, bad)["ejected_for"] for view in worker_views(gateway).values()):
-        bad.status = "200 OK" if len(bad.requests) % 2 else "500 No"
-        send_requests(gateway, 1)
+        for _ in range(30):  # Polling after each request could keep an interval below `min_requests`.
+            bad.status = "200 OK" if len(bad.requests) % 2 else "500 No"
+            send_requests(gateway, 1)
     seen = len(bad.requests)
     assert seen >= 10
     assert set(send_requests(gateway, 10)) == {200} and len(bad.requests) == seen
