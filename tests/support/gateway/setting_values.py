@@ -286,7 +286,7 @@ changes(
 changes(
     "auth.providers.staff.basic",
     {"auth.providers.staff.basic.users": {}, "routes.0.auth": "staff"},
-    file="/dev/null",
+    file="$dir/htpasswd",
     users={"ann": "{SHA}GpHWL3ymc5liWkNopqtdSjuqYHM="},
     realm="Staff",
 )

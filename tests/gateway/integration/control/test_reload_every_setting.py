@@ -78,6 +78,7 @@ def placeholders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str,
             certificate.private_key_pem.write_to_path(directory / key)
     for name, text in {"secret": SECRET, "other-secret": SECRET[::-1], "jwks.json": json.dumps(JWKS)}.items():
         (directory / name).write_text(text)
+    (directory / "htpasswd").touch()
     certificate.configure_cert(context := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
     targets = {
         "target": RawUpstream().serve(lambda wire: echo("main", wire)),
