@@ -18,14 +18,17 @@
 /* Holes end on a multiple of this size, because file systems free only whole blocks. */
 #define HOLE_ALIGNMENT 65536u
 /* Thresholds for spool_overused_by, which keeps storage free so that responses that have already begun can finish.
- * A client's next response is rejected in either of these cases:
+ * A client's next response is rejected in any of these cases:
  *  - The client holds at least FEW_FILES files and more disk space than is still available, and RESERVED_RESPONSES
- *    responses of the new length would not fit. A response of unknown length passes this check.
+ *    responses of the new length would not fit.
+ *  - The client holds at least FEW_FILES files, the new length is unknown, and RESERVED_FILES more files of the
+ *    client's average size would not fit. This reserve is smaller, because the response may be a small page.
  *  - The client holds at least MANY_FILES files, and over RESERVE_RATIO times the available disk space or descriptors.
- * For a response to a write, the first check doubles the available space, and the second uses RESERVE_WRITE_RATIO. */
+ * For a response to a write, the first two checks halve the reserve, and the last uses RESERVE_WRITE_RATIO. */
 #define FEW_FILES 4u
 #define MANY_FILES 16u
 #define RESERVED_RESPONSES 8u
+#define RESERVED_FILES 3u
 #define RESERVE_RATIO 4u
 #define RESERVE_WRITE_RATIO 19u
 
@@ -400,7 +403,8 @@ bool spool_overused_by(const fc_proxy *proxy, fc_addr client, uint64_t length, b
         return false;
     uint64_t free_bytes = smaller(storage->total_disk_bytes - storage->stats.disk_bytes, storage->file_system_free);
     uint64_t available = allowance(free_bytes, storage->responses.disk_bytes);
-    uint64_t reserve = smaller(length, held->disk_bytes / RESERVED_RESPONSES) * RESERVED_RESPONSES;
+    uint64_t reserve = length ? smaller(length, held->disk_bytes / RESERVED_RESPONSES) * RESERVED_RESPONSES
+                              : held->disk_bytes / held->files * RESERVED_FILES;
     if ((is_write ? reserve / 2 : reserve) > available)
         return true;
     unsigned ratio = is_write ? RESERVE_WRITE_RATIO : RESERVE_RATIO;

@@ -154,13 +154,23 @@ def leave_responses_unread(gateway: Gateway, client: Client, method: str, count:
 def test_few_large_unread_responses_do_not_block_the_workers(
     start_gateway: Callable[..., Gateway], site: str, method: str
 ) -> None:
-    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 24MB}}")
+    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 40MB}}")
     with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
-        leave_responses_unread(gateway, greedy, method, 10, f"/{2 * MB}?sized")
+        leave_responses_unread(gateway, greedy, method, 15, f"/{2 * MB}?sized")
         assert gateway.request(get(f"/{2 * MB}")).status == 200
         with gateway.connect(source="127.0.0.2") as wire:
-            wire.send(get("/131072?sized") + get("/131072"))
+            wire.send(get("/131072?sized") + f"{method} /131072 HTTP/1.1\r\nHost: a\r\n\r\n".encode())
             assert [wire.read_response().status for _ in range(2)] == [200, 200]
+
+
+@pytest.mark.parametrize("method", ["GET", "DELETE"])
+def test_few_large_unread_responses_of_unknown_length_do_not_block_the_workers(
+    start_gateway: Callable[..., Gateway], site: str, method: str
+) -> None:
+    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 40MB}}")
+    with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
+        leave_responses_unread(gateway, greedy, method, 15, f"/{2 * MB}")
+        assert gateway.request(get(f"/{2 * MB}")).status == 200
 
 
 def test_unread_responses_to_writes_do_not_block_the_workers(start_gateway: Callable[..., Gateway], site: str) -> None:
