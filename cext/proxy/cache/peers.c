@@ -137,8 +137,9 @@ void cached_withdraw_shared(fc_exchange *ex, const uint64_t key[2])
 {
     fc_proxy *proxy = proxy_of(ex->req);
     /* The deletion is sent at once, but can be lost. The purge record survives outages and worker crashes.
-     * Stale entries are never loaded from Redis, and their routine revalidations would flood the log. */
-    if (ex->cache->item.state == FC_CACHE_FRESH)
+     * Stale entries are never loaded from Redis, and their routine revalidations would flood the log.
+     * An entry whose fresh_until was cleared by update_from_head is stale only on this machine. */
+    if (ex->cache->item.state == FC_CACHE_FRESH || !ex->cache->item.fresh_until)
         cached_share_purge(proxy, &(fc_purge_record){FC_PURGE_RECORD_HARD, {{UINT64_MAX, key[0], key[1]}}});
     proxy->peers.on_store(proxy->peers.owner, &(fc_peer_entry){.key = key_slice(key)}, &proxy->peers.position);
 }

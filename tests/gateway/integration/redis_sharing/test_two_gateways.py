@@ -163,6 +163,17 @@ def test_response_withdrawn_during_an_outage_does_not_return_from_redis(
     assert store(a, path) != body
 
 
+def test_withdrawal_after_a_head_request_survives_an_outage(a: Gateway, b: Gateway, relay: Relay) -> None:
+    path = new_path()
+    body = store(b, path, 'X-Reply: ETag: "1"')
+    disconnect(relay, b)
+    b.request(get(path, "Cache-Control: no-cache", 'X-Reply: ETag: "2"', method="HEAD"), "HEAD")
+    fetch(b, path, "X-Unmodified: 1", "X-Reply: Cache-Control: private")
+    relay.restore()
+    settle(a, b)
+    assert fetch(a, path).body != body
+
+
 def test_withdrawal_of_a_stale_response_adds_no_purge_record(b: Gateway, server: RedisServer) -> None:
     path, redis, log = new_path(), server.client(), "fastcore:{purges}:log"
     before = redis.zcard(log)
