@@ -51,6 +51,7 @@ struct fc_exchange {
     bool grpc;             /* The request is a gRPC call. */
     bool grpc_checked;     /* exchange_probe_grpc has been called. */
     bool grpc_fallback;    /* The probe calls the health check instead of an unknown method. */
+    bool grpc_transient;   /* The unknown method got a transient error, so a negative result is inconclusive. */
     bool grpc_timeouts;    /* The timeouts and the body limit in route->grpc apply. */
     int8_t grpc_status;    /* The response's grpc-status, or -1 if unknown. */
     bool keep_client;

@@ -106,15 +106,15 @@ static void on_read(fc_lease *lease)
     bool transient = rc > 0 && (head.status >= 500 || head.status == 408 || head.status == 429);
     if (transient && fc_lease_has_other(lease) && retry(lease))
         return;
-    if (transient && ex->grpc_fallback) {
-        give_up(lease);
-        return;
-    }
     if (rc > 0 && !transient && exchange_is_grpc_response(in->data, &head)) {
         lease->upstream->grpc_detected = true;
     } else if (!ex->grpc_fallback) {
         ex->grpc_fallback = true;
+        ex->grpc_transient = transient;
         ex->grpc_checked = false; /* Makes forward_call probe again. */
+    } else if (transient || ex->grpc_transient) {
+        give_up(lease);
+        return;
     } else {
         lease->upstream->next_grpc_probe_ms = fc_loop_now_ms(exchange_loop(ex)) + NEGATIVE_TTL_MS;
     }

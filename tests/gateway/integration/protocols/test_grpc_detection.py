@@ -127,6 +127,16 @@ def test_transient_rejection_of_the_probe_is_not_remembered(start: Start, status
         eventually(lambda: "/second" in paths(target))
 
 
+def test_transient_rejection_is_not_remembered_if_the_health_check_is_blocked(start: Start) -> None:
+    handlers: list[Handler] = [lambda request: request.respond(status=503)]
+    gateway, target = start(lambda request: (web if request[":path"] == HEALTH_CHECK else handlers[-1])(request))
+    with h2.Client(gateway.connect()) as client:
+        client.read_response(call(client, "/first"))
+        handlers.append(unimplemented)
+        client.read_response(call(client, "/second"))
+    assert paths(target).count(PROBE) == 2
+
+
 def test_probe_has_the_configured_host(start: Start) -> None:
     gateway, target = start(unimplemented, route="rewrite: {host: grpc.test}")
     with h2.Client(gateway.connect()) as client:
