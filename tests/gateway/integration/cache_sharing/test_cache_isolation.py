@@ -342,10 +342,21 @@ def test_entry_can_be_purged_by_any_of_its_cache_tags(site: Site, origin: Origin
     tags = [f"{site.host}-{i}" for i in range(200)]
     origin.headers = (SHARED, f"Cache-Tag: {', '.join(tags[:100])}", f"Cache-Tag: {','.join(tags[100:])}")
     site.fill("/x")
-    site.purge(tag="unrelated")
-    assert site.hits("/x")
     site.purge(tag=tags[number])
     assert not site.hits("/x")
+
+
+def test_entry_with_many_tags_survives_purges_of_other_tags_except_for_hash_collisions(
+    site: Site, origin: Origin
+) -> None:
+    """One tag in 1,300 shares a hash slot with one of the entry's. Three in 10 do so once in 18 million runs."""
+    origin.headers = (SHARED, f"Cache-Tag: {','.join(map(str, range(200)))}")
+    survived = 0
+    for number in range(10):
+        site.fill(f"/{number}")
+        site.purge(tag=f"unrelated-{number}")
+        survived += site.hits(f"/{number}")
+    assert survived >= 8
 
 
 def test_response_is_not_cached_if_some_of_its_tags_cannot_be_stored(site: Site, origin: Origin) -> None:

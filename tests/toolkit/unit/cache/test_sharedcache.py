@@ -15,11 +15,13 @@ from fastcore import sharedcache
 from fastcore.sharedcache import Entry, SharedCache, section_size
 from fastcore.shm import Region
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
+from tests.support.seeds import fixed_hash_keys
 
 
 @pytest.fixture
 def cache() -> SharedCache:
-    return SharedCache(capacity=1 << 20, shards=2)
+    with fixed_hash_keys():
+        return SharedCache(capacity=1 << 20, shards=2)
 
 
 def test_get_returns_stored_value_until_deleted(cache: SharedCache) -> None:

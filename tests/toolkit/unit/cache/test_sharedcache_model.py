@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from fastcore.sharedcache import SharedCache
 from tests.support.models.sharedcache import Model, ModelEntry
+from tests.support.seeds import fixed_hash_keys
 
 TAGS = ["red", "green", "blue"]
 keys = st.sampled_from([b"", b"a", b"bb", b"k" * 300, bytes(range(256)) * 3])
@@ -26,7 +27,8 @@ steps = st.one_of(
 @settings(max_examples=300)
 @given(st.lists(steps, max_size=40))
 def test_cache_matches_model_without_eviction(history: list[tuple]) -> None:
-    cache = SharedCache(capacity=2 << 20, shards=2, item_max=40_000, tag_slots=1 << 16)
+    with fixed_hash_keys():
+        cache = SharedCache(capacity=2 << 20, shards=2, item_max=40_000, tag_slots=1 << 16)
     model, now = Model(), 100.0
     stamp, model_stamp = cache.stamp(TAGS), model.stamp(TAGS)
     for kind, *arguments in history:
