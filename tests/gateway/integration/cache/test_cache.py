@@ -8,6 +8,7 @@ import re
 import signal
 import threading
 from collections.abc import Callable, Iterator
+from email.utils import parsedate_to_datetime
 from typing import Any
 
 import pytest
@@ -107,15 +108,18 @@ def test_cached_response_is_served_as_a_hit_by_every_worker(gateway: Gateway, or
     origin.set_response("/hit", "Cache-Control: max-age=100", "X-Kept: yes", "Connection: X-Hop", "X-Hop: 1", "Age: 7")
     first = fetch(gateway, "/hit")
     assert first["Cache-Status"] == "fastcore; fwd=uri-miss; stored"
-    for _ in range(20):
-        again = fetch(gateway, "/hit")
+    hits = [fetch(gateway, "/hit") for _ in range(20)]
+    (stored_date,), (first_date,) = hits[0].fields.all("Date"), first.fields.all("Date")
+    # The gateway reads the clock separately for the entry and for the first response, and a second can end in between.
+    assert abs(parsedate_to_datetime(first_date) - parsedate_to_datetime(stored_date)).total_seconds() <= 1
+    for again in hits:
         assert again.body == b"body"
         assert re.fullmatch(r"fastcore; hit; ttl=\d+", again["Cache-Status"] or "")
         assert 7 <= int(again["Age"] or "") <= 60
         assert again["X-Kept"] == "yes"
         assert again["X-Hop"] is None
         assert again["Via"] == "1.1 fastcore"
-        assert again.fields.all("Date") == first.fields.all("Date")
+        assert again.fields.all("Date") == [stored_date]
     assert origin.request_count("/hit") == 1
     # Each worker flushes its own access log buffer, so the lines can arrive in any order.
     assert sorted(gateway.access_of("/hit")["cache"] for _ in range(21)) == ["hit"] * 20 + ["miss"]
