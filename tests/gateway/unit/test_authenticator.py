@@ -243,7 +243,7 @@ def test_second_revocation_of_a_subject_does_not_shorten_the_first(tmp_path: Pat
 def test_revocations_from_the_file_are_enforced_even_if_the_in_memory_table_is_too_small(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mark: bytes
 ) -> None:
-    monkeypatch.setattr(authenticator, "MEMORY", 1 << 16)
+    monkeypatch.setattr(authenticator, "MEMORY", 1 << 17)
     save(tmp_path / "revoked", [*(tag("jti", "p", str(number)) for number in range(300)), mark])
     region = Region()
     assert verify_key(service(region)[0]) == "ok"

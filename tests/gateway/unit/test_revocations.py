@@ -9,7 +9,7 @@ from tests.support.gateway.locked_table import LockedTable
 from tests.support.tokens import b64, private, token
 
 
-def make_revocations(capacity: int = 1 << 16) -> Revocations:
+def make_revocations(capacity: int = 1 << 17) -> Revocations:
     index = SharedCache(capacity=revocations.INDEX_MEMORY, shards=1, tag_slots=1)
     return Revocations(SharedCache(capacity=capacity, shards=1, tag_slots=1), index)
 
@@ -54,7 +54,7 @@ def test_ecdsa_signature_malleability_does_not_evade_revocation() -> None:
 
 
 def test_adding_to_a_full_revocation_table_raises_and_evicts_nothing() -> None:
-    revoked = make_revocations(1 << 16)
+    revoked = make_revocations(1 << 17)
     marks = [tag("jti", "p", str(number)) for number in range(1000)]
     added = []
     with pytest.raises(TableFullError):
@@ -66,7 +66,7 @@ def test_adding_to_a_full_revocation_table_raises_and_evicts_nothing() -> None:
 
 
 def test_space_of_expired_revocations_is_reused() -> None:
-    revoked = make_revocations(1 << 16)
+    revoked = make_revocations(1 << 17)
     for number in range(1000):
         revoked.add(tag("jti", "p", str(number)), 1e-6)
     assert len(revoked) < 256

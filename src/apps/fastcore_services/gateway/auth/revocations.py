@@ -18,10 +18,10 @@ from fastcore_services.gateway.auth.revocation_file import RevocationRecord, not
 
 log = logging.getLogger("fastcore.gateway")
 
-MEMORY = 2 << 20  # Size of the revocation table in bytes, enough for 8,000 revocations.
-ENTRY_BYTES = 256
-# Bytes kept free in the revocation table, because several workers may pass the capacity check at the same time.
-RESERVED_BYTES = 4 * ENTRY_BYTES
+MEMORY = 4 << 20  # Size of the revocation table in bytes, enough for 8,000 revocations at MAX_LOAD.
+# The fraction of the table that may be used. In a nearly full SharedCache, both hash buckets of a new key can be full,
+# which evicts another entry. The margin also covers workers that pass the capacity check at the same time.
+MAX_LOAD = 0.49
 # Slots in the hash index that lists all revocations. It stays at most half full, so linear probing is fast.
 INDEX_SLOTS = 16_000
 # Bytes for the revocation index: enough for INDEX_SLOTS entries, so that none is ever evicted.
@@ -217,9 +217,9 @@ class Revocations:
 
     def _require_capacity(self) -> None:
         stats = self._table.stats()
-        if stats.bytes + RESERVED_BYTES > stats.capacity:
+        if stats.bytes >= MAX_LOAD * stats.capacity:
             self._table.expire()
-            if self._table.stats().bytes + RESERVED_BYTES > stats.capacity:
+            if self._table.stats().bytes >= MAX_LOAD * stats.capacity:
                 raise TableFullError
 
     def __len__(self) -> int:
