@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import shutil
 import signal
 import sys
 import threading
@@ -67,8 +68,22 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: "unit" in item.path.parts[-3:-1])
 
 
+@pytest.fixture(scope="module")
+def remove_module_directories(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[None]:
+    """Remove a module's temporary directories if its tests passed. The stores' logs would add up to 13 GB in one run."""
+    base = tmp_path_factory.getbasetemp()
+    before, failures = set(base.iterdir()), request.session.testsfailed
+    yield
+    # The packaging tests share their directories for the whole session.
+    if request.session.testsfailed == failures and request.path.parent.name != "packaging":
+        for directory in set(base.iterdir()) - before:
+            shutil.rmtree(directory, ignore_errors=True)
+
+
 @pytest.fixture(scope="module", autouse=True)
-def no_process_outlives_its_module() -> Iterator[None]:
+def no_process_outlives_its_module(remove_module_directories: None) -> Iterator[None]:
     """Kill and report processes that a test module left running, so that they cannot disturb later tests."""
     before = processes.children(os.getpid())
     yield

@@ -63,6 +63,7 @@ def test_python_examples_print_the_documented_output(
     document: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     session = doctest.DocTestParser().get_doctest(sessions(document), {}, document.name, str(document), 0)
     output: list[str] = []
     runner = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE)
