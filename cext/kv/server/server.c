@@ -29,8 +29,6 @@
 #define ENTRY_EXTRA (2u << 20)
 #define OUT_RETAINED_BYTES (1u << 20)
 #define WAITING_BYTES_MAX (16u << 20)
-/* During a drain, a client that is idle for this long is assumed to have moved to another node. */
-#define DRAIN_IDLE_MS 100u
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
@@ -369,6 +367,24 @@ static void start_next_snapshot(server *s)
     }
 }
 
+static void free_listener(fc_loop *loop, fc_task *task)
+{
+    (void)loop;
+    free(FC_CONTAINER_OF(task, listener, free_task));
+}
+
+static void stop_accepting(server *s)
+{
+    while (s->listeners) {
+        listener *l = s->listeners;
+        s->listeners = l->next;
+        fc_loop_timer_cancel(s->loop, &l->retry);
+        fc_loop_unwatch(s->loop, &l->io);
+        l->free_task.fn = free_listener;
+        fc_loop_later(s->loop, &l->free_task);
+    }
+}
+
 static void on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
@@ -386,6 +402,8 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     s->over_memory = s->settings.memory_bytes && bytes > s->settings.memory_bytes;
     if (s->host) {
         kvs_peers_tick(s);
+        if (s->draining_ms && fc_loop_now_ms(loop) >= s->draining_ms + s->settings.election_ms)
+            stop_accepting(s);
         if (s->draining_ms || s->stats.error)
             fc_raft_host_transfer_all(s->host);
     }
@@ -401,22 +419,12 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
 
 /* --- shutdown ----------------------------------------------------------------------------------------------------- */
 
-static void free_listener(fc_loop *loop, fc_task *task)
-{
-    (void)loop;
-    free(FC_CONTAINER_OF(task, listener, free_task));
-}
-
 void fc_kvserver_drain(fc_kvserver *s)
 {
-    while (s->listeners) {
-        listener *l = s->listeners;
-        s->listeners = l->next;
-        fc_loop_timer_cancel(s->loop, &l->retry);
-        fc_loop_unwatch(s->loop, &l->io);
-        l->free_task.fn = free_listener;
-        fc_loop_later(s->loop, &l->free_task);
-    }
+    /* A cluster node accepts clients for one more election timeout, because other nodes redirect clients to it until
+     * they learn of the new leaders. */
+    if (!s->host)
+        stop_accepting(s);
     if (s->loop && !s->draining_ms) {
         s->draining_ms = fc_loop_now_ms(s->loop);
         if (s->host)
@@ -432,15 +440,17 @@ static bool is_transfer_done(const server *s)
            fc_loop_now_ms(s->loop) >= s->draining_ms + s->settings.election_ms;
 }
 
-/* Returns whether shutdown can stop waiting for active clients to be redirected to other nodes. Some never leave, such
- * as those that read from followers, so the wait is limited to two election timeouts. */
+/* Returns whether shutdown can stop waiting for active clients to be redirected to other nodes. A client counts as
+ * active for one election timeout after its last command, because a leadership transfer can delay the reply for that
+ * long. Some clients never leave, such as those that read from followers, so the wait is limited to two election
+ * timeouts. */
 static bool have_clients_left(const server *s)
 {
     uint64_t now_ms = s->host ? fc_loop_now_ms(s->loop) : 0;
     if (!s->host || now_ms >= s->draining_ms + 2 * (uint64_t)s->settings.election_ms)
         return true;
     for (const client *c = s->clients; c; c = c->next)
-        if (now_ms < c->last_input_ms + DRAIN_IDLE_MS)
+        if (now_ms < c->last_input_ms + s->settings.election_ms || (!c->blocked && (c->pending || c->in.len)))
             return false;
     return true;
 }
@@ -478,6 +488,7 @@ int fc_kvserver_stop(fc_kvserver *s)
     if (!s->loop)
         return 0;
     fc_kvserver_drain(s);
+    stop_accepting(s);
     fc_loop_timer_cancel(s->loop, &s->housekeeping);
     FOR_SHARDS (s, sh) {
         kvs_snapshot_cancel(sh);

@@ -255,7 +255,7 @@ class Node:
     def watch_metadata(self, changed: Callable[[], object]) -> None:
         """Call `changed()` whenever `metadata` may have changed."""
     def drain(self) -> None:
-        """Stop accepting clients, and hand the leadership of this node's Raft groups to other nodes."""
+        """Transfer the leadership of this node's Raft groups to other nodes, and then stop accepting clients."""
     @property
     def drained(self) -> bool:
         """Whether draining is complete: no write is waiting for the disk, and no leadership transfer remains to be

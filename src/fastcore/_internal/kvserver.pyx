@@ -568,7 +568,7 @@ cdef class Node:
     # --- shutdown ---
 
     def drain(self):
-        """Stop accepting clients, and hand the leadership of this node's Raft groups to other nodes."""
+        """Transfer the leadership of this node's Raft groups to other nodes, and then stop accepting clients."""
         fc_kvserver_drain(self.started())
 
     @property

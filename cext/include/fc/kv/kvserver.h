@@ -197,7 +197,8 @@ bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id);
 int fc_kvserver_set_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr);
 /* Removes a node that has left the cluster. */
 void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id);
-/* Begins a graceful shutdown: stops accepting clients and transfers leadership to other nodes. */
+/* Begins a graceful shutdown: transfers leadership to other nodes and stops accepting clients, which a cluster node
+ * does only after one election timeout. */
 void fc_kvserver_drain(fc_kvserver *s);
 /* Returns whether draining is complete: no writes are pending and, in a cluster, leadership and active clients have
  * moved to other nodes or the wait for that has timed out. */

@@ -133,7 +133,7 @@ class KvService:
                 gevent.sleep(0.02)
 
     def drain(self) -> None:
-        """Stop accepting clients, and hand the leadership of this node's Raft groups to other nodes."""
+        """Transfer the leadership of this node's Raft groups to other nodes, and then stop accepting clients."""
         self.draining = True
         if self.cluster is not None:
             self.cluster.announce_leave()

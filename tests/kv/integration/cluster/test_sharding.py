@@ -1,6 +1,8 @@
 """Client-visible behavior of a cluster whose keys are sharded over many Raft groups."""
 
+import socket
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -186,13 +188,28 @@ def test_all_writes_succeed_while_a_node_shuts_down_gracefully(cluster: KvCluste
 
     with ThreadPoolExecutor(WRITERS) as pool:
         writers = [pool.submit(write, f"steady {number}") for number in range(WRITERS)]
-        eventually(lambda: len(counts) == WRITERS and min(counts.values()) > 2, "writes from all clients")
         try:
+            eventually(lambda: len(counts) == WRITERS and min(counts.values()) > 2, "writes from all clients")
             cluster.nodes[3].stop()
             before = dict(counts)
             eventually(lambda: all(counts[key] > before[key] + 2 for key in counts), "writes after the shutdown")
         finally:
             stop.set()
-        for writer in writers:
-            writer.result(SECONDS)
+            for writer in writers:
+                writer.result(SECONDS)
     cluster.start()
+
+
+def test_shutdown_keeps_a_connection_open_until_it_has_been_idle_for_an_election_timeout(cluster: KvCluster) -> None:
+    """A leadership transfer can delay a reply for that long, and the client then sends its next command."""
+    node = cluster.nodes[3]
+    with socket.create_connection(("127.0.0.1", node.port), SECONDS) as connection, ThreadPoolExecutor(1) as pool:
+        sent = time.monotonic()
+        connection.sendall(b"PING\r\n")
+        assert connection.recv(100) == b"+PONG\r\n"
+        stopped = pool.submit(node.stop)
+        assert connection.recv(100) == b""
+        idle_seconds = time.monotonic() - sent
+        stopped.result()
+    cluster.start()
+    assert idle_seconds > 0.5  # The timeout is 0.75 s, measured on the event loop's cached clock.
