@@ -147,9 +147,13 @@ class RedirectingClient:
 
     The cluster client of redis-py may repeat a write after a connection error, which would invalidate the recorded
     history.
+
+    Args:
+        switch_on_tryagain: Whether to try another node after TRYAGAIN, in case this one is partitioned.
     """
 
-    def __init__(self, cluster: KvCluster):
+    def __init__(self, cluster: KvCluster, switch_on_tryagain: bool = True):
+        self._switch_on_tryagain = switch_on_tryagain
         self._clients = {node.port: node.client(socket_timeout=5) for node in cluster.nodes.values()}
         self._port = next(iter(self._clients))
 
@@ -159,7 +163,10 @@ class RedirectingClient:
                 return self._clients[self._port].execute_command(*command)
             except redis.exceptions.MovedError as moved:
                 self._port = moved.port
-            except (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError, redis.BusyLoadingError):
+            except redis.exceptions.TryAgainError:
+                if self._switch_on_tryagain:
+                    self._switch_node()
+            except (redis.exceptions.ClusterDownError, redis.BusyLoadingError):
                 self._switch_node()
             except redis.ConnectionError as error:
                 self._switch_node()

@@ -179,7 +179,8 @@ def test_all_writes_succeed_while_a_node_shuts_down_gracefully(cluster: KvCluste
     stop, counts = threading.Event(), dict[str, int]()
 
     def write(key: str) -> None:
-        caller = RedirectingClient(cluster)
+        # Switching nodes without a redirect could reach the node at the moment when it exits.
+        caller = RedirectingClient(cluster, switch_on_tryagain=False)
         counts[key] = 0
         while not stop.wait(0.02):
             assert caller("INCR", key) == counts[key] + 1
