@@ -5,12 +5,15 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from tests.support.kv.cluster import KvCluster, RedirectingClient
+from tests.support.kv.cluster import KvCluster, RedirectingClient, single_node_cluster
+from tests.support.kv.process import KvProcess
+from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually
 
 KEYS = 500
@@ -214,3 +217,24 @@ def test_shutdown_keeps_a_connection_open_until_it_has_been_idle_for_an_election
         stopped.result()
     cluster.start()
     assert idle_seconds > 0.5  # The timeout is 0.75 s, measured on the event loop's cached clock.
+
+
+def test_cluster_node_accepts_new_clients_early_in_its_shutdown(tmp_path: Path) -> None:
+    """Other nodes redirect clients to it until they learn of the new leaders."""
+    settings = single_node_cluster(tmp_path / "data", *free_ports(1))
+    settings += "peer_secret: a secret of all nodes\ntimeouts: {election: 1m, drain: 1m}"
+    node = KvProcess(tmp_path, settings, tmp_path / "data", start=False)
+    node.launch()
+    try:
+        node.wait_for_line("the cluster ID is")
+        with node.client() as active, socket.create_connection(("127.0.0.1", node.control), SECONDS) as control:
+            assert active.ping()  # This client delays the node's exit.
+            control.sendall(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert control.recv(1)
+            node.process.terminate()
+            while control.recv(4096):  # The control plane closes idle connections once the shutdown has begun.
+                pass
+            with node.client() as late:
+                assert late.ping()
+    finally:
+        node.kill()
