@@ -12,6 +12,7 @@ from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from fastcore.tasks._internal import transactional
 from fastcore.tasks._internal.middleware import ContextFactory, Middleware, apply_middleware
+from fastcore.tasks._internal.task_registry import TaskRegistry, default_name
 from fastcore.tasks._internal.type_registry import TypeRegistry
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.client import Client
@@ -63,7 +64,7 @@ class App:
         codecs: Mapping[str, Codec] | None = None,
         schema: str | None = None,
     ):
-        self.tasks: dict[str, Task[..., Any]] = {}
+        self.tasks = TaskRegistry()
         """The registered tasks, by name."""
         self.broker: Commands = Client(url, timeout=timeout, tls=tls)
         self.timeout = timeout
@@ -134,7 +135,7 @@ class App:
         Workers install the schedule of a periodic task when they start.
 
         Args:
-            name: The job type that is sent to the broker. Defaults to the function's name.
+            name: The job type that is sent to the broker. Defaults to `module.function`.
             cron: Also run the task on this cron schedule; see `schedule`.
             every: Also run the task at this interval, in seconds.
             tz: Time zone of `cron`.
@@ -145,13 +146,10 @@ class App:
         """
 
         def register(function: Callable[..., Any]) -> Task[..., Any]:
-            task: Task[..., Any] = Task(self, function, name or function.__name__, Options(**options))
-            existing = self.tasks.get(task.name)
-            if existing is not None and _function_key(existing.function) != _function_key(function):
-                raise ValueError(f"duplicate task name {task.name!r}; pass name= to one of the tasks")
+            task: Task[..., Any] = Task(self, function, name or default_name(function), Options(**options))
             if tz != "UTC" and cron is None:
                 raise ValueError("tz requires cron: a time zone applies only to a task with a cron schedule")
-            self.tasks[task.name] = task
+            self.tasks.add(task)
             if cron is not None or every is not None:
                 self._declared_schedules[task.name] = {"cron": cron, "every": every, "tz": tz}
             return task
@@ -477,8 +475,3 @@ def _check_duplicate(job: Job) -> bool:
 def _check_pushed(jobs: Sequence[Job], row: Any) -> list[bool]:
     created = transactional.read_created(row)
     return [is_new or _check_duplicate(job) for job, is_new in zip(jobs, created, strict=True)]
-
-
-def _function_key(function: Callable[..., Any]) -> tuple[str, str]:
-    """Return a key that identifies the function across module reloads."""
-    return function.__module__, function.__qualname__

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 import msgspec
 
 from fastcore._internal.plainjson import have_plain_shapes
+from fastcore.tasks._internal.converters import module_name
 from fastcore.tasks._internal.signature import Signature
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks.handle import Handle, Handles
@@ -38,7 +39,8 @@ class Task(Generic[P, R]):
             raise TypeError(f"task {name} must not be a generator, because calling one does not run its body")
         functools.update_wrapper(self, function)
         self.app, self.function, self.name = app, function, name
-        self.signature = Signature(app, function, name)
+        # Argument errors omit the module, as Python's own do.
+        self.signature = Signature(app, function, name.removeprefix(f"{module_name(function)}."))
         self._set_options(job_options)
 
     def _set_options(self, job_options: Options) -> None:

@@ -36,4 +36,4 @@ def test_broker_hands_out_at_most_two_jobs_at_a_time_for_the_demo_task_named_loc
 def test_periodic_jobs_do_not_accumulate_without_a_worker(broker: Broker) -> None:
     with Broker(tasks.app, queues=["other"]) as idle:
         idle.clock.forward(hours=1)
-        assert [job.jobtype for job in idle.jobs()] == ["tidy_up"]
+        assert [job.jobtype for job in idle.jobs()] == ["fastcore_services.demo.tasks.tidy_up"]

@@ -237,7 +237,7 @@ def test_declared_schedule_runs_and_invalid_cron_is_rejected(app: App, worker: C
     assert ticked.wait(SECONDS)
     with pytest.raises(RejectedError, match="cron"):
         app.schedule("bad", tick, cron="* * *")
-    app.unschedule("tick")
+    app.unschedule(tick.name)
     assert app.broker.schedules() == []
 
 
@@ -256,7 +256,7 @@ def test_sdk_job_is_plain_faktory_job_for_other_languages(app: App, broker: Brok
         assert peer.call("HELLO", {"v": 2, "wid": "go", "pwdhash": digest.hex()}) == "OK"
         job = peer.fetch("go")
         assert job is not None
-        assert (job["jid"], job["jobtype"], job["args"]) == (handle.id, "resize", ["a.png", 3])
+        assert (job["jid"], job["jobtype"], job["args"]) == (handle.id, resize.name, ["a.png", 3])
         assert set(job["custom"]) == {"fencing_token"}
         peer.call("ACK", {"jid": handle.id})
 

@@ -142,8 +142,13 @@ def type_name(cls: type) -> str:
 
 def tag_name(cls: type) -> str:
     """Return the `module:Class` name that identifies an application class in encoded jobs, in every process."""
-    module = cls.__module__
-    return f"{_importable_name(module) if module in ('__main__', '__mp_main__') else module}:{cls.__qualname__}"
+    return f"{module_name(cls)}:{cls.__qualname__}"
+
+
+def module_name(definition: Any) -> str:
+    """Return the name under which other processes import the module that defines a class or function."""
+    module: str = definition.__module__
+    return _importable_name(module) if module in ("__main__", "__mp_main__") else module
 
 
 def _importable_name(main: str) -> str:

@@ -88,7 +88,7 @@ def test_simple_call_is_sent_as_minimal_faktory_job(app: App, transport: Recordi
     def mail(to: str, body: str = "", *, cc: str = "") -> None: ...
 
     handle = mail.enqueue("a@b", "hello")
-    assert transport.job == {"jid": handle.id, "jobtype": "mail", "args": ["a@b", "hello"]}
+    assert transport.job == {"jid": handle.id, "jobtype": mail.name, "args": ["a@b", "hello"]}
     assert handle.id != mail.enqueue("a@b").id
     # Keyword arguments are sent positionally where possible.
     mail.enqueue(body="hello", to="a@b")
@@ -211,9 +211,9 @@ def test_duplicate_task_name_is_rejected(app: App) -> None:
     def task() -> None: ...
 
     app.task(task)
-    assert app.task(task).name == "task"  # Registering the same function again simulates a module reload.
-    with pytest.raises(ValueError, match="duplicate task name 'task'"):
-        app.task(name="task")(print)
+    assert app.task(task).name == f"{__name__}.task"  # Registering the same function again simulates a module reload.
+    with pytest.raises(ValueError, match=f"duplicate task name '{__name__}.task'"):
+        app.task(name=f"{__name__}.task")(print)
 
 
 def test_external_task_can_be_enqueued_but_is_not_registered_to_run_locally(
@@ -424,8 +424,13 @@ def test_chord_is_sent_as_batch_with_callbacks(app: App) -> None:
     (_, new), (bulk, jobs), commit = transport.requests
     assert new.startswith(b"NEW ") and bulk == "PUSHB" and commit == ("BATCH", b"COMMIT b-1")
     callbacks = json.loads(new[4:])
-    assert callbacks["success"] == {"jid": handle.id, "jobtype": "whole", "args": [], "custom": {"takes_result": True}}
-    assert callbacks["complete"]["jobtype"] == "over" and callbacks["complete"]["args"] == []
+    assert callbacks["success"] == {
+        "jid": handle.id,
+        "jobtype": whole.name,
+        "args": [],
+        "custom": {"takes_result": True},
+    }
+    assert callbacks["complete"]["jobtype"] == over.name and callbacks["complete"]["args"] == []
     assert [(job["args"], job["custom"]["bid"]) for job in json.loads(jobs)] == [([n], "b-1") for n in (1, 2)]
 
 
@@ -482,9 +487,9 @@ def test_schedules_are_set_and_removed_on_broker(app: App) -> None:
     with app.eager() as broker:
         app.set_schedules()
         app.schedule("hourly", chain(report.job("now"), report.options(takes_result=False).job()), every=3600, missed=0)
-        assert broker.schedules_set["report"] == {
-            "name": "report",
-            "job": {"jobtype": "report", "args": []},
+        assert broker.schedules_set[report.name] == {
+            "name": report.name,
+            "job": {"jobtype": report.name, "args": []},
             "cron": "30 2 * * *",
             "tz": "Europe/Berlin",
             "missed": 1,
@@ -492,9 +497,9 @@ def test_schedules_are_set_and_removed_on_broker(app: App) -> None:
         }
         hourly = broker.schedules_set["hourly"]
         assert hourly["every"] == 3600 and "cron" not in hourly
-        assert hourly["job"]["custom"]["then"] == [{"jobtype": "report", "args": []}]  # Each tick gets a new jid.
+        assert hourly["job"]["custom"]["then"] == [{"jobtype": report.name, "args": []}]  # Each tick gets a new jid.
         app.unschedule("hourly")
-        assert [schedule["name"] for schedule in app.broker.schedules()] == ["report"]
+        assert [schedule["name"] for schedule in app.broker.schedules()] == [report.name]
         with pytest.raises(ValueError, match="expires"):
             app.schedule("short", short, every=60)
 
@@ -519,7 +524,7 @@ def test_enqueue_middleware_wraps_and_modifies_each_job(app: App, transport: Rec
     assert transport.job["custom"] == {"priority": 5, "tenant": 1}
     work.enqueue_many([(), ()])
     assert [job["custom"]["tenant"] for job in json.loads(transport.requests[-1][1])] == [3, 4]
-    assert seen == ["before work", "after", "before work", "before work", "after", "after"]
+    assert seen == [f"before {work.name}", "after", f"before {work.name}", f"before {work.name}", "after", "after"]
 
 
 def test_middleware_wraps_task_execution_in_registration_order_and_receives_its_exceptions(app: App) -> None:
@@ -550,7 +555,7 @@ def test_middleware_wraps_task_execution_in_registration_order_and_receives_its_
         divide.enqueue(1, 1)
         with pytest.raises(ZeroDivisionError):
             divide.enqueue(1, 0)
-    start = [("outer", True, "divide"), "inner", "runs"]
+    start = [("outer", True, divide.name), "inner", "runs"]
     assert seen == [*start, "done", *start, ("division by zero",)]
 
 
@@ -569,7 +574,7 @@ def test_eager_mode_options_control_whether_jobs_run_and_whether_their_errors_pr
 
     with app.eager() as broker:
         assert flaky.enqueue_in(86_400, 3).get() == 3
-        assert [job.jobtype for job in broker.jobs] == ["flaky"]
+        assert [job.jobtype for job in broker.jobs] == [flaky.name]
         with pytest.raises(Discard):
             flaky.enqueue(0)
     with app.eager(raises=False):

@@ -141,7 +141,10 @@ def test_unknown_task_and_wrong_arguments_fail_job(app: App) -> None:
 
     unknown = execute(app, received("other"))
     assert isinstance(unknown, Failed) and not unknown.final  # Another worker may know the task.
-    assert unknown.errtype == "UnknownTaskError" and "unknown task 'other'; registered tasks: known" in unknown.message
+    assert (
+        unknown.errtype == "UnknownTaskError"
+        and f"unknown task 'other'; registered tasks: {known.name}" in unknown.message
+    )
     wrong = execute(app, received("known", 1, 2))
     assert isinstance(wrong, Failed) and wrong.errtype == "TypeError" and "known()" in wrong.message
 
@@ -333,11 +336,11 @@ def test_trace_context_propagates_through_nested_jobs(app: App, monkeypatch: pyt
         parent = f"00-{request_span.trace_id:032x}-{request_span.span_id:016x}-{request_span.trace_flags:02x}"
         assert broker.jobs[0].custom["traceparent"] == parent
     spans = {span.name: span for span in exporter.get_finished_spans()}
-    assert set(spans) == {"request", "process first", "process second"}
+    assert set(spans) == {"request", f"process {first.name}", f"process {second.name}"}
     assert {span.context.trace_id for span in spans.values()} == {request_span.trace_id}
-    assert spans["process first"].parent.span_id == request_span.span_id
-    assert spans["process second"].parent.span_id == spans["process first"].context.span_id
-    assert spans["process second"].attributes["messaging.destination.name"] == "q"
+    assert spans[f"process {first.name}"].parent.span_id == request_span.span_id
+    assert spans[f"process {second.name}"].parent.span_id == spans[f"process {first.name}"].context.span_id
+    assert spans[f"process {second.name}"].attributes["messaging.destination.name"] == "q"
 
 
 WITHOUT_OPENTELEMETRY = """

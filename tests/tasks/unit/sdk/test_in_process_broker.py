@@ -61,7 +61,7 @@ def test_delayed_jobs_run_only_when_clock_advances(app: App, broker: Broker, see
     probe.enqueue()
     probe.enqueue_in(10)
     probe.enqueue_at(datetime(2027, 1, 1, 0, 1, tzinfo=UTC))
-    assert seen == [] and [job.jobtype for job in broker.jobs()] == ["probe"] and len(broker.jobs("scheduled")) == 2
+    assert seen == [] and [job.jobtype for job in broker.jobs()] == [probe.name] and len(broker.jobs("scheduled")) == 2
     assert broker.run_until_idle() == 1 and broker.run_until_idle() == 0
     broker.clock.forward(seconds=9.999)
     assert seen == [0]
