@@ -1,6 +1,5 @@
 """The App class: an application's task registry and broker connection."""
 
-import asyncio
 import contextlib
 import importlib
 import ssl
@@ -12,6 +11,7 @@ from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from fastcore.tasks._internal import transactional
 from fastcore.tasks._internal.middleware import ContextFactory, Middleware, apply_middleware
+from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks._internal.task_registry import TaskRegistry, default_name
 from fastcore.tasks._internal.type_registry import TypeRegistry
 from fastcore.tasks._internal.values import to_json
@@ -69,7 +69,6 @@ class App:
         self.broker: Commands = Client(url, timeout=timeout, tls=tls)
         self.timeout = timeout
         self._schema = transactional.configured_schema(schema)
-        self._learned_schema: tuple[Commands | None, str | None] = None, None
         self.clock: Callable[[], float] = time.time
         self.timer: Callable[[], float] = time.monotonic
         """Monotonic clock for durations and timeouts, in seconds."""
@@ -231,24 +230,39 @@ class App:
             BulkEnqueueError: The broker rejected some jobs. The others were enqueued.
             UnavailableError: No broker responded in time.
         """
+        return run(self._enqueue_many_op(drafts, connection))
+
+    async def aenqueue_many(self, drafts: Iterable[Draft[R]], *, connection: Any = None) -> Handles[R]:
+        """Enqueue jobs in bulk like `enqueue_many`, without blocking the event loop."""
+        return await arun(self._enqueue_many_op(drafts, connection))
+
+    def _enqueue_many_op(self, drafts: Iterable[Draft[R]], connection: Any) -> Operation[Handles[R]]:
         built = [draft.build() for draft in drafts]
-        jobs = [job for job, _ in built]
-        created = self.send_many(jobs) if connection is None else self.send_with(connection, jobs)
+        created = yield from self.send_many_op([job for job, _ in built], connection)
         for (_, handle), is_new in zip(built, created, strict=True):
             handle.created = is_new
         return Handles(handle for _, handle in built)
+
+    def submit_op(
+        self, jobs: Sequence[Job], delivery: Operation[list[bool]], connection: Any = None
+    ) -> Operation[list[bool]]:
+        """Run `delivery` inside the enqueue middleware of `jobs`. Every job that is enqueued passes through here.
+
+        Args:
+            delivery: Sends the jobs, and returns whether each was created. It must not encode them before it starts.
+            connection: The database connection in whose transaction `delivery` inserts the jobs, if any.
+        """
+        with self._run_middleware(jobs) if self._enqueue_middleware else _NULL_CONTEXT:
+            return (yield from delivery)
 
     def send(self, job: Job) -> bool:
         """Enqueue a job. Return True if it was created, or False if a job with its id was already enqueued.
 
         Raises RejectedError if the broker rejects the job.
         """
-        if not self._enqueue_middleware:
-            return self._push(job)
-        with self._run_middleware([job]):
-            return self._push(job)
-
-    def _push(self, job: Job) -> bool:
+        if self._enqueue_middleware:
+            return run(self.send_op(job))
+        # The fast path, which is valid only while `submit_op` has nothing to do.
         try:
             return self.broker.push(job) or _check_duplicate(job)
         except IdInUseError:
@@ -256,16 +270,37 @@ class App:
                 return True
             raise
 
+    def send_op(self, job: Job, connection: Any = None) -> Operation[bool]:
+        """Enqueue a job like `send`, in the transaction of `connection` if one is given."""
+        delivery = self._push_op(job) if connection is None else self._push_with_op(connection, [job])
+        return (yield from self.submit_op([job], delivery, connection))[0]
+
     def send_many(self, jobs: Sequence[Job]) -> list[bool]:
         """Enqueue jobs in bulk. Raises BulkEnqueueError if the broker rejects any of them.
 
         Returns one bool per job: True if it was created, or False if a job with its id was already enqueued.
         """
-        with self._middleware_context(jobs):
-            # If several jobs have the same job id, send only the first. The broker reports errors by job id, so its
-            # reply would not show which of those jobs an error belongs to.
-            repeated = _find_repeated(jobs)
-            replies = self.broker.push_many([job for job in jobs if id(job) not in repeated] if repeated else jobs)
+        return run(self.send_many_op(jobs))
+
+    def send_many_op(self, jobs: Sequence[Job], connection: Any = None) -> Operation[list[bool]]:
+        """Enqueue jobs like `send_many`, in the transaction of `connection` if one is given."""
+        delivery = self._push_many_op(jobs) if connection is None else self._push_with_op(connection, jobs)
+        return self.submit_op(jobs, delivery, connection)
+
+    def _push_op(self, job: Job) -> Operation[list[bool]]:
+        try:
+            return [(yield from self.broker.push_op(job)) or _check_duplicate(job)]
+        except IdInUseError:
+            if _has_random_id(job):
+                return [True]
+            raise
+
+    def _push_many_op(self, jobs: Sequence[Job]) -> Operation[list[bool]]:
+        # If several jobs have the same job id, send only the first. The broker reports errors by job id, so its reply
+        # would not show which of those jobs an error belongs to.
+        repeated = _find_repeated(jobs)
+        distinct = [job for job in jobs if id(job) not in repeated] if repeated else jobs
+        replies = yield from self.broker.push_many_op(distinct)
         if not replies and not repeated:
             return [True] * len(jobs)
         created, errors = [], {}
@@ -284,40 +319,9 @@ class App:
             raise BulkEnqueueError(errors, len(jobs))
         return created
 
-    def send_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs in a PostgreSQL connection's transaction.
-
-        Returns one bool per job: True if it was created, or False if a job with its id was already enqueued.
-        """
-        with self._middleware_context(jobs), connection.cursor() as cursor:
-            if (schema := self._known_schema() or transactional.fetch_schema(self.broker)) is None:
-                cursor.execute(transactional.FIND_SCHEMAS)
-                schema = transactional.only_schema(cursor.fetchone())
-            self._learned_schema = self.broker, schema
-            cursor.execute(transactional.push_statement(schema), (_encode_jobs(jobs),))
-            return _check_pushed(jobs, cursor.fetchone())
-
-    async def asend_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs in a psycopg AsyncConnection's transaction.
-
-        Returns one bool per job: True if it was created, or False if a job with its id was already enqueued.
-        """
-        with self._middleware_context(jobs):
-            async with connection.cursor() as cursor:
-                schema = self._known_schema() or await asyncio.to_thread(transactional.fetch_schema, self.broker)
-                if schema is None:
-                    await cursor.execute(transactional.FIND_SCHEMAS)
-                    schema = transactional.only_schema(await cursor.fetchone())
-                self._learned_schema = self.broker, schema
-                await cursor.execute(transactional.push_statement(schema), (_encode_jobs(jobs),))
-                return _check_pushed(jobs, await cursor.fetchone())
-
-    def _known_schema(self) -> str | None:
-        broker, schema = self._learned_schema
-        return self._schema or (schema if broker is self.broker else None)
-
-    def _middleware_context(self, jobs: Sequence[Job]) -> contextlib.AbstractContextManager[None]:
-        return self._run_middleware(jobs) if self._enqueue_middleware else _NULL_CONTEXT
+    def _push_with_op(self, connection: Any, jobs: Sequence[Job]) -> Operation[list[bool]]:
+        created = yield from self.broker.push_with_op(connection, jobs, self._schema)
+        return [is_new or _check_duplicate(job) for job, is_new in zip(jobs, created, strict=True)]
 
     @contextlib.contextmanager
     def _run_middleware(self, jobs: Sequence[Job]) -> Iterator[None]:
@@ -441,10 +445,6 @@ class App:
 _NULL_CONTEXT: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
 
 
-def _encode_jobs(jobs: Sequence[Job]) -> list[str]:
-    return [to_json(job).decode() for job in jobs]
-
-
 def _has_random_id(job: Job) -> bool:
     """Return whether the job's id was generated randomly, as opposed to chosen by the application.
 
@@ -470,8 +470,3 @@ def _check_duplicate(job: Job) -> bool:
             f"the running job {job.jid} must not enqueue a job with its own id; to run it again, raise Snooze(seconds)"
         )
     return _has_random_id(job)
-
-
-def _check_pushed(jobs: Sequence[Job], row: Any) -> list[bool]:
-    created = transactional.read_created(row)
-    return [is_new or _check_duplicate(job) for job, is_new in zip(jobs, created, strict=True)]

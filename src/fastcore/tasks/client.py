@@ -1,5 +1,6 @@
 """Network client for the broker, with automatic reconnection and failover."""
 
+import asyncio
 import os
 import random
 import socket
@@ -107,6 +108,14 @@ class Client(Commands):
                 # secure.
                 time.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311
                 pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
+
+    async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Send a command like `call`, without blocking the event loop."""
+        return await asyncio.to_thread(self.call, command, argument)
+
+    async def await_job(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
+        """Wait for a job to end like `wait`, without blocking the event loop."""
+        return await asyncio.to_thread(self.wait, jid, timeout)
 
     def _fail_over(self, connection: Connection) -> None:
         """Switch to the next broker after `connection` has failed, unless another thread has already switched.

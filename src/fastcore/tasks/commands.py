@@ -10,6 +10,8 @@ from typing import Any, Protocol
 import msgspec
 from msgspec import Struct
 
+from fastcore.tasks._internal import transactional
+from fastcore.tasks._internal.operation import Operation, run, step
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.errors import RejectedError
 from fastcore.tasks.job import Job
@@ -59,7 +61,13 @@ _ERRORS = msgspec.json.Decoder(dict[str, str])
 
 
 class Commands:
-    """The broker's commands as methods. Subclasses implement `call`."""
+    """The broker's commands as methods. Subclasses implement `call`, and also `acall` if `call` can block.
+
+    Methods whose names end in `_op` return an operation, which `run` or `arun` of `_internal/operation.py` executes.
+    """
+
+    store_schema: str | None = None
+    """The PostgreSQL schema of the broker's tables, once a transactional enqueue has looked it up."""
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
         """Execute a broker command and return its reply.
@@ -68,30 +76,56 @@ class Commands:
         """
         raise NotImplementedError
 
+    async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Execute a broker command like `call`, from a coroutine."""
+        return self.call(command, argument)
+
+    def call_op(self, command: str, argument: bytes = b"") -> Operation[bytes | None]:
+        """Execute a broker command with `call` or `acall`, depending on how the operation is run."""
+        return step(self.call, self.acall, command, argument)
+
     # --- producers ---
 
     def push(self, job: Job) -> bool:
         """Enqueue a job. Return True once it is stored durably, or False if a job with its id was already enqueued."""
         return self.call("PUSH", to_json(job)) != b"DUPLICATE"
 
+    def push_op(self, job: Job) -> Operation[bool]:
+        """Enqueue a job like `push`."""
+        return (yield from self.call_op("PUSH", to_json(job))) != b"DUPLICATE"
+
+    def push_with_op(self, connection: Any, jobs: Sequence[Job], schema: str | None) -> Operation[list[bool]]:
+        """Enqueue jobs in the transaction of a database connection, and return whether each was created.
+
+        A broker that does not read jobs from the application's database, such as a test broker, overrides this method.
+
+        Args:
+            schema: The PostgreSQL schema of the broker's tables, or None to look it up.
+        """
+        return transactional.push_op(self, connection, jobs, schema)
+
     def push_many(self, jobs: Sequence[Job]) -> dict[str, RejectedError]:
         """Enqueue jobs, and return {job id: error} for those that the broker did not create.
 
         The error code DUPLICATE means that a job with the same id was already enqueued.
         """
+        return run(self.push_many_op(jobs))
+
+    def push_many_op(self, jobs: Sequence[Job]) -> Operation[dict[str, RejectedError]]:
+        """Enqueue jobs like `push_many`."""
         errors: dict[str, RejectedError] = {}
         for start in range(0, len(jobs), FRAME_JOBS):
-            self._push_frame(jobs[start : start + FRAME_JOBS], errors)
+            yield from self._push_frame_op(jobs[start : start + FRAME_JOBS], errors)
         return errors
 
-    def _push_frame(self, jobs: Sequence[Job], errors: dict[str, RejectedError]) -> None:
+    def _push_frame_op(self, jobs: Sequence[Job], errors: dict[str, RejectedError]) -> Operation[None]:
         text = to_json(jobs)
         if len(text) > FRAME_BYTES and len(jobs) > 1:
             half = len(jobs) // 2
-            self._push_frame(jobs[:half], errors)
-            self._push_frame(jobs[half:], errors)
+            yield from self._push_frame_op(jobs[:half], errors)
+            yield from self._push_frame_op(jobs[half:], errors)
             return
-        reply = self.call("PUSHB", text)
+        reply = yield from self.call_op("PUSHB", text)
         if reply is not None and reply != b"{}":
             errors.update({jid: RejectedError.from_reply(reason) for jid, reason in _ERRORS.decode(reply).items()})
 
@@ -101,7 +135,11 @@ class Commands:
         The outcome is "cancelled" if the job was waiting, "unknown" if it does not exist or has failed permanently, or
         "told" if it is running and its worker will be notified.
         """
-        return _ERRORS.decode(self.call("CANCEL", to_json(jids)) or b"{}")
+        return run(self.cancel_op(*jids))
+
+    def cancel_op(self, *jids: str) -> Operation[dict[str, str]]:
+        """Cancel jobs like `cancel`."""
+        return _ERRORS.decode((yield from self.call_op("CANCEL", to_json(jids))) or b"{}")
 
     # --- workers ---
 
@@ -131,7 +169,11 @@ class Commands:
 
     def track(self, jid: str) -> JobStatus:
         """Return a job's current status."""
-        return _STATUS.decode(self.call("TRACK", b"GET " + jid.encode()) or b"{}")
+        return run(self.track_op(jid))
+
+    def track_op(self, jid: str) -> Operation[JobStatus]:
+        """Return a job's current status like `track`."""
+        return _STATUS.decode((yield from self.call_op("TRACK", b"GET " + jid.encode())) or b"{}")
 
     def wait(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
         """Wait for a job to end, for at most `timeout` seconds, and return its status.
@@ -142,6 +184,14 @@ class Commands:
             time.sleep(min(POLL_SECONDS, timeout))
             return self.track(jid)
         return _STATUS.decode(self.call("TRACK", b"WAIT " + jid.encode()) or b"{}")
+
+    async def await_job(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
+        """Wait for a job to end like `wait`, from a coroutine."""
+        return self.wait(jid, timeout)
+
+    def wait_op(self, jid: str, timeout: float) -> Operation[JobStatus]:
+        """Wait for a job to end with `wait` or `await_job`, depending on how the operation is run."""
+        return step(self.wait, self.await_job, jid, timeout)
 
     def progress(self, jid: str, percent: int, desc: str | None) -> None:
         """Update the progress of a running job."""

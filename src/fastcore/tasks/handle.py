@@ -1,10 +1,10 @@
 """Handles for querying the state, progress and result of enqueued jobs."""
 
-import asyncio
 import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks.commands import JobStatus
 from fastcore.tasks.errors import JobFailedError
 
@@ -49,13 +49,20 @@ class Handle(Generic[R]):
         - "success", "dead", "cancelled": The job has ended. A dead job has failed permanently.
         - "unknown": The job never existed, or it has ended and its status is not kept.
         """
-        return self._status().state
+        return run(self._status_op()).state
+
+    async def astate(self) -> str:
+        """Return the job's `state` without blocking the event loop."""
+        return (await arun(self._status_op())).state
 
     @property
     def progress(self) -> Progress:
         """The job's most recently reported progress."""
-        status = self._status()
-        return Progress(status.percent or 0, status.desc or "")
+        return _progress(run(self._status_op()))
+
+    async def aprogress(self) -> Progress:
+        """Return the job's `progress` without blocking the event loop."""
+        return _progress(await arun(self._status_op()))
 
     def get(self, timeout: float | None = None) -> R:
         """Wait for the job to succeed and return its result.
@@ -69,11 +76,11 @@ class Handle(Generic[R]):
             UnavailableError: No broker responded within the App's timeout.
             ValueError: The task does not store its results, because its `track` option is off.
         """
-        return self._get(self._deadline(timeout))
+        return run(self._get_op(self._deadline(timeout)))
 
     async def aget(self, timeout: float | None = None) -> R:
         """Wait for the job's result like `get`, without blocking the event loop."""
-        return await asyncio.to_thread(self.get, timeout)
+        return await arun(self._get_op(self._deadline(timeout)))
 
     def cancel(self) -> str:
         """Cancel the job.
@@ -82,10 +89,17 @@ class Handle(Generic[R]):
             "cancelled" if the job was waiting and will not run, "unknown" if it is dead or no longer exists, or "told"
             if it is running. A running task soon sees `current().cancelled`, and is not retried if it fails.
         """
-        return self._task.app.broker.cancel(self.id)[self.id]
+        return run(self._cancel_op())
 
-    def _status(self) -> JobStatus:
-        return self._task.app.broker.track(self.id)
+    async def acancel(self) -> str:
+        """Cancel the job like `cancel`, without blocking the event loop."""
+        return await arun(self._cancel_op())
+
+    def _cancel_op(self) -> Operation[str]:
+        return (yield from self._task.app.broker.cancel_op(self.id))[self.id]
+
+    def _status_op(self) -> Operation[JobStatus]:
+        return self._task.app.broker.track_op(self.id)
 
     def _deadline(self, timeout: float | None) -> float:
         """Return the time on `App.timer` at which `timeout` seconds have passed, or infinity for None.
@@ -98,29 +112,29 @@ class Handle(Generic[R]):
             )
         return math.inf if timeout is None else self._task.app.timer() + timeout
 
-    def _get(self, deadline: float) -> R:
+    def _get_op(self, deadline: float) -> Operation[R]:
         app = self._task.app
-        status = self._status()
+        status = yield from self._status_op()
         if status.state == "unknown" and self._dependencies:
             for handle in self._dependencies:
                 # Wait for the earlier workflow steps first, because the broker enqueues this job only after they
                 # succeed.
-                handle._get(deadline)
-            status = self._status()
+                yield from handle._get_op(deadline)
+            status = yield from self._status_op()
         while not status.is_final:
             remaining = deadline - app.timer()
             if remaining <= 0:
                 raise TimeoutError(
                     f"timed out waiting for the result: job {self.id} of {self._task.name} is still {status.state}"
                 )
-            status = app.broker.wait(self.id, remaining)
+            status = yield from app.broker.wait_op(self.id, remaining)
         if status.state == "success":
             result: R = self._task.signature.decode_result(status.result)
             return result
         # If a job that this one depends on has failed, raise that job's error, which names the root cause.
         if status.waits_for:
             for handle in self._dependencies:
-                if (earlier := handle._status()).state in ("dead", "cancelled"):
+                if (earlier := (yield from handle._status_op())).state in ("dead", "cancelled"):
                     raise _failure_error(handle.id, earlier)
         raise _failure_error(self.id, status)
 
@@ -132,8 +146,22 @@ class Handles(list[Handle[R]]):
         """Wait for all jobs like `Handle.get`, and return their results in order. `timeout` is the total for all
         jobs.
         """
+        return run(self._get_op(timeout))
+
+    async def aget(self, timeout: float | None = None) -> list[R]:
+        """Wait for all jobs like `get`, without blocking the event loop."""
+        return await arun(self._get_op(timeout))
+
+    def _get_op(self, timeout: float | None) -> Operation[list[R]]:
         deadlines = [handle._deadline(timeout) for handle in self]
-        return [handle._get(deadline) for handle, deadline in zip(self, deadlines, strict=True)]
+        results = []
+        for handle, deadline in zip(self, deadlines, strict=True):
+            results.append((yield from handle._get_op(deadline)))
+        return results
+
+
+def _progress(status: JobStatus) -> Progress:
+    return Progress(status.percent or 0, status.desc or "")
 
 
 def _failure_error(jid: str, status: JobStatus) -> JobFailedError:

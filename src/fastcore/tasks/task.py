@@ -1,6 +1,5 @@
 """The Task class, which turns function calls into jobs."""
 
-import asyncio
 import functools
 import hashlib
 import inspect
@@ -14,6 +13,7 @@ import msgspec
 
 from fastcore._internal.plainjson import have_plain_shapes
 from fastcore.tasks._internal.converters import module_name
+from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks._internal.signature import Signature
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks.handle import Handle, Handles
@@ -87,49 +87,82 @@ class Task(Generic[P, R]):
         """Enqueue a call that runs at `moment`. A naive datetime is local time. Raises the same errors as `enqueue`."""
         return self._send(args, kwargs, moment.timestamp())
 
-    def enqueue_many(self, calls: Iterable[Sequence[Any]]) -> Handles[R]:
+    def enqueue_many(self, calls: Iterable[Sequence[Any]], *, connection: Any = None) -> Handles[R]:
         """Enqueue calls in bulk and return their handles. This is much faster than calling `enqueue` in a loop.
 
         Args:
             calls: A tuple of positional arguments for each call.
+            connection: Enqueue in this PostgreSQL connection's transaction, like `enqueue_with`.
 
         Raises:
             TypeError: The arguments of a call are invalid. No job was enqueued.
             BulkEnqueueError: The broker rejected some jobs. The others were enqueued.
             UnavailableError: No broker responded in time.
         """
-        jobs, parent = [], traceparent()
-        for args in calls:
-            if not isinstance(args, _SEQUENCES):
-                raise TypeError(f"enqueue_many takes a tuple of arguments for each call, not {args!r}")
-            jobs.append(self._build_job(args, {}, None, 0, parent))
-        created = self.app.send_many(jobs)
-        return Handles(map(Handle, repeat(self), map(attrgetter("jid"), jobs), repeat(()), created))
+        return run(self._send_many_op(calls, connection))
 
     def enqueue_with(self, connection: Any, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Enqueue a call in a PostgreSQL transaction. The job exists only if the transaction commits.
 
         Args:
-            connection: A psycopg or Django connection to the database in which the broker stores its jobs.
-        """
-        job = self.build_job(args, kwargs)
-        [created] = self.app.send_with(connection, [job])
-        return Handle(self, job.jid, (), created)
+            connection: A psycopg, psycopg2 or Django connection, or a SQLAlchemy Session or Connection, to the database
+                in which the broker stores its jobs.
 
-    async def aenqueue_with(self, connection: Any, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Enqueue a call like `enqueue_with`, in the transaction of a psycopg AsyncConnection."""
-        job = self.build_job(args, kwargs)
-        [created] = await self.app.asend_with(connection, [job])
-        return Handle(self, job.jid, (), created)
+        Raises:
+            TypeError: `connection` is not one of these, or the arguments do not fit the parameters.
+        """
+        return run(self._send_with_op(connection, args, kwargs))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Enqueue a call like `enqueue`, without blocking the event loop."""
-        return await asyncio.to_thread(self.enqueue, *args, **kwargs)
+        return await self._asend(args, kwargs)
+
+    async def aenqueue_in(self, seconds: float, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Enqueue a call like `enqueue_in`, without blocking the event loop."""
+        return await self._asend(args, kwargs, self.app.clock() + seconds)
+
+    async def aenqueue_at(self, moment: datetime, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Enqueue a call like `enqueue_at`, without blocking the event loop."""
+        return await self._asend(args, kwargs, moment.timestamp())
+
+    async def aenqueue_many(self, calls: Iterable[Sequence[Any]], *, connection: Any = None) -> Handles[R]:
+        """Enqueue calls in bulk like `enqueue_many`, without blocking the event loop."""
+        return await arun(self._send_many_op(calls, connection))
+
+    async def aenqueue_with(self, connection: Any, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Enqueue a call like `enqueue_with`, without blocking the event loop.
+
+        Args:
+            connection: A psycopg AsyncConnection, an asyncpg connection, or a SQLAlchemy AsyncSession or
+                AsyncConnection.
+        """
+        return await arun(self._send_with_op(connection, args, kwargs))
 
     def _send(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None) -> Handle[R]:
         job = self.build_job(args, kwargs, at)
         created = self.app.send(job)
         return Handle(self, job.jid, (), created)
+
+    async def _asend(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None) -> Handle[R]:
+        job = self.build_job(args, kwargs, at)
+        created = await arun(self.app.send_op(job))
+        return Handle(self, job.jid, (), created)
+
+    def _send_with_op(self, connection: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[Handle[R]]:
+        if connection is None:
+            raise TypeError("enqueue_with requires a database connection or session, not None")
+        job = self.build_job(args, kwargs)
+        created = yield from self.app.send_op(job, connection)
+        return Handle(self, job.jid, (), created)
+
+    def _send_many_op(self, calls: Iterable[Sequence[Any]], connection: Any) -> Operation[Handles[R]]:
+        jobs, parent = [], traceparent()
+        for args in calls:
+            if not isinstance(args, _SEQUENCES):
+                raise TypeError(f"enqueue_many takes a tuple of arguments for each call, not {args!r}")
+            jobs.append(self._build_job(args, {}, None, 0, parent))
+        created = yield from self.app.send_many_op(jobs, connection)
+        return Handles(map(Handle, repeat(self), map(attrgetter("jid"), jobs), repeat(()), created))
 
     # --- drafts and handles ---
 

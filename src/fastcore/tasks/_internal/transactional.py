@@ -1,13 +1,21 @@
-"""SQL statements and schema lookup for enqueuing jobs inside the application's own PostgreSQL transaction."""
+"""Enqueuing jobs inside the application's own PostgreSQL transaction."""
 
 import logging
 import os
 import re
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
-from fastcore.tasks.commands import Commands, from_json
+import msgspec
+
+from fastcore.tasks._internal.databases import Database
+from fastcore.tasks._internal.operation import Operation
+from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.errors import AuthenticationError, TasksError, UnavailableError
+from fastcore.tasks.job import Job
+
+if TYPE_CHECKING:
+    from fastcore.tasks.commands import Commands
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -30,45 +38,38 @@ def configured_schema(schema: str | None) -> str | None:
     return None if schema is None else check_schema(schema)
 
 
-def fetch_schema(broker: Commands) -> str | None:
-    """Ask the broker which PostgreSQL schema it uses. Return None if the request fails."""
+def push_op(broker: "Commands", connection: Any, jobs: Sequence[Job], schema: str | None) -> Operation[list[bool]]:
+    """Insert jobs in the transaction of `connection`, and return whether each was created."""
+    database = Database(connection)
+    if schema is None:
+        if broker.store_schema is None:
+            broker.store_schema = yield from _find_schema_op(broker, database)
+        schema = broker.store_schema
+    statement = f"""SELECT array_to_string("{schema}".push(CAST(%s AS text[])), ' ')"""
+    outcomes = yield from database.query_op(statement, [to_json(job).decode() for job in jobs])
+    return [outcome == "created" for outcome in outcomes.split()]
+
+
+def _find_schema_op(broker: "Commands", database: Database) -> Operation[str]:
+    """Request the name of the task queue's schema from the broker or, if that fails, look it up in the database.
+
+    Raises UnavailableError if the database does not have exactly one such schema, because a guess could send jobs to
+    the wrong broker.
+    """
     try:
-        server = from_json(broker.call("INFO") or b"{}").get("server", {})
+        server = msgspec.json.decode((yield from broker.call_op("INFO")) or b"{}").get("server", {})
     except AuthenticationError:
         raise
     except TasksError as error:
         log.warning("cannot get the schema from the broker (%s); set App(schema=...) to skip this step", error)
-        return None
-    if not server.get("store_schema"):
-        raise TasksError("enqueue_with requires a broker that stores its jobs in PostgreSQL; use enqueue instead")
-    return check_schema(server["store_schema"])
-
-
-def only_schema(row: Any) -> str:
-    """Return the name of the task queue's PostgreSQL schema from `row`, the result of the FIND_SCHEMAS query.
-
-    Raises UnavailableError unless there is exactly one such schema, because a guess could send jobs to the wrong
-    broker.
-    """
-    schemas = _text(row).split()
+    else:
+        if not server.get("store_schema"):
+            raise TasksError("enqueue_with requires a broker that stores its jobs in PostgreSQL; use enqueue instead")
+        return check_schema(server["store_schema"])
+    schemas = (yield from database.query_op(FIND_SCHEMAS)).split()
     if len(schemas) != 1:
         raise UnavailableError(
             "cannot choose a PostgreSQL schema for the job, because the broker is unreachable and the database has "
             f"{len(schemas)} task queue schemas; set App(schema=...)"
         )
     return check_schema(schemas[0])
-
-
-def push_statement(schema: str) -> str:
-    """Return the SQL statement that enqueues jobs in `schema`. Its one parameter is a list of JSON-encoded jobs."""
-    return f"""SELECT array_to_string("{schema}".push(%s), ' ')"""
-
-
-def read_created(row: Any) -> list[bool]:
-    """Return whether each job was created, from the result of `push_statement`."""
-    return [outcome == "created" for outcome in _text(row).split()]
-
-
-def _text(row: Any) -> str:
-    """Return a row's only column, whichever row factory the application's connection has."""
-    return row if isinstance(row, str) else str(next(iter(row.values() if isinstance(row, Mapping) else row)))
