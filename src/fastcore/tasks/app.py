@@ -10,7 +10,14 @@ from pathlib import Path
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from fastcore.tasks._internal import transactional
-from fastcore.tasks._internal.middleware import ContextFactory, Middleware, apply_middleware
+from fastcore.tasks._internal.hooks import Hooks
+from fastcore.tasks._internal.middleware import (
+    AsyncMiddleware,
+    ContextFactory,
+    Middleware,
+    RunMiddleware,
+    apply_middleware,
+)
 from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks._internal.task_registry import TaskRegistry, default_name
 from fastcore.tasks._internal.type_registry import TypeRegistry
@@ -30,6 +37,8 @@ from fastcore.tasks.workflow import Draft
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+AroundRun = TypeVar("AroundRun", bound=Middleware[Context] | AsyncMiddleware[Context])
+WorkerHook = TypeVar("WorkerHook", bound=Callable[[], object])
 
 
 class _Decorator(Protocol):
@@ -72,7 +81,8 @@ class App:
         self.clock: Callable[[], float] = time.time
         self.timer: Callable[[], float] = time.monotonic
         """Monotonic clock for durations and timeouts, in seconds."""
-        self.run_middleware: list[ContextFactory[Context]] = []
+        self.run_middleware: list[RunMiddleware[Context]] = []
+        self.hooks = Hooks()
         self._enqueue_middleware: list[ContextFactory[Job]] = []
         self._codecs = {"msgpack": MSGPACK, **(codecs or {})}
         self.types = TypeRegistry()
@@ -209,12 +219,38 @@ class App:
         self._enqueue_middleware.append(contextlib.contextmanager(function))
         return function
 
-    def around_run(self, function: Middleware[Context]) -> Middleware[Context]:
+    def around_run(self, function: AroundRun, *, for_async: AsyncMiddleware[Context] | None = None) -> AroundRun:
         """Register execution middleware. Use it as a decorator on a generator function that yields once.
 
         The function receives the job's Context. The task runs during the `yield`, which raises the task's exceptions.
+        It may be an async generator function. All middleware of an `async def` task runs in the task's coroutine.
+        Synchronous middleware of a synchronous task runs in the task's thread.
+
+        Args:
+            for_async: An async generator function that is used instead of `function` for `async def` tasks.
+
+        Raises:
+            TypeError: A function is of the wrong kind.
         """
-        self.run_middleware.append(contextlib.contextmanager(function))
+        self.run_middleware.append(RunMiddleware(function, for_async))
+        return function
+
+    # --- hooks ---
+
+    def on_worker_start(self, function: WorkerHook) -> WorkerHook:
+        """Register a function, sync or async, that each worker process calls before it fetches jobs.
+
+        If it raises an exception, the process exits without running a job, and is started again after a delay.
+        """
+        self.hooks.start.append(function)
+        return function
+
+    def on_worker_stop(self, function: WorkerHook) -> WorkerHook:
+        """Register a function, sync or async, that each worker process calls after its last job, unless it is killed.
+
+        Stop hooks are called in the reverse order of registration. Their exceptions are logged.
+        """
+        self.hooks.stop.append(function)
         return function
 
     # --- enqueuing ---

@@ -1,10 +1,11 @@
-"""The process-wide event loop on which thread and greenlet workers run `async def` tasks.
+"""The process-wide event loop on which `async def` tasks, middleware and hooks run.
 
-Sharing one loop lets tasks run concurrently and share loop-bound resources such as connection pools. The loop runs on
-its own thread, which is a greenlet if gevent has patched threading.
+Sharing one loop lets tasks run concurrently and share loop-bound resources such as connection pools. The asyncio pool
+provides its own loop. Otherwise the loop runs on its own thread, which is a greenlet if gevent has patched threading.
 """
 
 import asyncio
+import contextvars
 import os
 import threading
 from collections.abc import Coroutine
@@ -12,19 +13,69 @@ from typing import Any, TypeVar
 
 R = TypeVar("R")
 
+# A thread that waits for a lock cannot receive SoftTimeLimitError, so it wakes up at this interval, in seconds.
+WAKE_SECONDS = 0.1
+
 _mutex = threading.Lock()
 _loop: asyncio.AbstractEventLoop | None = None
 _thread: threading.Thread | None = None
 
 
-def run(coroutine: Coroutine[Any, Any, R]) -> R:
-    """Run a coroutine on the shared loop, and block until it returns."""
-    future = asyncio.run_coroutine_threadsafe(coroutine, _get_loop())
+def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None = None) -> R:
+    """Run a coroutine on the shared loop, and block until it returns.
+
+    If an exception interrupts the wait, the coroutine is cancelled, and the exception propagates once it has ended.
+
+    Args:
+        context: The context variables of the coroutine. Defaults to a copy of the caller's.
+    """
+    loop = _get_loop()
+    context = contextvars.copy_context() if context is None else context
+    if _thread is None and not loop.is_running():  # A start or stop hook in the asyncio pool.
+        return loop.run_until_complete(loop.create_task(coroutine, context=context))
+    ended = threading.Lock()
+    ended.acquire()
+    tasks: list[asyncio.Task[R | _Exit]] = []
+
+    def start() -> None:
+        tasks.append(loop.create_task(_contain_exit(coroutine), context=context))
+        tasks[0].add_done_callback(lambda _: ended.release())
+
+    def wait() -> None:
+        while not ended.acquire(timeout=WAKE_SECONDS) and not (tasks and tasks[0].done()):
+            pass
+
+    loop.call_soon_threadsafe(start)
     try:
-        return future.result()
+        wait()
     except BaseException:
-        future.cancel()  # The coroutine must not keep running after the wait is interrupted.
+        loop.call_soon_threadsafe(lambda: tasks[0].cancel())
+        wait()
         raise
+    if isinstance(result := tasks[0].result(), _Exit):
+        raise result.error
+    return result
+
+
+class _Exit:
+    """Carries SystemExit or KeyboardInterrupt out of a coroutine. If it were raised, it would stop the loop."""
+
+    def __init__(self, error: BaseException):
+        self.error = error
+
+
+async def _contain_exit(coroutine: Coroutine[Any, Any, R]) -> R | _Exit:
+    try:
+        return await coroutine
+    except (SystemExit, KeyboardInterrupt) as error:
+        return _Exit(error)
+
+
+def adopt(loop: asyncio.AbstractEventLoop) -> None:
+    """Make `loop`, which the caller runs and closes, the shared loop."""
+    global _loop, _thread
+    stop()
+    _loop, _thread = loop, None
 
 
 def _get_loop() -> asyncio.AbstractEventLoop:

@@ -4,7 +4,8 @@ import asyncio
 import inspect
 import traceback
 import types
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
 from typing import TYPE_CHECKING, Any
 
 from greenlet import GreenletExit
@@ -12,7 +13,7 @@ from msgspec import Raw
 
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks._internal.masking import mask_secrets
-from fastcore.tasks._internal.middleware import ContextFactory, apply_middleware
+from fastcore.tasks._internal.middleware import RunMiddleware, apply_middleware
 from fastcore.tasks._internal.tracing import job_span
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.context import Context, Discard, Retry, Snooze
@@ -59,17 +60,12 @@ def execute(app: "App", job: ReceivedJob) -> Outcome:
 async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
     """Run a job on the current event loop and return its outcome.
 
-    A synchronous task blocks the loop. If this coroutine is cancelled, CancelledError propagates.
+    A synchronous task blocks the loop; see `is_async`. If this coroutine is cancelled, CancelledError propagates.
     """
     with Context(app, job) as context:
         try:
             task = find_task(app, job)
-            args, kwargs = task.signature.decode(job)
-            with _middleware_context(app, context):
-                result = task.function(*args, **kwargs)
-                if type(result) not in _COMMON_RESULTS:
-                    result = await _finish(result)
-            return outcome_from_result(task, job, result)
+            return outcome_from_result(task, job, await _run_async(task, context))
         except _SHUTDOWN_EXCEPTIONS:
             raise
         except asyncio.CancelledError as error:
@@ -82,14 +78,46 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
             return outcome_from_error(job, error)
 
 
+def is_async(app: "App", job: ReceivedJob) -> bool:
+    """Return whether the job's task is an `async def` function."""
+    try:
+        return find_task(app, job).signature.is_async
+    except UnknownTaskError:
+        return False
+
+
 def run(task: Task[..., Any], context: Context) -> Any:
     """Call the task through its middleware and return its result. Exceptions propagate."""
+    if task.signature.is_async:
+        return eventloop.run(_run_async(task, context))
     args, kwargs = task.signature.decode(context.job)
-    with _middleware_context(task.app, context):
+    middleware = task.app.run_middleware
+    result = None  # Middleware may suppress the task's exception.
+    with (
+        job_span(context.job) or _NULL_CONTEXT,
+        apply_middleware([each.around_sync for each in middleware], [context]) if middleware else _NULL_CONTEXT,
+    ):
         result = task.function(*args, **kwargs)
-        if type(result) in _COMMON_RESULTS or not (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
-            return result
-        return eventloop.run(_finish(result))
+        if type(result) not in _COMMON_RESULTS and (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
+            # A decorator has hidden that the task is async, so the async forms of the middleware have not run yet.
+            pending, result = result, None
+            result = eventloop.run(_call_async(lambda: pending, [m for m in middleware if m.has_two_forms], context))
+    return result
+
+
+async def _run_async(task: Task[..., Any], context: Context) -> Any:
+    args, kwargs = task.signature.decode(context.job)
+    with job_span(context.job) or _NULL_CONTEXT:
+        if not task.app.run_middleware:
+            return await _finish(task.function(*args, **kwargs))
+        return await _call_async(lambda: task.function(*args, **kwargs), task.app.run_middleware, context)
+
+
+async def _call_async(call: Callable[[], Any], middleware: list[RunMiddleware[Context]], context: Context) -> Any:
+    async with AsyncExitStack() as stack:
+        for each in middleware:
+            await each.enter_async(stack, context)
+        return await _finish(call())
 
 
 async def _finish(result: Any) -> Any:
@@ -111,14 +139,6 @@ def find_task(app: "App", job: ReceivedJob) -> Task[..., Any]:
     except KeyError:
         known = ", ".join(sorted(app.tasks)[:10]) or "none"
         raise UnknownTaskError(f"unknown task {job.jobtype!r}; registered tasks: {known}") from None
-
-
-def _middleware_context(app: "App", context: Context) -> AbstractContextManager[Any]:
-    span = job_span(context.job)
-    if span is None:
-        return apply_middleware(app.run_middleware, [context]) if app.run_middleware else _NULL_CONTEXT
-    traced: list[ContextFactory[Context]] = [lambda _: span, *app.run_middleware]
-    return apply_middleware(traced, [context])
 
 
 def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> Outcome:

@@ -54,6 +54,7 @@ class Signature:
     def __init__(self, app: "App", function: Callable[..., Any], name: str):
         self._app, self._function, self._name = app, function, name
         self._signature = inspect.signature(function)
+        self.is_async = inspect.iscoroutinefunction(function)
         parameters = self._signature.parameters.values()
         self._positional = [
             param for param in parameters if param.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)

@@ -1,28 +1,47 @@
-"""The asyncio pool, which runs each job as a task on one event loop."""
+"""The asyncio pool, which runs `async def` tasks on one event loop, and synchronous tasks in threads."""
 
 import asyncio
+import contextlib
 import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
-from fastcore.tasks._internal.execution import execute_async, outcome_from_error
+from fastcore.tasks._internal import eventloop
+from fastcore.tasks._internal.execution import execute_async, is_async, outcome_from_error
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
 from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
-from fastcore.tasks._worker.thread_pools import OutcomeCallback
+from fastcore.tasks._worker.thread_pools import OutcomeCallback, Pool, ThreadSlot
 from fastcore.tasks.app import App
 from fastcore.tasks.errors import SoftTimeLimitError
+from fastcore.tasks.outcome import Outcome
+from fastcore.tasks.received_job import ReceivedJob
 
 
-class AsyncioPool:
+class AsyncioPool(Pool):
     def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
-        self._app, self._inflight, self._on_outcome = app, inflight, on_outcome
+        super().__init__(app, inflight, on_outcome)
         self._running: dict[int, asyncio.Task[None]] = {}
+        self._in_threads: dict[int, ThreadSlot] = {}
+        self._executor = ThreadPoolExecutor(inflight.slots, thread_name_prefix="slot")
+
+    @staticmethod
+    @contextlib.contextmanager
+    def prepare_process() -> Iterator[None]:
+        """Create the event loop, so that hooks and tasks share it."""
+        with asyncio.Runner() as runner:
+            eventloop.adopt(runner.get_loop())
+            yield
 
     def run(self) -> None:
-        asyncio.run(self._serve())
+        with self._executor:
+            eventloop.run(self._serve())
 
     def _interrupt(self) -> None:
         for index, task in self._running.items():
-            if not task.cancelling() and self._inflight.has_timed_out(index):
+            if index in self._in_threads:
+                self._in_threads[index].interrupt()
+            elif not task.cancelling() and self._inflight.has_timed_out(index):
                 task.cancel()
 
     async def _serve(self) -> None:
@@ -50,10 +69,17 @@ class AsyncioPool:
         started = time.monotonic()
         job = self._inflight.begin(index, started)
         try:
-            outcome = await execute_async(self._app, job)
+            outcome = await (execute_async(self._app, job) if is_async(self._app, job) else self._in_thread(index, job))
         except asyncio.CancelledError:
             outcome = outcome_from_error(job, SoftTimeLimitError())
         except BaseException as error:
             outcome = outcome_from_error(job, error)
         del self._running[index]
         self._on_outcome(index, outcome, time.monotonic() - started)
+
+    async def _in_thread(self, index: int, job: ReceivedJob) -> Outcome:
+        slot = self._in_threads[index] = ThreadSlot(self._app, self._inflight, self._on_outcome)
+        try:
+            return await asyncio.wrap_future(self._executor.submit(slot.run_job, index, job))
+        finally:
+            del self._in_threads[index]

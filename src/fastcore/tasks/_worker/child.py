@@ -54,8 +54,8 @@ PR_SET_PDEATHSIG = 1
 def main() -> None:
     config = msgspec.json.decode(sys.argv[1], type=ChildConfig)
     _exit_with_parent(config.supervisor)
-    # Dump the stacks of all threads only for the thread pool. The other pools run jobs on the main thread.
-    all_threads = config.pool == "threads"
+    # Dump the stacks of all threads only for the pools that run jobs on several threads.
+    all_threads = config.pool in ("threads", "asyncio")
     faulthandler.enable(all_threads=all_threads)
     faulthandler.register(DUMP_STACKS_SIGNAL, all_threads=all_threads)
     has_event_loop = config.pool in ("greenlets", "asyncio")
@@ -77,7 +77,13 @@ def main() -> None:
     logformat.set_format(config.log_format)
     if not logging.root.handlers:  # The application's own logging configuration takes precedence.
         logformat.configure(config.log_level, config.log_format)
-    Child(config, app, broker).run()
+    module, name = POOLS[config.pool]
+    pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
+    with pool_class.prepare_process():
+        if not app.hooks.run_start():
+            sys.exit(1)
+        Child(config, app, broker, pool_class).run()
+        app.hooks.run_stop()
     app.close()
 
 
@@ -115,7 +121,7 @@ def _exit_with_parent(supervisor: int) -> None:
 
 
 class Child:
-    def __init__(self, config: ChildConfig, app: App, broker: Client):
+    def __init__(self, config: ChildConfig, app: App, broker: Client, pool_class: type[Pool]):
         for fd in (config.control, config.table, *config.pipe):
             os.set_inheritable(fd, False)
         self._app = app
@@ -128,9 +134,7 @@ class Child:
         self._fetcher = Fetcher(
             brokers, config.wid, hello, queues, inflight, prefetch, self._reject, config.max_jobs, self._on_max_jobs
         )
-        module, name = POOLS[config.pool]
-        pool_class = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
-        self._pool: Pool = pool_class(app, inflight, self._on_outcome)
+        self._pool = pool_class(app, inflight, self._on_outcome)
         self._prefetch = prefetch
         addresses = [
             (address.host, address.port, address.path, address.password, address.tls is not None) for address in brokers

@@ -1,27 +1,57 @@
 """The greenlet pool, which runs each job in a greenlet. The child is started with gevent's monkey patches applied."""
 
+import asyncio
+import contextlib
 import time
+from collections.abc import Iterator
+from typing import Any
 
 import gevent
 from gevent.lock import Semaphore
 from gevent.socket import wait_read
+from greenlet import settrace
 
 from fastcore.tasks._internal.execution import execute, outcome_from_error
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
 from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
-from fastcore.tasks._worker.thread_pools import OutcomeCallback
+from fastcore.tasks._worker.thread_pools import OutcomeCallback, Pool
 from fastcore.tasks.app import App
 from fastcore.tasks.errors import SoftTimeLimitError
 
 
-class GreenletPool:
+class GreenletPool(Pool):
     def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
-        self._app, self._inflight, self._on_outcome = app, inflight, on_outcome
+        super().__init__(app, inflight, on_outcome)
         self._free = Semaphore(inflight.slots)
         self._running: dict[int, gevent.Greenlet[..., None]] = {}
         self._interrupted: set[int] = set()
         """Table indexes of the jobs in which SoftTimeLimitError has been raised."""
+
+    @staticmethod
+    @contextlib.contextmanager
+    def prepare_process() -> Iterator[None]:
+        """Make asyncio's running loop local to each greenlet.
+
+        asyncio records it per native thread. While one greenlet runs a loop, all others would otherwise appear to be
+        async code, in which Django refuses database queries and `asyncio.run` fails. Only switches through the hub
+        count, because libraries such as SQLAlchemy run greenlets of their own inside a coroutine.
+        """
+        hub = gevent.get_hub()
+
+        def on_switch(_event: str, greenlets: tuple[Any, Any]) -> None:
+            origin, target = greenlets
+            if target is hub:
+                origin.fastcore_running_loop = asyncio._get_running_loop()
+                asyncio._set_running_loop(None)
+            elif origin is hub:
+                asyncio._set_running_loop(getattr(target, "fastcore_running_loop", None))
+            if previous is not None:
+                previous(_event, greenlets)
+
+        previous: Any = settrace(on_switch)
+        yield
+        settrace(previous)
 
     def run(self) -> None:
         gevent.signal_handler(TIMEOUT_SIGNAL, self._interrupt)

@@ -4,8 +4,9 @@ import ctypes
 import signal
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Protocol
+from contextlib import AbstractContextManager, nullcontext
 
 from fastcore.tasks._internal.execution import execute, outcome_from_error
 from fastcore.tasks._worker.inflight import InFlightJobs
@@ -14,12 +15,22 @@ from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
 from fastcore.tasks.app import App
 from fastcore.tasks.errors import SoftTimeLimitError
 from fastcore.tasks.outcome import Outcome
+from fastcore.tasks.received_job import ReceivedJob
 
 OutcomeCallback = Callable[[int, Outcome, float], None]
 """Receives a job's table index, outcome and run time in seconds."""
 
 
-class Pool(Protocol):
+class Pool(ABC):
+    def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
+        self._app, self._inflight, self._on_outcome = app, inflight, on_outcome
+
+    @staticmethod
+    def prepare_process() -> AbstractContextManager[object]:
+        """Return a context manager that encloses the start hooks, `run` and the stop hooks."""
+        return nullcontext()
+
+    @abstractmethod
     def run(self) -> None:
         """Run jobs until shutdown. Call it on the main thread, where TIMEOUT_SIGNAL interrupts jobs that have timed
         out.
@@ -37,19 +48,21 @@ class Slot:
         inflight = self._inflight
         while (index := inflight.next()) != END:
             started = time.monotonic()
-            job = inflight.begin(index, started)
-            try:
-                try:
-                    self._index = index
-                    outcome = execute(self._app, job)
-                finally:
-                    self._disarm_timeout()
-            except BaseException as error:  # Even SystemExit fails only the job, not the process.
-                # Disarm the timeout again, because SoftTimeLimitError may have been raised inside the `finally` block
-                # above before that block could disarm it.
-                self._disarm_timeout()
-                outcome = outcome_from_error(job, error)
+            outcome = self.run_job(index, inflight.begin(index, started))
             self._on_outcome(index, outcome, time.monotonic() - started)
+
+    def run_job(self, index: int, job: ReceivedJob) -> Outcome:
+        try:
+            try:
+                self._index = index
+                return execute(self._app, job)
+            finally:
+                self._disarm_timeout()
+        except BaseException as error:  # Even SystemExit fails only the job, not the process.
+            # Disarm the timeout again, because SoftTimeLimitError may have been raised inside the `finally` block
+            # above before that block could disarm it.
+            self._disarm_timeout()
+            return outcome_from_error(job, error)
 
     def _disarm_timeout(self) -> None:
         """Prevent SoftTimeLimitError from being raised after this point."""
@@ -64,7 +77,7 @@ class Slot:
         return True
 
 
-class MainThreadPool(Slot):
+class MainThreadPool(Slot, Pool):
     """Runs jobs on the main thread, where a signal can also interrupt system calls and regular expression matching."""
 
     def run(self) -> None:
@@ -80,7 +93,11 @@ class ThreadSlot(Slot):
     def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
         super().__init__(app, inflight, on_outcome)
         self._mutex = threading.RLock()  # Reentrant, because signal handlers can nest.
-        self.thread = threading.Thread(target=self.run, name="slot")
+        self._thread_id = 0
+
+    def run_job(self, index: int, job: ReceivedJob) -> Outcome:
+        self._thread_id = threading.get_ident()
+        return super().run_job(index, job)
 
     def interrupt(self) -> None:
         """Raise SoftTimeLimitError in the thread if its job has timed out. This cannot interrupt a blocking C call."""
@@ -96,20 +113,21 @@ class ThreadSlot(Slot):
 
     def _raise(self, error: type[BaseException] | None) -> None:
         """Set the thread's pending asynchronous exception. None clears it."""
-        thread = ctypes.c_ulong(self.thread.ident or 0)
+        thread = ctypes.c_ulong(self._thread_id)
         ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(error) if error else None)
 
 
-class ThreadPool:
+class ThreadPool(Pool):
     def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
         self._slots = [ThreadSlot(app, inflight, on_outcome) for _ in range(inflight.slots)]
 
     def run(self) -> None:
         signal.signal(TIMEOUT_SIGNAL, self._interrupt)
-        for slot in self._slots:
-            slot.thread.start()
-        for slot in self._slots:
-            slot.thread.join()
+        threads = [threading.Thread(target=slot.run, name="slot") for slot in self._slots]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
 
     def _interrupt(self, *_: object) -> None:
         for slot in self._slots:
