@@ -344,6 +344,16 @@ class Lifecycle(Contract):
         assert harness.counts() == {}
         assert harness.store.beat(harness.worker, harness.now) == []
 
+    def test_cancelled_job_that_returns_normally_ends_as_cancelled_and_stops_its_chain(
+        self, harness: StoreHarness
+    ) -> None:
+        harness.push("first", custom={"track": 60, "then": [{"jid": "second", "jobtype": "t", "args": []}]})
+        assert harness.fetch_jid() == "first"
+        harness.store.cancel(["first"], harness.now)
+        harness.ack("first", result=1)
+        assert [harness.store.track(jid, harness.now).state for jid in ("first", "second")] == ["cancelled"] * 2
+        assert harness.counts() == {}
+
     def test_heartbeat_reports_cancelled_job_after_restart(self, harness: StoreHarness) -> None:
         for jid in "ab":
             harness.push(jid)

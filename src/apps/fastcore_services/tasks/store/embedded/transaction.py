@@ -151,6 +151,9 @@ class Transaction:
     def done(self, lease: Lease, result: bytes) -> None:
         """Complete a leased job and enqueue the next step of its chain. `result` is JSON, or empty."""
         key = lease.jid.encode()
+        if lease.cancelled:  # A task that returns after it was cancelled may have skipped part of its work.
+            self.released(lease, 0)
+            return
         if lease.linked:
             job = self._memory.job(lease.jid)
             options = job.options

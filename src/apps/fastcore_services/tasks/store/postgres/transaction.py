@@ -169,6 +169,9 @@ class Transaction:
 
         `result` is the job's return value as JSON, or empty if there is none.
         """
+        if row.state == CANCELLED:  # A task that returns after it was cancelled may have skipped part of its work.
+            self.released(row, 0)
+            return
         if row.job.linked:
             options = row.job.options
             self._unlink(row, "success", result)
