@@ -31,7 +31,7 @@ from fastcore.tasks.handle import Handles
 from fastcore.tasks.job import Job, new_enqueue_token
 from fastcore.tasks.options import OptionArgs, Options
 from fastcore.tasks.task import Task
-from fastcore.tasks.testing import EagerBroker
+from fastcore.tasks.testing import EagerMode, load_eager_mode
 from fastcore.tasks.workflow import Draft
 
 P = ParamSpec("P")
@@ -458,19 +458,21 @@ class App:
             self.broker, self.clock, self.timer = before
 
     @contextlib.contextmanager
-    def eager(self, *, run: bool = True, raises: bool = True) -> Iterator[EagerBroker]:
-        """Run jobs inline when they are enqueued, for the duration of a `with` block. For tests without a broker.
+    def eager(self, *, run: bool = True, raises: bool = True) -> Iterator[EagerMode]:
+        """Run jobs as soon as they are enqueued, for the duration of a `with` block. For tests and development.
 
-        Delays and limits are ignored. A task that raises Retry or Snooze is called again immediately. The yielded
-        object records all enqueued jobs in `jobs`.
+        The real broker runs in this process, so validation, size limits, uniqueness and retries apply. Delays and rate
+        limits are skipped, and schedules do not fire. A job that another job enqueues runs when that job ends or waits
+        for it. The yielded object records the enqueued jobs in `jobs`. See docs/tasks/testing.md.
 
         Args:
             run: If false, record the jobs without running them.
-            raises: If true, `enqueue` raises the task's exception. If false, the job is marked as permanently failed.
+            raises: If true, `enqueue` raises the exception with which a job fails permanently, and a job is retried
+                only if it raises Retry or has the option `retry` or `backoff`. If false, failures are only reported
+                through the job's handle.
         """
-        eager = EagerBroker(self, run, raises)
-        with self.using(eager):
-            yield eager
+        with contextlib.closing(load_eager_mode()(self, run, raises)) as broker, self.using(broker):
+            yield broker
 
     def close(self) -> None:
         """Close the connections to the broker. A later request reconnects."""

@@ -8,8 +8,8 @@ import asyncio
 import contextvars
 import os
 import threading
-from collections.abc import Coroutine
-from typing import Any, TypeVar
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar, cast
 
 R = TypeVar("R")
 
@@ -20,6 +20,11 @@ _mutex = threading.Lock()
 _loop: asyncio.AbstractEventLoop | None = None
 _thread: threading.Thread | None = None
 
+current_loop: contextvars.ContextVar[asyncio.AbstractEventLoop | None] = contextvars.ContextVar("loop", default=None)
+"""A running loop to use instead of the shared one. In-process brokers set it to the loop of an async test."""
+delegate: contextvars.ContextVar[Callable[..., Any] | None] = contextvars.ContextVar("delegate", default=None)
+"""A replacement for `run`. In-process brokers use it to keep a coroutine's queries on a Django test's connection."""
+
 
 def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None = None) -> R:
     """Run a coroutine on the shared loop, and block until it returns.
@@ -29,7 +34,9 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
     Args:
         context: The context variables of the coroutine. Defaults to a copy of the caller's.
     """
-    loop = _get_loop()
+    if (replacement := delegate.get()) is not None:
+        return cast(R, replacement(coroutine, context))
+    loop = current_loop.get() or _get_loop()
     context = contextvars.copy_context() if context is None else context
     if _thread is None and not loop.is_running():  # A start or stop hook in the asyncio pool.
         return loop.run_until_complete(loop.create_task(coroutine, context=context))

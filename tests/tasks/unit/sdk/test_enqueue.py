@@ -484,19 +484,19 @@ def test_schedules_are_set_and_removed_on_broker(app: App) -> None:
     @app.task(expires=60)
     def short() -> None: ...
 
-    with app.eager() as broker:
+    with app.eager():
         app.set_schedules()
         app.schedule("hourly", chain(report.job("now"), report.options(takes_result=False).job()), every=3600, missed=0)
-        assert broker.schedules_set[report.name] == {
+        schedules = {schedule["name"]: schedule for schedule in app.broker.schedules()}
+        assert schedules[report.name] == schedules[report.name] | {
             "name": report.name,
             "job": {"jobtype": report.name, "args": []},
             "cron": "30 2 * * *",
             "tz": "Europe/Berlin",
-            "missed": 1,
-            "paused": False,
         }
-        hourly = broker.schedules_set["hourly"]
-        assert hourly["every"] == 3600 and "cron" not in hourly
+        assert schedules[report.name].get("missed", 1) == 1 and not schedules[report.name].get("paused")
+        hourly = schedules["hourly"]
+        assert hourly["every"] == 3600 and hourly.get("cron") is None
         assert hourly["job"]["custom"]["then"] == [{"jobtype": report.name, "args": []}]  # Each tick gets a new jid.
         app.unschedule("hourly")
         assert [schedule["name"] for schedule in app.broker.schedules()] == [report.name]
@@ -588,9 +588,9 @@ def test_eager_mode_options_control_whether_jobs_run_and_whether_their_errors_pr
         assert handle.state == "enqueued" and broker.jobs[0].args == [1]
         with pytest.raises(TimeoutError, match="still enqueued"):
             handle.get(0.01)
-        assert handle.cancel() == "unknown"
-        with pytest.raises(RejectedError, match="FLUSH"):
-            broker.call("FLUSH")
+        assert handle.cancel() == "cancelled"
+        with pytest.raises(RejectedError, match="unknown command NOPE"):
+            broker.call("NOPE")
 
 
 def test_task_can_be_called_directly(app: App) -> None:

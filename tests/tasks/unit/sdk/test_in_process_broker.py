@@ -84,9 +84,8 @@ def test_waiting_for_result_advances_clock(app: App, broker: Broker) -> None:
 
 
 def test_waiting_for_job_that_can_never_run_raises_with_reason(app: App, broker: Broker) -> None:
-    handle = app.tasks["probe"].options(queue="elsewhere").enqueue()
-    with pytest.raises(RuntimeError, match="no live worker fetches from the queue"):
-        handle.get()
+    with Broker(app, queues=["default"]), pytest.raises(RuntimeError, match="no live worker fetches from the queue"):
+        app.tasks["probe"].options(queue="elsewhere").enqueue().get()
     with Broker(app, queues=["elsewhere"]):
         assert app.tasks["probe"].options(queue="elsewhere").enqueue().get() == 1
 
@@ -125,7 +124,7 @@ def test_uniqueness_expiry_and_concurrency_limit_are_enforced(app: App, broker: 
     once.enqueue()
     assert broker.run_until_idle() == 1
 
-    late = probe.options(queue="slow", expires=30).enqueue()
+    late = app.external_task("other", queue="slow", expires=30, track=True).enqueue()
     broker.clock.forward(seconds=31)
     assert broker.fetch(["slow"], 1, 0) == [] and late.state == "cancelled"
 

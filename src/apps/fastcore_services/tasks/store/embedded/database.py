@@ -23,7 +23,7 @@ Records are msgpack, except for schedules and results, which are JSON. Temporary
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from os import PathLike
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import Struct
@@ -93,8 +93,10 @@ decode_schedule = msgspec.json.Decoder(Schedule).decode  # Schedules use JSON be
 class Database:
     """The LSM store that holds the broker's data. Raises `fastcore.lsm.StoreError` if it cannot be opened."""
 
-    def __init__(self, location: "str | PathLike[str] | Disk", clock: Callable[[], float], segment_bytes: int):
-        self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes)
+    def __init__(
+        self, location: "str | PathLike[str] | Disk", clock: Callable[[], float], segment_bytes: int, **options: Any
+    ):
+        self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes, **options)
         space = self.store.keyspace
         self.jobs, self.leases, self.dead, self.unique = space("jobs"), space("leases"), space("dead"), space("unique")
         self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")

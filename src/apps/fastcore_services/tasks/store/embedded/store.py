@@ -57,6 +57,7 @@ class EmbeddedStore(AdminMixin, PushMixin):
     Args:
         segment_bytes: Size of a write-ahead log segment. Three are preallocated, and one write can use at most a
             quarter of a segment.
+        **engine_options: Further arguments for `fastcore.lsm.Store`.
 
     Raises:
         fastcore.lsm.StoreError: The directory cannot be opened.
@@ -73,9 +74,10 @@ class EmbeddedStore(AdminMixin, PushMixin):
         *,
         rng: Random = random.random,
         segment_bytes: int = 64 << 20,
+        **engine_options: Any,
     ):
         self._now = now
-        db = Database(location, lambda: self._now / 1000, segment_bytes)
+        db = Database(location, lambda: self._now / 1000, segment_bytes, **engine_options)
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
         self._intake = Intake(db.jobs, self._memory.waiting.ready)

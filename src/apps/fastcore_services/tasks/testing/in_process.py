@@ -1,0 +1,218 @@
+"""The broker's real command handlers and a minimal worker, shared by the test broker and eager mode."""
+
+import functools
+import logging
+import math
+import os
+import threading
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
+
+from fastcore.resp import Reader
+from fastcore.tasks import App, RejectedError
+from fastcore.tasks._internal import execution
+from fastcore.tasks._internal.values import to_json
+from fastcore.tasks.commands import Commands, JobStatus, from_json
+from fastcore.tasks.context import Context, active_contexts, running
+from fastcore.tasks.outcome import Done, Failed, Outcome, Released
+from fastcore.tasks.received_job import ReceivedJob
+from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.workers import QUEUES_MAX
+from fastcore_services.tasks.data import protocol
+from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.dispatch import BEAT_TIMEOUT_MAX, Dispatcher
+from fastcore_services.tasks.data.replies import DeferredReply
+from fastcore_services.tasks.data.server import TaskServer
+from fastcore_services.tasks.store.interface import StoreRules
+from fastcore_services.tasks.testing.store import MemoryStore
+from fastcore_services.tasks.testing.threads import await_off_loop, call_off_loop
+
+log = logging.getLogger("fastcore.tasks")
+
+
+class InProcessBroker(Commands):
+    """An in-memory broker that runs the app's jobs itself. Subclasses decide when they run, and how time passes.
+
+    Args:
+        now: Returns the time in Unix milliseconds.
+        queues: The queues to fetch from. None means every queue that a task of the app is declared or enqueued in.
+    """
+
+    def __init__(self, app: App, now: Callable[[], int], rules: StoreRules, queues: Sequence[str] | None = None):
+        self._app, self._now, self._rules = app, now, rules
+        self._fixed_queues = None if queues is None else tuple(queues)
+        self._open()
+
+    def _open(self) -> None:
+        self._pid = os.getpid()
+        self._mutex = threading.Condition()
+        """Serializes access, because tasks and tests may start threads. It is notified when a job ends or waits."""
+        self._job_types: dict[str, set[str]] = {}
+        """The types of the jobs that have been enqueued, by queue."""
+        self._busy: set[str] = set()
+        """The ids of the jobs that are running, and that are not waiting for another job."""
+        self._store = MemoryStore(self._rules, self._now(), self._on_waiting)
+        self._server = TaskServer(self._store, clock=self._now)
+        self._dispatcher, self._client = Dispatcher(self._store, self._server), ClientConnection(self._server)
+        self._execute("HELLO", to_json({"v": 2, "fastcore": 1, "wid": "test", "beat_timeout": BEAT_TIMEOUT_MAX}))
+
+    def close(self) -> None:
+        """Discard all jobs and free the broker's memory."""
+        if self._pid == os.getpid():
+            with self._mutex:
+                self._store.close()
+
+    # --- protocol commands ---
+
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Execute a protocol command, such as PUSH, and return the broker's reply.
+
+        A command that would block, such as FETCH on an empty queue, returns at once as if it had timed out.
+        """
+        return self._execute(command, argument)
+
+    def _execute(self, command: str, argument: bytes) -> bytes | None:
+        request = b"%b %b" % (command.encode(), argument)
+        with self._mutex:
+            if len(request) >= self._server.line_bytes:
+                raw = self._dispatcher.execute(ClientConnection(self._server), protocol.TOO_LONG, self._now())
+            else:
+                raw = self._dispatcher.execute(self._client, request, self._now())
+            self._store.reclaim_memory()
+            for jid in self._client.worker.cancelled if self._client.worker else ():
+                if (context := active_contexts.get(jid)) is not None:
+                    context.cancelled = True
+        reader = Reader(replyError=RejectedError.from_reply)
+        reader.feed(raw.timeout_reply if isinstance(raw, DeferredReply) else raw)
+        reply: bytes | RejectedError | None = reader.gets()
+        if isinstance(reply, RejectedError):
+            raise reply
+        return reply
+
+    def _on_waiting(self, job: Job) -> None:
+        self._job_types.setdefault(job.queue, set()).add(job.jobtype)
+
+    def _queues(self) -> Sequence[str]:
+        """Return the queues to fetch from. Those that hold only other programs' jobs are left alone."""
+        if self._fixed_queues is not None:
+            return self._fixed_queues
+        names = (queue for queue, types in self._job_types.items() if any(map(self._has_task, types)))
+        return sorted({*self._app.queues, *names})
+
+    def _has_task(self, name: str) -> bool:
+        try:
+            self._app.tasks[name]
+        except KeyError:
+            return False
+        return True
+
+    # --- running jobs ---
+
+    def run_until_idle(self) -> int:
+        """Run all due jobs, including those that they enqueue, and return how many ran."""
+        return call_off_loop(self._drain)
+
+    async def arun_until_idle(self) -> int:
+        """Run jobs like `run_until_idle`, without blocking the event loop. Async tasks run on the caller's loop."""
+        return await await_off_loop(self._drain)
+
+    def _drain(self) -> int:
+        count = 0
+        while (job := self._next_job()) is not None:
+            try:
+                copy_context().run(self._process, job)
+            finally:
+                with self._mutex:
+                    self._busy.discard(job.jid)
+                    self._mutex.notify_all()
+            count += 1
+        return count
+
+    def _next_job(self) -> ReceivedJob | None:
+        """Lease the next job, or return None if none can start now."""
+        with self._mutex:
+            queues = self._queues()
+            for start in range(0, len(queues), QUEUES_MAX):
+                for job in self.fetch(queues[start : start + QUEUES_MAX], 1, 0):
+                    self._busy.add(job.jid)
+                    return job
+        return None
+
+    def _process(self, job: ReceivedJob) -> None:
+        self._finish(job, *self._attempt(job))
+
+    def _attempt(self, job: ReceivedJob) -> tuple[Outcome, BaseException | None]:
+        """Run a job, and return its outcome and the exception that it raised."""
+        with Context(self._app, job) as context:
+            try:
+                task = execution.find_task(self._app, job)
+                return execution.outcome_from_result(task, job, execution.run(task, context)), None
+            except KeyboardInterrupt:
+                self.report(released=[Released(job.jid, job.token)])
+                raise
+            except BaseException as error:
+                return execution.outcome_from_error(job, error), error
+
+    def _finish(self, job: ReceivedJob, outcome: Outcome, error: BaseException | None) -> None:
+        """Report a job's outcome to the broker."""
+        if isinstance(outcome, Done):
+            self.report(done=[outcome])
+        elif isinstance(outcome, Released):
+            self.report(released=[outcome])
+        else:
+            self.report(failed=[outcome])
+
+    def report(
+        self, done: Sequence[Done] = (), failed: Sequence[Failed] = (), released: Sequence[Released] = ()
+    ) -> dict[str, str]:
+        """Report jobs to the broker as succeeded, failed or given back, and log the tracebacks of the failed ones.
+
+        Returns an error message, keyed by job id, for each report that the broker rejected.
+        """
+        for failure in failed:  # pytest shows these log records if the test fails.
+            log.warning("job %s has failed\n%s", failure.jid, "\n".join(failure.backtrace))
+        return super().report(done, failed, released)
+
+    # --- waiting ---
+
+    def wait(self, jid: str, timeout: float = math.inf) -> JobStatus:
+        """Run jobs until this one ends or `timeout` seconds have passed, and return its status.
+
+        Raises:
+            RuntimeError: No timeout was given, and the job cannot end.
+        """
+        return call_off_loop(functools.partial(self._wait, jid, timeout))
+
+    async def await_job(self, jid: str, timeout: float = math.inf) -> JobStatus:
+        """Wait for a job like `wait`, without blocking the event loop."""
+        return await await_off_loop(functools.partial(self._wait, jid, timeout))
+
+    def _wait(self, jid: str, timeout: float) -> JobStatus:
+        with self._mutex:
+            waiter = self._busy & {context.id} if (context := running()) is not None else set()
+            self._busy -= waiter
+            self._mutex.notify_all()
+        try:
+            self._run_until(lambda: self.track(jid).is_final, timeout)
+        finally:
+            with self._mutex:
+                self._busy |= waiter
+        status = self.track(jid)
+        if not status.is_final and timeout == math.inf:
+            with self._mutex:
+                reason = self._store.explain(status.waits_for or jid, self._now())
+            raise RuntimeError(f"job {jid} would never finish: {reason}")
+        return status
+
+    def _run_until(self, has_ended: Callable[[], bool], timeout: float) -> None:
+        """Run jobs until `has_ended()`, or until `timeout` seconds have passed, or until no job is left to run."""
+        raise NotImplementedError
+
+    def _wait_for_other_threads(self, timeout: float) -> bool:
+        """Wait until a job that another thread is running ends or waits. Return False if there is none in time."""
+        return bool(self._busy) and self._mutex.wait(min(timeout, threading.TIMEOUT_MAX))
+
+
+def to_received(job: Job) -> ReceivedJob:
+    """Return a stored job in the form in which a worker would receive it."""
+    return from_json(job.to_wire(0), type=ReceivedJob)
