@@ -106,6 +106,7 @@ nav:
       - Tutorial: tasks/tutorial.md
       - How-to guides:
           - tasks/sdk.md
+          - tasks/schedules.md
           - tasks/worker.md
           - tasks/testing.md
           - tasks/postgres.md

@@ -6,6 +6,7 @@ import ssl
 import sys
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 
@@ -19,7 +20,9 @@ from fastcore.tasks._internal.middleware import (
     apply_middleware,
 )
 from fastcore.tasks._internal.operation import Operation, arun, run
+from fastcore.tasks._internal.schedules import Schedule, build_manifest
 from fastcore.tasks._internal.task_registry import TaskRegistry, default_name
+from fastcore.tasks._internal.timing import NAME_MAX
 from fastcore.tasks._internal.type_registry import TypeRegistry
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.client import Client
@@ -57,6 +60,8 @@ class App:
         url: `tcp://:password@host:7419`, `tls://...` or `unix:///path`. Defaults to FASTCORE_TASKS_URL, then to
             tcp://127.0.0.1:7419. To fail over between brokers that share a database, pass a list or comma-separated
             URLs.
+        name: Identifies the application to a broker that several share, so that each manages only its own declared
+            schedules. Defaults to the name of the module that creates the App.
         timeout: Seconds that a request is retried before it raises UnavailableError.
         tls: Context that verifies the broker's certificate. By default, the system's CAs are trusted.
         codecs: Additional codecs by name, for the task option `codec`.
@@ -68,11 +73,15 @@ class App:
         self,
         url: str | Sequence[str] | None = None,
         *,
+        name: str | None = None,
         timeout: float = 10.0,
         tls: ssl.SSLContext | None = None,
         codecs: Mapping[str, Codec] | None = None,
         schema: str | None = None,
     ):
+        self.name: str = sys._getframe(1).f_globals.get("__name__", "app") if name is None else name
+        if not (0 < len(self.name) <= NAME_MAX and self.name.isprintable()):
+            raise ValueError(f"the App's name must be printable text of 1 to {NAME_MAX} characters, not {name!r}")
         self.tasks = TaskRegistry()
         """The registered tasks, by name."""
         self.broker: Commands = Client(url, timeout=timeout, tls=tls)
@@ -87,7 +96,8 @@ class App:
         self._codecs = {"msgpack": MSGPACK, **(codecs or {})}
         self.types = TypeRegistry()
         """The classes that `register_type` has allowed in the arguments and results of all tasks."""
-        self._declared_schedules: dict[str, dict[str, Any]] = {}
+        self.declared_schedules: dict[str, Schedule] = {}
+        """The schedules that the code declares, by name."""
 
     @staticmethod
     def load(target: str) -> "App":
@@ -124,7 +134,7 @@ class App:
         *,
         name: str | None = None,
         cron: str | None = None,
-        every: int | None = None,
+        every: int | timedelta | None = None,
         tz: str = "UTC",
         **options: Unpack[OptionArgs],
     ) -> _Decorator: ...
@@ -135,17 +145,15 @@ class App:
         *,
         name: str | None = None,
         cron: str | None = None,
-        every: int | None = None,
+        every: int | timedelta | None = None,
         tz: str = "UTC",
         **options: Any,
     ) -> Any:
         """Register a function as a task. Use it as `@app.task` or `@app.task(...)`.
 
-        Workers install the schedule of a periodic task when they start.
-
         Args:
             name: The job type that is sent to the broker. Defaults to `module.function`.
-            cron: Also run the task on this cron schedule; see `schedule`.
+            cron: Also run the task on this cron schedule; see `declare_schedule`.
             every: Also run the task at this interval, in seconds.
             tz: Time zone of `cron`.
             **options: Defaults for the task's jobs; see `Options`.
@@ -160,7 +168,7 @@ class App:
                 raise ValueError("tz requires cron: a time zone applies only to a task with a cron schedule")
             self.tasks.add(task)
             if cron is not None or every is not None:
-                self._declared_schedules[task.name] = {"cron": cron, "every": every, "tz": tz}
+                self.declared_schedules[task.name] = Schedule(task.name, task, cron, every, tz, 1)
             return task
 
         return register if function is None else register(function)
@@ -377,66 +385,69 @@ class App:
 
     # --- schedules ---
 
+    def declare_schedule(
+        self,
+        name: str,
+        job: Task[..., Any] | Draft[Any],
+        *,
+        cron: str | None = None,
+        every: int | timedelta | None = None,
+        tz: str = "UTC",
+        missed: int = 1,
+    ) -> None:
+        """Declare a schedule as part of the application's code. Call it at import time; it sends no request.
+
+        Workers announce their declarations to the broker, which creates, updates and removes schedules to match.
+
+        Args:
+            name: Unique name of the schedule.
+            job: A task without arguments, or a result of `Task.job` or `chain`.
+            cron: A five-field cron expression or a nickname such as "@hourly", with the semantics of Debian's cron.
+            every: Interval in whole seconds, aligned to the Unix epoch. An alternative to `cron`.
+            tz: Time zone of `cron`.
+            missed: Maximum number of missed runs to enqueue after broker downtime.
+
+        Raises:
+            ValueError: An argument is invalid, the name is already declared, or the job has the option `id` or
+                `expires`.
+        """
+        if name in self.declared_schedules:
+            raise ValueError(f"a schedule named {name!r} is already declared; give each schedule its own name")
+        self.declared_schedules[name] = Schedule(name, job, cron, every, tz, missed)
+
     def schedule(
         self,
         name: str,
         job: Task[..., Any] | Draft[Any],
         *,
         cron: str | None = None,
-        every: int | None = None,
+        every: int | timedelta | None = None,
         tz: str = "UTC",
         missed: int = 1,
-        paused: bool = False,
+        paused: bool | None = None,
     ) -> None:
-        """Create or replace a schedule. The broker enqueues `job` periodically until `unschedule` is called.
+        """Create or replace a schedule at run time. The broker enqueues `job` until `unschedule` is called.
+
+        The other arguments are those of `declare_schedule`.
 
         Args:
-            name: Unique name of the schedule.
-            job: A task without arguments, or a result of `Task.job` or `chain`.
-            cron: A five-field cron expression, with the semantics of Debian's cron.
-            every: Interval in seconds, aligned to the Unix epoch. An alternative to `cron`.
-            tz: Time zone of `cron`.
-            missed: Maximum number of missed runs to enqueue after broker downtime.
-            paused: Store the schedule without enqueuing jobs.
+            paused: Whether the schedule is paused. By default, an existing schedule keeps its state.
 
         Raises:
-            ValueError: The job has the option `id` or `expires`, or `tz` is given without `cron`.
-            RejectedError: The broker rejected the schedule as invalid.
+            ValueError: An argument is invalid, or the job has the option `id` or `expires`.
+            RejectedError: The job is invalid, or a schedule with this name is declared in code.
             UnavailableError: No broker responded in time.
         """
-        draft = job if isinstance(job, Draft) else job.job()
-        if any(step.task.job_options.expires is not None for step in draft.steps):
-            raise ValueError(
-                f"{name}: a scheduled job must not use expires=, because all runs of the schedule would share one "
-                "expiry time"
-            )
-        if any(step.task.job_options.id is not None for step in draft.steps):
-            raise ValueError(
-                f"{name}: a scheduled job must not have an id, because a new job id is generated for each run of the "
-                "schedule"
-            )
-        if tz != "UTC" and cron is None:
-            raise ValueError(
-                f"schedule {name}: tz requires cron, because a time zone has no effect on a fixed interval"
-            )
-        fields = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
-        template = from_json(to_json(draft.build()[0]), type=dict[str, Any])
-        for step_fields in (template, *template.get("custom", {}).get("then", ())):
-            del step_fields["jid"]  # The broker generates a new job ID for each scheduled run.
-            for member in ("traceparent", "enqueue_token", "enqueue_token_ttl"):
-                step_fields.get("custom", {}).pop(member, None)
-        self.broker.set_schedule(
-            {"job": template, **{key: value for key, value in fields.items() if value is not None}}
-        )
+        fields = Schedule(name, job, cron, every, tz, missed).to_wire()
+        self.broker.set_schedule(fields if paused is None else fields | {"paused": paused})
 
     def unschedule(self, name: str) -> None:
         """Remove the schedule called `name` from the broker."""
         self.broker.remove_schedule(name)
 
     def set_schedules(self) -> None:
-        """Install the schedules declared with `@app.task(cron=...)` or `every=...`. Workers call this at startup."""
-        for name, when in self._declared_schedules.items():
-            self.schedule(name, self.tasks[name], **when)
+        """Announce the declared schedules to the broker once. A worker does this every few seconds."""
+        self.broker.declare_schedules(build_manifest(self))
 
     # --- broker selection and shutdown ---
 

@@ -219,6 +219,10 @@ class Commands:
         """
         self.call("CRON", b"SET " + to_json(schedule))
 
+    def declare_schedules(self, manifest: Mapping[str, Any]) -> None:
+        """Announce all schedules that an application's code declares, so that the broker can reconcile them."""
+        self.call("CRON", b"DECLARE " + to_json(manifest))
+
     def remove_schedule(self, name: str) -> None:
         """Remove the schedule called `name`."""
         self.call("CRON", b"REMOVE " + name.encode())

@@ -273,7 +273,7 @@ class Simulation:
     def _end_schedule(self) -> None:
         """Remove the schedule and record its ticks as pushes, so that the checker verifies them."""
         [schedule] = self.store.schedules()
-        self.store.remove_schedule(schedule.name)
+        self.store.remove_schedule(schedule.name, self.now)
         recorder = Recorder(self.history.append, self._clock, "schedule")
         for tick in range(NOW + EVERY * 1000, schedule.last + 1, EVERY * 1000):
             at = tick * 1_000_000

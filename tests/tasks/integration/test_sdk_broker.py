@@ -226,18 +226,18 @@ def test_cancel_removes_scheduled_job_and_flags_running_job(app: App, worker: Cl
         assert handle.get(SECONDS) == "stopped"
 
 
-def test_declared_schedule_runs_and_invalid_cron_is_rejected(app: App, worker: Client) -> None:
+def test_schedule_runs_and_invalid_cron_is_rejected(app: App, worker: Client) -> None:
     ticked = threading.Event()
 
-    @app.task(every=1)
+    @app.task
     def tick(a: int = 0) -> None:
         ticked.set()
 
-    app.set_schedules()
+    app.schedule("tick", tick, every=1)
     assert ticked.wait(SECONDS)
-    with pytest.raises(RejectedError, match="cron"):
+    with pytest.raises(ValueError, match="cron"):
         app.schedule("bad", tick, cron="* * *")
-    app.unschedule(tick.name)
+    app.unschedule("tick")
     assert app.broker.schedules() == []
 
 

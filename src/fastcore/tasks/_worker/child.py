@@ -8,12 +8,13 @@ import os
 import signal
 import socket
 import sys
-import threading
 
 import msgspec
 
 from fastcore import logformat, logstream
+from fastcore.tasks._internal.schedules import build_manifest
 from fastcore.tasks._internal.tracing import traceparent
+from fastcore.tasks._internal.values import to_json
 from fastcore.tasks._worker import messages
 from fastcore.tasks._worker.critical_thread import critical_thread
 from fastcore.tasks._worker.fetcher import Fetcher
@@ -21,8 +22,10 @@ from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.messages import (
     DUMP_STACKS_SIGNAL,
     EXIT_LOAD_FAILED,
+    PART_CHARACTERS,
     Cancelled,
     ChildConfig,
+    ManifestPart,
     MaxJobsReached,
     Ready,
     Start,
@@ -34,7 +37,6 @@ from fastcore.tasks._worker.thread_pools import Pool
 from fastcore.tasks.app import App
 from fastcore.tasks.client import Client
 from fastcore.tasks.context import active_contexts, running
-from fastcore.tasks.errors import RejectedError, UnavailableError
 from fastcore.tasks.outcome import Failed, Outcome, Released
 from fastcore.tasks.received_job import ReceivedJob
 
@@ -66,6 +68,7 @@ def main() -> None:
     logformat.set_format(config.log_format)
     try:
         app = App.load(config.app)
+        manifest = to_json(build_manifest(app)).decode()
         broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))
     except Exception:
         logformat.set_format(config.log_format)
@@ -82,7 +85,7 @@ def main() -> None:
     with pool_class.prepare_process():
         if not app.hooks.run_start():
             sys.exit(1)
-        Child(config, app, broker, pool_class).run()
+        Child(config, app, broker, pool_class, manifest).run()
         app.hooks.run_stop()
     app.close()
 
@@ -121,7 +124,7 @@ def _exit_with_parent(supervisor: int) -> None:
 
 
 class Child:
-    def __init__(self, config: ChildConfig, app: App, broker: Client, pool_class: type[Pool]):
+    def __init__(self, config: ChildConfig, app: App, broker: Client, pool_class: type[Pool], manifest: str):
         for fd in (config.control, config.table, *config.pipe):
             os.set_inheritable(fd, False)
         self._app = app
@@ -139,6 +142,8 @@ class Child:
         addresses = [
             (address.host, address.port, address.path, address.password, address.tls is not None) for address in brokers
         ]
+        for start in range(0, len(manifest), PART_CHARACTERS):
+            messages.send(self._control, ManifestPart(manifest[start : start + PART_CHARACTERS]))
         messages.send(self._control, Ready(addresses, queues))
 
     def run(self) -> None:
@@ -165,16 +170,12 @@ class Child:
         while packet := self._control.recv(messages.PACKET_MAX):
             match messages.to_child(packet):
                 case Start():
-                    self._start()
+                    self._fetcher.start()
                 case Stop():
                     self._stop()
                 case Cancelled(jid):
                     if (run := active_contexts.get(jid)) is not None:
                         run.cancelled = True
-
-    def _start(self) -> None:
-        self._fetcher.start()
-        threading.Thread(target=self._set_schedules, name="schedules", daemon=True).start()
 
     def _stop(self) -> None:
         """Stop fetching jobs, and return those that were fetched but have not started to the broker's queue.
@@ -187,17 +188,6 @@ class Child:
             assert job is not None
             self._reporter.put(index, Released(job.jid, job.token), 0.0)
         self._inflight.finish()
-
-    def _set_schedules(self) -> None:
-        while True:
-            try:
-                self._app.set_schedules()
-                return
-            except UnavailableError:
-                continue  # Retry without sleeping, because the failed call has already waited for its full timeout.
-            except (RejectedError, ValueError) as error:
-                log.error("cannot register the application's job schedules with the broker: %s", error)
-                return
 
 
 def _default_queues(app: App, excluded_queues: tuple[str, ...]) -> tuple[str, ...]:

@@ -100,6 +100,8 @@ class ChildHandle:
         self.stop_requested = False
         self.killed: ExitCause | None = None
         self.heartbeat: Heartbeat | None = None
+        self.manifest = ""
+        """The JSON that lists the declared schedules of the App that this child loaded."""
         self.tail = crash_report.Tail()
         self.log = LineWriter(sys.stderr)
         """Receives the child's standard error. Each child has its own writer, so that incomplete lines do not mix."""

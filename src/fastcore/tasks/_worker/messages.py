@@ -10,6 +10,7 @@ from msgspec import Struct
 from fastcore.logformat import LogFormat, LogLevel
 
 PACKET_MAX = 1 << 16
+PART_CHARACTERS = PACKET_MAX // 8  # In JSON, a character takes at most six bytes.
 
 TIMEOUT_SIGNAL = signal.SIGRTMIN + 5
 """Notifies a child that a job has timed out. Unlike a message, a signal interrupts blocking calls."""
@@ -35,6 +36,12 @@ class Ready(Struct, tag=True):
     queues: tuple[str, ...]
 
 
+class ManifestPart(Struct, tag=True):
+    """A part of the JSON that lists the App's declared schedules. All parts are sent before Ready."""
+
+    text: str
+
+
 class MaxJobsReached(Struct, tag=True):
     """The child has reached `max_jobs` and has stopped fetching."""
 
@@ -51,7 +58,7 @@ class Cancelled(Struct, tag=True):
     jid: str
 
 
-FromChild = Ready | MaxJobsReached
+FromChild = Ready | ManifestPart | MaxJobsReached
 ToChild = Start | Stop | Cancelled
 
 _encode = msgspec.json.Encoder().encode

@@ -15,7 +15,8 @@ from fastcore.tasks._worker.child_handle import STOPPED, ChildHandle, ExitCause,
 from fastcore.tasks._worker.file_watcher import FileWatcher
 from fastcore.tasks._worker.heartbeat import Heartbeat
 from fastcore.tasks._worker.job_table import CAPACITY, FREE
-from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, MaxJobsReached, Ready
+from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, ManifestPart, MaxJobsReached, Ready
+from fastcore.tasks._worker.schedule_announcer import ScheduleAnnouncer
 from fastcore.tasks._worker.settings import GroupConfig, Settings
 
 log = logging.getLogger("fastcore.tasks.worker")
@@ -75,6 +76,7 @@ class Supervisor:
         if settings.certificate is not None:
             self._tls.load_cert_chain(settings.certificate)
         self._file_watcher = FileWatcher() if settings.reload else None
+        self._announcer = ScheduleAnnouncer(settings.app)
         self.broker_unreachable = False
         """Whether the heartbeats of all children are failing."""
         self._logged_errors: set[str] = set()
@@ -115,6 +117,7 @@ class Supervisor:
     def _stop(self, grace: float) -> None:
         """Begin shutdown, allowing running jobs `grace` seconds to finish."""
         self._kill_at = time.monotonic() + grace
+        self._announcer.stop()
         for child in self.children:
             child.stop()
 
@@ -160,6 +163,10 @@ class Supervisor:
             ]
             process_group.queues, process_group.failures = message.queues, 0
             self._heartbeats.append(child.start_heartbeat(process_group.brokers))
+            queues = (queue for group in self.process_groups for queue in group.queues)
+            self._announcer.update(process_group.brokers, child.manifest, queues)
+        elif isinstance(message, ManifestPart):
+            child.manifest += message.text
         elif isinstance(message, MaxJobsReached):
             child.retire_reason, child.stop_requested = f"reached the limit of {self.settings.max_jobs} jobs", True
         return message is not None

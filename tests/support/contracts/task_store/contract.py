@@ -12,6 +12,7 @@ from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.task_store.admin import Admin
+from tests.support.contracts.task_store.declared_schedules import DeclaredSchedules
 from tests.support.contracts.task_store.duplicates import Duplicates
 from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore, S, StoreHarness
 from tests.support.contracts.task_store.limits import Limits
@@ -384,5 +385,5 @@ class Lifecycle(Contract):
         assert harness.counts() == {}
 
 
-class StoreContract(Lifecycle, Workflows, PendingSteps, Limits, Admin, Duplicates):
+class StoreContract(Lifecycle, Workflows, PendingSteps, Limits, Admin, Duplicates, DeclaredSchedules):
     """All store contract tests."""

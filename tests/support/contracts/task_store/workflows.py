@@ -439,5 +439,5 @@ class Workflows(Contract):
         assert harness.fetch() is None  # Ticks during the pause are skipped.
         harness.advance(1)
         assert harness.fetch() is not None
-        assert harness.store.remove_schedule("s") and not harness.store.remove_schedule("s")
+        assert harness.store.remove_schedule("s", harness.now) and not harness.store.remove_schedule("s", harness.now)
         assert harness.store.schedules() == []

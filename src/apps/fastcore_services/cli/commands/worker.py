@@ -277,18 +277,24 @@ def _group(
 
 
 def check(target: str, urls: str | None) -> int:
-    """Load the task application named by `target`, print its tasks, and check that its broker responds.
+    """Load the task application named by `target`, print its tasks and schedules, and check that its broker responds.
 
     `urls` overrides the application's broker URLs. Raises CommandError if loading or the broker request fails.
     """
-    from msgspec import structs
+    from msgspec import json, structs
 
     from fastcore.tasks import App, TasksError
+    from fastcore.tasks._internal.schedules import build_manifest
     from fastcore.tasks._worker.child import select_brokers
+    from fastcore_services.tasks.core.cron import ScheduleTable
+    from fastcore_services.tasks.core.declarations import Manifest, reconcile
+    from fastcore_services.tasks.core.timestamps import now_ms
 
     try:
         app = App.load(target)
         client = select_brokers(app, urls)
+        schedules: ScheduleTable = {}
+        reconcile(schedules, json.decode(json.encode(build_manifest(app)), type=Manifest), now_ms())
     except Exception as error:
         traceback.print_exc()
         raise CommandError(f"the task application {target} cannot be loaded: {error}", CONFIG) from None
@@ -298,6 +304,9 @@ def check(target: str, urls: str | None) -> int:
             f"{key}={value!r}" for key, value in structs.asdict(task.job_options).items() if value != defaults[key]
         )
         print(f"{name}{inspect.signature(task.function)}  {' '.join(overrides)}".rstrip())
+    for name, schedule in sorted(schedules.items()):
+        timing = f"{schedule.cron} ({schedule.tz})" if schedule.cron else f"every {schedule.every} s"
+        print(f"schedule {name}: {timing}")
     try:
         client.call("INFO")
     except TasksError as error:

@@ -18,22 +18,24 @@ from fastcore_services.tasks.store.interface import JobStore
 
 
 class Schedule(Struct, kw_only=True, forbid_unknown_fields=True):
-    """A periodic job, timed by either `cron` or `every`. PUT ignores `name`, `last_at` and `next_at`, so a GET response
-    can be sent back unchanged.
+    """A periodic job, timed by either `cron` or `every`. PUT ignores `name`, `declared_by`, `last_at` and `next_at`, so
+    a GET response can be sent back unchanged.
     """
 
     name: str | UnsetType = UNSET
     job: Raw
     """The job to enqueue on each run. It must not set an id (`jid`) or a start time (`at`)."""
     cron: str | UnsetType = UNSET
-    """A five-field cron expression such as `30 2 * * *`."""
+    """A five-field cron expression such as `30 2 * * *`, or a nickname such as `@hourly`."""
     tz: str = "UTC"
-    """IANA time zone, such as Europe/Berlin."""
+    """IANA time zone of `cron`, such as Europe/Berlin."""
     every: int | UnsetType = UNSET
     """Interval in seconds, aligned to the Unix epoch."""
     missed: int = 1
     """Maximum number of missed runs to catch up on after downtime."""
     paused: bool = False
+    declared_by: str | UnsetType = UNSET
+    """The application whose code declares the schedule. Only `paused` of such a schedule can be changed here."""
     last_at: str | UnsetType = UNSET
     next_at: str | UnsetType = UNSET
 
@@ -44,14 +46,15 @@ class ScheduleViews:
     def __init__(self, access: StoreAccess):
         self._access = access
         path, not_found = "/schedules/{name}", {404: "no such schedule"}
+        declared = {409: "the schedule is declared in code"}
         done = {204: "the change was applied"}
         change = partial(Endpoint, responses=done, errors=not_found)
         pause, resume = partial(self.set_paused, paused=True), partial(self.set_paused, paused=False)
         self.endpoints = (
             Endpoint("/schedules", "List schedules, sorted by name.", self.list_all, schema=list[Schedule]),
             Endpoint(path, "Get a schedule.", self.show, schema=Schedule, errors=not_found),
-            Endpoint(path, "Create or replace a schedule.", self.put, method="PUT", body=Schedule, responses=done),
-            change(path, "Delete a schedule.", self.remove, method="DELETE"),
+            change(path, "Create or replace a schedule.", self.put, method="PUT", body=Schedule, errors=declared),
+            change(path, "Delete a schedule.", self.remove, method="DELETE", errors=not_found | declared),
             change(f"{path}/pause", "Pause a schedule, skipping its runs.", pause, method="PUT"),
             change(f"{path}/pause", "Resume a schedule.", resume, method="DELETE"),
             Endpoint(f"{path}/run", "Enqueue a schedule's job now.", self.run, method="POST", errors=not_found),
@@ -70,7 +73,7 @@ class ScheduleViews:
         members = {
             member: value
             for member, value in msgspec.structs.asdict(request).items()
-            if member not in ("last_at", "next_at") and value is not UNSET
+            if member not in ("declared_by", "last_at", "next_at") and value is not UNSET
         }
 
         def update(store: JobStore, now: int) -> None:
@@ -80,7 +83,10 @@ class ScheduleViews:
                 schedule.job = stored
             else:
                 check_job_request(bytes(schedule.job))
-            store.set_schedule(schedule, now)
+            if any(old.declared_by and _definition(old) == _definition(schedule) for old in store.schedules()):
+                store.pause_schedule(name, schedule.paused, now)
+            else:
+                store.set_schedule(schedule, now)
 
         try:
             self._access.change(update)
@@ -89,15 +95,13 @@ class ScheduleViews:
         resp.status = falcon.HTTP_204
 
     def remove(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        self._access.change(lambda store, now: require_found(store.remove_schedule(name) or None, "schedule"))
+        self._access.change(lambda store, now: require_found(store.remove_schedule(name, now) or None, "schedule"))
         resp.status = falcon.HTTP_204
 
     def set_paused(self, req: falcon.Request, resp: falcon.Response, name: str, paused: bool) -> None:
-        def update(store: JobStore, now: int) -> None:
-            schedule = msgspec.structs.replace(_find(store, name), paused=paused)
-            store.set_schedule(schedule, now)
-
-        self._access.change(update)
+        self._access.change(
+            lambda store, now: require_found(store.pause_schedule(name, paused, now) or None, "schedule")
+        )
         resp.status = falcon.HTTP_204
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
@@ -114,6 +118,12 @@ class ScheduleViews:
 
 def _find(store: JobStore, name: str) -> StoredSchedule:
     return require_found(next((schedule for schedule in store.schedules() if schedule.name == name), None), "schedule")
+
+
+def _definition(schedule: StoredSchedule) -> tuple[object, ...]:
+    job = msgspec.json.decode(schedule.job)
+    job = {"queue": "default"} | {member: value for member, value in job.items() if value not in ({}, "")}
+    return schedule.name, schedule.cron, schedule.tz, schedule.every, schedule.missed, job
 
 
 def _stored_job_if_unchanged(store: JobStore, sent: StoredSchedule) -> Raw | None:
@@ -137,10 +147,11 @@ def _to_response(schedule: StoredSchedule, now: int) -> Schedule:
         name=schedule.name,
         job=schedule.job,
         cron=schedule.cron or UNSET,
-        tz=schedule.tz,
+        tz=schedule.tz if schedule.cron else "UTC",
         every=schedule.every or UNSET,
         missed=schedule.missed,
         paused=schedule.paused,
+        declared_by=schedule.declared_by or UNSET,
         last_at=format_time(schedule.last) if schedule.last else UNSET,
         next_at=UNSET if next_at is None else format_time(next_at),
     )

@@ -7,54 +7,79 @@ tick), so repeated pushes of one tick are deduplicated.
 
 from collections import deque
 from collections.abc import Iterable
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import lru_cache
 from typing import Annotated
 from zoneinfo import ZoneInfo
 
 import msgspec
-from cronsim import CronSim, CronSimError
 from msgspec import Meta, Raw, Struct
 
+from fastcore.tasks._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
 from fastcore_services.tasks.core.job import InvalidJobError, read_job
+
+
+class Declaration(Struct, omit_defaults=True):
+    """One version of a schedule, as an application's code declares it. See `declarations`."""
+
+    app: str
+    job: Raw
+    cron: str = ""
+    tz: str = "UTC"
+    every: int | None = None
+    missed: int = 1
+    former_name: str = ""
+    entries: list[str] = []
+    """The import paths from which the declaring workers loaded the application."""
+    queues: list[str] = []
+    """The queues that those workers serve."""
+    challenged: tuple[int, int] | None = None
+    """The times of the first and the latest unanswered challenge, in Unix milliseconds."""
+
+    def matches(self, other: "Declaration") -> bool:
+        """Return whether both are the same definition from the same application."""
+        fields = ("app", "job", "cron", "tz", "every", "missed")
+        return all(getattr(self, field) == getattr(other, field) for field in fields)
+
+    def applied_to(self, schedule: "Schedule") -> "Schedule":
+        """Return a copy of `schedule` with this definition."""
+        return msgspec.structs.replace(
+            schedule, job=self.job, cron=self.cron, tz=self.tz, every=self.every, missed=self.missed
+        )
 
 
 class Schedule(Struct, omit_defaults=True):
     """A periodic job, which runs according to a cron expression (`cron`) or at a fixed interval (`every`)."""
 
-    name: Annotated[str, Meta(min_length=1, max_length=200)]
+    name: Annotated[str, Meta(min_length=1, max_length=NAME_MAX)]
     job: Raw
     """The job to enqueue on each run. It must not set an id (`jid`) or a start time (`at`)."""
     cron: str = ""
-    """A five-field cron expression."""
+    """A five-field cron expression, or a nickname such as `@hourly`."""
     tz: str = "UTC"
-    every: Annotated[int, Meta(ge=1, le=366 * 86_400)] | None = None
+    every: Annotated[int, Meta(ge=1, le=EVERY_MAX)] | None = None
     """Interval in seconds, aligned to the Unix epoch: 60 runs at the start of each minute."""
-    missed: Annotated[int, Meta(ge=0, le=1000)] = 1
+    missed: Annotated[int, Meta(ge=0, le=MISSED_MAX)] = 1
     """Maximum number of missed runs to catch up on after downtime."""
     paused: bool = False
     last: int = 0
     """Time of the last enqueued run, in Unix milliseconds."""
+    declarations: list[Declaration] = []
+    """The versions that workers declare, of which the last is in effect. Empty unless declared in code."""
+    retired: int = 0
+    """When the schedule was removed, if it is kept only to remember its pause. Clients do not see such a schedule."""
+
+    @property
+    def declared_by(self) -> str:
+        """The name of the application whose code declares the schedule, or "" if it was created at run time."""
+        return self.declarations[-1].app if self.declarations else ""
 
     def check(self, now: int) -> None:
         """Raise InvalidJobError if the schedule or its job is invalid."""
-        if not self.name.isprintable():
-            raise InvalidJobError("the schedule's name must be printable text, without control characters")
-        if bool(self.cron) == bool(self.every):
-            raise InvalidJobError("a schedule must set exactly one of the fields `cron` and `every`")
         try:
-            ZoneInfo(self.tz)
-        except (KeyError, ValueError, OSError):
-            raise InvalidJobError(
-                f"tz: unknown time zone {self.tz!r}; use an IANA name such as Europe/Berlin"
-            ) from None
-        if self.cron:
-            try:
-                next(CronSim(self.cron, datetime.now(UTC)))
-            except (CronSimError, StopIteration):
-                raise InvalidJobError(
-                    f"cron: {self.cron!r} must be a five-field cron expression that matches a future time"
-                ) from None
+            check_schedule(self.name, self.cron, self.every, self.tz, self.missed)
+        except ValueError as error:
+            raise InvalidJobError(str(error)) from None
         try:
             members = msgspec.json.decode(self.job, type=dict[str, Raw])
         except (msgspec.DecodeError, RecursionError) as error:
@@ -78,7 +103,8 @@ class Schedule(Struct, omit_defaults=True):
 
         It does so if both have the same timing and `old` was not paused.
         """
-        return not old.paused and (old.cron, old.tz, old.every) == (self.cron, self.tz, self.every)
+        same_zone = old.tz == self.tz or not self.cron  # Older releases stored a time zone with an interval.
+        return not old.paused and (old.cron, old.every) == (self.cron, self.every) and same_zone
 
     def due(self, now: int) -> list[int]:
         """Return the scheduled run times that are due at `now`, oldest first, in Unix milliseconds.
@@ -109,6 +135,18 @@ class Schedule(Struct, omit_defaults=True):
         return {name: value for name, value in members.items() if name not in ("jid", "at")}
 
 
+ScheduleTable = dict[str, Schedule]
+"""All stored schedules, by name."""
+
+
+def put_schedule(table: ScheduleTable, schedule: Schedule, now: int) -> None:
+    """Add or replace a schedule. If that resumes it or changes its timing, runs missed before `now` are skipped."""
+    last = now
+    if (old := table.get(schedule.name)) is not None:
+        last = old.last if schedule.continues(old) else max(now, old.last)
+    table[schedule.name] = msgspec.structs.replace(schedule, last=last)
+
+
 def earliest_run(schedules: Iterable[Schedule]) -> int | None:
     """Return the earliest next run time of the schedules that are not paused, or None if there is none."""
     ticks = [schedule.next(schedule.last) for schedule in schedules if not schedule.paused]
@@ -119,6 +157,6 @@ def earliest_run(schedules: Iterable[Schedule]) -> int | None:
 @lru_cache(maxsize=10_000)
 def _tick(cron: str, tz: str, after: int) -> int | None:
     try:
-        return int(next(CronSim(cron, datetime.fromtimestamp(after / 1000, ZoneInfo(tz)))).timestamp()) * 1000
+        return int(next(run_times(cron, datetime.fromtimestamp(after / 1000, ZoneInfo(tz)))).timestamp()) * 1000
     except StopIteration:
         return None

@@ -8,6 +8,7 @@ from msgspec import Meta, Raw, Struct
 from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, read_job, to_json
 from fastcore_services.tasks.core.reports import Report
@@ -63,6 +64,7 @@ class Batch(Struct):
 
 read_fetch, read_report, read_progress = JsonReader(Fetch), JsonReader(Report), JsonReader(Progress)
 read_jids = JsonReader(list[str])
+read_manifest, read_members = JsonReader(Manifest), JsonReader(dict[str, Raw])
 read_batch, read_schedule, read_scale = JsonReader(Batch), JsonReader(Schedule), JsonReader(Scale)
 
 
@@ -181,22 +183,32 @@ def new_group(definition: Batch, now: int) -> Group:
 
 
 def cron(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle CRON: set, remove or list schedules."""
+    """Handle CRON: set, declare, remove or list schedules."""
     action, _, argument = rest.strip().partition(b" ")
     match action.upper():
         case b"SET":
             schedule = read_schedule(argument)
             schedule.check(now)
-            context.store.set_schedule(schedule, now)
+            if schedule.declarations or schedule.retired:
+                raise BadRequestError("the fields `declarations` and `retired` must not be set; use CRON DECLARE")
+            context.store.set_schedule(schedule, now, keep_pause="paused" not in read_members(argument))
+            return OK
+        case b"DECLARE":
+            context.store.declare_schedules(read_manifest(argument), now)
             return OK
         case b"REMOVE":
             name = protocol.utf8(argument).decode().strip()
-            if not context.store.remove_schedule(name):
+            if not context.store.remove_schedule(name, now):
                 raise BadRequestError(f"no such schedule: {name}")
             return OK
         case b"LIST":
-            return protocol.bulk(to_json(context.store.schedules()))
-    raise BadRequestError("CRON subcommand must be SET, REMOVE or LIST")
+            return protocol.bulk(to_json([_listed(schedule) for schedule in context.store.schedules()]))
+    raise BadRequestError("CRON subcommand must be SET, DECLARE, REMOVE or LIST")
+
+
+def _listed(schedule: Schedule) -> dict[str, Raw | str]:
+    members: dict[str, Raw | str] = {**read_members(to_json(msgspec.structs.replace(schedule, declarations=[])))}
+    return members | ({"declared_by": schedule.declared_by} if schedule.declared_by else {})
 
 
 def scale(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:

@@ -101,6 +101,7 @@ class Schedule(Struct):
     every: int | None = None
     missed: int = 1
     paused: bool = False
+    declared_by: str = ""
     next_at: str | None = None
 
 
@@ -225,6 +226,7 @@ class AdminService:
                 job=job_from_json(schedule.job),
                 paused=schedule.paused,
                 missed=schedule.missed,
+                declared_by=schedule.declared_by,
                 next_at=to_timestamp(schedule.next_at) if schedule.next_at else None,
             )
             if schedule.every is None:

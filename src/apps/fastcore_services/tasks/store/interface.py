@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from fastcore.tasks._internal.masking import mask_secrets
 from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.limits import Limit
@@ -318,14 +319,24 @@ class JobStore(Protocol):
     def group(self, bid: str) -> Group | None:
         """Return the batch with this id, or None."""
 
-    def set_schedule(self, schedule: Schedule, now: int) -> None:
-        """Create or replace a periodic job's schedule.
+    def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False) -> None:
+        """Create or replace a periodic job's schedule. With `keep_pause`, an existing one stays paused or active.
 
-        If this resumes a paused schedule or changes when the job runs, runs missed before `now` are skipped.
+        If this resumes a paused schedule or changes when the job runs, runs missed before `now` are skipped. Raises
+        RejectedError if the schedule is declared in code.
         """
 
-    def remove_schedule(self, name: str) -> bool:
-        """Delete a schedule and return whether it existed."""
+    def pause_schedule(self, name: str, paused: bool, now: int) -> bool:
+        """Pause or resume a schedule, and return whether it exists."""
+
+    def remove_schedule(self, name: str, now: int) -> bool:
+        """Delete a schedule and return whether it existed.
+
+        Raises RejectedError if it is declared in code and not paused, because a worker would start it again.
+        """
+
+    def declare_schedules(self, manifest: Manifest, now: int) -> None:
+        """Reconcile the schedules with a worker's manifest. Raises InvalidJobError if a schedule is invalid."""
 
     def schedules(self) -> list[Schedule]:
         """Return all schedules, sorted by name."""

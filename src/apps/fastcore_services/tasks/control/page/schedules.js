@@ -17,7 +17,11 @@ export async function schedules() {
           found.map((schedule) => ({
             key: schedule.name,
             cells: [
-              [h("b", {}, schedule.name), schedule.paused && badge("paused", "warn")],
+              [
+                h("b", {}, schedule.name),
+                schedule.paused && badge("paused", "warn"),
+                schedule.declared_by && h("small", { class: "soft" }, `declared in the code of ${schedule.declared_by}`),
+              ],
               schedule.cron
                 ? [h("code", {}, schedule.cron), h("small", { class: "soft" }, schedule.tz)]
                 : `every ${duration(schedule.every)}`,
@@ -39,13 +43,16 @@ function buttons(schedule) {
     schedule.paused
       ? h("button", { onclick: () => act(() => remove([...at, "pause"]), `${schedule.name} was resumed.`) }, "Resume")
       : h("button", { onclick: () => act(() => put([...at, "pause"]), `${schedule.name} is paused.`) }, "Pause"),
-    h("button", { onclick: () => edit(schedule) }, "Edit…"),
-    dangerButton("Remove…", {
-      title: `Remove ${schedule.name}?`,
-      action: "Remove",
-      text: "The job will no longer be enqueued.",
-      run: () => remove(at).then(() => `${schedule.name} was removed.`),
-    }),
+    !schedule.declared_by && h("button", { onclick: () => edit(schedule) }, "Edit…"),
+    (!schedule.declared_by || schedule.paused) &&
+      dangerButton("Remove…", {
+        title: `Remove ${schedule.name}?`,
+        action: "Remove",
+        text: schedule.declared_by
+          ? "The schedule reappears, still paused, if a running worker declares it."
+          : "The job will no longer be enqueued.",
+        run: () => remove(at).then(() => `${schedule.name} was removed.`),
+      }),
   );
 }
 
@@ -60,11 +67,12 @@ function edit(schedule) {
         label: "Cron expression or interval",
         required: true,
         value: schedule ? schedule.cron || schedule.every : "30 2 * * *",
-        hint: "Minute, hour, day, month, weekday; or an interval in seconds.",
+        hint: "Minute, hour, day, month, weekday; a nickname such as @hourly; or an interval in seconds.",
       },
       {
         name: "tz",
         label: "Time zone",
+        hint: "Applies only to a cron expression.",
         value: schedule ? schedule.tz : Intl.DateTimeFormat().resolvedOptions().timeZone || "UTC",
       },
       {
@@ -76,10 +84,10 @@ function edit(schedule) {
       },
     ],
     run: async ({ name = schedule?.name, cron, tz, job }) => {
-      const when = /^\d+$/.test(cron.trim()) ? { every: Number(cron) } : { cron: cron.trim() };
+      const when = /^\d+$/.test(cron.trim()) ? { every: Number(cron) } : { cron: cron.trim(), tz };
       await put(
         ["schedules", name],
-        `{"job":${job},${JSON.stringify({ ...when, tz, missed: schedule?.missed ?? 1, paused: schedule?.paused ?? false }).slice(1)}`,
+        `{"job":${job},${JSON.stringify({ ...when, missed: schedule?.missed ?? 1, paused: schedule?.paused ?? false }).slice(1)}`,
       );
       return `${name} is saved.`;
     },

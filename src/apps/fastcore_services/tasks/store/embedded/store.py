@@ -8,14 +8,14 @@ Invariants:
 
 import contextlib
 import random
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from os import PathLike
 from typing import Any
 
 from fastcore.disk import Disk
 from fastcore.jobindex import Job as IndexEntry
-from fastcore_services.tasks.core.cron import Schedule, earliest_run
+from fastcore_services.tasks.core.cron import ScheduleTable, earliest_run
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.reports import (
@@ -44,6 +44,7 @@ from fastcore_services.tasks.store.interface import (
     cannot_reopen_batch,
 )
 from fastcore_services.tasks.store.push import PushMixin
+from fastcore_services.tasks.store.schedules import SchedulesMixin
 
 CLAIM_BYTES_MAX = 1 << 20  # Approximate maximum total size, in bytes, of the jobs returned by one fetch.
 PURGE_INTERVAL_MS = 60_000  # Minimum interval between purges of old dead jobs.
@@ -51,7 +52,7 @@ CHUNK_SIZE = 1000  # Maximum number of dead jobs purged, or leases expired, per 
 PROGRESS_SECONDS = 86_400
 
 
-class EmbeddedStore(AdminMixin, PushMixin):
+class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     """A `JobStore` in a local directory.
 
     Args:
@@ -404,22 +405,20 @@ class EmbeddedStore(AdminMixin, PushMixin):
 
     # --- schedules ---
 
-    def set_schedule(self, schedule: Schedule, now: int) -> None:
-        old = self._memory.schedules.get(schedule.name)
-        schedule.last = old.last if old is not None and schedule.continues(old) else now
-        self._db.put(self._db.schedules, schedule.name.encode(), encode_schedule(schedule))
-        self._memory.schedules[schedule.name] = schedule
-        self._next_tick = earliest_run(self._memory.schedules.values())
-
-    def remove_schedule(self, name: str) -> bool:
-        if self._memory.schedules.pop(name, None) is None:
-            return False
-        self._db.delete(self._db.schedules, name.encode())
-        self._next_tick = earliest_run(self._memory.schedules.values())
-        return True
-
-    def schedules(self) -> list[Schedule]:
-        return sorted(self._memory.schedules.values(), key=lambda schedule: schedule.name)
+    def _edit_schedules(self, edit: Callable[[ScheduleTable], None]) -> ScheduleTable:
+        before, after = self._memory.schedules, dict(self._memory.schedules)
+        edit(after)
+        if after != before:
+            batch = self._db.schedules.write_batch()
+            for name in before.keys() - after.keys():
+                batch.delete(name.encode())
+            for name, schedule in after.items():
+                if schedule != before.get(name):
+                    batch.put(name.encode(), encode_schedule(schedule))
+            self._db.write(batch, urgent=True)
+            self._memory.schedules = after
+            self._next_tick = earliest_run(after.values())
+        return before
 
     # --- progress and groups ---
 

@@ -3,15 +3,41 @@
 Each run is enqueued exactly once, because one transaction inserts its job and updates the schedule's last run time.
 """
 
+from collections.abc import Callable
+
 import msgspec
 
-from fastcore_services.tasks.core.cron import Schedule, earliest_run
+from fastcore_services.tasks.core.cron import Schedule, ScheduleTable, earliest_run
 from fastcore_services.tasks.core.job import build_job
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 _decode_schedule = msgspec.json.Decoder(Schedule).decode
+
+# Compare-and-swap on several rows. A null `was` creates a schedule, and a null `schedule` deletes one. Nothing changes
+# unless all existing rows are as expected. Returns whether every change was made.
+SWAP = """
+WITH change AS (
+    SELECT * FROM json_to_recordset(%s::json) AS c (name text, was text, was_last bigint, schedule text, last bigint)
+), locked AS (
+    SELECT * FROM fastcore.schedules WHERE name IN (SELECT name FROM change) ORDER BY name FOR UPDATE
+), valid AS (
+    SELECT * FROM change WHERE NOT EXISTS (
+        SELECT FROM change c LEFT JOIN locked l USING (name)
+        WHERE (l.schedule, l.last) IS DISTINCT FROM (c.was, c.was_last)
+    )
+), created AS (
+    INSERT INTO fastcore.schedules (name, last, schedule) SELECT name, last, schedule FROM valid WHERE was IS NULL
+    ORDER BY name ON CONFLICT DO NOTHING RETURNING 1
+), updated AS (
+    UPDATE fastcore.schedules s SET last = v.last, schedule = v.schedule FROM valid v
+    WHERE s.name = v.name AND v.was IS NOT NULL AND v.schedule IS NOT NULL RETURNING 1
+), deleted AS (
+    DELETE FROM fastcore.schedules s USING valid v WHERE s.name = v.name AND v.schedule IS NULL RETURNING 1
+)
+SELECT count(*) = (SELECT count(*) FROM change) FROM (TABLE created UNION ALL TABLE updated UNION ALL TABLE deleted) t
+"""
 
 
 class Schedules:
@@ -23,49 +49,39 @@ class Schedules:
         self.next_tick: int | None = None
         """The earliest next run time, as of the last `refresh`."""
 
-    def all(self) -> list[Schedule]:
-        found = []
-        for text, last in self._db.run("SELECT schedule, last FROM fastcore.schedules ORDER BY name"):
-            found.append(_decode_schedule(text))
-            found[-1].last = last
-        return found
+    def _load(self) -> tuple[ScheduleTable, dict[str, str]]:
+        """Return the schedules, and the JSON from which each was decoded."""
+        rows = self._db.run("SELECT name, schedule, last FROM fastcore.schedules ORDER BY name")
+        table = {name: msgspec.structs.replace(_decode_schedule(text), last=last) for name, text, last in rows}
+        return table, {name: text for name, text, _ in rows}
 
     def refresh(self) -> None:
         """Reload the periodic jobs' schedules from the database, and set `next_tick` to the earliest next run time."""
-        self._known = self.all()
+        self._known = list(self._load()[0].values())
         self.next_tick = earliest_run(self._known)
 
-    def save(self, schedule: Schedule, now: int) -> None:
-        """Create or replace a periodic job's schedule.
-
-        If this resumes a paused schedule or changes when the job runs, runs missed before `now` are skipped.
-        """
-        text = msgspec.json.encode(schedule).decode()
+    def edit(self, edit: Callable[[ScheduleTable], None]) -> ScheduleTable:
+        """Apply `edit` to the stored schedules, again if they change meanwhile, and return the previous ones."""
         while True:
-            old = next((stored for stored in self.all() if stored.name == schedule.name), None)
-            if old is None:
-                done = self._db.run(
-                    "INSERT INTO fastcore.schedules (name, last, schedule) VALUES (%s, %s, %s)"
-                    " ON CONFLICT DO NOTHING RETURNING last",
-                    (schedule.name, now, text),
-                )
-            else:
-                # If the schedule's last run time has changed since it was read above, this updates nothing and the loop
-                # retries.
-                done = self._db.run(
-                    "UPDATE fastcore.schedules SET last = %s, schedule = %s"
-                    " WHERE name = %s AND last = %s RETURNING last",
-                    (old.last if schedule.continues(old) else now, text, schedule.name, old.last),
-                )
-            if done:
-                schedule.last = done[0][0]
-                break
-        self.refresh()
-
-    def remove(self, name: str) -> bool:
-        deleted = self._db.run("DELETE FROM fastcore.schedules WHERE name = %s RETURNING name", (name,))
-        self.refresh()
-        return bool(deleted)
+            before, texts = self._load()
+            after = dict(before)
+            edit(after)
+            changes = [
+                {
+                    "name": name,
+                    "was": texts.get(name),
+                    "was_last": old and old.last,
+                    "schedule": new and msgspec.json.encode(new).decode(),
+                    "last": new and new.last,
+                }
+                for name in before | after
+                if (old := before.get(name)) != (new := after.get(name))
+            ]
+            if not changes:
+                return before
+            if self._db.run(SWAP, (msgspec.json.encode(changes).decode(),))[0][0]:
+                self.refresh()
+                return before
 
     def push_due(self, now: int) -> None:
         """Enqueue a job for each scheduled run that is due. Only the broker that is elected leader may call this."""

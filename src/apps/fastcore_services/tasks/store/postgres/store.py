@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import ScheduleTable
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, reject_result, run_time_ms
@@ -43,6 +43,7 @@ from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
 from fastcore_services.tasks.store.push import PushMixin
+from fastcore_services.tasks.store.schedules import SchedulesMixin
 
 LEASE_MS = 10_000
 """Milliseconds without a heartbeat after which a broker is considered dead and can be replaced as the leader."""
@@ -57,7 +58,7 @@ GROUP_MS = 30 * 86_400_000
 JobReport = Done | Failed | Released
 
 
-class PostgresStore(AdminMixin, PushMixin):
+class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     """A `JobStore` in a PostgreSQL database. Opening it applies pending migrations.
 
     Args:
@@ -346,14 +347,8 @@ class PostgresStore(AdminMixin, PushMixin):
 
     # --- schedules, progress, groups ---
 
-    def set_schedule(self, schedule: Schedule, now: int) -> None:
-        self._schedules.save(schedule, now)
-
-    def remove_schedule(self, name: str) -> bool:
-        return self._schedules.remove(name)
-
-    def schedules(self) -> list[Schedule]:
-        return self._schedules.all()
+    def _edit_schedules(self, edit: Callable[[ScheduleTable], None]) -> ScheduleTable:
+        return self._schedules.edit(edit)
 
     def progress(
         self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None

@@ -1,0 +1,211 @@
+"""Reconciles the stored schedules with those that running workers declare in their code.
+
+Each worker sends its application's manifest every two seconds. A stored schedule keeps every version that workers
+declare, in order of first appearance, and follows the last one. An old worker that repeats its version therefore
+changes nothing during a rolling deploy.
+
+A worker that does not declare a version challenges it, and any worker that does declare it clears the challenge. A
+version is dropped after GRACE_MS of uninterrupted challenges, and the schedule goes with its last version. Nothing
+changes while no worker runs, and nothing is written while all workers agree.
+"""
+
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from fastcore.tasks._internal.timing import NAME_MAX
+from fastcore_services.tasks.core.cron import Declaration, Schedule, ScheduleTable, put_schedule
+from fastcore_services.tasks.core.job import InvalidJobError
+from fastcore_services.tasks.core.workers import QUEUES_MAX
+
+GRACE_MS = 10_000
+CHALLENGE_GAP_MS = 5000
+"""A challenge starts again after a longer gap, because the broker may have been down and unable to hear an answer."""
+RETIRED_MS = 30 * 86_400_000
+"""How long the pause of a removed schedule is kept, in case a rollback declares the schedule again."""
+VERSIONS_MAX = 8
+ENTRIES_MAX = 16
+
+Name = Annotated[str, Meta(max_length=255)]
+
+
+class DeclaredSchedule(Struct, forbid_unknown_fields=True):
+    name: Annotated[str, Meta(min_length=1, max_length=NAME_MAX)]
+    job: msgspec.Raw
+    cron: str = ""
+    tz: str = "UTC"
+    every: int | None = None
+    missed: int = 1
+    former_name: Name = ""
+    """The name that the previous release gave to both this schedule and its task."""
+
+
+class Manifest(Struct, forbid_unknown_fields=True):
+    """The payload of CRON DECLARE: all schedules that a worker's code declares."""
+
+    app: Annotated[str, Meta(min_length=1, max_length=NAME_MAX)]
+    schedules: Annotated[list[DeclaredSchedule], Meta(max_length=10_000)]
+    queues: Annotated[list[Name], Meta(max_length=QUEUES_MAX)]
+    """The queues that the worker serves."""
+    entry: Name = ""
+    """The import path from which the worker loaded the application."""
+
+
+class _Target(Struct):
+    """The fields of a job template that determine which code runs it."""
+
+    jobtype: str = ""
+    queue: str = ""
+    args: list[msgspec.Raw] = []
+
+
+def reconcile(table: ScheduleTable, manifest: Manifest, now: int) -> None:
+    """Apply a worker's manifest to `table`. Raises InvalidJobError if a schedule is invalid."""
+    if len({declared.name for declared in manifest.schedules}) < len(manifest.schedules):
+        raise InvalidJobError("the declared schedules must have distinct names")
+    confirmed: dict[str, Declaration] = {}
+    for declared in manifest.schedules:
+        version = Declaration(
+            manifest.app,
+            declared.job,
+            declared.cron,
+            declared.tz,
+            declared.every,
+            declared.missed,
+            declared.former_name,
+        )
+        try:
+            confirmed[_declare(table, declared.name, version, manifest, now)] = version
+        except InvalidJobError as error:
+            raise InvalidJobError(f"schedule {declared.name!r}: {error}") from None
+    for schedule in list(table.values()):
+        if schedule.retired and schedule.retired + RETIRED_MS <= now:
+            del table[schedule.name]
+        elif schedule.declarations and not schedule.retired:
+            _challenge(table, schedule, confirmed.get(schedule.name), manifest, now)
+
+
+def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Manifest, now: int) -> str:
+    """Record that a running worker declares `version`, and return the name under which the schedule is stored."""
+    qualified = f"{manifest.app}:{name}"
+    if qualified in table and table[qualified].declared_by == manifest.app:
+        name = qualified
+    stored = table.get(name)
+    is_known = stored is not None and any(version.matches(known) for known in stored.declarations)
+    if not is_known:
+        version.applied_to(Schedule(name, version.job)).check(now)
+    former = table.get(version.former_name)
+    if former is not None and not _is_former(former, version, manifest.queues):
+        former = None
+    if stored is not None and stored is not former and not is_known and not _may_join(stored, version):
+        if qualified in table or len(qualified) > NAME_MAX:
+            raise InvalidJobError("another schedule has this name; rename one of them")
+        name, stored = qualified, None
+    if former is not None:
+        del table[former.name]
+        stored = stored or former
+        stored = table[name] = replace(stored, name=name, paused=stored.paused or former.paused)
+    stored = stored or Schedule(name, version.job)
+    versions = [] if stored.retired else list(stored.declarations)
+    index = next((index for index, known in enumerate(versions) if version.matches(known)), len(versions))
+    known = versions[index] if index < len(versions) else version
+    versions[index : index + 1] = [
+        replace(
+            known,
+            entries=_merge(known.entries, [manifest.entry], ENTRIES_MAX),
+            queues=_merge(known.queues, manifest.queues, QUEUES_MAX),
+            challenged=None,
+        )
+    ]
+    _follow(table, stored, versions, now)
+    return name
+
+
+def _challenge(
+    table: ScheduleTable, schedule: Schedule, confirmed: Declaration | None, manifest: Manifest, now: int
+) -> None:
+    """Challenge the versions of `schedule` that this worker replaces. `confirmed` is the version that it declares."""
+    versions = []
+    for version in schedule.declarations:
+        if not (_succeeds(manifest, version) if confirmed is None else not confirmed.matches(version)):
+            versions.append(version)
+            continue
+        first, latest = version.challenged or (now, now)
+        if now - latest > CHALLENGE_GAP_MS:
+            first = latest = now
+        if now - first < GRACE_MS:
+            # Many workers may repeat a challenge. Record it at most once per second.
+            versions.append(replace(version, challenged=(first, now if now - latest >= 1000 else latest)))
+    if versions:
+        _follow(table, schedule, versions, now)
+    elif schedule.paused:
+        table[schedule.name] = replace(schedule, retired=now)
+    else:
+        del table[schedule.name]
+
+
+def _follow(table: ScheduleTable, schedule: Schedule, versions: list[Declaration], now: int) -> None:
+    if versions != schedule.declarations or schedule.retired:
+        updated = replace(schedule, declarations=versions[-VERSIONS_MAX:], retired=0)
+        put_schedule(table, versions[-1].applied_to(updated), now)
+
+
+def _succeeds(manifest: Manifest, version: Declaration) -> bool:
+    """Return whether the sender of `manifest` does the work of the workers that declared `version`.
+
+    Other workers of the application may load only some of its tasks, so their manifests prove nothing.
+    """
+    return manifest.app == version.app and (
+        _target(version.job).queue in manifest.queues
+        or (manifest.entry in version.entries and not set(manifest.queues).isdisjoint(version.queues))
+    )
+
+
+def _may_join(stored: Schedule, version: Declaration) -> bool:
+    """Return whether `version` describes the stored schedule, as opposed to another one with the same name."""
+    if any(known.app == version.app for known in stored.declarations):
+        return True
+    # Either the application was renamed, or a schedule that was created at run time has been moved into the code.
+    return _target(stored.job) == _target(version.job)
+
+
+def _is_former(schedule: Schedule, version: Declaration, queues: list[str]) -> bool:
+    """Return whether `schedule` is what the previous release's workers registered for the same periodic task."""
+    if schedule.declarations or schedule.name != version.former_name:
+        return False
+    target = _target(schedule.job)
+    return target.jobtype == schedule.name and not target.args and target.queue in (*queues, _target(version.job).queue)
+
+
+def register_former(table: ScheduleTable, schedule: Schedule, now: int) -> str | None:
+    """Handle CRON SET from a worker of the previous release whose schedule has been adopted under a new name.
+
+    Such a worker registers its periodic tasks whenever a child starts. Instead of a second schedule, that adds a
+    version with the former task name, which both old and new workers can run.
+
+    Returns None if that was done, and otherwise the name of the schedule that `schedule` would replace.
+    """
+    for stored in table.values():
+        if stored.declarations and not stored.retired and _is_former(schedule, current := stored.declarations[-1], []):
+            if (schedule.cron, schedule.tz, schedule.every) != (stored.cron, stored.tz, stored.every):
+                return stored.name
+            former = replace(current, job=schedule.job, challenged=None)
+            _follow(
+                table, stored, [*(known for known in stored.declarations if not former.matches(known)), former], now
+            )
+            return None
+    return schedule.name
+
+
+def _target(job: msgspec.Raw) -> _Target:
+    try:
+        target = msgspec.json.decode(job, type=_Target)
+    except msgspec.ValidationError:  # Faktory clients may send null for a field.
+        return _Target()
+    return replace(target, queue=target.queue or "default")
+
+
+def _merge(known: list[str], new: list[str], limit: int) -> list[str]:
+    return list(dict.fromkeys([*known, *new]))[:limit]

@@ -1,0 +1,71 @@
+"""The schedule operations that both stores share."""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from fastcore_services.tasks.core import declarations
+from fastcore_services.tasks.core.cron import Schedule, ScheduleTable, put_schedule
+from fastcore_services.tasks.store.interface import RejectedError
+
+
+class SchedulesMixin:
+    """Implements the schedule methods of `JobStore` on top of `_edit_schedules`."""
+
+    def _edit_schedules(self, edit: Callable[[ScheduleTable], None]) -> ScheduleTable:
+        """Call `edit` on a copy of the stored schedules, save its changes atomically, and return the previous ones.
+
+        `edit` must replace schedules instead of modifying them. It is called again if another broker interferes.
+        """
+        raise NotImplementedError
+
+    def schedules(self) -> list[Schedule]:
+        stored = self._edit_schedules(lambda table: None)
+        return [schedule for _, schedule in sorted(stored.items()) if not schedule.retired]
+
+    def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False) -> None:
+        def edit(table: ScheduleTable) -> None:
+            if (name := declarations.register_former(table, schedule, now)) is None:
+                return
+            old = _visible(table, name)
+            if old is not None and old.declared_by:
+                raise RejectedError(
+                    "ERR",
+                    f"schedule {old.name!r} is declared in the code of the application {old.declared_by!r}; change it "
+                    "there, or pause it and create a schedule with another name",
+                )
+            put_schedule(table, replace(schedule, paused=old.paused) if old and keep_pause else schedule, now)
+
+        self._edit_schedules(edit)
+
+    def pause_schedule(self, name: str, paused: bool, now: int) -> bool:
+        def edit(table: ScheduleTable) -> None:
+            if (old := _visible(table, name)) is not None:
+                put_schedule(table, replace(old, paused=paused), now)
+
+        return _visible(self._edit_schedules(edit), name) is not None
+
+    def remove_schedule(self, name: str, now: int) -> bool:
+        def edit(table: ScheduleTable) -> None:
+            if (old := _visible(table, name)) is None:
+                return
+            if not old.declared_by:
+                del table[name]
+            elif old.paused:
+                table[name] = replace(old, retired=now)
+            else:
+                raise RejectedError(
+                    "ERR",
+                    f"schedule {name!r} is declared in the code of the application {old.declared_by!r}; remove it "
+                    "there or, if that application no longer runs, pause the schedule and then delete it",
+                )
+
+        return _visible(self._edit_schedules(edit), name) is not None
+
+    def declare_schedules(self, manifest: declarations.Manifest, now: int) -> None:
+        self._edit_schedules(lambda table: declarations.reconcile(table, manifest, now))
+
+
+def _visible(table: ScheduleTable, name: str) -> Schedule | None:
+    schedule = table.get(name)
+    return None if schedule is None or schedule.retired else schedule

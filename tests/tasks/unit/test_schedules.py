@@ -1,0 +1,98 @@
+"""Declaring schedules in the SDK, and managing declared schedules over HTTP."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from fastcore.tasks import App
+from fastcore_services.tasks.testing import Broker
+from tests.support.contracts.task_store.declared_schedules import declared, worker
+from tests.support.tasks.control_plane import ControlPlane
+
+JOB = {"jobtype": "t", "args": []}
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"cron": "61 * * * *"}, "five-field cron expression"),
+        ({"cron": "@reboot"}, "or one of @yearly"),
+        ({"cron": "0 0 30 2 *"}, "matches a future time"),
+        ({"cron": "@daily", "tz": "Mars/Olympus"}, "unknown time zone"),
+        ({"cron": "@daily", "every": 5}, "exactly one"),
+        ({"every": 0}, "whole number of seconds"),
+        ({"every": timedelta(milliseconds=1500)}, "whole number of seconds"),
+        ({"every": 5, "expires": 60}, "expires"),
+    ],
+)
+def test_invalid_declaration_fails_at_import(fields: dict[str, Any], message: str) -> None:
+    with pytest.raises(ValueError, match=f"schedule 't': .*{message}"):
+        App().task(name="t", **fields)(lambda: None)
+
+
+def test_schedule_name_can_be_declared_only_once() -> None:
+    app = App()
+    task = app.task(name="t", every=5)(lambda: None)
+    with pytest.raises(ValueError, match="already declared"):
+        app.declare_schedule("t", task, every=10)
+
+
+def test_declared_schedule_runs_with_its_arguments_and_names_its_application() -> None:
+    app, calls = App(), list[str]()
+
+    @app.task
+    def report(kind: str) -> None:
+        calls.append(kind)
+
+    app.declare_schedule("hourly", report.job("short"), cron="@hourly")
+    app.declare_schedule("rare", report.job(kind="long"), every=timedelta(minutes=100))
+    with Broker(app, datetime(1970, 1, 1, tzinfo=UTC)) as broker:
+        broker.clock.forward(hours=2)
+        assert [schedule["declared_by"] for schedule in broker.schedules()] == [__name__] * 2
+    assert calls == ["short", "long", "short"]
+
+
+def test_replacing_a_schedule_keeps_its_pause_unless_told_otherwise() -> None:
+    app = App()
+    task = app.task(name="t")(lambda: None)
+    with Broker(app) as broker:
+        for paused, expected in ((True, True), (None, True), (False, False)):
+            app.schedule("s", task, every=5, paused=paused)
+            assert broker.schedules()[0].get("paused", False) is expected
+
+
+@pytest.mark.parametrize(
+    ("nickname", "next_at"),
+    [
+        ("@hourly", "2027-01-15T09"),
+        ("@daily", "2027-01-16T00"),
+        ("@midnight", "2027-01-16T00"),
+        ("@weekly", "2027-01-17T00"),
+        ("@monthly", "2027-02-01T00"),
+        ("@yearly", "2028-01-01T00"),
+        ("@annually", "2028-01-01T00"),
+    ],
+)
+def test_cron_nickname_is_accepted(nickname: str, next_at: str) -> None:
+    api = ControlPlane()
+    api.request("PUT", "/schedules/s", {"cron": nickname, "job": JOB})
+    assert api.get("/schedules/s")["next_at"] == f"{next_at}:00:00.000Z"
+
+
+def test_broker_rejects_a_time_zone_with_an_interval() -> None:
+    response = ControlPlane().request("PUT", "/schedules/s", {"every": 60, "tz": "Asia/Tokyo", "job": JOB})
+    assert response.status_code == 400 and "tz requires cron" in response.text
+
+
+def test_http_api_changes_only_the_pause_of_a_declared_schedule() -> None:
+    api = ControlPlane()
+    api.store.declare_schedules(worker(declared("s")), api.now)
+    shown = api.get("/schedules/s")
+    assert shown["declared_by"] == "shop"
+    assert api.request("PUT", "/schedules/s", shown | {"every": 5}).status_code == 409
+    assert api.request("DELETE", "/schedules/s").status_code == 409
+    assert api.request("PUT", "/schedules/s", shown | {"paused": True}).status_code == 204
+    assert api.get("/schedules/s")["paused"] and api.get("/schedules/s")["declared_by"] == "shop"
+    assert api.request("DELETE", "/schedules/s").status_code == 204
+    assert api.get("/schedules") == []
