@@ -19,6 +19,7 @@ from fastcore.tasks.handle import Handle
 from fastcore.tasks.job import Job
 from fastcore.tasks.options import Options
 from fastcore.tasks.retry_policies import DelayList, Exponential, Fixed, Linear
+from fastcore.tasks.shared import shared_task
 from fastcore.tasks.task import Task
 from fastcore.tasks.workflow import chain, chord, group
 
@@ -51,4 +52,5 @@ __all__ = [
     "chord",
     "current",
     "group",
+    "shared_task",
 ]

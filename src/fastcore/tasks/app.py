@@ -10,7 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 
-from fastcore.tasks._internal import transactional
+from fastcore.tasks._internal import django_project, transactional
 from fastcore.tasks._internal.hooks import Hooks
 from fastcore.tasks._internal.middleware import (
     AsyncMiddleware,
@@ -33,6 +33,7 @@ from fastcore.tasks.errors import BulkEnqueueError, IdInUseError, RejectedError,
 from fastcore.tasks.handle import Handles
 from fastcore.tasks.job import Job, new_enqueue_token
 from fastcore.tasks.options import OptionArgs, Options
+from fastcore.tasks.shared import add_shared_tasks
 from fastcore.tasks.task import Task
 from fastcore.tasks.testing import EagerMode, load_eager_mode
 from fastcore.tasks.workflow import Draft
@@ -69,6 +70,9 @@ class App:
             FASTCORE_TASKS_STORE_SCHEMA. If neither is set, the App requests it from the broker once.
     """
 
+    _owns_shared_tasks = False
+    """Whether shared tasks are enqueued through this App even if another is created later."""
+
     def __init__(
         self,
         url: str | Sequence[str] | None = None,
@@ -98,10 +102,13 @@ class App:
         """The classes that `register_type` has allowed in the arguments and results of all tasks."""
         self.declared_schedules: dict[str, Schedule] = {}
         """The schedules that the code declares, by name."""
+        add_shared_tasks(self, self._owns_shared_tasks)
 
     @staticmethod
     def load(target: str) -> "App":
         """Import an App, with the working directory on `sys.path`. Errors during the import propagate.
+
+        In a Django project, also set up Django and import the `tasks` module of each installed application.
 
         Args:
             target: `module:attribute`. The attribute defaults to `app`.
@@ -114,7 +121,9 @@ class App:
             # Let the module be imported from the working directory. `python -m` adds that directory to sys.path, but an
             # installed command such as `fastcore` does not.
             sys.path.insert(0, cwd)
+        django_project.set_up_django()
         found = getattr(importlib.import_module(module), name or "app", None)
+        django_project.discover_tasks()  # The module itself may have chosen the settings.
         if not isinstance(found, App):
             raise ValueError(
                 f"cannot load the task application: module {module} has no fastcore.tasks.App called {name or 'app'!r}"
@@ -163,7 +172,8 @@ class App:
         """
 
         def register(function: Callable[..., Any]) -> Task[..., Any]:
-            task: Task[..., Any] = Task(self, function, name or default_name(function), Options(**options))
+            task_name = name or default_name(function)
+            task: Task[..., Any] = Task(self, function, task_name, self._task_options(task_name, options))
             if tz != "UTC" and cron is None:
                 raise ValueError("tz requires cron: a time zone applies only to a task with a cron schedule")
             self.tasks.add(task)
@@ -172,6 +182,10 @@ class App:
             return task
 
         return register if function is None else register(function)
+
+    def _task_options(self, name: str, declared: Mapping[str, Any]) -> Options:
+        """Return the options of the task called `name`, given those in its decorator."""
+        return Options(**declared)
 
     @property
     def queues(self) -> tuple[str, ...]:
@@ -330,6 +344,10 @@ class App:
         """Enqueue jobs like `send_many`, in the transaction of `connection` if one is given."""
         delivery = self._push_many_op(jobs) if connection is None else self._push_with_op(connection, jobs)
         return self.submit_op(jobs, delivery, connection)
+
+    def uncommitted_job(self, jid: str) -> Job | None:
+        """Return the job with this id if it is known to wait for the commit of the caller's transaction."""
+        return None
 
     def _push_op(self, job: Job) -> Operation[list[bool]]:
         try:

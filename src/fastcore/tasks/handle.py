@@ -96,10 +96,20 @@ class Handle(Generic[R]):
         return await arun(self._cancel_op())
 
     def _cancel_op(self) -> Operation[str]:
+        self._require_committed("cancel")
         return (yield from self._task.app.broker.cancel_op(self.id))[self.id]
 
     def _status_op(self) -> Operation[JobStatus]:
-        return self._task.app.broker.track_op(self.id)
+        if self._task.app.uncommitted_job(self.id) is not None:
+            return JobStatus("pending")
+        return (yield from self._task.app.broker.track_op(self.id))
+
+    def _require_committed(self, action: str) -> None:
+        if self._task.app.uncommitted_job(self.id) is not None:
+            raise RuntimeError(
+                f"cannot {action} job {self.id} of {self._task.name} inside the transaction that enqueues it; do so "
+                "after the commit, or enqueue the job with enqueue_mode('immediate')"
+            )
 
     def _deadline(self, timeout: float | None) -> float:
         """Return the time on `App.timer` at which `timeout` seconds have passed, or infinity for None.
@@ -113,6 +123,7 @@ class Handle(Generic[R]):
         return math.inf if timeout is None else self._task.app.timer() + timeout
 
     def _get_op(self, deadline: float) -> Operation[R]:
+        self._require_committed("wait for")
         app = self._task.app
         status = yield from self._status_op()
         if status.state == "unknown" and self._dependencies:

@@ -1,0 +1,72 @@
+"""Manages Django's database connections around each job, as Django does around each request."""
+
+import contextlib
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.db import Error, connections, reset_queries
+
+from fastcore.tasks._internal.middleware import RunMiddleware
+from fastcore.tasks.app import App
+from fastcore.tasks.context import Context
+
+
+class ConnectionCleanup:
+    """Execution middleware that closes broken and expired connections before and after each job.
+
+    Args:
+        reuses_threads: Whether synchronous tasks run in long-lived threads. A greenlet ends with its job, so its
+            connections are closed regardless of CONN_MAX_AGE.
+    """
+
+    def __init__(self, reuses_threads: bool):
+        self._reuses_threads = reuses_threads
+        self._idle_executors: list[ThreadPoolExecutor] = []
+        """Database threads of finished async jobs. There are at most as many as jobs have run at once."""
+
+    def install(self, app: App) -> None:
+        """Add the middleware outside all others, so that they can use the database too."""
+        app.run_middleware.insert(0, RunMiddleware(self._around, self._around_async))
+
+    def _around(self, _: Context) -> Iterator[None]:
+        if _in_transaction():  # A task runs this job inline, and its transaction must stay open.
+            yield
+            return
+        _clean_up()
+        try:
+            yield
+        finally:
+            _clean_up(keep=self._reuses_threads)
+
+    async def _around_async(self, _: Context) -> AsyncIterator[None]:
+        """Give the job's queries a thread of their own. By default, all coroutines would share one connection."""
+        executor = self._idle_executors.pop() if self._idle_executors else ThreadPoolExecutor(1, "database")
+        try:
+            async with ThreadSensitiveContext(executor=executor):
+                await sync_to_async(_clean_up)()
+                try:
+                    yield
+                finally:
+                    await sync_to_async(_clean_up)()
+        finally:
+            self._idle_executors.append(executor)
+
+
+def _in_transaction() -> bool:
+    return any(connection.in_atomic_block for connection in connections.all(initialized_only=True))
+
+
+def _clean_up(keep: bool = True) -> None:
+    """Clear the query log, and close this thread's connections unless they may be used again and `keep` is true."""
+    reset_queries()
+    for connection in connections.all(initialized_only=True):
+        # The connection is discarded even if closing it fails, and that must not change the job's outcome.
+        with contextlib.suppress(Error):
+            if connection.in_atomic_block:  # The job has left a transaction open, so the wrapper is unusable too.
+                del connections[connection.alias]
+                connection.close()
+            elif keep:
+                connection.close_if_unusable_or_obsolete()
+            else:
+                connection.close()

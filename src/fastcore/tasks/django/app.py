@@ -1,0 +1,176 @@
+"""The App of a Django project, configured by settings.FASTCORE_TASKS."""
+
+import contextlib
+import copy
+import importlib
+import threading
+import weakref
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import setting_changed
+from django.dispatch import receiver
+from django.utils.module_loading import autodiscover_modules
+
+from fastcore.tasks._internal.operation import Operation, run, step
+from fastcore.tasks._internal.transactional import configured_schema
+from fastcore.tasks.app import App
+from fastcore.tasks.client import Client
+from fastcore.tasks.codecs import MSGPACK
+from fastcore.tasks.commands import Commands
+from fastcore.tasks.django.settings import NAME, Settings, read_settings
+from fastcore.tasks.django.transactions import Uncommitted, mode_override, open_transactions
+from fastcore.tasks.job import Job
+from fastcore.tasks.options import Options
+
+
+class DjangoApp(App):
+    """An App that follows the project's settings and transactions.
+
+    The settings are read on first use. While they are invalid, using the broker raises ImproperlyConfigured.
+    """
+
+    _owns_shared_tasks = True
+
+    def __init__(self) -> None:
+        self._settings: Settings | None = None
+        self._mutex = threading.RLock()
+        self._declared_options: dict[str, Mapping[str, Any]] = {}
+        self._uncommitted: weakref.WeakValueDictionary[str, Uncommitted] = weakref.WeakValueDictionary()
+        self._resources = contextlib.ExitStack()
+        self._configured_broker: Commands
+        self._configured_brokers: weakref.WeakSet[Commands] = weakref.WeakSet()
+        """Every broker that has come from the settings. `using` may restore one after the settings have changed."""
+        self._other_broker: Commands | None = None
+        super().__init__()
+
+    # --- settings ---
+
+    @property
+    def settings(self) -> Settings:
+        """The validated FASTCORE_TASKS. Raises ImproperlyConfigured."""
+        return self._settings or self._configure()
+
+    @property
+    def broker(self) -> Commands:
+        if self._settings is None:
+            self._configure()
+        return self._other_broker or self._configured_broker
+
+    @broker.setter
+    def broker(self, broker: Commands) -> None:
+        if not hasattr(self, "_configured_broker"):  # The default client from App.__init__.
+            self._configured_broker = broker
+        else:
+            self._other_broker = None if broker in self._configured_brokers else broker
+
+    def reload_settings(self) -> None:
+        """Apply the current settings. If they are invalid, the system checks and the next enqueue report it."""
+        self._settings = None
+        with contextlib.suppress(ImproperlyConfigured):
+            self._configure()
+
+    def _configure(self) -> Settings:
+        with self._mutex:
+            if self._settings is not None:
+                return self._settings
+            settings = read_settings()
+            self.timeout, self._schema = settings.timeout, configured_schema(settings.schema)
+            self._codecs = {"msgpack": MSGPACK, **settings.codecs}
+            for name, task in self.tasks.items():
+                try:
+                    task._set_options(_merge_options(settings, name, self._declared_options[name]))
+                except ValueError as error:
+                    raise ImproperlyConfigured(f"{NAME} conflicts with the options of {name}: {error}") from None
+            other, self._other_broker = self._other_broker, None
+            self._resources.close()
+            tls = None if settings.tls is None else settings.tls.context()
+            client = Client(settings.url, timeout=settings.timeout, tls=tls)
+            self._use_configured(self._resources.enter_context(client))
+            self._settings = settings
+            if settings.eager:
+                self._resources.enter_context(self.eager())
+                self._use_configured(self.broker)
+            self._other_broker = other
+            return settings
+
+    def _use_configured(self, broker: Commands) -> None:
+        self._configured_broker = broker
+        self._configured_brokers.add(broker)
+
+    def _task_options(self, name: str, declared: Mapping[str, Any]) -> Options:
+        try:
+            settings = self.settings
+        except ImproperlyConfigured:
+            settings = Settings()
+        options = _merge_options(settings, name, declared)
+        self._declared_options[name] = declared
+        return options
+
+    def import_tasks(self) -> None:
+        """Import the `tasks` module of each installed application, and the modules in FASTCORE_TASKS["IMPORTS"]."""
+        autodiscover_modules("tasks")
+        for module in self._settings.imports if self._settings else ():
+            importlib.import_module(module)
+
+    # --- transactions ---
+
+    def send(self, job: Job) -> bool:
+        return run(self.send_op(job))
+
+    def submit_op(
+        self, jobs: Sequence[Job], delivery: Operation[list[bool]], connection: Any = None
+    ) -> Operation[list[bool]]:
+        mode = mode_override.get() or self.settings.enqueue
+        if connection is None and jobs and mode != "immediate":
+            delivery = self._deliver_op(jobs, delivery, mode == "transactional")
+        return super().submit_op(jobs, delivery, connection)
+
+    def _deliver_op(self, jobs: Sequence[Job], delivery: Operation[list[bool]], inserts: bool) -> Operation[list[bool]]:
+        # The transactions of a coroutine belong to the thread in which `sync_to_async` runs its queries.
+        join = self._join_transactions
+        created = yield from step(join, sync_to_async(join), jobs, delivery, inserts, threading.get_ident())
+        return (yield from delivery) if created is None else created
+
+    def _join_transactions(
+        self, jobs: Sequence[Job], delivery: Operation[list[bool]], inserts: bool, caller: int
+    ) -> list[bool] | None:
+        """Make the jobs depend on this thread's transactions. Return None if there are none."""
+        database = self.settings.database
+        if not (transactions := open_transactions(database)):
+            return None
+        own = [connection for connection in transactions if connection.alias == database]
+        if inserts and own and isinstance(self.broker, Client):
+            created = run(self._push_with_op(own[0], jobs))
+            uncommitted = Uncommitted(jobs, None, own, caller)
+        else:
+            for job in jobs:  # The caller may modify its arguments before the commit.
+                job.args, job.custom = copy.deepcopy((job.args, job.custom))
+            created = [True] * len(jobs)
+            uncommitted = Uncommitted(jobs, delivery, transactions, caller)
+        for job in jobs:
+            for each in (job, *job.custom.get("then", ())):
+                self._uncommitted[each.jid] = uncommitted
+        return created
+
+    def uncommitted_job(self, jid: str) -> Job | None:
+        uncommitted = self._uncommitted.get(jid)
+        if uncommitted is None or not uncommitted.blocks_caller():
+            return None
+        return next((job for job in uncommitted.jobs if job.jid == jid), uncommitted.jobs[0])
+
+
+def _merge_options(settings: Settings, name: str, declared: Mapping[str, Any]) -> Options:
+    return Options(**{**settings.defaults, **settings.route(name), **declared})
+
+
+app = DjangoApp()
+"""The project's App. Shared tasks and the backend for the Tasks API enqueue through it."""
+
+
+@receiver(setting_changed)
+def _on_setting_changed(*, setting: str, **_: object) -> None:
+    if setting == NAME:
+        app.reload_settings()

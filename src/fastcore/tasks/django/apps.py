@@ -1,0 +1,35 @@
+"""The Django application and its system checks."""
+
+from typing import Any
+
+from django.apps import AppConfig
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+
+from fastcore.tasks.django.app import app
+from fastcore.tasks.django.settings import NAME
+
+
+class FastcoreTasksConfig(AppConfig):
+    name = "fastcore.tasks.django"
+    label = "fastcore_tasks"
+    verbose_name = "fastcore tasks"
+
+    def ready(self) -> None:
+        checks.register(check_settings)
+        app.reload_settings()
+        app.import_tasks()
+
+
+def check_settings(**_: Any) -> list[checks.CheckMessage]:
+    """Report the errors in FASTCORE_TASKS."""
+    try:
+        settings = app.settings
+    except ImproperlyConfigured as error:
+        return [checks.Error(str(error), id="fastcore_tasks.E001")]
+    errors: list[checks.CheckMessage] = []
+    if settings.enqueue == "transactional" and (vendor := connections[settings.database].vendor) != "postgresql":
+        message = f"{NAME}['ENQUEUE'] = 'transactional' requires PostgreSQL, but {settings.database!r} is {vendor}"
+        errors.append(checks.Error(message, id="fastcore_tasks.E002"))
+    return errors

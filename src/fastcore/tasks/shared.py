@@ -1,0 +1,86 @@
+"""Shared tasks: tasks that are declared without an App, for reusable packages."""
+
+import functools
+import itertools
+import weakref
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
+
+from fastcore.tasks._internal.task_registry import default_name
+from fastcore.tasks.options import OptionArgs
+from fastcore.tasks.task import Task
+
+if TYPE_CHECKING:
+    from fastcore.tasks.app import App, _Decorator
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_declarations: list[tuple[Callable[..., Any], dict[str, Any]]] = []
+_apps: "weakref.WeakValueDictionary[tuple[bool, int], App]" = weakref.WeakValueDictionary()
+"""All Apps, by precedence."""
+_sequence = itertools.count()
+
+
+class SharedTask(Task[P, R]):
+    """Stands for the task of the same name in the current App."""
+
+    def __init__(self, function: Callable[P, Any], name: str):
+        functools.update_wrapper(self, function)
+        self.function, self.name = function, name
+
+    def __getattr__(self, attribute: str) -> Any:
+        if attribute.startswith("__") or not _apps:
+            raise AttributeError(
+                f"{self!r} has no attribute {attribute!r}; a shared task requires a fastcore.tasks.App, or "
+                "'fastcore.tasks.django' in INSTALLED_APPS"
+            )
+        return getattr(self.app.tasks[self.name], attribute)
+
+    @property
+    def app(self) -> "App":  # type: ignore[override]
+        return _apps[max(_apps)] if _apps else self.__getattr__("app")
+
+    def options(self, **options: Unpack[OptionArgs]) -> Task[P, R]:
+        task: Task[P, R] = self.app.tasks[self.name]
+        return task.options(**options)
+
+
+@overload
+def shared_task(function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
+@overload
+def shared_task(function: Callable[P, R], /) -> Task[P, R]: ...
+@overload
+def shared_task(
+    *,
+    name: str | None = None,
+    cron: str | None = None,
+    every: int | None = None,
+    tz: str = "UTC",
+    **options: Unpack[OptionArgs],
+) -> "_Decorator": ...
+def shared_task(function: Callable[..., Any] | None = None, /, **arguments: Any) -> Any:
+    """Register a function as a task of every App, present or future. It takes the arguments of `App.task`.
+
+    The task is enqueued through the App of `fastcore.tasks.django` if the program has imported that package, and
+    otherwise through the App that was created last.
+
+    Raises:
+        ValueError: An option is invalid, or another task has the same name. If no App exists yet, creating one raises
+            the error.
+    """
+
+    def register(function: Callable[..., Any]) -> Task[..., Any]:
+        for app in list(_apps.values()):
+            app.task(**arguments)(function)
+        _declarations.append((function, arguments))
+        return SharedTask(function, arguments.get("name") or default_name(function))
+
+    return register if function is None else register(function)
+
+
+def add_shared_tasks(app: "App", is_preferred: bool) -> None:
+    """Register all shared tasks with a new App. A preferred App enqueues them even if others are created later."""
+    for function, arguments in _declarations:
+        app.task(**arguments)(function)
+    _apps[is_preferred, next(_sequence)] = app
