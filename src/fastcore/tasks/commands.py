@@ -48,6 +48,10 @@ class JobStatus(Struct):
     result: Any = None
     failure: dict[str, Any] | None = None
     waits_for: str | None = None
+    updated_at: str | None = None
+    wid: str | None = None
+    """The worker that is running the job."""
+    started_at: str | None = None
 
     @property
     def is_final(self) -> bool:
@@ -174,6 +178,11 @@ class Commands:
     def track_op(self, jid: str) -> Operation[JobStatus]:
         """Return a job's current status like `track`."""
         return _STATUS.decode((yield from self.call_op("TRACK", b"GET " + jid.encode())) or b"{}")
+
+    def job_op(self, jid: str) -> Operation[ReceivedJob | None]:
+        """Return a job that is waiting, running or dead, or None if the broker stores no such job."""
+        reply = yield from self.call_op("TRACK", b"JOB " + jid.encode())
+        return None if reply is None else from_json(reply, type=ReceivedJob)
 
     def wait(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
         """Wait for a job to end, for at most `timeout` seconds, and return its status.

@@ -14,6 +14,7 @@ class Failure(Struct):
     errtype: str = ""
     message: str = ""
     failed_at: str = ""
+    backtrace: list[str] = []
 
 
 class ReceivedJob(Struct):

@@ -4,7 +4,7 @@ import functools
 import itertools
 import weakref
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, cast, overload
 
 from fastcore.tasks._internal.task_registry import default_name
 from fastcore.tasks.options import OptionArgs
@@ -42,8 +42,7 @@ class SharedTask(Task[P, R]):
         return _apps[max(_apps)] if _apps else self.__getattr__("app")
 
     def options(self, **options: Unpack[OptionArgs]) -> Task[P, R]:
-        task: Task[P, R] = self.app.tasks[self.name]
-        return task.options(**options)
+        return cast(Task[P, R], self.app.tasks[self.name]).options(**options)
 
 
 @overload

@@ -4,8 +4,12 @@ import json
 import os
 import sys
 
+from fastcore.tasks.received_job import ReceivedJob
+
 PATH_VARIABLE = "FASTCORE_DJANGO_SYS_PATH"
 """Passes the `sys.path` of manage.py to the worker's processes, as a JSON array."""
+TASK_MEMBER = "django_task"
+"""The key in a job's metadata that marks a job of Django's Tasks API."""
 
 
 def is_django_project() -> bool:
@@ -34,3 +38,14 @@ def discover_tasks() -> None:
         from django.utils.module_loading import autodiscover_modules
 
         autodiscover_modules("tasks")
+        if (integration := sys.modules.get("fastcore.tasks.django")) is not None:
+            integration.app.import_tasks()
+
+
+def load_task(job: ReceivedJob) -> bool:
+    """Import the task of a job that was enqueued through Django's Tasks API. Return whether that has registered it."""
+    if TASK_MEMBER not in job.custom or not is_django_project():
+        return False
+    from fastcore.tasks.django.api_tasks import load_for_job
+
+    return load_for_job(job)

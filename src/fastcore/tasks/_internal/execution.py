@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from greenlet import GreenletExit
 from msgspec import Raw
 
-from fastcore.tasks._internal import eventloop
+from fastcore.tasks._internal import django_project, eventloop
 from fastcore.tasks._internal.masking import mask_secrets
 from fastcore.tasks._internal.middleware import RunMiddleware, apply_middleware
 from fastcore.tasks._internal.tracing import job_span
@@ -137,6 +137,8 @@ def find_task(app: "App", job: ReceivedJob) -> Task[..., Any]:
     try:
         return app.tasks[job.jobtype]
     except KeyError:
+        if django_project.load_task(job):
+            return app.tasks[job.jobtype]
         known = ", ".join(sorted(app.tasks)[:10]) or "none"
         raise UnknownTaskError(f"unknown task {job.jobtype!r}; registered tasks: {known}") from None
 

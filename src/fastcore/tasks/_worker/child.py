@@ -12,6 +12,7 @@ import sys
 import msgspec
 
 from fastcore import logformat, logstream
+from fastcore.tasks._internal.django_project import is_django_project
 from fastcore.tasks._internal.schedules import build_manifest
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks._internal.values import to_json
@@ -80,6 +81,10 @@ def main() -> None:
     logformat.set_format(config.log_format)
     if not logging.root.handlers:  # The application's own logging configuration takes precedence.
         logformat.configure(config.log_level, config.log_format)
+    if is_django_project():
+        _prepare_django(app, config)
+    if not app.tasks:
+        log.warning("%s has no tasks, so its jobs will fail; import the modules that define them", config.app)
     module, name = POOLS[config.pool]
     pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
     with pool_class.prepare_process():
@@ -88,6 +93,16 @@ def main() -> None:
         Child(config, app, broker, pool_class, manifest).run()
         app.hooks.run_stop()
     app.close()
+
+
+def _prepare_django(app: App, config: ChildConfig) -> None:
+    from fastcore.tasks._worker.django_connections import ConnectionCleanup
+
+    ConnectionCleanup(reuses_threads=config.pool != "greenlets").install(app)
+    # Unless LOGGING sets disable_existing_loggers to False, it disables the loggers that the worker has created.
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if name.startswith("fastcore.") and isinstance(logger, logging.Logger):
+            logger.disabled = False
 
 
 def _job_log_fields() -> dict[str, object]:

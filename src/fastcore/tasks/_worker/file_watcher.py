@@ -1,17 +1,19 @@
-"""Detects changes to Python files under the working directory, for `--reload`."""
+"""Detects changes to Python files, for `--reload`."""
 
 import contextlib
 import os
+from collections.abc import Iterable
 from pathlib import Path
 
 
 class FileWatcher:
-    def __init__(self) -> None:
-        self._fingerprint = _scan(Path())
+    def __init__(self, directories: Iterable[str] = (".",)) -> None:
+        self._roots = [Path(directory) for directory in directories]
+        self._fingerprint = [_scan(root) for root in self._roots]
 
     def has_changes(self) -> bool:
         """Return whether any file has changed since the previous call."""
-        before, self._fingerprint = self._fingerprint, _scan(Path())
+        before, self._fingerprint = self._fingerprint, [_scan(root) for root in self._roots]
         return before != self._fingerprint
 
 

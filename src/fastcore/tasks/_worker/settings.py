@@ -54,4 +54,6 @@ class Settings(Struct, frozen=True, kw_only=True):
     certificate: str | None = None
     """PEM file with the supervisor's client certificate and private key."""
     reload: bool = False
-    """Whether to replace the children when a Python file under the working directory changes."""
+    """Whether to replace the children when a Python file under `reload_dir` changes."""
+    reload_dir: list[str] | None = None
+    """The directories to watch. None means the working directory."""

@@ -75,8 +75,8 @@ class Supervisor:
         self._tls = ssl.create_default_context(cafile=settings.ca)
         if settings.certificate is not None:
             self._tls.load_cert_chain(settings.certificate)
-        self._file_watcher = FileWatcher() if settings.reload else None
         self._announcer = ScheduleAnnouncer(settings.app)
+        self._file_watcher = FileWatcher(settings.reload_dir or ["."]) if settings.reload else None
         self.broker_unreachable = False
         """Whether the heartbeats of all children are failing."""
         self._logged_errors: set[str] = set()

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from asgiref.sync import sync_to_async
+from django.conf import settings as project_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.dispatch import receiver
@@ -24,6 +25,8 @@ from fastcore.tasks.django.settings import NAME, Settings, read_settings
 from fastcore.tasks.django.transactions import Uncommitted, mode_override, open_transactions
 from fastcore.tasks.job import Job
 from fastcore.tasks.options import Options
+
+BACKEND = "fastcore.tasks.django.backend.FastcoreBackend"
 
 
 class DjangoApp(App):
@@ -108,6 +111,15 @@ class DjangoApp(App):
         options = _merge_options(settings, name, declared)
         self._declared_options[name] = declared
         return options
+
+    @property
+    def queues(self) -> tuple[str, ...]:
+        """The queues of all registered tasks, of the routes, and of the backends for the Tasks API."""
+        names = {*super().queues, *self.settings.routes.values()}
+        for backend in getattr(project_settings, "TASKS", {}).values():
+            if backend.get("BACKEND") == BACKEND:
+                names.update(backend.get("QUEUES") or ["default"])
+        return tuple(sorted(names))
 
     def import_tasks(self) -> None:
         """Import the `tasks` module of each installed application, and the modules in FASTCORE_TASKS["IMPORTS"]."""

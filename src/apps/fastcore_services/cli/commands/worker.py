@@ -6,6 +6,7 @@ import os
 import traceback
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, get_args
 
 from fastcore.logformat import LogFormat, LogLevel
@@ -50,6 +51,13 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     )
     parser.add_argument(
         "--reload", action="store_true", help="restart when a Python file under the working directory changes"
+    )
+    parser.add_argument(
+        "--reload-dir",
+        action="append",
+        type=_directory,
+        metavar="DIR",
+        help="with --reload, watch this directory instead of the working directory; may be repeated",
     )
     parser.add_argument(
         "--queue",
@@ -120,6 +128,12 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def _variable(flag: str) -> str:
     return ENV_PREFIX + flag.removeprefix("--").replace("-", "_").upper()
+
+
+def _directory(text: str) -> str:
+    if not Path(text).is_dir():
+        raise argparse.ArgumentTypeError(f"{text!r} must be a directory")
+    return text
 
 
 def _range(text: str) -> tuple[int, int]:
@@ -219,6 +233,8 @@ def settings(arguments: argparse.Namespace) -> "Settings":
             )
     elif arguments.health is None:
         raise CommandError("TLS is configured for the health endpoint, but --health HOST:PORT is missing", USAGE)
+    if arguments.reload_dir and not arguments.reload:
+        raise CommandError("--reload-dir requires --reload", USAGE)
     named, groups = [], []
     for text in arguments.queue or os.environ.get(f"{ENV_PREFIX}QUEUE", "").split():
         names, is_dedicated, spec = text.partition("=")
@@ -298,6 +314,12 @@ def check(target: str, urls: str | None) -> int:
     except Exception as error:
         traceback.print_exc()
         raise CommandError(f"the task application {target} cannot be loaded: {error}", CONFIG) from None
+    if not app.tasks:
+        raise CommandError(
+            f"{target} has no tasks; its module must import the modules that define them, or a Django project must "
+            "set DJANGO_SETTINGS_MODULE",
+            CONFIG,
+        )
     for name, task in sorted(app.tasks.items()):
         defaults = structs.asdict(type(task.job_options)())
         overrides = (

@@ -109,7 +109,7 @@ def cancel(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
 
 
 def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
-    """Handle TRACK: set a job's progress, get its status, or wait for it to end."""
+    """Handle TRACK: set a job's progress, get its status or the job itself, or wait for it to end."""
     action, _, argument = rest.strip().partition(b" ")
     match action.upper():
         case b"SET":
@@ -122,9 +122,12 @@ def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
             return OK
         case b"GET":
             return protocol.bulk(to_json(context.store.track(protocol.utf8(argument).decode(), now)))
+        case b"JOB":
+            job = context.store.job(protocol.utf8(argument).decode())
+            return protocol.bulk(None if job is None else job.to_wire(0))
         case b"WAIT":
             return _wait(context, protocol.utf8(argument).decode(), now)
-    raise BadRequestError("TRACK subcommand must be GET, SET or WAIT")
+    raise BadRequestError("TRACK subcommand must be GET, JOB, SET or WAIT")
 
 
 def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:

@@ -1,0 +1,6 @@
+from fastcore.tasks import shared_task
+
+
+@shared_task(queue="crm")
+def cleanup() -> str:
+    return "crm"

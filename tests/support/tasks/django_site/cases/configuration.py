@@ -1,0 +1,70 @@
+"""FASTCORE_TASKS, its system checks, and shared tasks."""
+
+from typing import Any
+
+import pytest
+from crm import tasks as crm
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.test import override_settings
+from shop import tasks as shop
+
+from fastcore.tasks import App
+from fastcore.tasks.client import Client
+from fastcore.tasks.django import app
+
+
+def errors() -> str:
+    return "\n".join(message.msg for message in checks.run_checks())
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        ({"BROKER_URL": "x"}, "unknown field `BROKER_URL`; the keys are URL, "),
+        ({"URL": "amqp://host"}, "['URL'] is invalid"),
+        ({"TIMEOUT": "soon"}, "$.TIMEOUT"),
+        ({"TLS": {"CA": "/missing.pem"}}, "['TLS'] is invalid"),
+        ({"DEFAULTS": {"retries": 3}}, "retries"),
+        ({"DEFAULTS": {"priority": 300}}, "from 0 to 255"),
+        ({"ENQUEUE": "later"}, "$.ENQUEUE"),
+        ({"DATABASE": "missing"}, "must be a key of DATABASES"),
+        ({"SCHEDULES": {"s": {"task": "shop.tasks.cleanup"}}}, "either 'cron' or 'every'"),
+    ],
+)
+def test_invalid_setting_fails_the_checks_and_every_enqueue(value: Any, message: str) -> None:
+    with override_settings(FASTCORE_TASKS=value):
+        assert message in errors()
+        with pytest.raises(ImproperlyConfigured):
+            shop.echo.enqueue(1)
+    assert not errors()
+
+
+def test_transactional_mode_on_another_database_fails_the_checks() -> None:
+    with override_settings(FASTCORE_TASKS={"ENQUEUE": "transactional", "DATABASE": "other"}):
+        assert "requires PostgreSQL" in errors()
+
+
+def test_decorator_overrides_routes_which_override_defaults() -> None:
+    value = {"DEFAULTS": {"queue": "rest", "retry": 3}, "ROUTES": {"*.cleanup": "slow"}}
+    with override_settings(FASTCORE_TASKS=value):
+        assert [task.job_options.queue for task in (crm.cleanup, shop.cleanup, shop.echo)] == ["crm", "slow", "rest"]
+        assert shop.echo.job_options.retry == 3
+        assert {"crm", "slow", "rest", "reports"} <= set(app.queues)
+    assert shop.cleanup.job_options.queue == "default"
+
+
+def test_overridden_settings_do_not_replace_a_test_broker(broker: Client) -> None:
+    override = override_settings(FASTCORE_TASKS={**settings.FASTCORE_TASKS, "TIMEOUT": 3})
+    override.enable()
+    assert app.broker.timeout == 3
+    with app.using(broker):
+        override.disable()
+        assert app.broker is broker
+    assert app.broker.timeout == 10
+
+
+def test_shared_task_stays_with_the_django_app_when_another_is_created() -> None:
+    assert "shop.tasks.echo" in App().tasks
+    assert shop.echo.app is app

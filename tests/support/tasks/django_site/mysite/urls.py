@@ -1,0 +1,22 @@
+"""Views that enqueue a job, and fail afterwards if the query has `fail`."""
+
+from django.db import transaction
+from django.http import HttpRequest, HttpResponse
+from django.urls import path
+from shop.tasks import echo
+
+
+def sync_view(request: HttpRequest) -> HttpResponse:
+    handle = echo.enqueue("from a view")
+    if "fail" in request.GET:
+        raise RuntimeError("the view failed")
+    return HttpResponse(handle.state)
+
+
+@transaction.non_atomic_requests
+async def async_view(request: HttpRequest) -> HttpResponse:
+    handle = await echo.aenqueue("from a view")
+    return HttpResponse(await handle.astate())
+
+
+urlpatterns = [path("sync", sync_view), path("async", async_view)]
