@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.conf import settings as project_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.dispatch import receiver
@@ -21,12 +20,10 @@ from fastcore.tasks.app import App
 from fastcore.tasks.client import Client
 from fastcore.tasks.codecs import MSGPACK
 from fastcore.tasks.commands import Commands
-from fastcore.tasks.django.settings import NAME, Settings, read_settings
+from fastcore.tasks.django.settings import NAME, Settings, own_backends, read_settings
 from fastcore.tasks.django.transactions import Uncommitted, mode_override, open_transactions
 from fastcore.tasks.job import Job
 from fastcore.tasks.options import Options
-
-BACKEND = "fastcore.tasks.django.backend.FastcoreBackend"
 
 
 class DjangoApp(App):
@@ -116,9 +113,8 @@ class DjangoApp(App):
     def queues(self) -> tuple[str, ...]:
         """The queues of all registered tasks, of the routes, and of the backends for the Tasks API."""
         names = {*super().queues, *self.settings.routes.values()}
-        for backend in getattr(project_settings, "TASKS", {}).values():
-            if backend.get("BACKEND") == BACKEND:
-                names.update(backend.get("QUEUES") or ["default"])
+        for params in own_backends().values():
+            names.update(params.get("QUEUES") or ["default"])
         return tuple(sorted(names))
 
     def import_tasks(self) -> None:

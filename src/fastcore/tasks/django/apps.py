@@ -8,7 +8,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from fastcore.tasks.django.app import app
-from fastcore.tasks.django.settings import NAME
+from fastcore.tasks.django.backend import check_backend
+from fastcore.tasks.django.settings import NAME, own_backends
 
 
 class FastcoreTasksConfig(AppConfig):
@@ -23,12 +24,12 @@ class FastcoreTasksConfig(AppConfig):
 
 
 def check_settings(**_: Any) -> list[checks.CheckMessage]:
-    """Report the errors in FASTCORE_TASKS."""
+    """Report the errors in FASTCORE_TASKS and TASKS."""
     try:
         settings = app.settings
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="fastcore_tasks.E001")]
-    errors: list[checks.CheckMessage] = []
+    errors = [error for alias, params in own_backends().items() for error in check_backend(alias, params)]
     if settings.enqueue == "transactional" and (vendor := connections[settings.database].vendor) != "postgresql":
         message = f"{NAME}['ENQUEUE'] = 'transactional' requires PostgreSQL, but {settings.database!r} is {vendor}"
         errors.append(checks.Error(message, id="fastcore_tasks.E002"))

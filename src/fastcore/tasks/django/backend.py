@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any
 
 import msgspec
+from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from msgspec import Meta, Struct
@@ -52,6 +53,19 @@ class _Parameters(Struct, rename="upper", forbid_unknown_fields=True):
     options: BackendOptions = msgspec.field(default_factory=BackendOptions)
 
 
+def _read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
+    return convert(params, _Parameters, f"TASKS[{alias!r}]").options
+
+
+def check_backend(alias: str, params: Mapping[str, Any]) -> list[checks.CheckMessage]:
+    """Report the errors in one entry of the TASKS setting."""
+    try:
+        _read_options(alias, params)
+    except ImproperlyConfigured as error:
+        return [checks.Error(str(error), id="fastcore_tasks.E003")]
+    return []
+
+
 class FastcoreBackend:
     """Runs the API's tasks on the broker of `fastcore.tasks.django.app`.
 
@@ -72,15 +86,9 @@ class FastcoreBackend:
         self.queues = set(params.get("QUEUES", ["default"]))
         self.options = params.get("OPTIONS", {})
 
-    def _read_options(self) -> BackendOptions:
-        return convert(self._params, _Parameters, f"TASKS[{self.alias!r}]").options
-
     def check(self, **kwargs: Any) -> Iterable[checks.CheckMessage]:
-        """Report the errors in the backend's settings."""
-        try:
-            self._read_options()
-        except ImproperlyConfigured as error:
-            yield checks.Error(str(error), id="fastcore_tasks.E003")
+        """Report the errors in the backend's settings, unless the application's own check does."""
+        return [] if apps.is_installed("fastcore.tasks.django") else check_backend(self.alias, self._params)
 
     def validate_task(self, task: Any) -> None:
         """Raise the API's error if the task is invalid. The API calls this when a task is defined."""
@@ -117,7 +125,7 @@ class FastcoreBackend:
             queue=route.get("queue", task.queue_name),
             priority=DEFAULT_PRIORITY + int(task.priority),
             custom={**registered.job_options.custom, TASK_MEMBER: msgspec.to_builtins(call)},
-            **self._read_options().task_options(),
+            **_read_options(self.alias, self._params).task_options(),
         ).build_job(record.args, record.kwargs, run_after and run_after.timestamp())
         yield from app.send_op(job)
         return record.to_result(job.jid, "READY", task)

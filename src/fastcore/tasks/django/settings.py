@@ -16,6 +16,7 @@ from fastcore.tasks._internal.transactional import configured_schema
 from fastcore.tasks.options import Options
 
 NAME = "FASTCORE_TASKS"
+BACKEND = "fastcore.tasks.django.backend.FastcoreBackend"
 
 S = TypeVar("S", bound=Struct)
 EnqueueMode = Literal["on_commit", "transactional", "immediate"]
@@ -101,6 +102,12 @@ def read_settings() -> Settings:
         except (ValueError, TypeError, OSError) as error:
             raise ImproperlyConfigured(f"{NAME}[{key!r}] is invalid: {error}") from None
     return settings
+
+
+def own_backends() -> dict[str, dict[str, Any]]:
+    """Return the entries of the TASKS setting that use FastcoreBackend, by alias."""
+    backends = getattr(project_settings, "TASKS", {})
+    return {alias: params for alias, params in backends.items() if params.get("BACKEND") == BACKEND}
 
 
 def _check_defaults(settings: Settings) -> None:

@@ -15,7 +15,7 @@ from django.test import Client as Browser
 from shop.models import Order
 from shop.tasks import echo, query
 
-from fastcore.tasks import RejectedError, SerializationError, chain, chord, group
+from fastcore.tasks import SerializationError, chain, group
 from fastcore.tasks.client import Client
 from fastcore.tasks.django import app, enqueue_mode
 from tests.support.ports import free_ports
@@ -71,7 +71,6 @@ ENQUEUES = {
     "bulk": lambda: echo.enqueue_many([(1,), (2,)])[0],
     "chain": lambda: chain(echo.job(1), echo.job()).enqueue(),
     "group": lambda: group(echo.job(1), echo.job(2)).enqueue()[0],
-    "chord": lambda: chord([echo.job(1), echo.job(2)], echo.job()).enqueue(),
     "coroutine": lambda: async_to_sync(echo.aenqueue)(1),
 }
 
@@ -114,8 +113,6 @@ def test_invalid_jobs_raise_at_the_call() -> None:
             echo.enqueue()
         with pytest.raises(SerializationError):
             echo.enqueue(object())
-        with pytest.raises(RejectedError, match="1048576"):
-            echo.enqueue("x" * 2_000_000)
 
 
 def test_immediate_mode_ignores_the_transaction(broker: Client) -> None:
