@@ -40,6 +40,7 @@ def discover_tasks() -> None:
         autodiscover_modules("tasks")
         if (integration := sys.modules.get("fastcore.tasks.django")) is not None:
             integration.app.import_tasks()
+            integration.app.declare_configured_schedules()
 
 
 def load_task(job: ReceivedJob) -> bool:

@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import importlib
+import os
 import threading
 import weakref
 from collections.abc import Mapping, Sequence
@@ -39,6 +40,7 @@ class DjangoApp(App):
         self._mutex = threading.RLock()
         self._declared_options: dict[str, Mapping[str, Any]] = {}
         self._uncommitted: weakref.WeakValueDictionary[str, Uncommitted] = weakref.WeakValueDictionary()
+        self._schedules_from_settings: list[str] = []
         self._resources = contextlib.ExitStack()
         self._configured_broker: Commands
         self._configured_brokers: weakref.WeakSet[Commands] = weakref.WeakSet()
@@ -71,12 +73,14 @@ class DjangoApp(App):
         self._settings = None
         with contextlib.suppress(ImproperlyConfigured):
             self._configure()
+            self.declare_configured_schedules()
 
     def _configure(self) -> Settings:
         with self._mutex:
             if self._settings is not None:
                 return self._settings
             settings = read_settings()
+            self.name = settings.name or os.environ.get("DJANGO_SETTINGS_MODULE", "django").partition(".")[0]
             self.timeout, self._schema = settings.timeout, configured_schema(settings.schema)
             self._codecs = {"msgpack": MSGPACK, **settings.codecs}
             for name, task in self.tasks.items():
@@ -100,19 +104,23 @@ class DjangoApp(App):
         self._configured_broker = broker
         self._configured_brokers.add(broker)
 
-    def _task_options(self, name: str, declared: Mapping[str, Any]) -> Options:
+    def _settings_or_defaults(self) -> Settings:
+        """Return the settings for use during imports, which must succeed so that the system checks can run."""
         try:
-            settings = self.settings
+            return self.settings
         except ImproperlyConfigured:
-            settings = Settings()
-        options = _merge_options(settings, name, declared)
+            return Settings()
+
+    def _task_options(self, name: str, declared: Mapping[str, Any]) -> Options:
+        options = _merge_options(self._settings_or_defaults(), name, declared)
         self._declared_options[name] = declared
         return options
 
     @property
     def queues(self) -> tuple[str, ...]:
-        """The queues of all registered tasks, of the routes, and of the backends for the Tasks API."""
+        """The queues of all registered tasks, of the routes and schedules, and of the backends for the Tasks API."""
         names = {*super().queues, *self.settings.routes.values()}
+        names.update(entry.options["queue"] for entry in self.settings.schedules.values() if "queue" in entry.options)
         for params in own_backends().values():
             names.update(params.get("QUEUES") or ["default"])
         return tuple(sorted(names))
@@ -120,8 +128,23 @@ class DjangoApp(App):
     def import_tasks(self) -> None:
         """Import the `tasks` module of each installed application, and the modules in FASTCORE_TASKS["IMPORTS"]."""
         autodiscover_modules("tasks")
-        for module in self._settings.imports if self._settings else ():
+        for module in self._settings_or_defaults().imports:
             importlib.import_module(module)
+
+    def declare_configured_schedules(self) -> None:
+        """Declare FASTCORE_TASKS["SCHEDULES"], once all tasks are imported. Raises ImproperlyConfigured."""
+        while self._schedules_from_settings:
+            del self.declared_schedules[self._schedules_from_settings.pop()]
+        for name, entry in self.settings.schedules.items():
+            try:
+                if entry.task not in self.tasks:
+                    raise ValueError(f"there is no task named {entry.task!r}; is its module missing from IMPORTS?")
+                job = self.tasks[entry.task].options(**entry.options).job(*entry.args, **entry.kwargs)
+                job.task.build_job(entry.args, entry.kwargs)  # Check the arguments.
+                self.declare_schedule(name, job, cron=entry.cron, every=entry.every, tz=entry.tz, missed=entry.missed)
+            except (ValueError, TypeError) as error:
+                raise ImproperlyConfigured(f"{NAME}['SCHEDULES'][{name!r}] is invalid: {error}") from None
+            self._schedules_from_settings.append(name)
 
     # --- transactions ---
 

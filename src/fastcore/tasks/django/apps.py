@@ -19,14 +19,15 @@ class FastcoreTasksConfig(AppConfig):
 
     def ready(self) -> None:
         checks.register(check_settings)
-        app.reload_settings()
         app.import_tasks()
+        app.reload_settings()
 
 
 def check_settings(**_: Any) -> list[checks.CheckMessage]:
     """Report the errors in FASTCORE_TASKS and TASKS."""
     try:
         settings = app.settings
+        app.declare_configured_schedules()
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="fastcore_tasks.E001")]
     errors = [error for alias, params in own_backends().items() for error in check_backend(alias, params)]

@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from msgspec import Meta, Struct
 
 from fastcore.tasks._internal.address import read_addresses
+from fastcore.tasks._internal.timing import NAME_MAX
 from fastcore.tasks._internal.transactional import configured_schema
 from fastcore.tasks.options import Options
 
@@ -41,20 +42,18 @@ class Tls(Struct, rename="upper", forbid_unknown_fields=True):
 class Schedule(Struct, forbid_unknown_fields=True):
     task: str
     cron: str | None = None
-    every: Annotated[int, Meta(gt=0)] | None = None
+    every: Any = None
     tz: str = "UTC"
+    missed: int = 1
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
     options: dict[str, Any] = {}
-
-    def __post_init__(self) -> None:
-        if (self.cron is None) == (self.every is None):
-            raise ValueError(f"the schedule of {self.task} must have either 'cron' or 'every'")
 
 
 class Settings(Struct, rename="upper", forbid_unknown_fields=True):
     """The keys of FASTCORE_TASKS. docs/tasks/django.md describes them."""
 
+    name: Annotated[str, Meta(min_length=1, max_length=NAME_MAX)] | None = None
     url: str | list[str] | None = None
     timeout: Annotated[float, Meta(gt=0)] = 10.0
     tls: Tls | None = None

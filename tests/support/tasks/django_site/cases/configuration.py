@@ -22,7 +22,7 @@ def errors() -> str:
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ({"BROKER_URL": "x"}, "unknown field `BROKER_URL`; the keys are URL, "),
+        ({"BROKER_URL": "x"}, "unknown field `BROKER_URL`; the keys are NAME, "),
         ({"URL": "amqp://host"}, "['URL'] is invalid"),
         ({"TIMEOUT": "soon"}, "$.TIMEOUT"),
         ({"TLS": {"CA": "/missing.pem"}}, "['TLS'] is invalid"),
@@ -30,7 +30,7 @@ def errors() -> str:
         ({"DEFAULTS": {"priority": 300}}, "from 0 to 255"),
         ({"ENQUEUE": "later"}, "$.ENQUEUE"),
         ({"DATABASE": "missing"}, "must be a key of DATABASES"),
-        ({"SCHEDULES": {"s": {"task": "shop.tasks.cleanup"}}}, "either 'cron' or 'every'"),
+        ({"SCHEDULES": {"s": {"task": "shop.tasks.cleanup", "schedule": 5}}}, "unknown field `schedule`"),
     ],
 )
 def test_invalid_setting_fails_the_checks_and_every_enqueue(value: Any, message: str) -> None:
@@ -39,6 +39,31 @@ def test_invalid_setting_fails_the_checks_and_every_enqueue(value: Any, message:
         with pytest.raises(ImproperlyConfigured):
             shop.echo.enqueue(1)
     assert not errors()
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        {"task": "shop.tasks.missing", "every": 5},
+        {"task": "shop.tasks.cleanup"},
+        {"task": "shop.tasks.cleanup", "cron": "never"},
+        {"task": "shop.tasks.cleanup", "every": 5, "args": [1]},
+        {"task": "shop.tasks.cleanup", "every": 5, "options": {"countdown": 1}},
+    ],
+)
+def test_invalid_schedule_fails_the_checks(entry: Any) -> None:
+    with override_settings(FASTCORE_TASKS={"SCHEDULES": {"nightly": entry}}):
+        assert "['SCHEDULES']['nightly'] is invalid" in errors()
+
+
+def test_schedules_in_the_settings_are_declared(broker: Client) -> None:
+    entry = {"task": "shop.tasks.echo", "cron": "0 3 * * *", "args": ("night",), "options": {"queue": "slow"}}
+    with override_settings(FASTCORE_TASKS={**settings.FASTCORE_TASKS, "SCHEDULES": {"nightly": entry}}):
+        app.set_schedules()
+        assert "slow" in app.queues
+    [schedule] = broker.schedules()
+    assert (schedule["name"], schedule["job"]["args"], schedule["job"]["queue"]) == ("nightly", ["night"], "slow")
+    assert (app.name, app.declared_schedules) == ("mysite", {})
 
 
 def test_transactional_mode_on_another_database_fails_the_checks() -> None:

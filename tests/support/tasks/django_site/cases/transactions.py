@@ -93,9 +93,9 @@ def test_every_kind_of_enqueue_follows_the_transaction(broker: Client, kind: str
 
 
 def test_transactional_mode_needs_no_broker_at_the_commit(broker: Client) -> None:
-    with configured(ENQUEUE="transactional", SCHEMA="fastcore", URL=f"tcp://127.0.0.1:{free_ports(1)[0]}"):
-        with transaction.atomic():
-            echo.enqueue("inserted")
+    url = f"tcp://127.0.0.1:{free_ports(1)[0]}"
+    with configured(ENQUEUE="transactional", SCHEMA="fastcore", URL=url), transaction.atomic():
+        echo.enqueue("inserted")
     assert eventually(lambda: sent(broker)) == ["inserted"]
 
 
