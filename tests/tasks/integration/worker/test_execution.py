@@ -94,7 +94,10 @@ class TestStopping:
         worker.wait_for_log("SIGTERM")
         assert (worker.stop() if twice else worker.wait()) == 0
         assert broker.counts() == {"ready": 1}
-        assert f"its jobs will be requeued: the worker was stopped; running jobs: until {job.id}" in worker.text
+        assert (
+            f"its jobs will be requeued: the worker was stopped; running jobs: {jobs.until.name} {job.id}"
+            in worker.text
+        )
 
 
 def test_sighup_replaces_child_without_interrupting_its_job(start: Start, tmp_path: Path) -> None:
@@ -194,4 +197,4 @@ class TestMemory:
     def test_kill_memory_flag_kills_a_child_process_that_exceeds_the_limit(self, start: Start) -> None:
         job = jobs.allocate_and_sleep.enqueue(200)
         worker = start(*SINGLE_PROCESS, "--kill-memory", "150MB")
-        worker.wait_for_log(f"MB; running jobs: allocate_and_sleep {job.id}")
+        worker.wait_for_log(f"MB; running jobs: {jobs.allocate_and_sleep.name} {job.id}")

@@ -53,7 +53,7 @@ class TestKilled:
             [f"quick {n}" for n in range(2200)] + [f"begins {gate}", f"begins {gate}", f"ends {gate}"]
         ), "only the interrupted job may run twice"
         worker.wait_for_log(f"child {child}: worker process was killed by SIGKILL; peak memory")
-        worker.wait_for_log(f"running jobs: until {job.id}")
+        worker.wait_for_log(f"running jobs: {jobs.until.name} {job.id}")
 
     def test_segfaulting_job_is_dead_after_five_crashes(self, broker: BrokerProcess, start: Start) -> None:
         job = jobs.crash.enqueue()

@@ -210,7 +210,7 @@ def fastcore(broker: BrokerProcess, *args: str) -> "subprocess.CompletedProcess[
 def test_check_flag_lists_tasks_and_reports_missing_app(broker: BrokerProcess) -> None:
     good = fastcore(broker, "worker", "--check", "tests.support.tasks.worker_jobs:app")
     assert good.returncode == 0, good.stderr
-    assert "\nhonour_timeout() -> None  retry=-1 timeout=0.5\n" in good.stdout
+    assert f"\n{jobs.honour_timeout.name}() -> None  retry=-1 timeout=0.5\n" in good.stdout
     assert good.stdout.endswith(f"the broker at tcp://127.0.0.1:{broker.port} is reachable)\n")
     bad = fastcore(broker, "worker", "--check", "tests.support.tasks.worker_jobs:none")
     assert bad.returncode == 78
