@@ -125,7 +125,8 @@ static bool read_member(member which, fc_slice value, fc_jobtext *job)
     case JID:
         return read_name(value, &job->jid);
     case JOBTYPE:
-        return read_name(value, &job->jobtype);
+        /* A job of this type describes a workflow, which the broker must expand. */
+        return read_name(value, &job->jobtype) && !equals(job->jobtype, "fastcore.workflow");
     case QUEUE:
         return read_name(value, &job->queue);
     case ARGS:

@@ -10,6 +10,13 @@ from msgspec import Struct
 
 from fastcore.tasks._internal.masking import masked_repr
 
+WORKFLOW_JOBTYPE = "fastcore.workflow"
+"""The type of a job that describes a workflow. Its id is the workflow's id, and its arguments are the steps."""
+WORKFLOW_STEPS_MAX = 25_000
+"""Maximum number of steps in a workflow. Each job is a step, and so is the end of each group."""
+WORKFLOW_BYTES_MAX = 8 << 20
+"""Maximum size of a workflow's JSON, and of the combined results of a group."""
+
 
 class Job(Struct, omit_defaults=True, kw_only=True):
     """A job in Faktory's wire format. Enqueue middleware receives it before it is sent."""

@@ -17,6 +17,7 @@ from tests.support.contracts.task_store.duplicates import Duplicates
 from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore, S, StoreHarness
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.pending_steps import PendingSteps
+from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs
 from tests.support.contracts.task_store.workflows import Workflows
 
 
@@ -385,5 +386,5 @@ class Lifecycle(Contract):
         assert harness.counts() == {}
 
 
-class StoreContract(Lifecycle, Workflows, PendingSteps, Limits, Admin, Duplicates, DeclaredSchedules):
+class StoreContract(Lifecycle, Workflows, WorkflowGraphs, PendingSteps, Limits, Admin, Duplicates, DeclaredSchedules):
     """All store contract tests."""

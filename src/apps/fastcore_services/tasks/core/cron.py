@@ -17,6 +17,7 @@ from msgspec import Meta, Raw, Struct
 
 from fastcore.tasks._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
 from fastcore_services.tasks.core.job import InvalidJobError, read_job
+from fastcore_services.tasks.core.workflow_plan import read_plan
 
 
 class Declaration(Struct, omit_defaults=True):
@@ -89,7 +90,11 @@ class Schedule(Struct, omit_defaults=True):
                 "a schedule's job must not have the fields `jid` or `at`, because the scheduler sets the job ID and "
                 "start time for each run"
             )
-        read_job(self.job_at(now), now)
+        job = read_job(self.job_at(now), now)
+        if job.is_workflow and read_plan(job).chosen_ids:
+            raise InvalidJobError(
+                "the steps of a schedule's workflow must not have a `jid`, because each run needs its own"
+            )
 
     def next(self, after: int) -> int | None:
         """Return the schedule's first run time after `after`, or None if there is none. Times are Unix milliseconds."""

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
+from fastcore.tasks.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core import retry_backoff
 from fastcore_services.tasks.core.chains import next_step, step_ids
 from fastcore_services.tasks.core.limits import Limit
@@ -142,6 +143,14 @@ class Job(Struct, array_like=True):
 
     All jobs of one chain share the value, because the chain contributes a single result.
     """
+    workflow: str = ""
+    step: int = 0
+    """The id of the workflow that the job belongs to, if any, and the number of its step."""
+
+    @property
+    def is_workflow(self) -> bool:
+        """Whether this describes a workflow to create. Such a job is never stored; see `workflow_plan.py`."""
+        return self.jobtype == WORKFLOW_JOBTYPE
 
     @property
     def options(self) -> Custom:
@@ -294,7 +303,8 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         job.expires = _parse_time(custom.expires_at, "custom.expires_at")
     for number, then in enumerate(custom.then or ()):
         try:
-            build_job(next_step([then], b"null"), job.run_at)
+            if build_job(next_step([then], b"null"), job.run_at).is_workflow:
+                raise InvalidJobError("it must not be a workflow")
             # Call `step_ids` only for validation, so that it cannot fail after the job has been accepted. Unlike
             # `build_job`, it rejects an invalid value even if a later duplicate of the JSON key overrides it.
             step_ids([then])

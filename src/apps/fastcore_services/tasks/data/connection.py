@@ -63,6 +63,7 @@ class ClientConnection(Protocol):
     def data_received(self, data: bytes) -> None:
         if self.ended:
             return
+        self._lines.allows_workflows = self.authenticated
         lines = self._lines.feed(data)
         if lines:
             self.requests.extend(lines)

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from msgspec import Meta, Raw, Struct
 
-from fastcore.tasks.job import new_jid
+from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
@@ -15,6 +15,7 @@ from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.timestamps import parse_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX
 from fastcore_services.tasks.data import protocol
+from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
 from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, require_worker
 
@@ -60,9 +61,19 @@ class Batch(Struct):
     description: Annotated[str, Meta(max_length=1000)] = ""
     complete: Raw = Raw(b"")
     success: Raw = Raw(b"")
+    parent_bid: str | None = None
+
+
+class WorkflowQuery(Struct):
+    """The payload of the WORKFLOW GET command: a workflow's id, and the range of steps to describe."""
+
+    id: str
+    start: Annotated[int, Meta(ge=0)] = 0
+    limit: Annotated[int, Meta(ge=0, le=1000)] = 1000
 
 
 read_fetch, read_report, read_progress = JsonReader(Fetch), JsonReader(Report), JsonReader(Progress)
+read_workflow_query = JsonReader(WorkflowQuery)
 read_jids = JsonReader(list[str])
 read_manifest, read_members = JsonReader(Manifest), JsonReader(dict[str, Raw])
 read_batch, read_schedule, read_scale = JsonReader(Batch), JsonReader(Schedule), JsonReader(Scale)
@@ -172,17 +183,41 @@ def batch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 def new_group(definition: Batch, now: int) -> Group:
     """Create the `Group` that represents a new batch of jobs. Raises BadRequestError if a callback job is invalid."""
+    if definition.parent_bid:
+        raise BadRequestError(
+            "nested batches (parent_bid) are not supported; reopen the parent batch, or use a workflow"
+        )
     group = Group(f"b-{new_jid()}", now, definition.description)
     for name in ("complete", "success"):
         if callback := bytes(getattr(definition, name)):
             try:
-                read_job(chains.callback(callback, b"null"), now)
+                if read_job(chains.callback(callback, b"null"), now).is_workflow:
+                    raise InvalidJobError("a batch's callback must not be a workflow")
                 chains.step_ids([callback])
             except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
                 raise BadRequestError(f"{name}: {error}") from None
             setattr(group, name, callback)
             group.collects_results = group.collects_results or chains.takes_result(callback)
     return group
+
+
+def workflow(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle WORKFLOW: enqueue, describe or resume a workflow."""
+    action, _, argument = rest.strip().partition(b" ")
+    match action.upper():
+        case b"PUSH":
+            job = read_job(protocol.utf8(argument), now)
+            if not job.is_workflow:
+                raise BadRequestError(f"WORKFLOW PUSH requires the jobtype {WORKFLOW_JOBTYPE}; use PUSH for a job")
+            [refused] = context.store.push([job], now)
+            return OK if refused is None else push_reply(client, refused)
+        case b"GET":
+            query = read_workflow_query(argument)
+            info = context.store.workflow(query.id, now, query.start, query.limit)
+            return protocol.bulk(None if info is None else to_json(info))
+        case b"RESUME":
+            return protocol.bulk(b"%d" % context.store.resume_workflow(protocol.utf8(argument).decode(), now))
+    raise BadRequestError("WORKFLOW subcommand must be PUSH, GET or RESUME")
 
 
 def cron(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
@@ -232,6 +267,7 @@ HANDLERS: dict[bytes, CommandHandler] = {
     b"CANCEL": cancel,
     b"TRACK": track,
     b"BATCH": batch,
+    b"WORKFLOW": workflow,
     b"CRON": cron,
     b"SCALE": scale,
 }

@@ -91,9 +91,9 @@ def is_harmless(reply: str) -> bool:
 def is_repeated_step(job: Job, existing: Job | Receipt) -> bool:
     """Return whether `job`, a step of a workflow, is a copy of the stored job `existing` and need not be enqueued.
 
-    Such a copy is created when the preceding step runs twice. Jobs that belong to a batch are never treated as copies.
+    Such a copy is created when the preceding step runs twice. Jobs of batches and workflows are never copies.
     """
-    return isinstance(existing, Job) and _is_same(job, existing) and not job.options.bid
+    return isinstance(existing, Job) and _is_same(job, existing) and not job.options.bid and not job.workflow
 
 
 def dead_letter_under_new_id(job: Job, reason: str, now: int) -> None:

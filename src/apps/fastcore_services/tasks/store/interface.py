@@ -22,6 +22,7 @@ from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.core.workflow_records import WorkflowState
 from fastcore_services.tasks.store.counters import QueueCounters
 
 State = Literal["ready", "scheduled", "retries", "leased", "dead"]
@@ -48,6 +49,10 @@ class RejectedError(Exception):
     def __init__(self, code: str, text: str):
         super().__init__(text)
         self.code = code
+
+
+def too_many_jobs(maximum: int) -> RejectedError:
+    return RejectedError("FULL", f"the limit of {maximum} jobs has been reached (limits.jobs)")
 
 
 def cannot_reopen_batch(bid: str) -> RejectedError:
@@ -139,6 +144,8 @@ class Track(Struct, omit_defaults=True):
     """When the lease expires. Like `wid` and `started_at`, it is set only for running jobs."""
     waits_for: str | None = None
     """For a workflow step that is not enqueued yet: the id of the job or batch that it waits for."""
+    workflow: str | None = None
+    """For a step of a workflow: the workflow's id."""
 
     @classmethod
     def of_step(cls, jid: str, parent: Job | Group | None) -> "Track | None":
@@ -171,6 +178,51 @@ class Track(Struct, omit_defaults=True):
     def is_final(self) -> bool:
         """Whether the job has ended or is unknown, so that there is nothing to wait for."""
         return self.state in ("success", "dead", "cancelled", "unknown")
+
+
+class StepInfo(Struct, omit_defaults=True):
+    """A step of a workflow. Other steps are identified by their numbers."""
+
+    number: int
+    state: str
+    """A state of `Track`, "blocked" if an earlier step has failed, or "skipped" for an unneeded failure callback."""
+    after: list[int]
+    """The steps that must succeed first."""
+    updated_at: str
+    jid: str = ""
+    jobtype: str = ""
+    """Empty, like `jid`, for a join: the step that collects the results of a group."""
+    on_end: int | None = None
+    on_failure: int | None = None
+    """For a callback, the step whose end or failure starts it."""
+    errtype: str | None = None
+    message: str | None = None
+
+
+class WorkflowInfo(Struct, kw_only=True):
+    """A workflow's progress."""
+
+    id: str
+    name: str
+    state: WorkflowState
+    created_at: str
+    finished_at: str | None
+    """None while any step is queued or running, which is possible in every state."""
+    size: int
+    """The number of steps, including joins."""
+    jobs: int
+    succeeded: int
+    active: int
+    """The number of steps that are jobs, and how many of them have succeeded, and are queued or running."""
+    steps: list[StepInfo] = []
+
+
+class WorkflowPage(Struct):
+    """One page of a workflow listing. The workflows have no `steps`."""
+
+    workflows: list[WorkflowInfo]
+    after: str | None
+    """Cursor of the next page, or None after the last page."""
 
 
 class JobStore(Protocol):
@@ -212,6 +264,8 @@ class JobStore(Protocol):
         - "cancelled": The job was waiting and has been removed.
         - "told": The job is running. Its worker is told to stop it at the next heartbeat, and it is not retried.
         - "unknown": The job does not exist or has permanently failed.
+
+        An id may also be that of a workflow, or of a step that is not enqueued yet.
         """
 
     def swap_idempotency_record(
@@ -340,6 +394,23 @@ class JobStore(Protocol):
 
     def schedules(self) -> list[Schedule]:
         """Return all schedules, sorted by name."""
+
+    # --- workflows, which `push`, `track` and `cancel` handle too ---
+
+    def workflow(self, id: str, now: int, start: int = 0, limit: int = 1000) -> WorkflowInfo | None:
+        """Describe a workflow with at most `limit` steps from the number `start` on. Return None if it is unknown."""
+
+    def workflows(self, state: WorkflowState | None = None, after: str | None = None, limit: int = 100) -> WorkflowPage:
+        """Return a page of workflows, newest first. As with `jobs`, a short page need not be the last.
+
+        Raises ValueError if `after` is malformed.
+        """
+
+    def resume_workflow(self, id: str, now: int) -> int:
+        """Run a workflow's failed and cancelled steps again, and return their number.
+
+        Raises RejectedError if the workflow does not exist or was cancelled as a whole.
+        """
 
     # --- administration ---
 

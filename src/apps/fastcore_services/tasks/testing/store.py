@@ -21,10 +21,14 @@ class _ObservedTransaction(Transaction):
         if self.store.runs_schedules:
             super().push_scheduled()
 
-    def commit(self) -> None:
-        super().commit()
+    def _begin_next(self) -> Transaction:
+        return self.store._begin(self._now)
+
+    def _commit(self) -> list[str]:
+        backlogged = super()._commit()
         for job in self._added.values():
             self.store.on_waiting(job)
+        return backlogged
 
 
 class MemoryStore(EmbeddedStore):

@@ -1,9 +1,9 @@
 """Administrative queries and operations of the embedded store."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -13,6 +13,7 @@ from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.core.workflow_records import WorkflowReader
 from fastcore_services.tasks.store import job_status
 from fastcore_services.tasks.store.embedded.database import (
     JOB_PARENT,
@@ -22,16 +23,30 @@ from fastcore_services.tasks.store.embedded.database import (
     decode_tracked,
     encode,
 )
-from fastcore_services.tasks.store.embedded.queue_index import SINGLE_QUEUE
+from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, SINGLE_QUEUE
 from fastcore_services.tasks.store.embedded.state import MemoryState
-from fastcore_services.tasks.store.embedded.transaction import Transaction
-from fastcore_services.tasks.store.interface import STATES, Filter, Page, QueueStats, State, Track
+from fastcore_services.tasks.store.embedded.transaction import Transaction, too_many_queues
+from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
+from fastcore_services.tasks.store.interface import (
+    STATES,
+    Filter,
+    Page,
+    QueueStats,
+    RejectedError,
+    State,
+    Track,
+    too_many_jobs,
+)
+from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
+from fastcore_services.tasks.store.workflows import WorkflowMixin
 
 SCAN_MAX = 200  # Maximum number of jobs scanned per page. The scan blocks the broker for about 4 ms.
 CHUNK_SIZE = 1000  # Number of jobs deleted per transaction.
 
+T = TypeVar("T")
 
-class AdminMixin:
+
+class AdminMixin(WorkflowMixin):
     """Implements the administrative methods of `JobStore` for `EmbeddedStore`."""
 
     def __init__(self, db: Database, memory: MemoryState, now: int, rng: Random):
@@ -204,6 +219,26 @@ class AdminMixin:
         self._db.clear()
         self._memory.clear()
 
+    # --- workflows ---
+
+    def _read_workflows(self, read: Callable[[WorkflowReader], T]) -> T:
+        return read(WorkflowRecords(self._memory))
+
+    def _change_workflow(self, id: str, now: int, change: Callable[[WorkflowChanges], T]) -> T:
+        txn = self._begin(now)
+        result = change(txn.workflows)
+        txn.commit()
+        return result
+
+    def _check_capacity(self, jobs: Collection[Job], now: int) -> RejectedError | None:
+        memory = self._memory
+        if len(memory.waiting) + len(memory.leases) + len(jobs) > memory.rules.jobs_max:
+            return too_many_jobs(memory.rules.jobs_max)
+        queues = {job.queue for job in jobs if job.queue not in self.counters.pushed}
+        if queues and len(self.counters.pushed) + len(queues) > QUEUES_MAX:
+            return too_many_queues()
+        return None
+
     # --- job status ---
 
     def group(self, bid: str) -> Group | None:
@@ -212,15 +247,20 @@ class AdminMixin:
 
     def track(self, jid: str, now: int) -> Track:
         self._now = now
+        job = self._memory.find(jid)
+        status = self._track_job(jid, job, now)
+        return self._track_in_workflows(status) if job is None else status
+
+    def _track_job(self, jid: str, job: Job | None, now: int) -> Track:
         packed = self._db.tracks.get(jid.encode())
         status = Track(jid, "unknown")
-        job = self._memory.find(jid)
         if job is None and (link := self._db.steps.get(jid.encode())) is not None:
             find = self._memory.find if link[:1] == JOB_PARENT else self.group
             if (step := Track.of_step(jid, find(link[1:].decode()))) is not None:
                 return step
         if job is not None:
             status.state = job_status.track_state(job, jid in self._memory.leases, now)
+            status.workflow = job.workflow or None
             if (lease := self._memory.leases.get(jid)) is not None:
                 status.wid, status.started_at = lease.worker, format_time(lease.claimed)
                 status.reserve_until = format_time(lease.until)

@@ -12,12 +12,19 @@
 | steps | jid of a workflow step that is not enqueued yet | JOB_PARENT and a jid, or BATCH_PARENT and a bid |
 | groups | bid | Group |
 | results | bid, 0, the member's position, 4 bytes | its result |
+| workflows | id | Workflow |
+| workflow_order | time of creation, 8 bytes; id | |
+| workflow_timers | the workflow's `wake_at`, 8 bytes; id | |
+| step_states | workflow id, 0, the step's number, 4 bytes | Step |
+| step_definitions | as in step_states | Definition |
+| step_outputs | as in step_states | the step's result or failure |
+| step_ids | jid | the step's key in step_states |
 | schedules | name | Schedule |
 | queues | name | QueueSettings |
 | starts | "key:" and key of a limit, or "queue:" and a queue's name | its Limit and Starts |
 | meta | "token" | the highest reserved fencing token |
 
-Records are msgpack, except for schedules and results, which are JSON. Temporary records use the engine's TTLs.
+Records are msgpack, except for schedules, results and outputs, which are JSON. Temporary records use the engine's TTLs.
 """
 
 from collections.abc import Callable, Iterator
@@ -102,16 +109,22 @@ class Database:
         self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")
         self.receipts, self.idempotency = space("receipts"), space("idempotency")
         self.steps = space("steps")
+        self.workflows, self.workflow_order = space("workflows"), space("workflow_order")
+        self.workflow_timers, self.step_ids = space("workflow_timers"), space("step_ids")
+        self.step_states, self.step_definitions = space("step_states"), space("step_definitions")
+        self.step_outputs = space("step_outputs")
         self.schedules, self.queues = space("schedules"), space("queues")
         self.starts, self.meta = space("starts"), space("meta")
 
     @contextmanager
     def errors(self) -> Iterator[None]:
-        """Translate a full disk into RejectedError, and other storage errors into StoreUnavailableError."""
+        """Translate a full disk or oversized write into RejectedError, and other errors into StoreUnavailableError."""
         try:
             yield
         except lsm.DiskFullError as error:
             raise RejectedError("FULL", f"the disk is full: {error}") from error
+        except lsm.TooLargeError as error:
+            raise RejectedError("TOOLARGE", f"the request is too large for one write: {error}; split it") from error
         except lsm.StoreError as error:
             raise StoreUnavailableError(str(error)) from error
 

@@ -56,6 +56,9 @@ class MemoryState:
         self.receipts = ExpiryCounter()
         """Counts the job deduplication records and Idempotency-Key records, for `limits.receipts`."""
         self.dead = 0
+        timers = db.workflow_timers.scan(limit=1, include_value=False)
+        self.workflows_at = next((int.from_bytes(key[:8], "big") for key in timers), None)
+        """No workflow needs maintenance before this time."""
         self._token = self._tokens_end = int.from_bytes(db.meta.get(TOKEN) or b"\0", "big")
         self._recover(now)
 

@@ -10,6 +10,7 @@ import contextlib
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from os import PathLike
 from typing import Any
 
@@ -37,6 +38,7 @@ from fastcore_services.tasks.store.embedded.intake import Intake
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, SINGLE_QUEUE
 from fastcore_services.tasks.store.embedded.state import CLOSED, MemoryState
 from fastcore_services.tasks.store.embedded.transaction import Transaction
+from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
 from fastcore_services.tasks.store.interface import (
     RejectedError,
     StoreRules,
@@ -45,10 +47,12 @@ from fastcore_services.tasks.store.interface import (
 )
 from fastcore_services.tasks.store.push import PushMixin
 from fastcore_services.tasks.store.schedules import SchedulesMixin
+from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 CLAIM_BYTES_MAX = 1 << 20  # Approximate maximum total size, in bytes, of the jobs returned by one fetch.
 PURGE_INTERVAL_MS = 60_000  # Minimum interval between purges of old dead jobs.
 CHUNK_SIZE = 1000  # Maximum number of dead jobs purged, or leases expired, per transaction.
+WORKFLOWS_PER_TICK = 50
 PROGRESS_SECONDS = 86_400
 
 
@@ -89,6 +93,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- producers ---
 
     def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
+        if any(job.is_workflow for job in jobs):
+            return self._push_with_workflows(jobs, now)
         txn = self._begin(now)
         results = [txn.admit(job) for job in jobs]
         txn.commit()
@@ -132,21 +138,15 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
         txn, outcomes = self._begin(now), dict.fromkeys(jids, "unknown")
-        leases = []
         for jid in outcomes:
             if (lease := self._memory.leases.get(jid)) is not None:
                 outcomes[jid] = "told"
-                leases.append(lease)
+                txn.cancel(lease)
             elif (job := self._memory.find(jid)) is not None and not job.died:
                 outcomes[jid] = "cancelled"
                 txn.drop(job, "cancelled")
         txn.commit()
-        for lease in leases:
-            lease.cancelled = True
-            self._db.put(self._db.leases, lease.jid.encode(), encode(lease))
-            if (worker := self.workers.by_wid.get(lease.worker)) is not None:
-                worker.cancelled.add(lease.jid)
-        return outcomes
+        return self._cancel_in_workflows(outcomes, now)
 
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
@@ -362,6 +362,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._memory.lease_expiries.next_run_at(SINGLE_QUEUE),
             self._next_tick,
             self._purge_at,
+            self._memory.workflows_at,
         )
         return min(time for time in times if time is not None)
 
@@ -388,6 +389,16 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         txn.commit()
         if is_ticking:
             self._next_tick = earliest_run(self._memory.schedules.values())
+        if self._memory.workflows_at is not None and self._memory.workflows_at <= now:
+            self._maintain_workflows(now)
+
+    def _maintain_workflows(self, now: int) -> None:
+        """Continue with interrupted backlogs, and delete the workflows whose retention has expired."""
+        records = WorkflowRecords(self._memory)
+        for at, id in records.timers(WORKFLOWS_PER_TICK):
+            if at <= now:
+                self._change_workflow(id, now, partial(WorkflowChanges.maintain, id=id))
+        self._memory.workflows_at = next((at for at, _ in records.timers(1)), None)
 
     def _purge_dead(self, txn: Transaction, now: int) -> None:
         """Delete the dead jobs whose retention has expired, and schedule the next purge."""

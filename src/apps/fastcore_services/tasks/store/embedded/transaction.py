@@ -1,5 +1,8 @@
 """Transactions of the embedded store, which are written as one batch and then applied in memory."""
 
+import contextlib
+from collections.abc import Sequence
+
 import msgspec
 
 from fastcore_services.tasks.core import chains, limits, reports
@@ -9,6 +12,8 @@ from fastcore_services.tasks.core.job import Custom, Job, build_job, to_json
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import time_after
+from fastcore_services.tasks.core.workflow_plan import read_plan
+from fastcore_services.tasks.core.workflow_run import StepEvent
 from fastcore_services.tasks.store import duplicates
 from fastcore_services.tasks.store.embedded.database import (
     BATCH_PARENT,
@@ -22,9 +27,15 @@ from fastcore_services.tasks.store.embedded.database import (
 )
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, LimitState
 from fastcore_services.tasks.store.embedded.state import MemoryState
-from fastcore_services.tasks.store.interface import RejectedError
+from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
+from fastcore_services.tasks.store.interface import RejectedError, too_many_jobs
+from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 GROUP_SECONDS = 30 * 86_400
+
+
+def too_many_queues() -> RejectedError:
+    return RejectedError("FULL", f"at most {QUEUES_MAX} different queues can be used until the broker restarts")
 
 
 class Transaction:
@@ -46,6 +57,9 @@ class Transaction:
         self._dead = 0
         self._ended: list[str] = []
         self._pushed: list[str] = []
+        self._cancelled_leases: list[Lease] = []
+        self.step_events: list[StepEvent] = []
+        self._workflows: WorkflowChanges | None = None
 
     def has_ended(self, lease: Lease) -> bool:
         """Return whether this transaction has already ended the lease."""
@@ -62,9 +76,11 @@ class Transaction:
                 batch.
         """
         memory, key = self._memory, job.jid.encode()
+        if job.is_workflow:
+            return self.workflows.accept(read_plan(job))
         if (existing := self._holder_of_id(job)) is not None:
             return duplicates.resolve_id_conflict(job, existing, job.jid in memory.leases)
-        holder = self._unique_holder(job) if job.unique else ""
+        holder = self.unique_holder(job) if job.unique else ""
         # The uniqueness lock is still held by a finished job with the same id, so the new job is a duplicate. A lock
         # outlives its job if the job sets `unique_until: end`.
         if holder == job.jid:
@@ -72,9 +88,9 @@ class Transaction:
         if holder:
             return RejectedError("NOTUNIQUE", f"job is not unique: the unique key is held by job {holder}")
         if not forced and len(memory.waiting) + len(memory.leases) + len(self._added) >= memory.rules.jobs_max:
-            return RejectedError("FULL", f"the limit of {memory.rules.jobs_max} jobs has been reached (limits.jobs)")
+            return too_many_jobs(memory.rules.jobs_max)
         if not forced and len(memory.counters.pushed) >= QUEUES_MAX and job.queue not in memory.counters.pushed:
-            return RejectedError("FULL", f"at most {QUEUES_MAX} different queues can be used until the broker restarts")
+            return too_many_queues()
         if job.linked and (refused := self._link(job, forced, inherits_position)) is not None:
             return refused
         self._batch.put(key, encode(job), keyspace=memory.db.jobs)
@@ -99,7 +115,7 @@ class Transaction:
             return receipt if options.uses_receipts and receipt.applies_to(options, self._now) else None
         return existing
 
-    def _unique_holder(self, job: Job) -> str:
+    def unique_holder(self, job: Job) -> str:
         """Return the id of the job that currently holds the uniqueness lock that `job` needs, or "" if it is free."""
         holder = self._unique_keys.get(job.unique)
         return (self._db.unique.get(job.unique) or b"").decode() if holder is None else holder
@@ -133,7 +149,8 @@ class Transaction:
             job.batch_position = group.total
             group.total += 1
 
-    def _enqueue_step(self, job: Job, inherits_position: bool = False) -> None:
+    def enqueue_step(self, job: Job, inherits_position: bool = False) -> None:
+        """Enqueue a job that follows other jobs. If its id or unique key is taken, it is dead-lettered."""
         if (existing := self._holder_of_id(job)) is not None:
             if duplicates.is_repeated_step(job, existing):
                 return
@@ -141,7 +158,7 @@ class Transaction:
         elif self.admit(job, forced=True, inherits_position=inherits_position) is None:
             return
         else:
-            reports.dead_letter_not_unique(job, self._unique_holder(job), self._now)
+            reports.dead_letter_not_unique(job, self.unique_holder(job), self._now)
         if not inherits_position:
             self._join_batch(job, job.options)
         self.dead_letter(job)
@@ -162,7 +179,7 @@ class Transaction:
             if options.then:
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self._now)
                 successor.batch_position = job.batch_position
-                self._enqueue_step(successor, inherits_position=bool(options.bid))
+                self.enqueue_step(successor, inherits_position=bool(options.bid))
         self._batch.delete(key, keyspace=self._db.jobs)
         self._batch.delete(key, keyspace=self._db.leases)
         self._ended_leases[lease.jid] = lease
@@ -207,6 +224,8 @@ class Transaction:
             self._count_in_batch(options, ended=1)
             self._index_steps(job, options)
             self._ended += options.later_steps
+            if job.workflow:
+                self.step_events.append(StepEvent(job, "failed"))
             if options.track_seconds:
                 self._ended.append(job.jid)
 
@@ -237,10 +256,18 @@ class Transaction:
             self._dead -= 1
             if job.linked:
                 self._count_in_batch(job.options, ended=-1)
+            if job.workflow:
+                self.step_events.append(StepEvent(job, "active"))
         else:
             self._removed.append(job)
         job.run_at = job.enqueued = self._now
         self._save_waiting(job)
+
+    def cancel(self, lease: Lease) -> None:
+        """Mark a leased job as cancelled, so that its worker is told to stop it."""
+        cancelled = msgspec.structs.replace(lease, cancelled=True)
+        self._batch.put(lease.jid.encode(), encode(cancelled), keyspace=self._db.leases)
+        self._cancelled_leases.append(lease)
 
     def _save_waiting(self, job: Job) -> None:
         self._batch.put(job.jid.encode(), encode(job), keyspace=self._db.jobs)
@@ -277,6 +304,8 @@ class Transaction:
         self._unindex_steps(job, options)
         abandoned = [] if state == "success" else options.later_steps
         self._ended += abandoned
+        if job.workflow:
+            self.step_events.append(StepEvent.of_deleted(job, state, result))
         if (receipt := duplicates.make_receipt(options, state == "success", self._now)) is not None:
             seconds = (receipt.until - self._now) / 1000
             self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._db.receipts)
@@ -340,7 +369,7 @@ class Transaction:
             for group in list(self._groups.values()):
                 for text in group.callbacks():
                     called = True
-                    self._enqueue_step(build_job(chains.callback(text, self._collect_results(group)), self._now))
+                    self.enqueue_step(build_job(chains.callback(text, self._collect_results(group)), self._now))
         for bid, group in self._groups.items():
             self._batch.put(bid.encode(), encode(group), ttl=GROUP_SECONDS, keyspace=self._db.groups)
 
@@ -354,6 +383,50 @@ class Transaction:
         results = [found.get(prefix + position.to_bytes(4, "big"), b"null") for position in range(group.total)]
         return msgspec.json.encode([msgspec.Raw(result) for result in results])
 
+    # --- workflows ---
+
+    @property
+    def workflows(self) -> WorkflowChanges:
+        """The changes to workflows that are committed with this transaction."""
+        if self._workflows is None:
+            self._workflows = WorkflowChanges(WorkflowRecords(self._memory), self, self._memory.rules, self._now)
+        return self._workflows
+
+    def ids_in_use(self, jobs: Sequence[Job]) -> list[str]:
+        return [job.jid for job in jobs if self._holder_of_id(job) is not None]
+
+    def retry_step(self, jid: str, workflow_id: str) -> Job | None:
+        job = self._memory.find(jid)
+        if job is None or job.workflow != workflow_id or not job.died:
+            return None
+        job.expires = None
+        self.requeue(job)
+        return job
+
+    def cancel_steps(self, jids: list[str], workflow_id: str) -> None:
+        for job in map(self._memory.find, jids):
+            if job is None or job.workflow != workflow_id:
+                continue
+            if (lease := self._memory.leases.get(job.jid)) is not None:
+                self.cancel(lease)
+            elif job.died:
+                self.purge(job)
+            else:
+                self.drop(job, "cancelled")
+
+    def _write_workflows(self) -> list[str]:
+        """Add the changes of workflows to the write batch. Return the ids of those that have a backlog."""
+        changes, records, memory = self.workflows, WorkflowRecords(self._memory), self._memory
+        changes.finish()
+        for workflow in changes.deleted.values():
+            records.delete(self._batch, workflow)
+        for run in changes.runs.values():
+            records.write(self._batch, run)
+            self._ended += run.ended
+            if (at := run.workflow.wake_at) is not None and (memory.workflows_at is None or at < memory.workflows_at):
+                memory.workflows_at = at
+        return [id for id, run in changes.runs.items() if run.workflow.backlog]
+
     # --- commit ---
 
     def commit(self) -> None:
@@ -363,13 +436,31 @@ class Transaction:
             RejectedError: The disk is full.
             StoreUnavailableError: The disk has failed.
         """
+        backlogged = self._commit()
+        # If the disk fills up, maintenance continues with the backlog later.
+        while backlogged:
+            txn = self._begin_next()
+            txn.workflows.maintain(backlogged.pop())
+            with contextlib.suppress(RejectedError):
+                backlogged += txn._commit()
+
+    def _begin_next(self) -> "Transaction":
+        return Transaction(self._memory, self._now, self._rng)
+
+    def _commit(self) -> list[str]:
         if self._groups:
             self._finalize_groups()
+        backlogged = self._write_workflows() if self.step_events or self._workflows is not None else []
         memory, now = self._memory, self._now
         if len(self._batch):
+            is_new = self._workflows is not None and any(run.plan for run in self._workflows.runs.values())
             # Changes to existing jobs may use the emergency disk space reserve. On a full disk, new jobs are then
             # rejected, but workers can still finish the stored ones.
-            memory.db.write(self._batch, urgent=not self._pushed or bool(self._ended_leases))
+            memory.db.write(self._batch, urgent=not (self._pushed or is_new) or bool(self._ended_leases))
+        for lease in self._cancelled_leases:
+            lease.cancelled = True
+            if (worker := memory.workers.by_wid.get(lease.worker)) is not None:
+                worker.cancelled.add(lease.jid)
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
         # Remove jobs that are blocked by a rate or concurrency limit before jobs that are ready to run. Removing a
@@ -384,3 +475,4 @@ class Transaction:
         memory.ended.update(self._ended)
         for queue in self._pushed:
             memory.counters.pushed[queue] += 1
+        return backlogged

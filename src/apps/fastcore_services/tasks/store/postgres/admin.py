@@ -1,7 +1,8 @@
 """Administrative queries and operations of the PostgreSQL store."""
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+import contextlib
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -10,16 +11,27 @@ from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.core.workflow_records import WorkflowReader
 from fastcore_services.tasks.store import job_status
 from fastcore_services.tasks.store.counters import QueueCounters
-from fastcore_services.tasks.store.interface import STATES, Filter, Page, QueueStats, State, StoreRules, Track
+from fastcore_services.tasks.store.interface import (
+    STATES,
+    Filter,
+    Page,
+    QueueStats,
+    RejectedError,
+    State,
+    StoreRules,
+    Track,
+    too_many_jobs,
+)
 from fastcore_services.tasks.store.postgres.committer import GROUP_COLUMNS, Committer, decode_group
 from fastcore_services.tasks.store.postgres.job_counts import JobCounts, LaneCount
 from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pagination import COLUMN_COUNT, page
-from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import (
     CANCELLED,
     COLUMNS,
@@ -32,15 +44,20 @@ from fastcore_services.tasks.store.postgres.rows import (
 )
 from fastcore_services.tasks.store.postgres.sessions import Sessions
 from fastcore_services.tasks.store.postgres.transaction import Transaction
+from fastcore_services.tasks.store.postgres.workflows import WorkflowRecords
+from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
+from fastcore_services.tasks.store.workflows import WorkflowMixin
 
 # Number of jobs deleted per transaction. It is small to bound memory use, because a job can be a megabyte.
 CHUNK_SIZE = 200
 EMPTY_COUNT = LaneCount(0, 0, None)
 
+T = TypeVar("T")
+
 _decode_track = msgspec.json.Decoder(Track).decode
 
 
-class AdminMixin:
+class AdminMixin(WorkflowMixin):
     """Implements the administrative methods of `JobStore` for `PostgresStore`."""
 
     def __init__(
@@ -53,7 +70,7 @@ class AdminMixin:
         timer: Callable[[], float],
         notify: Callable[[list[tuple[int, int]], list[str]], None],
     ):
-        self._db, self._membership, self._clock = db, membership, clock
+        self._db, self._membership, self._rules, self._clock = db, membership, rules, clock
         self._lanes = Lanes(db)
         self._limits = Limits(db, self._lanes)
         self._job_counts = JobCounts(db, timer)
@@ -203,22 +220,43 @@ class AdminMixin:
         self._lanes.refresh()
 
     def flush(self) -> None:
-        self._db.run("SELECT fastcore.flush()")
+        self._db.run("SELECT fastcore.flush(), fastcore.flush_workflows()")
         self._db.run("DELETE FROM fastcore.workflow_steps")
         self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
         self._delete_queue_settings(self._resolve_queues(["*"]))
+
+    # --- workflows ---
+
+    def _read_workflows(self, read: Callable[[WorkflowReader], T]) -> T:
+        while True:
+            with contextlib.suppress(ConflictError):
+                return read(WorkflowRecords(self._db))
+
+    def _change_workflow(self, id: str, now: int, change: Callable[[WorkflowChanges], T]) -> T:
+        return self._committer.change_workflow(id, now, change)
+
+    def _check_capacity(self, jobs: Collection[Job], now: int) -> RejectedError | None:
+        if not self._job_counts.has_capacity(len(jobs), self._rules.jobs_max, now):
+            return too_many_jobs(self._rules.jobs_max)
+        try:
+            for queue, priority in {(job.queue, job.priority) for job in jobs}:
+                self._lanes.lane(queue, priority)
+        except RejectedError as error:
+            return error
+        return None
 
     # --- job status ---
 
     def track(self, jid: str, now: int) -> Track:
         if "\0" in jid:
             return Track(jid, "unknown")
-        [(text, ended, until, in_inbox, parent_job, *columns)] = self._db.run(
-            "SELECT (track_row).told, (track_row).ended, lease_until, in_inbox, parent_job, j.*, g.*"  # noqa: S608
-            " FROM fastcore.track(%s, %s),"
+        [(text, ended, until, in_inbox, in_workflow, parent_job, *columns)] = self._db.run(
+            "SELECT (track_row).told, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow,"  # noqa: S608
+            " parent_job, j.*, g.*"
+            " FROM fastcore.track(%s, %s), fastcore.locate_in_workflows(%s),"
             " LATERAL (SELECT " + COLUMNS + " FROM (SELECT (job_row).*) r) j,"
             " LATERAL (SELECT " + GROUP_COLUMNS + " FROM (SELECT (parent_group).*) r) g",
-            (jid, now),
+            (jid, now, jid),
         )
         job_columns, group_columns = tuple(columns[:COLUMN_COUNT]), tuple(columns[COLUMN_COUNT:])
         if job_columns[0] is None:
@@ -227,10 +265,12 @@ class AdminMixin:
             parent = (
                 decode_job(parent_job, now) if parent_job else decode_group(group_columns) if group_columns[0] else None
             )
-            return Track.of_step(jid, parent) or (_decode_track(text) if ended else Track(jid, "unknown"))
+            status = Track.of_step(jid, parent) or (_decode_track(text) if ended else Track(jid, "unknown"))
+            return self._track_in_workflows(status) if in_workflow else status
         row = decode_row(job_columns)
         status = Track(jid, "unknown") if text is None else _decode_track(text)
         status.state = job_status.track_state(row.job, row.is_leased, now)
+        status.workflow = row.job.workflow or None
         if row.is_leased:
             status.wid, status.started_at = row.worker, format_time(row.claimed)
             status.reserve_until = format_time(until or row.reserved_until)

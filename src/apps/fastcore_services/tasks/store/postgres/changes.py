@@ -90,6 +90,9 @@ class Change(Struct):
 
     Each row maps a workflow job that is not enqueued yet to the job that must finish first.
     """
+    workflows: list[dict[str, Any]] = []
+    step_records: list[dict[str, Any]] = []
+    """The parameters of `fastcore.change_workflows`."""
 
     def names(self) -> tuple[set[str], set[str]]:
         """Return identifiers of the database rows that this change uses, as two sets: (exclusive, shared).
@@ -112,6 +115,8 @@ class Change(Struct):
             own.add(f"limit {start['name']}")
         for call in self.calls:
             own.add(f"group {call['bid']}")
+        for workflow in self.workflows:
+            own.add(f"workflow {workflow['id']}")
         for text in self.taken_in:
             own.add(f"inbox {text['id']}")
         return own, {f"group {count['bid']}" for count in self.counts} - own if self.counts else set()
@@ -119,7 +124,10 @@ class Change(Struct):
     @property
     def size(self) -> int:
         """The total size in bytes of the serialized jobs that this change inserts or rewrites."""
-        return sum(len(push.job) for push in self.pushes) + sum(len(move.job or b"") for move in self.moves)
+        size = sum(len(push.job) for push in self.pushes) + sum(len(move.job or b"") for move in self.moves)
+        for step in self.step_records:
+            size += len(step["definition"] or b"") + len(step["output"] or b"")
+        return size
 
     def add(self, other: "Change") -> None:
         """Merge the database updates of `other` into this change, so that both are committed together."""
@@ -183,8 +191,8 @@ class ChangeWriter:
         return [results[number] for number in range(len(changes))]
 
     def _send(self, change: Change) -> Outcome:
-        sections = [(name, section) for name in SECTIONS[:-2] if (section := getattr(change, name))]
-        if not sections:
+        sections = [(name, section) for name in SECTIONS[:-4] if (section := getattr(change, name))]
+        if not sections and not change.workflows:
             return Outcome({}, [])
         parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
         statement: LiteralString = "SELECT c.* FROM fastcore.change(" + parameters + ") c"  # noqa: S608
@@ -192,6 +200,9 @@ class ChangeWriter:
         if change.removed_steps or change.added_steps:
             statement += ", fastcore.index_steps(%s, %s, c.refused)"
             values += [change.removed_steps, change.added_steps]
+        if change.workflows:
+            statement += ", fastcore.change_workflows(%s, %s, c.refused)"
+            values += [change.workflows, change.step_records]
         [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
         return Outcome({entry["jid"]: _refusal(**entry) for entry in refused or ()}, limits or [])
 

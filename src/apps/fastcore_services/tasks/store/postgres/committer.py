@@ -1,6 +1,11 @@
 """Commits transactions and handles their effects: batch callbacks, freed limit capacity and worker wake-ups."""
 
+import contextlib
+import threading
 from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -8,7 +13,7 @@ from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import build_job
 from fastcore_services.tasks.core.retry_backoff import Random
-from fastcore_services.tasks.store.interface import RejectedError, StoreRules
+from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.postgres.changes import ChangeWriter, Outcome
 from fastcore_services.tasks.store.postgres.ids import JobIds
 from fastcore_services.tasks.store.postgres.job_counts import JobCounts
@@ -16,8 +21,12 @@ from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool, Row
 from fastcore_services.tasks.store.postgres.transaction import Transaction
+from fastcore_services.tasks.store.postgres.workflows import WorkflowRecords
+from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 GROUP_COLUMNS = "told, total, ended, done, committed, complete_state, success_state"
+
+T = TypeVar("T")
 
 _decode_group = msgspec.msgpack.Decoder(Group).decode
 
@@ -27,6 +36,13 @@ def decode_group(row: Row) -> Group:
     group = _decode_group(row[0])
     _, group.total, group.ended, group.done, group.committed, group.complete_state, group.success_state = row
     return group
+
+
+def _create_workflows(txn: Transaction, changes: WorkflowChanges) -> None:
+    for plan in txn.scheduled_workflows:
+        changes.accept(plan)  # As with a job, the run is skipped if it is not unique.
+    for plan in txn.committed_workflows:
+        changes.accept_committed(plan)
 
 
 class Committer:
@@ -50,6 +66,8 @@ class Committer:
         self._rules, self._rng, self._notify = rules, rng, notify
         self._changes = ChangeWriter(db)
         self.ids = JobIds(db)
+        self._workflow_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
+        """Serializes this broker's changes to each workflow, so that they conflict only with those of other brokers."""
         self.ended: set[str] = set()
         """Ids of the jobs that have ended and the batches that have failed. The server wakes their waiting clients."""
 
@@ -66,6 +84,12 @@ class Committer:
         Raises:
             ConflictError: The affected rows were modified concurrently. The caller must reread them and retry.
         """
+        if txn.step_events or txn.scheduled_workflows or txn.committed_workflows:
+            ids = {event.job.workflow for event in txn.step_events}
+            return self._commit_workflows(txn, ids, partial(_create_workflows, txn))[0]
+        return self._commit(txn, closed)
+
+    def _commit(self, txn: Transaction, closed: str = "") -> Outcome:
         finishing = {closed} if closed else set[str]()
         while True:
             extended = self._with_callbacks(txn, finishing, closed) if finishing else txn
@@ -106,6 +130,46 @@ class Committer:
         """Requeue the blocked jobs that the named rate or concurrency limits now allow, and wake waiting workers."""
         if limits := frozenset(limits):
             self._notify(self._limits.reopen(limits, now), [])
+
+    # --- workflows ---
+
+    def change_workflow(self, id: str, now: int, change: Callable[[WorkflowChanges], T]) -> T:
+        """Apply `change` in a transaction of its own, retrying after conflicts, and return its result."""
+        return self._commit_workflows(self.begin(now), {id}, change)[1]
+
+    def _commit_workflows(
+        self, txn: Transaction, ids: set[str], change: Callable[[WorkflowChanges], T]
+    ) -> tuple[Outcome, T]:
+        """Commit `txn` with its effects on the workflows `ids`, and then work off their backlogs."""
+        outcome, result, backlogged = self._commit_workflows_once(txn, ids, change)
+        # The change is committed, so a failure must not be reported. Maintenance continues with the backlog later.
+        with contextlib.suppress(StoreUnavailableError):
+            while backlogged:
+                id = backlogged.pop()
+                maintain = partial(WorkflowChanges.maintain, id=id)
+                backlogged += self._commit_workflows_once(self.begin(txn.now), {id}, maintain)[2]
+        return outcome, result
+
+    def _commit_workflows_once(
+        self, txn: Transaction, ids: set[str], change: Callable[[WorkflowChanges], T]
+    ) -> tuple[Outcome, T, list[str]]:
+        with contextlib.ExitStack() as locks:
+            for lock in [self._workflow_locks.setdefault(id, threading.Lock()) for id in sorted(ids)]:
+                locks.enter_context(lock)
+            while True:
+                extended, records = txn.copy(), WorkflowRecords(self._db)
+                changes = WorkflowChanges(records, extended, self._rules, txn.now)
+                try:
+                    result = change(changes)
+                    changes.finish()
+                    records.write(extended.change, changes)
+                    extended.ended += [id for run in changes.runs.values() for id in run.ended]
+                    outcome = self._commit(extended)
+                except ConflictError as conflict:
+                    if not conflict.names.isdisjoint(txn.change.names()[0]):
+                        raise
+                else:
+                    return outcome, result, [id for id, run in changes.runs.items() if run.workflow.backlog]
 
     # --- groups ---
 

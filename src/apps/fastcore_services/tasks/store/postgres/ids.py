@@ -20,7 +20,7 @@ class JobIds:
     """
 
     def __init__(self, db: ConnectionPool):
-        self._db, self._lookup = db, JobLookup(db)
+        self._db, self.lookup = db, JobLookup(db)
         self.suspected: set[str] = set()
         """Ids of workflow jobs that made a commit fail because the id was already in use.
 
@@ -46,7 +46,7 @@ class JobIds:
         That record is a `JobRow` for an existing job, or a `Receipt`, which reserves an id after its job has ended. Job
         rows are read before receipts, so that a job that ends between the two queries is not missed.
         """
-        found: dict[str, JobRow | Receipt] = {**self._lookup([job.jid for job in jobs])}
+        found: dict[str, JobRow | Receipt] = {**self.lookup([job.jid for job in jobs])}
         others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
         if others:
             query = "SELECT jid, token, blocks_until, until FROM fastcore.receipts WHERE jid = ANY (%s)"

@@ -6,8 +6,9 @@ from typing import LiteralString
 import msgspec
 from msgspec import Raw
 
-from fastcore.tasks.job import new_jid
+from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job
+from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.store.duplicates import DUPLICATE, Receipt, dead_letter_under_new_id
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.ids import JobIds
@@ -68,11 +69,13 @@ class Inbox:
         return self._move(rows, txn, now)
 
     def import_jobs(self, jids: list[str], now: int) -> None:
-        """Move the given jobs from the `inbox` staging table to their queues now, so that they can be modified.
+        """Move these jobs, or their workflows, from the `inbox` table to their queues now, so that they can be changed.
 
         Normally, the leader broker moves them in the background.
         """
-        self._move_matching("jid = ANY (%s)", [jid for jid in jids if "\0" not in jid], now)
+        jids = [jid for jid in jids if "\0" not in jid]
+        self._move_matching("jid = ANY (%s)", jids, now)
+        self._move_matching("strpos(job, '.workflow\"') > 0 AND fastcore.workflow_jids(job) && %s::text[]", jids, now)
 
     def import_batch_members(self, bid: str, now: int) -> None:
         """Move the jobs that applications added to batch `bid` through SQL from the `inbox` table to their queues.
@@ -98,7 +101,11 @@ class Inbox:
             try:
                 if size > BYTES_MAX:
                     raise InvalidJobError(f"a job must not have more than {BYTES_MAX} bytes")
-                jobs.append(read_job(text.encode(), now))
+                job = read_job(text.encode(), now)
+                if job.is_workflow:
+                    base.committed_workflows.append(read_plan(job))
+                else:
+                    jobs.append(job)
             except InvalidJobError as error:
                 # The application that inserted this invalid job has already committed and cannot receive an error.
                 # Store the job as dead, with the error message, so that an operator can see it.
@@ -147,6 +154,8 @@ def _unreadable(jid: str | None, text: str, error: str, now: int) -> Job:
     with contextlib.suppress(InvalidJobError, KeyError, msgspec.DecodeError, RecursionError):
         members = _members(text)
         kept: dict[str, object] = {name: members[name] for name in ("jid", "jobtype", "args")}
+        if msgspec.json.decode(members["jobtype"]) == WORKFLOW_JOBTYPE:
+            kept["jobtype"] = "unreadable"
         if bytes(members.get("custom", b"")).startswith(b"{"):
             kept["custom"] = {
                 name: raw for name, raw in _members(members["custom"]).items() if name in _ARGUMENT_OPTIONS

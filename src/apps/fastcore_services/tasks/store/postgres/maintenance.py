@@ -1,5 +1,7 @@
 """Periodic maintenance of the PostgreSQL job store. Only the broker that is elected leader runs it."""
 
+from functools import partial
+
 from fastcore_services.tasks.store.interface import StoreRules
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.inbox import Inbox
@@ -8,6 +10,7 @@ from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
 from fastcore_services.tasks.store.postgres.schedules import Schedules
+from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 INBOX_MS = 50
 """Milliseconds between polls for jobs that applications have enqueued through SQL.
@@ -19,6 +22,7 @@ PURGE_INTERVAL_MS = 60_000
 # Number of rows per maintenance step. It is small because jobs can be large, and the leader broker must send its own
 # heartbeat between steps.
 CHUNK_SIZE = 200
+WORKFLOWS_PER_STEP = 20
 
 
 class Maintenance:
@@ -72,7 +76,7 @@ class Maintenance:
             self._sweep_at = now + SWEEP_MS
             self._schedules.refresh()
             self._sweep_limits(now)
-            if self._leases.expire_reservations(now):
+            if self._leases.expire_reservations(now) | self._maintain_workflows(now):
                 self._sweep_at = now
         if self._schedules.next_tick is not None and self._schedules.next_tick <= now:
             self._schedules.push_due(now)
@@ -89,6 +93,14 @@ class Maintenance:
         names = [name for (name,) in self._db.run("SELECT fastcore.crowded(%s, %s)", (self._limit_cursor, CHUNK_SIZE))]
         self._limit_cursor = names[-1] if len(names) == CHUNK_SIZE else ""
         self._committer.reopen(names, now)
+
+    def _maintain_workflows(self, now: int) -> bool:
+        """Continue with interrupted backlogs, and delete expired workflows. Return whether more may remain."""
+        query = "SELECT id FROM fastcore.workflows WHERE wake_at <= %s ORDER BY wake_at LIMIT %s"
+        rows = self._db.run(query, (now, WORKFLOWS_PER_STEP))
+        for (id,) in rows:
+            self._committer.change_workflow(id, now, partial(WorkflowChanges.maintain, id=id))
+        return len(rows) == WORKFLOWS_PER_STEP
 
     def _purge(self, now: int) -> bool:
         """Delete expired records and old dead jobs. Return whether more may remain."""

@@ -27,7 +27,9 @@ from fastcore_services.tasks.store.interface import (
     StoreRules,
     StoreUnavailableError,
     Track,
+    WorkflowInfo,
     cannot_reopen_batch,
+    too_many_jobs,
 )
 from fastcore_services.tasks.store.postgres.admin import AdminMixin
 from fastcore_services.tasks.store.postgres.changes import ID_TAKEN
@@ -113,6 +115,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- producers ---
 
     def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
+        if any(job.is_workflow for job in jobs):
+            return self._push_with_workflows(jobs, now)
         if len(jobs) == 1:
             return self._push_distinct(jobs, now)
         first: dict[str, Job] = {}
@@ -130,8 +134,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     def _push_distinct(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
         ids = self._committer.ids
         if not self._job_counts.has_capacity(len(jobs), self._rules.jobs_max, now):
-            full = RejectedError("FULL", f"the limit of {self._rules.jobs_max} jobs has been reached (limits.jobs)")
-            return list(ids.reject_new(jobs, full, now).values())
+            return list(ids.reject_new(jobs, too_many_jobs(self._rules.jobs_max), now).values())
         txn, lost_results = self._committer.begin(now), self._db.lost_results
         refused: dict[str, RejectedError | None] = {}
         admitted = jobs
@@ -184,7 +187,15 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                     outcomes[jid] = "cancelled"
                     txn.drop(row, "cancelled")
             if self._committer.try_commit(txn):
-                return outcomes
+                return self._cancel_in_workflows(outcomes, now)
+
+    def workflow(self, id: str, now: int, start: int = 0, limit: int = 1000) -> WorkflowInfo | None:
+        self._inbox.import_jobs([id], now)
+        return super().workflow(id, now, start, limit)
+
+    def resume_workflow(self, id: str, now: int) -> int:
+        self._inbox.import_jobs([id], now)
+        return super().resume_workflow(id, now)
 
     def track(self, jid: str, now: int) -> Track:
         track = super().track(jid, now)

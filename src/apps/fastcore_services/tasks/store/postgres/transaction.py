@@ -1,6 +1,6 @@
 """Translates job state transitions into a `Change` for the database."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -9,6 +9,8 @@ from fastcore_services.tasks.core.job import DEFAULT_PRIORITY, Custom, Failure, 
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, time_after
+from fastcore_services.tasks.core.workflow_plan import Plan, read_plan
+from fastcore_services.tasks.core.workflow_run import StepEvent
 from fastcore_services.tasks.store import duplicates
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, Track
 from fastcore_services.tasks.store.postgres.changes import Change, End, Move, Push
@@ -53,6 +55,11 @@ class Transaction:
         self._lanes, self._rules, self._rng = lanes, rules, rng
         self._holder, self._ids = holder, ids
         self._steps: dict[str, Job] = {}
+        self._unique_keys: dict[bytes, str] = {}
+        self.step_events: list[StepEvent] = []
+        self.scheduled_workflows: list[Plan] = []
+        self.committed_workflows: list[Plan] = []
+        """The workflows to create for schedules, and for applications that have enqueued them through SQL."""
 
     def copy(self) -> "Transaction":
         """Return a copy that can be extended without affecting this transaction."""
@@ -60,6 +67,8 @@ class Transaction:
         clone.change.add(self.change)
         clone._steps = {**self._steps}
         clone.ended, clone.reopened, clone.awaited = [*self.ended], {*self.reopened}, [*self.awaited]
+        clone._unique_keys, clone.step_events = {**self._unique_keys}, [*self.step_events]
+        clone.scheduled_workflows, clone.committed_workflows = [*self.scheduled_workflows], [*self.committed_workflows]
         return clone
 
     # --- enqueueing ---
@@ -99,6 +108,9 @@ class Transaction:
         If the job would exceed the maximum number of distinct (queue, priority) pairs, it is stored as permanently
         failed instead of raising an error.
         """
+        if job.is_workflow:
+            self.scheduled_workflows.append(read_plan(job))
+            return
         try:
             self.admit(job)
         except RejectedError:
@@ -114,7 +126,7 @@ class Transaction:
             if duplicates.is_repeated_step(job, existing):
                 return
             duplicates.dead_letter_under_new_id(job, "the id is in use", self.now)
-        elif holder := self._unique_holder(job) if job.unique else "":
+        elif holder := self.unique_holder(job) if job.unique else "":
             reports.dead_letter_not_unique(job, holder, self.now)
         self.admit(job, follows=True)
         self._steps[job.jid] = job
@@ -134,14 +146,13 @@ class Transaction:
             self._join_batch(job, options, follows=True)
             self._count_in_batch(job.batch_position, options, b"", ended=1)
 
-    def _unique_holder(self, job: Job) -> str:
+    def unique_holder(self, job: Job) -> str:
         """Return the id of the job that holds the uniqueness lock that `job` needs, or "" if the lock is free.
 
         Locks that this uncommitted transaction takes or releases are taken into account.
         """
-        for entry in self.change.uniques:
-            if entry["key"] == job.unique:
-                return str(entry["jid"])
+        if job.unique in self._unique_keys:
+            return self._unique_keys[job.unique]
         holder = self._holder(job.unique, self.now)
         return "" if {"key": job.unique, "jid": holder} in self.change.frees else holder
 
@@ -157,6 +168,7 @@ class Transaction:
             until = self.now + (options.unique_for or 0) * 1000
             unique = {"jid": job.jid, "key": job.unique, "now": self.now, "until": until, "follows": follows}
             change.uniques.append(unique)
+            self._unique_keys.setdefault(job.unique, job.jid)
         self._join_batch(job, options, follows)
         if options.limit is not None:
             push.limited = limit_name(job)
@@ -217,6 +229,8 @@ class Transaction:
             self._release_unique_key_at_end(row.job, row.job.options)
             self._count_in_batch(_batch_position(row), row.job.options, b"", ended=1)
             self.ended += [row.job.jid, *row.job.options.later_steps]
+            if row.job.workflow:
+                self.step_events.append(StepEvent(row.job, "failed"))
 
     def drop(self, row: JobRow, state: str) -> None:
         """Delete a job. If the job has status tracking enabled, `state` is kept as its final status."""
@@ -233,6 +247,8 @@ class Transaction:
             job.died = job.failures = job.crashes = 0
             if job.linked:
                 self._count_in_batch(_batch_position(row), job.options, b"", ended=-1)
+            if job.workflow:
+                self.step_events.append(StepEvent(job, "active"))
         job.run_at = job.enqueued = self.now
         self._move(row, WAITING, self.now, changed=True)
 
@@ -291,6 +307,29 @@ class Transaction:
         """
         self._move(row, state)
 
+    # --- workflows ---
+
+    def ids_in_use(self, jobs: Sequence[Job]) -> list[str]:
+        self._ids.suspected.difference_update(job.jid for job in jobs)
+        return list(self._ids.holders(jobs, self.now))
+
+    def retry_step(self, jid: str, workflow_id: str) -> Job | None:
+        row = self._ids.lookup.one(jid)
+        if row is None or row.job.workflow != workflow_id or row.state != DEAD:
+            return None
+        row.job.expires = None
+        self.requeue(row)
+        return row.job
+
+    def cancel_steps(self, jids: list[str], workflow_id: str) -> None:
+        for row in self._ids.lookup(jids).values():
+            if row.job.workflow != workflow_id:
+                continue
+            if row.is_leased:
+                self.cancel(row)
+            else:
+                self.drop(row, "cancelled")
+
     # --- unique keys, results and batches ---
 
     def _unlink(self, row: JobRow, state: str, result: bytes) -> None:
@@ -299,6 +338,8 @@ class Transaction:
         self.change.removed_steps += _steps_of(job, options)
         abandoned = [] if state == "success" else options.later_steps
         self.ended += abandoned
+        if job.workflow:
+            self.step_events.append(StepEvent.of_deleted(job, state, result))
         if (receipt := duplicates.make_receipt(options, state == "success", self.now)) is not None:
             self.change.receipts.append({"jid": job.jid, **msgspec.structs.asdict(receipt)})
         # If the job belongs to a batch, update the batch's count of ended jobs. A chain of jobs (`then`) counts as one

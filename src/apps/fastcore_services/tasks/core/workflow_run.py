@@ -1,0 +1,308 @@
+"""The state transitions of one workflow within one transaction. Shared by both stores."""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Literal, Protocol
+
+import msgspec
+from msgspec import Struct
+
+from fastcore.tasks.job import WORKFLOW_BYTES_MAX
+from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job, to_json
+from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
+from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.core.workflow_plan import Plan, step_job
+from fastcore_services.tasks.core.workflow_records import BROKEN, Definition, Step, StepState, Workflow, WorkflowReader
+
+FAN_OUT_BYTES_MAX = 128 << 20
+"""Maximum size of a result, multiplied by the number of steps that follow it."""
+START_COST, CANCEL_COST = 2000, 10_000
+"""What starting and cancelling a step take from a transaction's budget, in addition to the bytes that they write."""
+
+
+class StepEvent(Struct):
+    """A change of the job of a workflow step."""
+
+    job: Job
+    state: Literal["active", "success", "failed", "cancelled"]
+    result: bytes = b""
+
+    @classmethod
+    def of_deleted(cls, job: Job, state: str, result: bytes) -> "StepEvent":
+        """Return the event for a job that is deleted with the final `state` "success", "dead" or "cancelled"."""
+        return cls(job, "success" if state == "success" else "failed" if state == "dead" else "cancelled", result)
+
+
+class StepJobs(Protocol):
+    """The operations on jobs that workflows need from a store's transaction."""
+
+    def enqueue_step(self, job: Job) -> None:
+        """Enqueue a job. If its id or unique key is taken, store it as dead, possibly under a new id."""
+
+    def retry_step(self, jid: str, workflow_id: str) -> Job | None:
+        """Requeue and return the workflow's dead job with this id. Return None if there is none."""
+
+    def cancel_steps(self, jids: list[str], workflow_id: str) -> None:
+        """Delete those of the workflow's jobs with these ids that are waiting or dead, and tell those that run."""
+
+
+class WorkflowRun:
+    """Applies changes to a workflow in memory. The store then writes `workflow`, `changed_steps` and `outputs`."""
+
+    def __init__(self, workflow: Workflow, reader: WorkflowReader, jobs: StepJobs, now: int):
+        self.workflow, self._reader, self._jobs, self._now = workflow, reader, jobs, now
+        self.stored_wake_at = workflow.wake_at
+        self.plan: Plan | None = None
+        """Set if this transaction creates the workflow. The store must then write its definitions too."""
+        self.changed_steps: dict[int, Step] = {}
+        self.outputs: dict[int, bytes] = {}
+        self.renamed: dict[int, str] = {}
+        """The previous job ids of the steps that were dead-lettered under a new one."""
+        self.ended: list[str] = []
+        """The ids whose waiting clients must be woken."""
+        self._steps: dict[int, Step] = {}
+        self._definitions: dict[int, Definition] = {}
+        self._stored_outputs: dict[int, bytes] = {}
+        self._backlog = deque(workflow.backlog)
+
+    # --- requests ---
+
+    def create(self, plan: Plan, error: tuple[str, str] | None = None) -> None:
+        """Start a new workflow. With `error`, an error type and a message, its first steps fail instead of running."""
+        self.plan = plan
+        self._steps, self._definitions = dict(enumerate(plan.steps)), dict(enumerate(plan.definitions))
+        self.changed_steps = dict(self._steps)
+        for number in [number for number, step in self._steps.items() if not step.waits]:
+            if error is not None:
+                self._fail(number, *error)
+            elif number in plan.jobs and plan.jobs[number].unique:
+                self._start(number)  # Take the unique key in the transaction that has checked it.
+            else:
+                self._backlog.append(number)
+
+    def apply(self, events: Sequence[StepEvent]) -> None:
+        """Record what has happened to the jobs of steps."""
+        events = [event for event in events if event.job.step < self.workflow.size]
+        self._load_definitions([event.job.step for event in events])
+        for event, step in zip(events, self._load([event.job.step for event in events]), strict=True):
+            number = event.job.step
+            if step.jid != event.job.jid:  # The job belongs to an earlier workflow with the same id.
+                continue
+            if event.state == "active":
+                if step.state in BROKEN and not self.workflow.is_cancelled:
+                    self._reopen(number)
+                if step.state == "pending":
+                    self._set_state(number, "active")
+            elif step.state == "active":
+                output = event.result if event.state == "success" else self._describe_failure(event)
+                self._end(number, event.state, output)
+
+    def cancel(self) -> None:
+        """Cancel the pending steps, and put the steps that have jobs into the backlog, which cancels those."""
+        self.workflow.is_cancelled = True
+        self._backlog.clear()
+        for number, step in enumerate(self._load(range(self.workflow.size))):
+            if step.was_enqueued and step.state in ("pending", "active", "failed"):
+                # Workers take jobs from the front. Starting at the back avoids competing with them for the same jobs.
+                self._backlog.appendleft(number)
+            if step.state in ("pending", "blocked"):
+                self._set_state(number, "cancelled")
+
+    def cancel_step(self, number: int) -> bool:
+        """Cancel a step that is not enqueued yet, which blocks the steps after it. Return whether it was pending."""
+        if number >= self.workflow.size or self._load([number])[0].state != "pending":
+            return False
+        self._end(number, "cancelled")
+        return True
+
+    def resume(self) -> int:
+        """Run the failed and cancelled steps again, and return their number."""
+        broken = [number for number, step in enumerate(self._load(range(self.workflow.size))) if step.state in BROKEN]
+        self._load_definitions(broken)
+        for number in broken:
+            self._reopen(number)
+        self._backlog += broken
+        self.workflow.resumed = self._now
+        return len(broken)
+
+    def advance(self, budget: int) -> int:
+        """Start the steps of the backlog until about `budget` bytes are written. Return the remaining budget."""
+        while self._backlog and budget > 0 and not self.workflow.is_cancelled:
+            numbers = [self._backlog.popleft() for _ in range(min(len(self._backlog), 1 + budget // START_COST))]
+            self._load_definitions(numbers)
+            for index, step in enumerate(self._load(numbers)):
+                if budget <= 0:
+                    self._backlog.extendleft(reversed(numbers[index:]))
+                    break
+                if step.state == "pending" and not step.waits:
+                    budget -= START_COST + self._start(numbers[index])
+        return budget
+
+    def cancel_jobs(self, budget: int) -> None:
+        """Cancel some of the jobs in the backlog of a cancelled workflow."""
+        numbers = [self._backlog.popleft() for _ in range(min(len(self._backlog), budget // CANCEL_COST))]
+        self._jobs.cancel_steps([step.jid for step in self._load(numbers)], self.workflow.id)
+
+    def finish(self, dead_ms: int) -> None:
+        """Prepare `workflow` for writing. While it can be resumed, it is kept at least `dead_ms`, like a dead job."""
+        workflow = self.workflow
+        workflow.backlog, workflow.updated = list(self._backlog), self._now
+        if workflow.is_finished:
+            workflow.wake_at = self._now + max(workflow.keep, dead_ms if workflow.is_resumable else 0)
+        else:
+            workflow.wake_at = self._now if workflow.backlog else None
+        if workflow.state != "running":
+            self.ended.append(workflow.id)
+
+    # --- transitions ---
+
+    def _start(self, number: int) -> int:
+        """Run, block or skip a step whose predecessors have all ended. Return the number of bytes that this writes."""
+        definition = self._definitions[number]
+        inputs = self._load(definition.after)
+        if unsuccessful := [
+            other for other, step in zip(definition.after, inputs, strict=True) if step.state != "success"
+        ]:
+            causes = [cause for cause in map(self._cause, unsuccessful) if cause is not None]
+            self._end(number, "blocked" if causes else "skipped", cause=min(causes, default=None))
+            return 0
+        cause = self._cause(definition.watches) if definition.on_failure and definition.watches is not None else None
+        if definition.on_failure and cause is None:
+            self._end(number, "skipped")
+            return 0
+        if not definition.job:
+            return self._join(number, [] if definition.is_empty_join else definition.after)
+        return self._enqueue(number, None if cause is None else self._error_argument(cause))
+
+    def _join(self, number: int, members: list[int]) -> int:
+        size = sum(step.output_bytes for step in self._load(members))
+        if size > WORKFLOW_BYTES_MAX:
+            message = f"the results of a group must have at most {WORKFLOW_BYTES_MAX} bytes in total, not {size}"
+            return self._fail(number, "ResultTooLarge", message + "; store large results elsewhere")
+        result = b"[%b]" % b",".join(self._load_outputs(members))
+        if is_too_deep(result):
+            return self._fail(number, "BadResult", TOO_DEEP)
+        self._end(number, "success", result)
+        return len(result)
+
+    def _enqueue(self, number: int, argument: bytes | None) -> int:
+        workflow, step, definition = self.workflow, self._steps[number], self._definitions[number]
+        if step.was_enqueued and (retried := self._jobs.retry_step(step.jid, workflow.id)) is not None:
+            self._set_state(number, "active")
+            return len(retried.members) + len(retried.custom)
+        if argument is None and definition.after and b"takes_result" in definition.job:
+            [source], [source_definition] = self._load(definition.after), self._load_definitions(definition.after)
+            if (total := source.output_bytes * len(source_definition.successors)) > FAN_OUT_BYTES_MAX:
+                message = f"the copies of a result for a group must have at most {FAN_OUT_BYTES_MAX} bytes, not {total}"
+                return self._fail(number, "ResultTooLarge", message + "; store large results elsewhere")
+            [argument] = self._load_outputs(definition.after)
+        text = step_job(definition, step.jid, workflow.id, argument or b"null")
+        if len(text) > WORKFLOW_BYTES_MAX:
+            message = f"a step and the result that it receives must have at most {WORKFLOW_BYTES_MAX} bytes"
+            return self._fail(number, "ResultTooLarge", f"{message}, not {len(text)}")
+        try:
+            job = read_job(text, self._now)
+        except InvalidJobError as error:
+            return self._fail(number, "BadResult", str(error))
+        job.workflow, job.step, job.linked, job.run_at = workflow.id, number, True, max(job.run_at, workflow.starts)
+        if job.expires is not None and job.expires <= workflow.resumed:
+            job.expires = None
+        self._jobs.enqueue_step(job)
+        if job.jid != step.jid:
+            self.renamed[number] = step.jid
+        step.jid, step.was_enqueued = job.jid, True
+        self._set_state(number, "active")
+        if job.died:
+            self._end(number, "failed", to_json(job.failure_info()))
+        return len(text)
+
+    def _fail(self, number: int, errtype: str, message: str) -> int:
+        failure = Failure.truncated(self._now, errtype, message)
+        self._end(number, "failed", self._encode_failure(failure.errtype, failure.message))
+        return self._steps[number].output_bytes
+
+    def _end(self, number: int, state: StepState, output: bytes = b"", cause: int | None = None) -> None:
+        step = self._set_state(number, state)
+        step.cause, step.output_bytes = cause, len(output)
+        if output:
+            self.outputs[number] = output
+        if self.workflow.is_cancelled:
+            return
+        if state == "success" and number == self.workflow.result_step:
+            self.workflow.has_result = True
+        successors = self._load_definitions([number])[0].successors
+        for other, successor in zip(successors, self._load(successors), strict=True):
+            self.changed_steps[other] = successor
+            successor.waits -= 1
+            if not successor.waits and successor.state == "pending":
+                self._backlog.append(other)
+
+    def _reopen(self, number: int) -> None:
+        """Make an unsuccessful step pending again, together with the steps that it has blocked."""
+        reopened = [number]
+        self._set_state(number, "pending")
+        while reopened:
+            successors = self._load_definitions([reopened.pop()])[0].successors
+            for other, successor in zip(successors, self._load(successors), strict=True):
+                self.changed_steps[other] = successor
+                successor.waits += 1
+                if successor.state in ("blocked", "skipped"):
+                    self._set_state(other, "pending")
+                    reopened.append(other)
+
+    def _set_state(self, number: int, state: StepState) -> Step:
+        workflow, step = self.workflow, self._steps[number]
+        for counted, change in ((step.state, -1), (state, 1)):
+            workflow.active += change * (counted == "active")
+            workflow.succeeded += change * (counted == "success" and bool(step.jid))
+            workflow.failed += change * (counted == "failed" and step.is_required)
+            workflow.removed += change * (counted == "cancelled" and step.is_required)
+        step.state, step.updated, step.cause, step.output_bytes = state, self._now, None, 0
+        self.changed_steps[number] = step
+        if step.jid and state not in ("pending", "active"):
+            self.ended.append(step.jid)
+        return step
+
+    # --- failures ---
+
+    def _cause(self, number: int) -> int | None:
+        [step] = self._load([number])
+        return number if step.state in BROKEN else step.cause
+
+    def _describe_failure(self, event: StepEvent) -> bytes:
+        job = event.job
+        if event.state == "cancelled":
+            has_expired = job.expires is not None and job.expires <= self._now
+            return self._encode_failure("Expired", f"job {job.jid} expired before it started") if has_expired else b""
+        if job.failure is None:
+            return self._encode_failure("Killed", f"job {job.jid} was killed by an operator")
+        return to_json({name: value for name, value in job.failure_info().items() if name != "next_at"})
+
+    def _encode_failure(self, errtype: str, message: str) -> bytes:
+        return to_json({"errtype": errtype, "message": message, "failed_at": format_time(self._now)})
+
+    def _error_argument(self, cause: int) -> bytes:
+        """Return the argument for an `on_failure` callback, which describes the step number `cause`."""
+        [step], [output] = self._load([cause]), self._load_outputs([cause])
+        failure = msgspec.json.decode(output) or {"errtype": "Cancelled", "message": f"job {step.jid} was cancelled"}
+        ids = {"workflow_id": self.workflow.id, "jid": step.jid, "jobtype": step.jobtype}
+        return to_json(ids | {"errtype": failure["errtype"], "message": failure["message"]})
+
+    # --- cached reads ---
+
+    def _load(self, numbers: Sequence[int]) -> list[Step]:
+        if missing := list(set(numbers).difference(self._steps)):
+            self._steps.update(zip(missing, self._reader.steps(self.workflow.id, missing), strict=True))
+        return [self._steps[number] for number in numbers]
+
+    def _load_definitions(self, numbers: Sequence[int]) -> list[Definition]:
+        if missing := list(set(numbers).difference(self._definitions)):
+            self._definitions.update(zip(missing, self._reader.definitions(self.workflow.id, missing), strict=True))
+        return [self._definitions[number] for number in numbers]
+
+    def _load_outputs(self, numbers: Sequence[int]) -> list[bytes]:
+        """Return the outputs of steps that are loaded already, with JSON null for a step that has none."""
+        present, stored = {number for number in numbers if self._steps[number].output_bytes}, self._stored_outputs
+        if missing := list(present.difference(self.outputs).difference(stored)):
+            stored.update(zip(missing, self._reader.outputs(self.workflow.id, missing), strict=True))
+        return [(self.outputs.get(number) or stored[number]) if number in present else b"null" for number in numbers]

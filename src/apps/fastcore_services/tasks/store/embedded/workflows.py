@@ -1,0 +1,104 @@
+"""Reads and writes the workflow records of the embedded store. See `database.py` for their keyspaces."""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from fastcore import lsm
+from fastcore_services.tasks.core.workflow_records import Definition, Step, Workflow
+from fastcore_services.tasks.core.workflow_run import WorkflowRun
+from fastcore_services.tasks.store import job_status
+from fastcore_services.tasks.store.embedded.database import encode
+from fastcore_services.tasks.store.embedded.state import MemoryState
+from fastcore_services.tasks.store.interface import StoreUnavailableError
+
+decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
+decode_step = msgspec.msgpack.Decoder(Step).decode
+decode_definition = msgspec.msgpack.Decoder(Definition).decode
+
+
+def _step_key(id: str, number: int) -> bytes:
+    return b"%b\0%b" % (id.encode(), number.to_bytes(4, "big"))
+
+
+def _time_key(time: int, id: str) -> bytes:
+    return time.to_bytes(8, "big") + id.encode()
+
+
+class WorkflowRecords:
+    """A `WorkflowReader` that can also add changes to a write batch."""
+
+    def __init__(self, memory: MemoryState):
+        self._memory, self._db = memory, memory.db
+
+    def workflow(self, id: str) -> Workflow | None:
+        packed = self._db.workflows.get(id.encode())
+        return None if packed is None else decode_workflow(packed)
+
+    def steps(self, id: str, numbers: Sequence[int]) -> list[Step]:
+        return [decode_step(packed) for packed in self._read(self._db.step_states, id, numbers)]
+
+    def definitions(self, id: str, numbers: Sequence[int]) -> list[Definition]:
+        return [decode_definition(packed) for packed in self._read(self._db.step_definitions, id, numbers)]
+
+    def outputs(self, id: str, numbers: Sequence[int]) -> list[bytes]:
+        return self._read(self._db.step_outputs, id, numbers)
+
+    def _read(self, space: lsm.Keyspace, id: str, numbers: Sequence[int]) -> list[bytes]:
+        values = [value for number in numbers if (value := space.get(_step_key(id, number))) is not None]
+        if len(values) < len(numbers):
+            raise StoreUnavailableError(f"a step of workflow {id!r} is missing from the store")
+        return values
+
+    def find_steps(self, jids: Sequence[str]) -> dict[str, tuple[str, int, Step]]:
+        found = {}
+        for jid in jids:
+            if (key := self._db.step_ids.get(jid.encode())) is not None and (packed := self._db.step_states.get(key)):
+                found[jid] = key[:-5].decode(), int.from_bytes(key[-4:], "big"), decode_step(packed)
+        return found
+
+    def job_states(self, jids: Sequence[str], now: int) -> dict[str, str]:
+        jobs = filter(None, map(self._memory.find, jids))
+        return {job.jid: job_status.track_state(job, job.jid in self._memory.leases, now) for job in jobs}
+
+    def page(self, before: tuple[int, str] | None, limit: int) -> list[Workflow]:
+        stop = None if before is None else _time_key(*before)
+        keys = self._db.workflow_order.scan(None, stop, reverse=True, limit=limit, include_value=False)
+        return [workflow for key in keys if (workflow := self.workflow(key[8:].decode())) is not None]
+
+    def timers(self, limit: int) -> list[tuple[int, str]]:
+        """Return the (`wake_at`, id) of the first workflows that need maintenance."""
+        keys = self._db.workflow_timers.scan(limit=limit, include_value=False)
+        return [(int.from_bytes(key[:8], "big"), key[8:].decode()) for key in keys]
+
+    def write(self, batch: lsm.WriteBatch, run: WorkflowRun) -> None:
+        db, workflow, id = self._db, run.workflow, run.workflow.id
+        batch.put(id.encode(), encode(workflow), keyspace=db.workflows)
+        if run.stored_wake_at is not None:
+            batch.delete(_time_key(run.stored_wake_at, id), keyspace=db.workflow_timers)
+        if workflow.wake_at is not None:
+            batch.put(_time_key(workflow.wake_at, id), b"", keyspace=db.workflow_timers)
+        if run.plan is not None:
+            batch.put(_time_key(workflow.created, id), b"", keyspace=db.workflow_order)
+            for number, definition in enumerate(run.plan.definitions):
+                batch.put(_step_key(id, number), encode(definition), keyspace=db.step_definitions)
+        for number, step in run.changed_steps.items():
+            batch.put(_step_key(id, number), encode(step), keyspace=db.step_states)
+            if step.jid and (run.plan is not None or number in run.renamed):
+                batch.put(step.jid.encode(), _step_key(id, number), keyspace=db.step_ids)
+        for number, jid in run.renamed.items():
+            if db.step_ids.get(jid.encode()) == _step_key(id, number):
+                batch.delete(jid.encode(), keyspace=db.step_ids)
+        for number, output in run.outputs.items():
+            batch.put(_step_key(id, number), output, keyspace=db.step_outputs)
+
+    def delete(self, batch: lsm.WriteBatch, workflow: Workflow) -> None:
+        db, id = self._db, workflow.id
+        batch.delete(id.encode(), keyspace=db.workflows)
+        batch.delete(_time_key(workflow.created, id), keyspace=db.workflow_order)
+        batch.delete(_time_key(workflow.wake_at or 0, id), keyspace=db.workflow_timers)
+        for key, packed in db.step_states.scan(prefix=id.encode() + b"\0"):
+            for space in (db.step_states, db.step_definitions, db.step_outputs):
+                batch.delete(key, keyspace=space)
+            if (jid := decode_step(packed).jid.encode()) and db.step_ids.get(jid) == key:
+                batch.delete(jid, keyspace=db.step_ids)
