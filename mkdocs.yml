@@ -108,6 +108,7 @@ nav:
           - tasks/sdk.md
           - tasks/schedules.md
           - tasks/worker.md
+          - tasks/django.md
           - tasks/testing.md
           - tasks/postgres.md
           - tasks/control.md
