@@ -111,6 +111,7 @@ nav:
           - tasks/django.md
           - tasks/testing.md
           - tasks/postgres.md
+          - tasks/operations.md
           - tasks/control.md
           - tasks/monitoring.md
           - tasks/grpc.md

@@ -105,7 +105,7 @@ def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> 
     directory = Path(os.fsdecode(path))
     advice = "Use another directory"
     if found is Format.INCOMPLETE_RESTORE:
-        advice = "Wait for the restore or, if it was interrupted, empty the directory and run the restore again"
+        advice = "Wait for the restore or, if it was interrupted, run the restore again"
     if (found, expected) == (Format.LOG, Format.KV):
         # A new KV node creates its write-ahead log before its other files. A directory with only an empty log can
         # therefore be left by an interrupted first start, and is safe to use.

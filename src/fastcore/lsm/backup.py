@@ -35,7 +35,7 @@ from fastcore.disk import Disk, File
 from fastcore.lsm import CorruptionError, ExistsError, FormatError, LockedError, MissingError, Store, StoreError
 from fastcore.lsm.integrity import verify as verify_store
 
-__all__ = ["Backup", "backup", "backups", "purge", "restore"]
+__all__ = ["Backup", "backup", "backup_from", "backups", "purge", "restore"]
 
 FORMAT = 1
 METADATA = "backup.json"
@@ -43,6 +43,10 @@ TABLES = "tables"
 # The temporary checkpoint from which a backup is copied. It is inside the store's directory, because hard links cannot
 # cross filesystems.
 CHECKPOINT = "backup.leaving"
+INCOMING = ".incoming"  # The subdirectory of the backups in which `backup_from` receives a checkpoint.
+STORE_FILE = re.compile(
+    rf"\d{{6,}}\.tbl|MANIFEST-\d+|KEYSPACES|LOCK|wal\.lock|(next|spare|ballast)\.tmp|{directories.LOG_FILE}"
+)
 COPY_BYTES = 1 << 20
 # A backed-up table file is named after a hash of its size, its modification time and this many bytes from its end. Its
 # original name is not unique enough: a restored store and its original can use the same name for different tables.
@@ -177,19 +181,51 @@ def backup(store: Store, path: StrPath, *, progress: Progress | None = None) -> 
     """
     if store.path is None:
         raise ValueError("a store on a simulated disk has no files to back up")
-    root, checkpoint = Path(path), Path(os.fsdecode(store.path)) / CHECKPOINT
-    directories.require(root, directories.Format.STORE_BACKUPS, FormatError)
-    if not root.is_dir():
-        # Do not create parent directories: a missing parent can mean that the backup volume is not mounted.
-        root.mkdir(0o700)
-    durable.make_directory(root)
-    with _locked(root):
+    checkpoint = Path(os.fsdecode(store.path)) / CHECKPOINT
+    with _locked(root := _create_root(path)):
         shutil.rmtree(checkpoint, ignore_errors=True)  # A crashed backup may have left its checkpoint.
         store.checkpoint(checkpoint)
         try:
             return _copy_checkpoint(checkpoint, root, progress)
         finally:
             shutil.rmtree(checkpoint, ignore_errors=True)
+
+
+def backup_from(fetch: Callable[[Path], object], path: StrPath) -> Backup:
+    """Back up a store that another process has open. The files are verified before they become a backup.
+
+    Args:
+        fetch: Writes the files of a checkpoint, with their modification times, into the given temporary directory.
+        path: The backup directory, as for `backup`.
+
+    Raises:
+        CorruptionError: The checkpoint is damaged.
+    """
+    with _locked(root := _create_root(path)):
+        incoming = root / INCOMING
+        shutil.rmtree(incoming, ignore_errors=True)  # An interrupted backup may have left it.
+        incoming.mkdir(0o700)  # Not durable: it is temporary.
+        try:
+            fetch(incoming)
+            files = set(incoming.iterdir())
+            if (damage := _find_damage(incoming)) is not None:
+                text = f"the store is damaged: {damage}; no backup was made. See `fastcore store repair --help`"
+                raise CorruptionError(errno.EBADMSG, text)
+            for lock in set(incoming.iterdir()) - files:
+                lock.unlink()
+            return _copy_checkpoint(incoming, root, None)
+        finally:
+            shutil.rmtree(incoming, ignore_errors=True)
+
+
+def _create_root(path: StrPath) -> Path:
+    root = Path(path)
+    directories.require(root, directories.Format.STORE_BACKUPS, FormatError)
+    if not root.is_dir():
+        # Do not create parent directories: a missing parent can mean that the backup volume is not mounted.
+        root.mkdir(0o700)
+    durable.make_directory(root)
+    return root
 
 
 def _is_table(name: str) -> bool:
@@ -244,14 +280,21 @@ def _publish_backup(root: Path, number: int, source: Path, content: dict[str, An
 
 
 def restore(
-    path: StrPath, target: StrPath, number: int | None = None, *, verify: bool = True, progress: Progress | None = None
+    path: StrPath,
+    target: StrPath,
+    number: int | None = None,
+    *,
+    verify: bool = True,
+    progress: Progress | None = None,
+    prepare: Callable[[Path], object] | None = None,
 ) -> Backup:
-    """Create a store from a backup, by default the newest.
+    """Create a store from a backup, by default the newest. An interrupted restore can be run again.
 
     Args:
         target: A directory that is absent or empty. It may be the root of a new volume.
         verify: Check every block first. A damaged backup then raises CorruptionError and creates no store.
         progress: Called with the bytes copied so far and the total.
+        prepare: Called with a temporary directory that holds the restored store, which it may modify.
     """
     root, destination = Path(path), Path(target).absolute()
     numbers = _backup_numbers(root)
@@ -273,6 +316,8 @@ def restore(
             _copy_backup_files(root, number or numbers[-1], content, staging, progress)
             if verify:
                 _verify_restored(staging)
+            if prepare is not None:
+                prepare(staging)
         except BaseException:
             shutil.rmtree(staging, ignore_errors=True)
             if not existed:
@@ -298,6 +343,11 @@ def _reserve(target: Path) -> Iterator[None]:
         except BlockingIOError:
             text = "another restore is writing to this directory; wait until it is done"
             raise LockedError(errno.EBUSY, text, str(target)) from None
+        if (target / directories.RESTORING / "CURRENT").exists() and not (target / "CURRENT").exists():
+            for file in target.iterdir():  # A restore was interrupted while it moved these files up.
+                if STORE_FILE.fullmatch(file.name):
+                    file.unlink()
+            durable.sync(target)
         if not directories.is_empty(target, ignore=directories.RESTORING):
             raise occupied
         yield
@@ -333,12 +383,18 @@ def _copy_backup_files(
         raise CorruptionError(errno.EBADMSG, text, error.filename) from None
 
 
+def _find_damage(directory: Path) -> str | None:
+    report = verify_store(directory)
+    if report.ok:
+        return None
+    bad = next(problem for problem in report.problems if problem.kind != "leftover")
+    return f"{bad.reason} ({bad.file}, offset {bad.offset})"
+
+
 def _verify_restored(staging: Path) -> None:
-    report = verify_store(staging)
-    if not report.ok:
-        bad = next(problem for problem in report.problems if problem.kind != "leftover")
+    if (damage := _find_damage(staging)) is not None:
         text = (
-            f"the backup is damaged: {bad.reason} ({bad.file}, offset {bad.offset}); restore another backup, or "
+            f"the backup is damaged: {damage}; restore another backup, or "
             "restore this one with --no-verify (in Python, verify=False) and run `fastcore store repair` on the result"
         )
         raise CorruptionError(errno.EBADMSG, text, str(staging))

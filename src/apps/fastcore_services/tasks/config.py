@@ -132,7 +132,13 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
                 message = f"{address} is reachable from other machines, so password or password_file must be set"
                 yield ("listen", number), message
     if settings.store is not None and not settings.store.get_secret_value().startswith(SCHEMES):
-        yield ("store",), "must begin with postgresql://"
+        yield (
+            ("store",),
+            (
+                "must begin with postgresql://; Redis, Kafka and other stores are not supported, so use PostgreSQL for "
+                "high availability, or omit this setting for the embedded store"
+            ),
+        )
     elif settings.store is not None and importlib.util.find_spec("psycopg") is None:
         yield ("store",), "PostgreSQL requires the package psycopg: pip install 'fastcore-services[postgres]'"
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():

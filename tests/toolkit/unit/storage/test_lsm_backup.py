@@ -241,10 +241,8 @@ def test_partly_restored_store_does_not_open_and_restore_can_be_run_again(store,
     assert crashed
     for path in crashed:
         for action in (open_store, verify, repair):
-            with pytest.raises(FormatError, match="empty the directory and run the restore again"):
+            with pytest.raises(FormatError, match="interrupted, run the restore again"):
                 action(path)
-        for entry in path.iterdir():
-            shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
         restore(root, path)
         assert content(path)["users"] == [(b"last", b"10")]
 

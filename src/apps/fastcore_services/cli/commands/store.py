@@ -33,6 +33,7 @@ EXAMPLES = """\
 
 For the data directory of a key-value node, use `fastcore kv repair` and `fastcore kv backup` instead.
 A store that a program has open is locked: stop the program, or use its own Store.verify(), .checkpoint(), .backup().
+To back up a running task broker, use `fastcore tasks backup`.
 Each action has its own help: fastcore store verify --help"""
 
 PROBLEMS_SHOWN = 100
@@ -80,6 +81,7 @@ def _run_action(run: Callable[[argparse.Namespace], int], arguments: argparse.Na
         raise CommandError(f"{error.filename}: {error.strerror}", FAILED) from None
     except lsm.LockedError as error:
         advice = "stop the program that has it open, or let it call Store.verify(), .checkpoint() or .backup() itself"
+        advice += "\nto back up a running task broker, use `fastcore tasks backup BACKUPS`"
         raise CommandError(f"{error.filename}: {error.strerror}\n{advice}", USAGE) from None
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""

@@ -4,6 +4,7 @@ import argparse
 
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.service import run_service
+from fastcore_services.cli.tasks import backup
 from fastcore_services.tasks.config import CONFIG_VARIABLE
 from fastcore_services.tasks.serving import SERVICE
 
@@ -12,6 +13,7 @@ EXAMPLES = """\
   fastcore tasks --data /srv/tasks                 use another data directory
   fastcore tasks --store postgresql:///jobs        store jobs in a database that brokers can share
   fastcore tasks -c tasks.yaml --listen :7419      accept remote clients (requires `password_file`)
+  fastcore tasks backup DIR                        back up a running broker; see also `restore`
 
   curl 127.0.0.1:7420/queues                       show queue depths
   curl '127.0.0.1:7420/why?jid=JID'                explain why a job is not running
@@ -27,6 +29,8 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.add_argument("--control", metavar="ADDRESS", help="address of the HTTP API, web UI and metrics")
     parser.add_argument("--grpc", metavar="ADDRESS", help="also serve gRPC on this address, e.g. 127.0.0.1:7421")
     parser.set_defaults(run=run)
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND")
+    backup.add(commands)
 
 
 def run(arguments: argparse.Namespace) -> int:

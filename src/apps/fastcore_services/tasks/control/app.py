@@ -12,6 +12,7 @@ from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import data_plane_auth
 from fastcore_services.common.ui import pages
 from fastcore_services.tasks.config import load_settings
+from fastcore_services.tasks.control.backup import BackupViews
 from fastcore_services.tasks.control.batches import BatchViews
 from fastcore_services.tasks.control.idempotency import Idempotency
 from fastcore_services.tasks.control.job_actions import JobActionViews
@@ -44,7 +45,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
     app = create_control_app(
         "fastcore tasks: control plane",
         BrokerStatus(service, access),
-        [idempotency.protect(endpoint) for endpoint in endpoints],
+        [*map(idempotency.protect, endpoints), *BackupViews(access).endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(service.settings.password, service.settings.tls),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, exclude=PRODUCER_PATHS)],

@@ -23,6 +23,7 @@
 | queues | name | QueueSettings |
 | starts | "key:" and key of a limit, or "queue:" and a queue's name | its Limit and Starts |
 | meta | "token" | the highest reserved fencing token |
+| meta | "restored" | |
 
 Records are msgpack, except for schedules, results and outputs, which are JSON. Temporary records use the engine's TTLs.
 """
@@ -48,6 +49,9 @@ UNTIL_SYNC: Final = "memory"
 """Durability level of all writes: they are buffered until the broker calls `Database.sync` before it replies."""
 
 JOB_PARENT, BATCH_PARENT = b"j", b"b"
+
+RESTORED = b"restored"
+"""Metadata key that marks a copy of a store whose original may since have issued more fencing tokens."""
 
 
 class Lease(Struct, array_like=True):

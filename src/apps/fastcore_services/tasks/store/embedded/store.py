@@ -36,6 +36,7 @@ from fastcore_services.tasks.store.embedded.admin import AdminMixin
 from fastcore_services.tasks.store.embedded.database import Database, Lease, Tracked, encode, encode_schedule
 from fastcore_services.tasks.store.embedded.intake import Intake
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, SINGLE_QUEUE
+from fastcore_services.tasks.store.embedded.snapshot import Snapshot
 from fastcore_services.tasks.store.embedded.state import CLOSED, MemoryState
 from fastcore_services.tasks.store.embedded.transaction import Transaction
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
@@ -469,6 +470,10 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         txn.commit()
 
     # --- lifecycle ---
+
+    def snapshot(self) -> Snapshot:
+        """Return a snapshot of all changes so far, which the caller must close. Other greenlets run meanwhile."""
+        return Snapshot(self._db)
 
     def is_disk_full(self) -> bool:
         return self._db.store.stats().log.full

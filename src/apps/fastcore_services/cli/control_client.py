@@ -1,0 +1,124 @@
+"""The HTTP client with which subcommands call a running service's control plane."""
+
+import argparse
+import http.client
+import json
+import ssl
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any, Protocol
+
+from pydantic import SecretStr
+
+from fastcore_services.common.config.referenced_files import describe_error
+from fastcore_services.common.config.tls import Tls
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.control.client import connect, pinned_context
+from fastcore_services.common.control.guard import bearer_header
+from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
+
+TIMEOUT = 15.0
+"""The HTTP request timeout in seconds. It is longer than a service's internal timeout, so that its error arrives
+first.
+"""
+
+
+class _Settings(Protocol):
+    @property
+    def control(self) -> Address: ...
+    @property
+    def control_token(self) -> SecretStr | None: ...
+    @property
+    def control_tls(self) -> Tls | None: ...
+    @property
+    def password(self) -> SecretStr | None: ...
+
+
+def add_control_flags(parser: argparse.ArgumentParser, config_help: str, control_help: str) -> None:
+    """Add the flags that select a control plane to a subcommand's parser.
+
+    --config and --control have no default, so that they do not overwrite values given before the subcommand's name.
+    """
+    parser.add_argument("-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help=config_help)
+    parser.add_argument("--control", metavar="ADDRESS", default=argparse.SUPPRESS, help=control_help)
+    parser.add_argument("--tls", action="store_true", help="use HTTPS (the default if the settings have control_tls)")
+    parser.add_argument(
+        "--ca", metavar="FILE", help="PEM file of trusted CAs (the certificate in the settings, or the system's CAs)"
+    )
+    parser.add_argument("--cert", metavar="FILE", help="PEM file with a client certificate and its key")
+
+
+class ControlClient:
+    """An HTTP client for a service's admin API. `noun` names the service in error messages."""
+
+    def __init__(self, settings: _Settings, arguments: argparse.Namespace, noun: str):
+        self._address, self._noun = settings.control, noun
+        self._token = settings.control_token or settings.password
+        try:
+            self._tls = _tls_context(arguments, settings.control_tls)
+        except (OSError, ValueError) as error:
+            raise CommandError(f"cannot load the TLS certificates: {describe_error(error)}", NO_INPUT) from None
+
+    @contextmanager
+    def open(
+        self, method: str, path: str, payload: Any = None, timeout: float = TIMEOUT
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Send a request, and yield the response with its body unread. `timeout` is in seconds.
+
+        Raises CommandError if the service is unreachable or responds with an error.
+        """
+        headers = {"Content-Type": "application/json", "Host": "localhost"}
+        if self._token:
+            headers["Authorization"] = bearer_header(self._token.get_secret_value())
+        with self._reaching():
+            connection = connect(self._address, timeout, self._tls)
+        with closing(connection):
+            with self._reaching():
+                connection.request(method, path, json.dumps(payload or {}) if method == "POST" else None, headers)
+                response = connection.getresponse()
+                if response.status >= 400:
+                    raise self._error(path, response)
+            with response:
+                yield response
+
+    @contextmanager
+    def _reaching(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, http.client.HTTPException) as error:
+            reason = getattr(error, "strerror", None) or error
+            raise CommandError(
+                f"cannot reach the control plane at {self._address}: {reason}; select a running {self._noun} with "
+                "-c FILE or --control HOST:PORT",
+                UNAVAILABLE,
+            ) from None
+
+    def _error(self, path: str, response: http.client.HTTPResponse) -> CommandError:
+        body = response.read()
+        if response.status == 400 and b"HTTPS" in body and self._tls is None:
+            return CommandError(
+                f"{self._address} requires HTTPS: pass --tls, --ca FILE, or the {self._noun}'s config file with -c",
+                UNAVAILABLE,
+            )
+        document = json.loads(body) if "json" in (response.getheader("Content-Type") or "") else {}
+        detail = document.get("detail") or f"{self._address}: {response.status} {response.reason}"
+        if response.status == 401:
+            detail += f"; pass the {self._noun}'s config file with -c, or set its variables in the environment"
+        return CommandError(detail, UNAVAILABLE if response.status == 503 else FAILED)
+
+
+def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLContext | None:
+    """Return the TLS context for connecting to a control plane, or None for plain HTTP.
+
+    `server` is the `control_tls` setting from the service's config file, if any. Its certificates are the default for
+    --ca and, if the service requires a client certificate, for --cert.
+    """
+    if server is None and not (arguments.tls or arguments.ca or arguments.cert):
+        return None
+    context = pinned_context(server) if server and not arguments.ca else ssl.create_default_context(cafile=arguments.ca)
+    if arguments.cert:
+        context.load_cert_chain(arguments.cert)
+    elif server and server.requires_client_certificate():
+        own = server.all_certificates()[0]
+        context.load_cert_chain(own.file, own.key)
+    return context
