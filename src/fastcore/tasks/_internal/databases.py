@@ -22,7 +22,7 @@ class Database:
     """Runs queries in the current transaction of an application's connection or session.
 
     Raises:
-        TypeError: The object is not a supported PostgreSQL connection or session.
+        TypeError: The object is not a supported connection or session.
     """
 
     def __init__(self, connection: Any):
@@ -34,8 +34,28 @@ class Database:
                 f"cannot enqueue in a transaction of {self._name}: pass the PostgreSQL connection or session that runs "
                 "the transaction (psycopg, psycopg2, Django, SQLAlchemy or asyncpg), not an engine, pool or cursor"
             )
+
+    @property
+    def library(self) -> str:
+        """The package that the connection belongs to."""
+        path = next(path for path in (*_BLOCKING, *_ASYNC) if self._is(path))
+        return path.partition(".")[0]
+
+    def require_postgresql(self) -> None:
+        """Raise TypeError for a Django connection to another database. SQLAlchemy's are checked when they are used."""
         if self._is(*_DJANGO):
-            _require_postgresql(connection.vendor)
+            _require_postgresql(self._connection.vendor)
+
+    def require_blocking(self) -> None:
+        if self._is_async:
+            raise TypeError(f"{self._name} is asynchronous; await aenqueue_with() or aenqueue_many() instead")
+
+    def require_async(self) -> None:
+        if not self._is_async:
+            raise TypeError(
+                f"{self._name} is synchronous and would block the event loop; call enqueue_with() or enqueue_many() in "
+                "the thread that runs the transaction"
+            )
 
     def query_op(self, statement: str, *parameters: Any) -> Operation[str]:
         """Run a statement that returns one text value. It may have one parameter, written as `%s`."""
@@ -43,8 +63,7 @@ class Database:
 
     def _query(self, statement: str, parameters: tuple[Any, ...]) -> str:
         connection = self._connection
-        if self._is_async:
-            raise TypeError(f"{self._name} is asynchronous; await aenqueue_with() or aenqueue_many() instead")
+        self.require_blocking()
         if self._is(*_SESSION):
             return _query_sqlalchemy(connection.connection(), statement, parameters)
         if self._is(_CONNECTION):
@@ -55,11 +74,7 @@ class Database:
 
     async def _aquery(self, statement: str, parameters: tuple[Any, ...]) -> str:
         connection = self._connection
-        if not self._is_async:
-            raise TypeError(
-                f"{self._name} is synchronous and would block the event loop; call enqueue_with() or enqueue_many() in "
-                "the thread that runs the transaction"
-            )
+        self.require_async()
         if self._is("asyncpg.Connection"):
             return str(await connection.fetchval(statement.replace("%s", "$1"), *parameters))
         if self._is("psycopg.AsyncConnection"):

@@ -41,6 +41,7 @@ def configured_schema(schema: str | None) -> str | None:
 def push_op(broker: "Commands", connection: Any, jobs: Sequence[Job], schema: str | None) -> Operation[list[bool]]:
     """Insert jobs in the transaction of `connection`, and return whether each was created."""
     database = Database(connection)
+    database.require_postgresql()
     if schema is None:
         if broker.store_schema is None:
             broker.store_schema = yield from _find_schema_op(broker, database)

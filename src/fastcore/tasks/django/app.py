@@ -75,6 +75,11 @@ class DjangoApp(App):
             self._configure()
             self.declare_configured_schedules()
 
+    def reset_eager_mode(self) -> None:
+        """Discard the jobs, results and uniqueness locks of the EAGER setting's in-process broker, if it is on."""
+        if self._settings is not None and self._settings.eager:
+            self.reload_settings()
+
     def _configure(self) -> Settings:
         with self._mutex:
             if self._settings is not None:

@@ -15,6 +15,7 @@ from psycopg.rows import dict_row
 
 from fastcore.tasks import App, TasksError, UnavailableError
 from fastcore.tasks.client import Client
+from fastcore.tasks.commands import TransportAdapter
 from fastcore.tasks.testing import work
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
@@ -105,7 +106,12 @@ def test_enqueue_works_without_the_broker_if_the_database_has_exactly_one_fastco
 
 def test_transactional_enqueue_fails_if_broker_does_not_use_postgresql(harness: StoreHarness, connection: Any) -> None:
     app = App()
-    with Broker(app), pytest.raises(TasksError, match="use enqueue instead"):
+    # The adapter hides that this is a test broker, which would accept the job.
+    with (
+        Broker(app) as broker,
+        app.using(TransportAdapter(broker)),
+        pytest.raises(TasksError, match="use enqueue instead"),
+    ):
         make_task(app).enqueue_with(connection)
 
 

@@ -43,7 +43,7 @@ def broker(app: App, seen: list[float]) -> Iterator[Broker]:
 
 
 def test_examples_in_testing_docs_pass(tmp_path: Path) -> None:
-    files = re.findall(r"^In `(\S+)`:\n\n```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    files = re.findall(r"^In `(\S+)`:\n\n```\w+\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
     for name, text in files:
         (tmp_path / name).write_text(text)
     ran = subprocess.run(
@@ -53,7 +53,7 @@ def test_examples_in_testing_docs_pass(tmp_path: Path) -> None:
         capture_output=True,
         text=True,
     )
-    assert ran.returncode == 0 and "5 passed" in ran.stdout, ran.stdout + ran.stderr
+    assert ran.returncode == 0 and "6 passed" in ran.stdout, ran.stdout + ran.stderr
 
 
 def test_delayed_jobs_run_only_when_clock_advances(app: App, broker: Broker, seen: list[float]) -> None:
@@ -109,8 +109,8 @@ def test_task_that_simulates_a_long_run_with_the_fake_clock_delays_other_jobs_an
         seen.clear()
         handle = long.enqueue(91)
         broker.clock.forward(minutes=2)
-        assert seen == [391, 420] and handle.state == "dead"
-        with pytest.raises(JobFailedError, match="ReservationExpired"):
+        assert seen == [pytest.approx(390, abs=0.01), 420] and handle.state == "dead"
+        with pytest.raises(JobFailedError, match="SoftTimeLimitError"):
             handle.get()
 
 

@@ -5,29 +5,41 @@ import logging
 import math
 import os
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
+from typing import Any
 
 from fastcore.resp import Reader
 from fastcore.tasks import App, RejectedError
 from fastcore.tasks._internal import execution
+from fastcore.tasks._internal.operation import Operation
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.commands import Commands, JobStatus, from_json
 from fastcore.tasks.context import Context, active_contexts, running
+from fastcore.tasks.job import Job as NewJob
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 from fastcore.tasks.received_job import ReceivedJob
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workers import QUEUES_MAX
-from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import BEAT_TIMEOUT_MAX, Dispatcher
 from fastcore_services.tasks.data.replies import DeferredReply
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.interface import StoreRules
-from fastcore_services.tasks.testing.store import MemoryStore
+from fastcore_services.tasks.testing import django_commits
+from fastcore_services.tasks.testing.commits import after_commit_op
+from fastcore_services.tasks.testing.store import MemoryStore, StoreResizedError
 from fastcore_services.tasks.testing.threads import await_off_loop, call_off_loop
+from fastcore_services.tasks.testing.time_limits import time_limit
 
 log = logging.getLogger("fastcore.tasks")
+
+
+class _UncommittedId:
+    """Shared by the uncommitted jobs that have the same id, of which only the first to commit is enqueued."""
+
+    is_delivered = False
 
 
 class InProcessBroker(Commands):
@@ -41,7 +53,9 @@ class InProcessBroker(Commands):
     def __init__(self, app: App, now: Callable[[], int], rules: StoreRules, queues: Sequence[str] | None = None):
         self._app, self._now, self._rules = app, now, rules
         self._fixed_queues = None if queues is None else tuple(queues)
+        self._is_closed = False
         self._open()
+        django_commits.observe_atomic_blocks()
 
     def _open(self) -> None:
         self._pid = os.getpid()
@@ -51,6 +65,8 @@ class InProcessBroker(Commands):
         """The types of the jobs that have been enqueued, by queue."""
         self._busy: set[str] = set()
         """The ids of the jobs that are running, and that are not waiting for another job."""
+        self._uncommitted: weakref.WeakValueDictionary[str, _UncommittedId] = weakref.WeakValueDictionary()
+        """The ids of the jobs that wait for a transaction to commit. A rollback drops the strong references."""
         self._store = MemoryStore(self._rules, self._now(), self._on_waiting)
         self._server = TaskServer(self._store, clock=self._now)
         self._dispatcher, self._client = Dispatcher(self._store, self._server), ClientConnection(self._server)
@@ -58,6 +74,7 @@ class InProcessBroker(Commands):
 
     def close(self) -> None:
         """Discard all jobs and free the broker's memory."""
+        self._is_closed = True
         if self._pid == os.getpid():
             with self._mutex:
                 self._store.close()
@@ -73,10 +90,11 @@ class InProcessBroker(Commands):
 
     def _execute(self, command: str, argument: bytes) -> bytes | None:
         request = b"%b %b" % (command.encode(), argument)
+        self._check_size(request)
         with self._mutex:
-            if len(request) >= self._server.line_bytes:
-                raw = self._dispatcher.execute(ClientConnection(self._server), protocol.TOO_LONG, self._now())
-            else:
+            try:
+                raw = self._dispatcher.execute(self._client, request, self._now())
+            except StoreResizedError:
                 raw = self._dispatcher.execute(self._client, request, self._now())
             self._store.reclaim_memory()
             for jid in self._client.worker.cancelled if self._client.worker else ():
@@ -88,6 +106,41 @@ class InProcessBroker(Commands):
         if isinstance(reply, RejectedError):
             raise reply
         return reply
+
+    def _check_size(self, request: bytes) -> None:
+        if len(request) >= self._server.line_bytes:
+            raise RejectedError(f"a request must have at most {self._server.line_bytes} bytes (limits.line_bytes)")
+
+    def push_with_op(self, connection: Any, jobs: Sequence[NewJob], schema: str | None) -> Operation[list[bool]]:
+        """Enqueue jobs when the transaction of `connection` commits, and return whether each will be created."""
+        texts = [to_json(job) for job in jobs]
+        created, pending = [], []
+        for text in texts:
+            self._check_size(b"PUSH " + text)
+        with self._mutex:
+            try:
+                stored = [read_job(text, self._now()) for text in texts]
+            except InvalidJobError as error:
+                raise RejectedError.from_reply(f"ERR {error}") from None
+            for job, text in zip(stored, texts, strict=True):
+                is_duplicate = self._store.is_duplicate(job, self._now())
+                created.append(not is_duplicate and job.jid not in self._uncommitted)
+                if not is_duplicate:
+                    pending.append((text, self._uncommitted.setdefault(job.jid, _UncommittedId())))
+
+        def delivery() -> Operation[None]:
+            first = []
+            for text, uncommitted in pending:
+                if not uncommitted.is_delivered and not self._is_closed:
+                    uncommitted.is_delivered = True
+                    first.append(from_json(text, type=NewJob))
+                    self._uncommitted.pop(first[-1].jid, None)
+            # As with a real broker, the application has committed and cannot receive these errors.
+            for jid, error in (yield from self.push_many_op(first)).items():
+                log.warning("job %s was not enqueued after the commit: %s", jid, error)
+
+        yield from after_commit_op(connection, delivery)
+        return created
 
     def _on_waiting(self, job: Job) -> None:
         self._job_types.setdefault(job.queue, set()).add(job.jobtype)
@@ -146,7 +199,9 @@ class InProcessBroker(Commands):
         with Context(self._app, job) as context:
             try:
                 task = execution.find_task(self._app, job)
-                return execution.outcome_from_result(task, job, execution.run(task, context)), None
+                with time_limit(job.reserve_for, task.signature.is_async):
+                    result = execution.run(task, context)
+                return execution.outcome_from_result(task, job, result), None
             except KeyboardInterrupt:
                 self.report(released=[Released(job.jid, job.token)])
                 raise

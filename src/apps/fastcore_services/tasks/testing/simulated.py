@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from typing import Self
 
-from fastcore.tasks import App
+from fastcore.tasks import App, SoftTimeLimitError
 from fastcore.tasks.context import running
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.tasks.store.interface import Filter, State, StoreRules, all_jobs
@@ -36,7 +36,8 @@ class Clock:
     def forward(self, *, days: float = 0, hours: float = 0, minutes: float = 0, seconds: float = 0) -> None:
         """Advance the simulated clock, and run the jobs that become due.
 
-        A task can call this to simulate taking that long. No other jobs run during such a call.
+        A task can call this to simulate taking that long. No other jobs run during such a call, and it raises
+        SoftTimeLimitError when the job's timeout is reached.
         """
         length = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
         self._advance_to(self.ms + round(length.total_seconds() * 1000))
@@ -96,12 +97,16 @@ class Broker(InProcessBroker):
             raise ValueError(
                 "the clock can only move forward; the target must not be before the current simulated time"
             )
-        if running() is None:
+        if (context := running()) is None:
             call_off_loop(functools.partial(self._run_jobs_until, end))
             return
         # The caller is a running task. Jobs run one at a time, so advance the clock without starting other jobs.
-        while self._step(end):
+        last = round(context.deadline * 1000) - 1  # One millisecond later, the job's lease may expire.
+        times_out = self.clock.ms < last < end - 1
+        while self._step(last if times_out else end):
             pass
+        if times_out:
+            raise SoftTimeLimitError
 
     def _run_jobs_until(self, end: int) -> None:
         self._drain()

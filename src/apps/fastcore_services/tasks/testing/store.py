@@ -2,33 +2,24 @@
 
 import random
 from collections.abc import Callable
+from typing import Any
 
+from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.embedded.transaction import Transaction
-from fastcore_services.tasks.store.interface import StoreRules
+from fastcore_services.tasks.store.embedded.database import Database
+from fastcore_services.tasks.store.embedded.intake import Intake
+from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 
-# One write can use at most a quarter of a log segment, and must be able to hold a request of the maximum size.
-SEGMENT_BYTES = 8 << 20
-CACHE_BYTES = 1 << 20
+# One write can use at most a quarter of a log segment. Allocating the segments of a real broker takes a quarter of a
+# second, so the store starts with small ones.
+SMALL_SEGMENT_BYTES, REAL_SEGMENT_BYTES = 1 << 20, 64 << 20
+ENGINE_OPTIONS: dict[str, Any] = {"log_bytes_max": 8 << 20, "cache_bytes": 1 << 20, "ballast": False}
 
 
-class _ObservedTransaction(Transaction):
-    store: "MemoryStore"
-
-    def push_scheduled(self) -> None:
-        if self.store.runs_schedules:
-            super().push_scheduled()
-
-    def _begin_next(self) -> Transaction:
-        return self.store._begin(self._now)
-
-    def _commit(self) -> list[str]:
-        backlogged = super()._commit()
-        for job in self._added.values():
-            self.store.on_waiting(job)
-        return backlogged
+class StoreResizedError(StoreUnavailableError):
+    """A write was too large and has changed nothing. The store has grown, so the operation must be repeated."""
 
 
 class MemoryStore(EmbeddedStore):
@@ -37,20 +28,45 @@ class MemoryStore(EmbeddedStore):
     runs_schedules = True
 
     def __init__(self, rules: StoreRules, now: int, on_waiting: Callable[[Job], None]):
-        self.on_waiting = on_waiting
         # A fixed seed makes test runs reproducible.
         rng = random.Random(0).random  # noqa: S311
-        sizes = {"segment_bytes": SEGMENT_BYTES, "log_bytes_max": SEGMENT_BYTES, "cache_bytes": CACHE_BYTES}
-        super().__init__(SimDisk(), rules, now, rng=rng, **sizes)
+        self._disk = SimDisk()
+        super().__init__(self._disk, rules, now, rng=rng, segment_bytes=SMALL_SEGMENT_BYTES, **ENGINE_OPTIONS)
+        self._db.write = self._write_or_resize  # type: ignore[method-assign]
+        add = self._memory.waiting.add
 
-    def _begin(self, now: int) -> Transaction:
-        self._now = now
-        transaction = _ObservedTransaction(self._memory, now, self._rng)
-        transaction.store = self
-        return transaction
+        def add_and_notify(job: Job, now: int) -> None:
+            add(job, now)
+            on_waiting(job)
+
+        self._memory.waiting.add = add_and_notify  # type: ignore[method-assign]
+
+    def _write_or_resize(self, batch: lsm.WriteBatch, urgent: bool = False) -> None:
+        try:
+            Database.write(self._db, batch, urgent)
+        except (RejectedError, StoreUnavailableError) as error:
+            if not isinstance(error.__cause__, lsm.TooLargeError):
+                raise
+            self._db.store.close()
+            del self._db.write
+            Database.__init__(self._db, self._disk, lambda: self._now / 1000, REAL_SEGMENT_BYTES, **ENGINE_OPTIONS)
+            self._intake = Intake(self._db.jobs, self._memory.waiting.ready)
+            raise StoreResizedError("the in-memory store has grown; repeat the operation") from None
+
+    def tick(self, now: int) -> None:
+        if not self.runs_schedules:
+            self._next_tick = None
+        try:
+            super().tick(now)
+        except StoreResizedError:
+            super().tick(now)
 
     def _fast_path_capacity(self) -> int:
-        return 0  # The fast path uses no transaction, so its jobs would not be observed.
+        return 0  # The fast path writes to the index directly, so its jobs would not be observed.
+
+    def is_duplicate(self, job: Job, now: int) -> bool:
+        """Return whether the job's id belongs to a job that exists, or that has ended but still prevents duplicates."""
+        return self._begin(now)._holder_of_id(job) is not None
 
     def reclaim_memory(self) -> None:
         """Do the clean-up that a real broker leaves to its executor and to the storage engine's threads."""

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks.context import running
+from fastcore_services.tasks.testing.time_limits import until_deadline
 
 R = TypeVar("R")
 
@@ -29,8 +30,9 @@ def call_off_loop(function: Callable[[], R]) -> R:
         # If a task has blocked the loop, that is the loop on which async tasks would run, so they need this new one.
         return await _call_in_thread(function, None if running() is None else asyncio.get_running_loop())
 
+    coroutine = _keep_sync_thread(call())
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(contextvars.copy_context().run, lambda: asyncio.run(call())).result()
+        return thread.submit(contextvars.copy_context().run, asyncio.run, coroutine).result()
 
 
 async def await_off_loop(function: Callable[[], R]) -> R:
@@ -58,19 +60,49 @@ async def _in_new_thread(function: Callable[[], R]) -> R:
 
 def _call_with_loop(function: Callable[[], R], loop: asyncio.AbstractEventLoop | None) -> R:
     eventloop.current_loop.set(loop)
-    eventloop.delegate.set(_run_coroutine if _uses_django() else None)
+    eventloop.delegate.set(_run_coroutine)
     return function()
 
 
 def _run_coroutine(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None) -> R:
-    """Run a coroutine like `eventloop.run`, and meanwhile execute its `sync_to_async` calls in this thread."""
-    from asgiref.sync import async_to_sync
+    """Run a coroutine like `eventloop.run`. Under Django, execute its `sync_to_async` calls in this thread."""
 
-    def run() -> R:
+    def run(coroutine: Coroutine[Any, Any, R]) -> R:
         eventloop.delegate.set(None)
         return eventloop.run(coroutine, context)
 
-    return async_to_sync(_in_new_thread, force_new_loop=True)(run)
+    limited = until_deadline(coroutine)
+    if not _uses_django():
+        return contextvars.copy_context().run(run, limited)
+    from asgiref.sync import SyncToAsync, async_to_sync
+
+    async def bridge() -> R:
+        return await _in_new_thread(functools.partial(run, _keep_sync_thread(limited)))
+
+    # A thread remembers the loop of the last `sync_to_async` call that it served, and would send the application's next
+    # `async_to_sync` call there.
+    remembered = vars(SyncToAsync.threadlocal)
+    before = remembered.copy()
+    try:
+        return async_to_sync(bridge, force_new_loop=True)()
+    finally:
+        remembered.clear()
+        remembered.update(before)
+
+
+def _keep_sync_thread(coroutine: Coroutine[Any, Any, R]) -> Coroutine[Any, Any, R]:
+    """Prepare a coroutine for another event loop, so that its `sync_to_async` calls use the same thread as here."""
+    if not _uses_django():
+        return coroutine
+    from asgiref.sync import AsyncToSync
+
+    executor = getattr(AsyncToSync.executors, "current", None)
+
+    async def with_executor() -> R:
+        AsyncToSync.executors.current = executor
+        return await coroutine
+
+    return with_executor()
 
 
 def _is_on_loop() -> bool:

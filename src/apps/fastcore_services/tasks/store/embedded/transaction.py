@@ -439,13 +439,10 @@ class Transaction:
         backlogged = self._commit()
         # If the disk fills up, maintenance continues with the backlog later.
         while backlogged:
-            txn = self._begin_next()
+            txn = Transaction(self._memory, self._now, self._rng)
             txn.workflows.maintain(backlogged.pop())
             with contextlib.suppress(RejectedError):
                 backlogged += txn._commit()
-
-    def _begin_next(self) -> "Transaction":
-        return Transaction(self._memory, self._now, self._rng)
 
     def _commit(self) -> list[str]:
         if self._groups:
