@@ -53,6 +53,23 @@ def test_error_of_a_nested_job_is_raised_after_the_other_jobs_have_run(app: App)
     assert ran == ["parent", 1]
 
 
+def test_rejection_inside_a_task_is_not_taken_for_that_of_the_enqueued_job(app: App) -> None:
+    @app.task
+    def again() -> None:
+        again.options(id=current().id).enqueue()
+
+    with app.eager(), pytest.raises(JobFailedError, match="IdInUseError"):
+        again.enqueue()
+
+
+def test_delayed_jobs_run_last_and_in_order_of_their_start_times(app: App) -> None:
+    ran: list[int] = []
+    record = app.task(name="record")(lambda delay: ran.append(delay))
+    with app.eager():
+        app.task(name="parent")(lambda: [record.enqueue_in(delay, delay) for delay in (7200, 3600, 0)]).enqueue()
+    assert ran == [0, 3600, 7200]
+
+
 def test_skipped_waits_expire_nothing(app: App) -> None:
     echo = app.task(name="echo", track=True)(lambda value: value)
     with app.eager():

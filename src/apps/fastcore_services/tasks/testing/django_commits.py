@@ -7,24 +7,31 @@ callbacks keep Django's behaviour: they run only under `captureOnCommitCallbacks
 import contextlib
 import functools
 import sys
+import weakref
 from collections.abc import Callable
 from typing import Any
 
 _OWN_MODULES = ("fastcore.tasks.", "fastcore_services.tasks.")
+_open_brokers: weakref.WeakSet[object] = weakref.WeakSet()
 
 
 def on_commit(connection: Any, callback: Callable[[], None]) -> None:
     """Call `callback` after the commit of a Django connection, or now if only the test's transaction is open."""
-    if connection.in_atomic_block and _has_only_test_blocks(connection):
+    if _has_only_test_blocks(connection):
         callback()
     else:
         connection.on_commit(callback)
 
 
-def observe_atomic_blocks() -> None:
-    """Start to observe the ends of atomic blocks, if Django is in use. This has no effect outside a test's block."""
+def observe_atomic_blocks(broker: object) -> None:
+    """Observe the ends of atomic blocks while `broker` is open. This has no effect outside a test's block."""
     if "django.db.transaction" in sys.modules:
         _wrap_atomic()
+        _open_brokers.add(broker)
+
+
+def stop_observing(broker: object) -> None:
+    _open_brokers.discard(broker)
 
 
 @functools.cache
@@ -37,7 +44,7 @@ def _wrap_atomic() -> None:
     def leave_and_enqueue(self: Any, kind: object, *error: object) -> None:
         leave(self, kind, *error)
         connection = transaction.get_connection(self.using)
-        if connection.in_atomic_block and not self._from_testcase and _has_only_test_blocks(connection):
+        if _open_brokers and not self._from_testcase and _has_only_test_blocks(connection):
             _run_own_callbacks(connection, is_committed=kind is None and not connection.needs_rollback)
 
     transaction.Atomic.__exit__ = leave_and_enqueue

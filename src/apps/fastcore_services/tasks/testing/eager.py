@@ -1,6 +1,8 @@
 """Eager mode: an in-process broker that runs jobs before the call that enqueued them returns. See `App.eager`."""
 
 import functools
+import heapq
+import itertools
 import math
 import os
 import time
@@ -10,7 +12,7 @@ from contextvars import ContextVar
 
 import msgspec
 
-from fastcore.tasks import App, Retry
+from fastcore.tasks import App, JobFailedError, RejectedError, Retry
 from fastcore.tasks._internal.execution import outcome_from_error
 from fastcore.tasks.outcome import Failed, Outcome
 from fastcore.tasks.received_job import ReceivedJob
@@ -62,7 +64,9 @@ class InlineBroker(InProcessBroker):
         self._history_bytes = 0
         self._lineages: dict[str, tuple[int, int]] = {}
         """The value of `_lineage` for each waiting job."""
-        self._delayed: deque[str] = deque()
+        self._delayed: list[tuple[int, int, str]] = []
+        """A heap of the delayed jobs: start time, sequence number and id."""
+        self._sequence = itertools.count()
         self._reporting = ""
         """The id of the job whose outcome is being reported."""
         self._owner: _Run | None = None
@@ -72,13 +76,13 @@ class InlineBroker(InProcessBroker):
 
     def _on_waiting(self, job: Job) -> None:
         super()._on_waiting(job)
-        if self._delayed and self._delayed[0] == job.jid and job.run_at <= self._now():
+        if self._delayed and self._delayed[0][2] == job.jid and job.run_at <= self._now():
             return  # Its delay is being skipped.
         is_repeat, is_delayed = job.jid == self._reporting, job.run_at > self._now()
         generations, delays = _lineage.get()
         self._lineages[job.jid] = generations + 1, delays + (is_repeat or is_delayed)
         if is_delayed:
-            self._delayed.append(job.jid)
+            heapq.heappush(self._delayed, (job.run_at, next(self._sequence), job.jid))
         if not is_repeat:
             self._record(job)
 
@@ -138,6 +142,9 @@ class InlineBroker(InProcessBroker):
         finally:
             run.has_ended = True
             _current_run.reset(token)
+        if isinstance(run.error, RejectedError):
+            # The caller would take it for the rejection of its own job, and might ignore it or send the job again.
+            raise JobFailedError("dead", type(run.error).__name__, str(run.error), []) from run.error
         if run.error is not None:
             raise run.error
         return count
@@ -156,14 +163,14 @@ class InlineBroker(InProcessBroker):
             return run.leased.popleft() if run.leased else self._lease()
 
     def _lease(self) -> ReceivedJob | None:
-        """Lease a job. Delayed jobs run after the others, in the order in which they were delayed."""
+        """Lease a job. Delayed jobs run after the others, in the order of their start times."""
         if (job := super()._next_job()) is None:
             self._store.reset_rate_limits(self._now())
             job = super()._next_job()
         while job is None and self._delayed:
-            if (stored := self._store.job(self._delayed[0])) is not None and not stored.died:
+            if (stored := self._store.job(self._delayed[0][2])) is not None and not stored.died:
                 self._store.requeue(stored.jid, self._now())
-            self._delayed.popleft()
+            heapq.heappop(self._delayed)
             job = super()._next_job()
         if job is None and not self._busy:
             self._lineages.clear()  # Those of cancelled and expired jobs are left.

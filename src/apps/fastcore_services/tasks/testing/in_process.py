@@ -55,7 +55,7 @@ class InProcessBroker(Commands):
         self._fixed_queues = None if queues is None else tuple(queues)
         self._is_closed = False
         self._open()
-        django_commits.observe_atomic_blocks()
+        django_commits.observe_atomic_blocks(self)
 
     def _open(self) -> None:
         self._pid = os.getpid()
@@ -75,6 +75,7 @@ class InProcessBroker(Commands):
     def close(self) -> None:
         """Discard all jobs and free the broker's memory."""
         self._is_closed = True
+        django_commits.stop_observing(self)
         if self._pid == os.getpid():
             with self._mutex:
                 self._store.close()

@@ -11,6 +11,7 @@ from django.db import connection, transaction
 from django.http import HttpRequest, HttpResponse
 from django.test import TestCase
 from django.urls import path
+from django_tasks import task
 from shop.models import Order
 
 from fastcore.tasks import JobFailedError, SoftTimeLimitError, shared_task
@@ -42,6 +43,11 @@ def place_order() -> None:
     with transaction.atomic():
         count.enqueue("from a task")
         Order.objects.create()
+
+
+@task(queue_name="reports")
+def report() -> None:
+    count("Tasks API")
 
 
 def order(request: HttpRequest) -> HttpResponse:
@@ -129,6 +135,15 @@ def test_tasks_see_the_rows_of_the_test_and_leave_its_connection_open(any_db: No
     place_order.enqueue()
     assert ran() == [("async", 1), ("awaited", 2), ("blocked", 2), ("from a task", 3)]
     assert connection.connection is opened and Order.objects.count() == 3
+
+
+def test_task_of_the_tasks_api_runs(any_db: None, ran: Ran) -> None:
+    with transaction.atomic():
+        result = report.enqueue()
+        Order.objects.create()
+    assert ran() == [("Tasks API", 1)]
+    result.refresh()
+    assert result.is_finished
 
 
 def test_views_enqueue_with_atomic_requests(db: None, ran: Ran, client: Any) -> None:
