@@ -14,7 +14,18 @@
 #define RESERVE_MIN 60u
 #define RESERVE_MAX 86400u
 
-typedef enum { JID, JOBTYPE, ARGS, QUEUE, RETRY, RESERVE_FOR, CUSTOM, SLOW_PATH, USER_DEFINED } member;
+typedef enum {
+    JID,
+    JOBTYPE,
+    ARGS,
+    QUEUE,
+    RETRY,
+    RESERVE_FOR,
+    CUSTOM,
+    FAKTORY_PRIORITY,
+    SLOW_PATH,
+    USER_DEFINED
+} member;
 
 static bool equals(fc_slice name, const char *word)
 {
@@ -37,6 +48,8 @@ static member member_of(fc_slice name)
         return RETRY;
     if (equals(name, "reserve_for"))
         return RESERVE_FOR;
+    if (equals(name, "priority"))
+        return FAKTORY_PRIORITY;
     /* This fast parser does not handle timestamps, `failure` or `state`, so such jobs go to the full JSON parser. The
      * same applies to a field name with an escape sequence, which could spell one of those names. */
     if (equals(name, "at") || equals(name, "created_at") || equals(name, "enqueued_at") || equals(name, "failure") ||
@@ -77,9 +90,9 @@ static fc_slice trimmed(const char *p, const char *end)
 static bool read_custom(fc_slice text, fc_jobtext *job)
 {
     static const char *const reserved[] = {
-        "expires_at", "unique_for", "unique_until",  "unique_key",       "backoff",
-        "limit",      "track",      "then",          "takes_result",     "fencing_token",
-        "bid",        "dedupe_for", "enqueue_token", "enqueue_token_ttl"};
+        "expires_at", "unique_for", "unique_until",  "unique_key",        "backoff",
+        "limit",      "track",      "then",          "takes_result",      "fencing_token",
+        "bid",        "dedupe_for", "enqueue_token", "enqueue_token_ttl", "fairness_key"};
     if (text.p[0] != '{')
         return false;
     const char *p = text.p + 1, *end = text.p + text.n;
@@ -143,6 +156,8 @@ static bool read_member(member which, fc_slice value, fc_jobtext *job)
         return true;
     case CUSTOM:
         return read_custom(value, job);
+    case FAKTORY_PRIORITY: /* Some Faktory clients send the default with every job. */
+        return equals(value, "5");
     case USER_DEFINED:
         return true;
     default:

@@ -147,14 +147,21 @@ class Commands:
 
     # --- workers ---
 
-    def fetch(self, queues: Iterable[str], n: int = 1, wait: float = 2.0) -> list[ReceivedJob]:
+    def fetch(self, queues: Iterable[str], n: int = 1, wait: float = 2.0, *, strict: bool = False) -> list[ReceivedJob]:
         """Lease up to `n` jobs. Return an empty list if none arrives within `wait` seconds (0 to 30).
+
+        Args:
+            queues: The queues to serve round-robin. A mapping gives each queue's weight, from 1 to 1000.
+            strict: Serve a queue only while those before it are empty. Raises ValueError if `queues` has weights.
 
         Raises:
             UnavailableError: No reply arrived. If jobs were leased, the broker requeues them once all of this worker's
                 connections have closed.
         """
-        request = to_json({"n": n, "queues": list(queues), "wait": wait})
+        weights = dict(queues) if isinstance(queues, Mapping) else {}
+        if strict and weights:
+            raise ValueError("queues must not have weights if strict is set; pass a list of names")
+        request = to_json({"n": n, "queues": list(queues), "weights": None if strict else weights, "wait": wait})
         return _JOBS.decode(self.call("FETCHB", request) or b"[]")
 
     def report(

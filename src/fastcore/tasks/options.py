@@ -24,6 +24,9 @@ RANGES = {
 
 Key = str | Callable[..., str]
 """A string, or a function that computes one from the task's arguments."""
+FairnessKey = str | Callable[..., object]
+"""A string, or a function of the task's arguments. Its result is converted with `str`, and None means no key."""
+FAIRNESS_KEY_MAX = 255
 
 
 class OptionArgs(TypedDict, total=False):
@@ -43,6 +46,7 @@ class OptionArgs(TypedDict, total=False):
     rate: float | str | None
     concurrency: int | None
     limit_key: Key | None
+    fairness_key: FairnessKey | None
     track: bool | int
     takes_result: bool
     codec: str | None
@@ -85,6 +89,11 @@ class Options(Struct, frozen=True, kw_only=True):
     """Maximum number of jobs that run concurrently across all workers."""
     limit_key: Key | None = None
     """Jobs with the same key share the `rate` and `concurrency` limits. The default is the task's name."""
+    fairness_key: FairnessKey | None = None
+    """Jobs in the same queue and priority are served in turn by this key, such as a tenant's ID.
+
+    It has at most 255 characters. The jobs without a key count as one key.
+    """
     track: bool | int = False
     """Seconds to keep the job's progress and result after it ends. True means 1800."""
     takes_result: bool = True
@@ -123,9 +132,10 @@ class Options(Struct, frozen=True, kw_only=True):
     def varies(self) -> bool:
         """Whether these options require per-job metadata, so that it cannot be computed once for the whole task.
 
-        That is the case if `id` or `expires` is set, or if `unique_key` or `limit_key` is a function.
+        That is the case if `id` or `expires` is set, or if `unique_key`, `limit_key` or `fairness_key` is a function.
         """
-        return self.id is not None or self.expires is not None or callable(self.unique_key) or callable(self.limit_key)
+        keys = self.unique_key, self.limit_key, self.fairness_key
+        return self.id is not None or self.expires is not None or any(map(callable, keys))
 
     @property
     def wire_track(self) -> int:
@@ -143,6 +153,8 @@ class Options(Struct, frozen=True, kw_only=True):
             custom["dedupe_for"] = math.ceil(self.dedupe_for)
         if self.priority is not None:
             custom["priority"] = self.priority
+        if not callable(self.fairness_key):
+            custom |= fairness_custom(self.fairness_key)
         if self.backoff is not None:
             custom["backoff"] = parse_backoff(self.backoff)
         if self.unique_for is not None:
@@ -161,6 +173,14 @@ class Options(Struct, frozen=True, kw_only=True):
         if self.track:
             custom["track"] = self.wire_track
         return custom
+
+
+def fairness_custom(key: object) -> dict[str, str]:
+    """Return the entries of a job's `custom` field for this fairness key. Raises ValueError if it is too long."""
+    text = "" if key is None else str(key)
+    if len(text) > FAIRNESS_KEY_MAX:
+        raise ValueError(f"fairness_key must have at most {FAIRNESS_KEY_MAX} characters, not {len(text)}")
+    return {"fairness_key": text} if text else {}
 
 
 def parse_rate(rate: float | str) -> tuple[int, float]:

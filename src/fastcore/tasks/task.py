@@ -18,7 +18,7 @@ from fastcore.tasks._internal.signature import Signature
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, format_time, new_enqueue_token, new_jid
-from fastcore.tasks.options import OptionArgs, Options
+from fastcore.tasks.options import OptionArgs, Options, fairness_custom
 from fastcore.tasks.workflow import Draft
 
 if TYPE_CHECKING:
@@ -225,6 +225,8 @@ class Task(Generic[P, R]):
             custom["expires_at"] = format_time(job_options.expires)
         elif job_options.expires is not None:
             custom["expires_at"] = format_time((at or self.app.clock()) + job_options.expires)
+        if callable(job_options.fairness_key):
+            custom |= fairness_custom(job_options.fairness_key(*args, **kwargs))
         if callable(job_options.limit_key):
             custom["limit"] = {**custom["limit"], "key": job_options.limit_key(*args, **kwargs)}
         if job_options.unique_for is not None:

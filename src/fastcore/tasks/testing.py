@@ -49,17 +49,20 @@ def work(
     queues: Iterable[str] = ("default",),
     wait: float = 0.0,
     batch_size: int = DEFAULT_BATCH_SIZE,
+    *,
+    strict: bool = False,
 ) -> int:
     """Fetch and run jobs in the calling thread until the queues are empty, and return how many ran.
 
     Args:
         broker: A Client with a worker ID (`wid`), or a `fastcore_services.tasks.testing.Broker`.
-        queues: Queues to fetch from, in priority order.
+        queues: The queues to serve round-robin. A mapping gives each queue's weight, from 1 to 1000.
         wait: Seconds to wait for another job before returning.
         batch_size: Maximum number of jobs per fetch.
+        strict: Serve a queue only while those before it are empty.
     """
     count = 0
-    while jobs := broker.fetch(queues, batch_size, wait):
+    while jobs := broker.fetch(queues, batch_size, wait, strict=strict):
         outcomes = [execute(app, job) for job in jobs]
         broker.report(
             [outcome for outcome in outcomes if isinstance(outcome, Done)],

@@ -80,6 +80,7 @@ def test_all_job_options_reach_the_broker(client: Client) -> None:
             "max_age": {"seconds": 9},
         },
         "priority": 200,
+        "fairness_key": "tenant",
         "expires_at": {"seconds": 4_000_000_100},
         "unique": {"window": {"seconds": 60}, "until": "UNTIL_START", "key": "k"},
         "limit": {"key": "tenant", "concurrency": 2, "rate": 5, "per": {"nanos": 500_000_000}},
@@ -94,6 +95,7 @@ def test_all_job_options_reach_the_broker(client: Client) -> None:
     del custom["enqueue_token"], custom["enqueue_token_ttl"]
     assert custom == {
         "mine": 1,
+        "fairness_key": "tenant",
         "priority": 200,
         "backoff": {"kind": "exponential", "first": 2, "cap": 60, "jitter": False, "max_age": 9},
         "expires_at": "2096-10-02T07:08:20.000Z",
@@ -180,6 +182,20 @@ def test_enqueue_many_splits_large_request_and_reports_invalid_jobs(client: Clie
     assert response["ids"] == [job["id"] for job in jobs]
     assert {refused["id"] for refused in response["refused"]} == {"bad", "worse", "huge"}
     assert broker.counts() == {"ready": 10}
+
+
+@pytest.mark.parametrize(
+    ("fields", "order"),
+    [({}, "ababab"), ({"weights": {"a": 2}}, "abaabb"), ({"strict_order": True}, "aaabbb")],
+)
+def test_work_stream_serves_its_queues_round_robin_unless_told_otherwise(
+    client: Client, fields: dict[str, Any], order: str
+) -> None:
+    for number, queue in enumerate("aaabbb"):
+        client.enqueue(str(number), queue=queue)
+    work = client.work(capacity=6, queues=["a", "b"], **fields)
+    assert "".join(work.job()["queue"] for _ in order) == order
+    assert work.end() == "OK"
 
 
 def test_work_stream_respects_worker_capacity(client: Client) -> None:

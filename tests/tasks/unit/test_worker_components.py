@@ -41,6 +41,10 @@ class TestFlags:
             GroupConfig(queues=("web",), pool="asyncio", slots=100),
         )
 
+    def test_each_group_gets_the_weights_of_its_queues(self) -> None:
+        groups = read("--queue", "a,b=threads", "--weight", "a=2", "--weight", "c=3").groups
+        assert [group.weights for group in groups] == [{"c": 3}, {"a": 2}]
+
     def test_duration_size_address_and_range_flags_are_parsed(self) -> None:
         parsed = read("--grace", "1m", "--max-memory", "1GB", "--health", "127.0.0.1:9000", "--pool", "threads")
         assert (parsed.grace, parsed.max_memory, parsed.health) == (60.0, 1 << 30, ("127.0.0.1", 9000))
@@ -67,6 +71,10 @@ class TestFlags:
             (["--queue", "a=threads:x"], "must be a positive integer, not 'x'"),
             (["--health-certificate", "a.pem"], "but --health HOST:PORT is missing"),
             (["--health", ":9000", "--health-ca", "a.pem"], "require TLS: add --health-certificate"),
+            (["--weight", "a=0"], "N from 1 to 1000, not 'a=0'"),
+            (["--queue", "a", "--weight", "b=2"], "the queue 'b', which is not listed"),
+            (["--queue", "a", "--weight", "a=2", "--queue-order", "strict"], "cannot be combined"),
+            (["--queue-order", "strict"], "requires --queue"),
             (["--workers", "2"], "--workers does not apply to the processes pool"),
             (["--pool", "asyncio", "--concurrency", "5000"], "at most 2048 per process"),
         ],

@@ -17,7 +17,7 @@ def test_fetcher_resumes_without_being_woken_when_another_process_empties_its_pr
     inflight = Mock(slots=1)
     # The supervisor frees the two prefetched jobs, from another process, right after the fetcher has counted them.
     inflight.counts.side_effect = lambda: (2, 0, CAPACITY - 2) if inflight.counts.call_count == 1 else (0, 0, CAPACITY)
-    subject = fetcher.Fetcher(Mock(), "w", {}, ("default",), inflight, Prefetch(1), Mock(), None, Mock())
+    subject = fetcher.Fetcher(Mock(), "w", {}, ("default",), {}, inflight, Prefetch(1), Mock(), None, Mock())
     fetch = Mock(side_effect=lambda _: subject.stop())
     monkeypatch.setattr(subject, "_fetch", fetch)
     subject.start()

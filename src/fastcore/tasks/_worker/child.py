@@ -85,6 +85,9 @@ def main() -> None:
         _prepare_django(app, config)
     if not app.tasks:
         log.warning("%s has no tasks, so its jobs will fail; import the modules that define them", config.app)
+    if not config.queues and (unknown := set(config.weights or ()) - set(app.queues)):
+        log.error("--weight names the queue %r, which no task uses; correct it or list it with --queue", min(unknown))
+        sys.exit(EXIT_LOAD_FAILED)
     module, name = POOLS[config.pool]
     pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
     with pool_class.prepare_process():
@@ -150,7 +153,16 @@ class Child:
         queues = config.queues or _default_queues(app, config.excluded_queues)
         self._reporter = Reporter(Client(brokers, wid=config.wid, hello=hello), inflight, prefetch, self._wake_fetcher)
         self._fetcher = Fetcher(
-            brokers, config.wid, hello, queues, inflight, prefetch, self._reject, config.max_jobs, self._on_max_jobs
+            brokers,
+            config.wid,
+            hello,
+            queues,
+            config.weights,
+            inflight,
+            prefetch,
+            self._reject,
+            config.max_jobs,
+            self._on_max_jobs,
         )
         self._pool = pool_class(app, inflight, self._on_outcome)
         self._prefetch = prefetch

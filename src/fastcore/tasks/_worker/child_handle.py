@@ -128,6 +128,7 @@ class ChildHandle:
             timeout=settings.heartbeat_timeout,
             queues=group.queues,
             excluded_queues=tuple(excluded_queues),
+            weights=group.weights,
             pool=group.pool,
             slots=group.slots,
             max_jobs=settings.max_jobs,

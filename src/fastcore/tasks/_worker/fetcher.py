@@ -45,6 +45,7 @@ class Fetcher:
     """Fetches jobs on a background thread and queues them for the pool.
 
     Args:
+        weights: The queues' weights in the round-robin, or None for strict order.
         reject: Called with each job that cannot be decoded, and the reason.
         max_jobs: Stop after fetching this many jobs. None means no limit.
         on_max_jobs: Called when `max_jobs` is reached.
@@ -56,13 +57,14 @@ class Fetcher:
         wid: str,
         hello: dict[str, Any],
         queues: tuple[str, ...],
+        weights: dict[str, int] | None,
         inflight: InFlightJobs,
         prefetch: Prefetch,
         reject: Callable[[ReceivedJob, str], None],
         max_jobs: int | None,
         on_max_jobs: Callable[[], None],
     ):
-        self._hello, self._queues, self._epoch = hello, queues, 0
+        self._hello, self._queues, self._weights, self._epoch = hello, queues, weights, 0
         self._inflight, self._prefetch, self._reject = inflight, prefetch, reject
         self._remaining, self._on_max_jobs = max_jobs, on_max_jobs
         self._client = Client(brokers, wid=wid, hello=self._next_hello)
@@ -134,7 +136,7 @@ class Fetcher:
 
     def _fetch(self, n: int) -> None:
         started = time.monotonic()
-        request = {"n": n, "queues": self._queues, "wait": WAIT}
+        request = {"n": n, "queues": self._queues, "weights": self._weights, "wait": WAIT}
         jobs = self._read(self._client.call("FETCHB", to_json(request)) or b"[]")
         now = self._inflight.table.times[FETCHED] = time.monotonic()
         if self._stopped:

@@ -78,6 +78,7 @@ class ChildConfig(Struct, kw_only=True):
     """Queues that other process groups serve. If `queues` is empty, the child serves all of the App's queues but
     these.
     """
+    weights: dict[str, int] | None
     pool: str
     slots: int
     max_jobs: int | None

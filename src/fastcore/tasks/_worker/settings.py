@@ -13,7 +13,9 @@ class GroupConfig(Struct, frozen=True, kw_only=True):
     """The configuration of a group of identical child processes."""
 
     queues: tuple[str, ...] = ()
-    """Queues to fetch from, in priority order. If empty, all of the App's queues that no other group serves."""
+    """Queues to fetch from. If empty, all of the App's queues that no other group serves."""
+    weights: dict[str, int] | None = {}
+    """The queues' weights in the round-robin, 1 by default. None selects strict order instead."""
     pool: Pool = "processes"
     slots: int = 1
     """Concurrent jobs per child."""

@@ -14,6 +14,7 @@ from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.task_store.admin import Admin
 from tests.support.contracts.task_store.declared_schedules import DeclaredSchedules
 from tests.support.contracts.task_store.duplicates import Duplicates
+from tests.support.contracts.task_store.fairness import FairnessKeys, QueueRotation
 from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore, S, StoreHarness
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.pending_steps import PendingSteps
@@ -386,5 +387,16 @@ class Lifecycle(Contract):
         assert harness.counts() == {}
 
 
-class StoreContract(Lifecycle, Workflows, WorkflowGraphs, PendingSteps, Limits, Admin, Duplicates, DeclaredSchedules):
+class StoreContract(
+    Lifecycle,
+    Workflows,
+    WorkflowGraphs,
+    PendingSteps,
+    Limits,
+    Admin,
+    Duplicates,
+    DeclaredSchedules,
+    FairnessKeys,
+    QueueRotation,
+):
     """All store contract tests."""

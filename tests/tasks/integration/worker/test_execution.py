@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.tasks import two_queues
 from tests.support.tasks import worker_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import (
@@ -122,6 +123,25 @@ def test_child_process_is_replaced_after_running_its_maximum_number_of_jobs(
     worker = start(*SINGLE_PROCESS, "--max-jobs", "3")
     wait_until_empty(broker)
     assert sorted(Counter(worker.processes()).values()) == [2, 3]
+
+
+@pytest.mark.parametrize(
+    ("flags", "order"),
+    [
+        ([], "12121211"),
+        pytest.param(["--weight", "bulk=3"], "12111212", marks=pytest.mark.full),
+        pytest.param(["--queue", "urgent,bulk", "--queue-order", "strict"], "22211111", marks=pytest.mark.full),
+    ],
+)
+def test_worker_serves_its_queues_round_robin_unless_told_otherwise(
+    broker: BrokerProcess, start: Start, flags: list[str], order: str
+) -> None:
+    with two_queues.app.using(jobs.app.broker):
+        two_queues.bulk.enqueue_many([()] * 5)
+        two_queues.urgent.enqueue_many([()] * 3)
+    worker = start(*SINGLE_PROCESS, *flags, app=f"{two_queues.__name__}:app")
+    wait_until_empty(broker)
+    assert "".join(worker.lines()) == order
 
 
 def test_queue_with_its_own_pool_runs_in_dedicated_process(broker: BrokerProcess, start: Start) -> None:

@@ -167,7 +167,7 @@ def test_jobs_in_lost_fetch_reply_are_delivered_again(broker: BrokerProcess) -> 
     with Client(address, wid="lossy") as other:  # This connection keeps the worker registered.
         other.beat()
         fetcher = Fetcher(
-            address, "lossy", {}, ("default",), inflight, Prefetch(1), lambda *_: None, None, lambda: None
+            address, "lossy", {}, ("default",), {}, inflight, Prefetch(1), lambda *_: None, None, lambda: None
         )
         call = fetcher._client.call
 

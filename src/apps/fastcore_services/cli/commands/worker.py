@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from fastcore.logformat import LogFormat, LogLevel
 from fastcore_services.cli.commands.common import command, parse_argument, positive
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 ENV_PREFIX = "FASTCORE_WORKER_"
 RENAMED_FLAGS = {"--wait": "--target-wait", "--cleanup": "--cleanup-timeout", "--timeout": "--heartbeat-timeout"}
+WEIGHT_MAX = 1000
 SLOTS: "dict[Pool, int]" = {"processes": 1, "threads": 8, "greenlets": 100, "asyncio": 100}
 """Default number of concurrent jobs per process, by pool."""
 
@@ -63,8 +64,14 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         "--queue",
         action="append",
         metavar="NAME[=POOL:N]",
-        help="queue to fetch from; repeat in priority order; =POOL:N gives it dedicated processes (default: all "
-        "of the App's queues)",
+        help="queue to fetch from; repeat it or separate names with commas; =POOL:N gives it dedicated processes "
+        "(default: all of the App's queues)",
+    )
+    parser.add_argument(
+        "--weight",
+        action="append",
+        metavar="QUEUE=N",
+        help=f"a queue's relative share of the jobs, from 1 (the default) to {WEIGHT_MAX}; may be repeated",
     )
     parser.add_argument(
         "--broker",
@@ -82,6 +89,14 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     count_flag = partial(flag, type=positive, metavar="N")
     size_flag = partial(flag, type=partial(parse_argument, parse_size), metavar="SIZE")
 
+    flag(
+        "--queue-order",
+        "round-robin serves the queues in turn; strict serves a queue only while those named before it are empty "
+        "(default: round-robin)",
+        "round-robin",
+        type=_one_of(Literal["round-robin", "strict"]),
+        metavar="ORDER",
+    )
     flag("--pool", f"execution pool: {', '.join(SLOTS)} (default: processes)", "processes", metavar="POOL")
     count_flag("--concurrency", "number of processes, or concurrent jobs per process for the other pools")
     count_flag("--workers", "number of processes for the threads, greenlets and asyncio pools (default: 1)")
@@ -235,18 +250,44 @@ def settings(arguments: argparse.Namespace) -> "Settings":
         raise CommandError("TLS is configured for the health endpoint, but --health HOST:PORT is missing", USAGE)
     if arguments.reload_dir and not arguments.reload:
         raise CommandError("--reload-dir requires --reload", USAGE)
-    named, groups = [], []
+    named: list[str] = []
+    groups = []
     for text in arguments.queue or os.environ.get(f"{ENV_PREFIX}QUEUE", "").split():
         names, is_dedicated, spec = text.partition("=")
         if is_dedicated:
             groups.append(_dedicated_group(names, spec))
         else:
-            named.append(names)
+            named += names.split(",")
     main = _group(named, arguments.pool, arguments.concurrency, arguments.workers, arguments.autoscale)
     return Settings(
         app=arguments.app,
-        groups=(main, *groups),
+        groups=_with_weights([main, *groups], arguments),
         **{name: getattr(arguments, name) for name in Settings.__struct_fields__ if name not in ("app", "groups")},
+    )
+
+
+def _with_weights(groups: "list[GroupConfig]", arguments: argparse.Namespace) -> "tuple[GroupConfig, ...]":
+    """Apply --weight and --queue-order to the groups, of which the first is the main one. Raises CommandError."""
+    from msgspec.structs import replace
+
+    weights = {}
+    for text in arguments.weight or os.environ.get(f"{ENV_PREFIX}WEIGHT", "").split():
+        queue, _, number = text.rpartition("=")
+        if not queue or not number.isdecimal() or not 1 <= int(number) <= WEIGHT_MAX:
+            raise CommandError(f"--weight must be QUEUE=N with N from 1 to {WEIGHT_MAX}, not {text!r}", USAGE)
+        weights[queue] = int(number)
+    if arguments.queue_order == "strict":
+        if weights:
+            raise CommandError("--weight cannot be combined with --queue-order strict", USAGE)
+        if not groups[0].queues:
+            raise CommandError("--queue-order strict requires --queue, to list the queues in order", USAGE)
+        return tuple(replace(group, weights=None) for group in groups)
+    unnamed = tuple(queue for queue in weights if not any(queue in group.queues for group in groups))
+    if unnamed and groups[0].queues:
+        raise CommandError(f"--weight names the queue {unnamed[0]!r}, which is not listed with --queue", USAGE)
+    return tuple(
+        replace(group, weights={queue: weights[queue] for queue in group.queues or unnamed if queue in weights})
+        for group in groups
     )
 
 

@@ -20,7 +20,8 @@ class JobRequest(Struct):
     """A request to enqueue one job.
 
     `jobtype` names the task to run with `args`. `custom` holds the application's own data and job options, such as
-    `priority` (0 to 255, higher runs first) and `expires_at` (the latest start time).
+    `priority` (0 to 255, higher runs first), `expires_at` (the latest start time) and `fairness_key` (such as a
+    tenant's ID; the keys of a queue are served in turn).
 
     Unknown fields are rejected. A job without an ID (`jid`) gets a random one.
     """

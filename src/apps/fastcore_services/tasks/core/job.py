@@ -53,6 +53,7 @@ class Custom(Struct, omit_defaults=True):
     unique_key: Name | None = None
     backoff: Backoff | None = None
     limit: Limit | None = None
+    fairness_key: Annotated[str, Meta(max_length=NAME_MAX)] | None = None
     track: Annotated[int, Meta(ge=0, le=YEAR)] | bool | None = None
     then: Annotated[list[Raw], Meta(max_length=THEN_MAX)] | None = None
     takes_result: bool = False
@@ -146,6 +147,8 @@ class Job(Struct, array_like=True):
     workflow: str = ""
     step: int = 0
     """The id of the workflow that the job belongs to, if any, and the number of its step."""
+    fairness_key: str = ""
+    """Caches `Custom.fairness_key`. It is empty if the job has none."""
 
     @property
     def is_workflow(self) -> bool:
@@ -297,6 +300,7 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         ) from None
     job.custom = _encode_members(_MEMBERS.decode(text), ("fencing_token",))
     job.linked = custom.is_linked
+    job.fairness_key = custom.fairness_key or ""
     if custom.priority is not None:
         job.priority = custom.priority
     if custom.expires_at:

@@ -5,12 +5,14 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from fastcore.cache import LRUCache
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.timestamps import TIME_MAX
 from fastcore_services.tasks.data import batching, extension_commands, faktory_commands, protocol
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, Hello, JsonReader
 from fastcore_services.tasks.data.replies import Reply, error_reply
 from fastcore_services.tasks.store.interface import JobStore, LocalStore, RejectedError, StoreUnavailableError
+from fastcore_services.tasks.store.round_robin import RoundRobin
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.connection import ClientConnection
@@ -21,6 +23,7 @@ log = logging.getLogger("fastcore.tasks")
 # Minimum heartbeat timeout in seconds. It must exceed the 2 seconds for which a worker can block in FETCH.
 BEAT_TIMEOUT_MIN = 3.0
 BEAT_TIMEOUT_MAX = TIME_MAX // 1000
+ROTATION_QUEUES_MAX = 100_000  # Maximum total number of queues in the remembered round-robin rotations.
 HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS}
 # Handlers that combine many requests of the same type, such as PUSH, into one store call. They run in this order.
 BATCH_HANDLERS = {b"PUSH": batching.push, b"ACK": batching.ack, b"FETCH": batching.fetch}
@@ -36,6 +39,17 @@ class Dispatcher:
         self.store, self.server = store, server
         self.started = time.time()
         self.command_count = 0
+        self._rotations: LRUCache[tuple[tuple[str, int], ...], RoundRobin] = LRUCache(
+            ROTATION_QUEUES_MAX, getsizeof=len
+        )
+
+    def round_robin(self, weights: dict[str, int]) -> RoundRobin:
+        """Return the rotation that all workers with these queues and weights share."""
+        key = tuple(weights.items())
+        rotation = self._rotations.get(key)
+        if rotation is None:
+            rotation = self._rotations[key] = RoundRobin(self.store, weights)
+        return rotation
 
     def execute(self, client: "ClientConnection", request: bytes, now: int) -> Reply:
         """Execute one request and return its reply. All errors except StoreUnavailableError become error replies."""

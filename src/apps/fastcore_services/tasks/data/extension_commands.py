@@ -18,6 +18,7 @@ from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
 from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, require_worker
+from fastcore_services.tasks.store.round_robin import WEIGHT_MAX
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.connection import ClientConnection
@@ -33,6 +34,8 @@ class Fetch(Struct):
     n: Annotated[int, Meta(ge=1, le=FETCH_JOBS_MAX)] = 1
     queues: Annotated[tuple[str, ...], Meta(min_length=1)] = ("default",)
     wait: Annotated[float, Meta(ge=0, le=30)] = 2.0
+    weights: dict[str, Annotated[int, Meta(ge=1, le=WEIGHT_MAX)]] | None = None
+    """If set, the queues are served round-robin instead of in order. A queue that is not listed has the weight 1."""
 
 
 class Progress(Struct):
@@ -85,12 +88,21 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     queues = tuple(dict.fromkeys(request.queues))
     check_queue_names(queues)
     worker = require_worker(client, queues)
+    rotation = None
+    if (weights := request.weights) is not None:
+        if unknown := weights.keys() - queues:
+            raise BadRequestError(f"`weights` must name only queues that are in `queues`, not {min(unknown)[:50]!r}")
+        if len(queues) > 1:
+            rotation = context.round_robin({queue: weights.get(queue, 1) for queue in queues})
 
     def poll(now: int) -> bytes | None:
         # Send no jobs on this connection if the worker has replaced it with a newer one.
         if 0 < client.epoch < worker.epoch:
             return None
-        found = context.store.claim(worker, queues, request.n, now)
+        if rotation is None:
+            found = context.store.claim(worker, queues, request.n, now)
+        else:
+            found = rotation.claim(worker, request.n, now)
         return protocol.bulk(b"[%b]" % b",".join(found)) if found else None
 
     reply = poll(now)

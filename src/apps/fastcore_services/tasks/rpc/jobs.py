@@ -59,6 +59,8 @@ def _options(job: Any) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     if job.HasField("priority"):
         fields["priority"] = job.priority
+    if job.fairness_key:
+        fields["fairness_key"] = job.fairness_key
     if job.HasField("backoff"):
         fields["backoff"] = _backoff(job.backoff)
     if job.HasField("expires_at"):

@@ -58,7 +58,10 @@ class WorkStream:
         if len(worker.id) > NAME_MAX:
             raise invalid(f"worker.id must have at most {NAME_MAX} characters")
         self._endpoint, self._context = endpoint, context
-        self._queues = list(worker.queues) or ["default"]
+        queues = list(worker.queues) or ["default"]
+        if worker.strict_order and worker.weights:
+            raise invalid("worker.weights must be empty if worker.strict_order is set")
+        self._selection = {"queues": queues, "weights": None if worker.strict_order else dict(worker.weights)}
         self._capacity = 0
         self._held = set(worker.holds)
         """Ids of the client's jobs whose outcome the broker has not acknowledged yet."""
@@ -151,7 +154,7 @@ class WorkStream:
             while (free_slots := self._capacity - len(self._held)) < 1 or self._directive:
                 self._changed.clear()
                 await self._changed.wait()
-            wanted = to_json({"n": min(free_slots, FETCH_MAX), "queues": self._queues, "wait": FETCH_SECONDS})
+            wanted = to_json({"n": min(free_slots, FETCH_MAX), "wait": FETCH_SECONDS, **self._selection})
             jobs = decode_leased_jobs(await self._fetch_connection.request_with_retry("FETCHB", wanted, FETCH_SECONDS))
             if jobs:
                 self._held.update(job.id for job in jobs)

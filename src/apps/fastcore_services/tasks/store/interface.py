@@ -8,7 +8,7 @@ before replying to a client. Every method may be called from any greenlet, and m
 """
 
 import fnmatch
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, Protocol
 
@@ -28,6 +28,9 @@ from fastcore_services.tasks.store.counters import QueueCounters
 State = Literal["ready", "scheduled", "retries", "leased", "dead"]
 STATES: tuple[State, ...] = ("ready", "scheduled", "retries", "leased", "dead")
 """A `ready` job is due, a `scheduled` job has a future start time, and a job in `retries` is backing off."""
+
+CLAIM_BYTES_MAX = 1 << 20
+"""Approximate maximum total size, in bytes, of the jobs returned by one fetch."""
 
 
 class StoreUnavailableError(Exception):
@@ -303,6 +306,14 @@ class JobStore(Protocol):
 
         Queues are tried in order, and each is ordered by priority and then age. Limits are enforced, and expired jobs
         are dropped.
+        """
+
+    def claim_shares(
+        self, worker: Worker, queues: Sequence[str], shares: Mapping[str, int], now: int
+    ) -> dict[str, list[bytes]]:
+        """Lease up to `shares[queue]` jobs from each queue in `shares`, and return their JSON by queue.
+
+        `queues` lists all queues that the worker serves. If CLAIM_BYTES_MAX is reached, the last shares get no jobs.
         """
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:

@@ -62,7 +62,7 @@ class AdminMixin(WorkflowMixin):
     def counts(self, now: int) -> dict[State, int]:
         waiting = self._memory.waiting
         retries = waiting.retries.depth(SINGLE_QUEUE, now).delayed
-        delayed = sum(index.depth(queue, now).delayed for index, queue in self._index_queues())
+        delayed = sum(index.depth(queue, now).delayed for index, queue in self._sources())
         counts = (len(waiting) - delayed, delayed - retries, retries, len(self._memory.leases), self._memory.dead)
         return dict(zip(STATES, counts, strict=True))
 
@@ -70,7 +70,7 @@ class AdminMixin(WorkflowMixin):
         memory = self._memory
         leased = Counter(lease.queue for lease in memory.leases.values())
         held_back = +memory.waiting.held_back
-        names = {*memory.waiting.ready.queues(), *memory.queues, *leased, *held_back}
+        names = {*memory.waiting.ready.unkeyed.queues(), *memory.queues, *leased, *held_back}
         return [self._queue_stats(name, leased[name], held_back[name], now) for name in sorted(names)]
 
     def _queue_stats(self, name: str, leased: int, held_back: int, now: int) -> QueueStats:
@@ -131,19 +131,14 @@ class AdminMixin(WorkflowMixin):
         elif state == "retries":
             yield from self._scan([(self._memory.waiting.retries, SINGLE_QUEUE)], after)
         else:
-            waiting, queue = self._memory.waiting, job_filter.queue
-            sources = [
-                source
-                for source in self._index_queues()
-                if queue is None or source[0] is waiting.throttled or source[1] == queue
-            ]
+            sources = self._sources(job_filter.queue)
             yield from self._scan(sources, after, **{"due" if state == "ready" else "not_due": now})
 
-    def _index_queues(self) -> Iterator[tuple[JobIndex, str]]:
+    def _sources(self, queue: str | None = None) -> list[tuple[JobIndex, str]]:
+        """Return the (job index, queue name) pairs that may hold waiting jobs of `queue`, or of any queue."""
         waiting = self._memory.waiting
-        for index in (waiting.ready, waiting.throttled):
-            for queue in sorted(index.queues()):
-                yield index, queue
+        ready = [source for source in waiting.ready.sources() if queue in (None, source[1])]
+        return ready + waiting.throttled.sources()
 
     def _scan(self, sources: list[tuple[JobIndex, str]], after: str, **when: int) -> Iterator[tuple[str, str]]:
         """Yield (job id, pagination cursor) for the jobs in each (job index, queue name) pair of `sources`.
@@ -196,12 +191,12 @@ class AdminMixin(WorkflowMixin):
     def _resolve_queues(self, queues: Iterable[str]) -> list[str]:
         names = list(queues)
         check_queue_names(names)
-        return sorted({*self._memory.waiting.ready.queues(), *self._memory.queues}) if "*" in names else names
+        return sorted({*self._memory.waiting.ready.unkeyed.queues(), *self._memory.queues}) if "*" in names else names
 
     def remove_queues(self, queues: Iterable[str]) -> None:
         names = set(self._resolve_queues(queues))
-        throttled = [source for source in self._index_queues() if source[0] is self._memory.waiting.throttled]
-        sources = [(self._memory.waiting.ready, name) for name in names]
+        throttled = self._memory.waiting.throttled.sources()
+        sources = [source for source in self._memory.waiting.ready.sources() if source[1] in names]
         jids = [jid for jid, _ in self._scan(sources, "")]
         held_back = [jid for jid, _ in self._scan(throttled, "")]
         jids += [jid for jid in held_back if self._memory.job(jid).queue in names]

@@ -6,7 +6,8 @@ nothing for jobs that have none.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 
 from msgspec import Struct
 
@@ -15,14 +16,14 @@ from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core import limits
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts, Usage
+from fastcore_services.tasks.store.embedded.fair_index import FairIndex
 
-KEYS_MAX = 10_000_000
 QUEUES_MAX = 65_536
 """Maximum number of distinct queues that producers can push to between two restarts of the broker."""
-INDEX_QUEUES_MAX = (1 << 24) - 1
-"""Capacity of the in-memory job index, in queues.
+FAIR_ADMITTED_MAX = 8
+"""Maximum number of waiting jobs that reserve capacity under a limit whose jobs have fairness keys.
 
-Indexing a job that is already on disk must never fail, so this is far more than producers may create (QUEUES_MAX).
+Otherwise, the first key's backlog would reserve the whole rate before any other key has a job.
 """
 SINGLE_QUEUE = "all"  # A placeholder queue name for a `JobIndex` that is used only to order entries by time.
 
@@ -36,6 +37,7 @@ class LimitState(Struct):
     limit: Limit
     usage: Usage
     admitted: int = 0
+    has_fairness_keys: bool = False
 
     def available(self, now: int) -> int:
         return limits.available(self.limit, self.usage, now)
@@ -50,8 +52,8 @@ class QueueIndex:
     def __init__(self, load: Callable[[str], Job]):
         """Create an empty index. `load` reads a waiting job by its jid."""
         self._load = load
-        self.ready = JobIndex(max_queues=INDEX_QUEUES_MAX)
-        self.throttled = JobIndex(max_queues=KEYS_MAX)
+        self.ready = FairIndex()
+        self.throttled = FairIndex()
         self.held_back: Counter[str] = Counter()
         """Number of throttled jobs by queue."""
         self.retries = JobIndex()
@@ -71,13 +73,14 @@ class QueueIndex:
         """Add a waiting job to the index. It cannot be claimed while its rate or concurrency limit is exhausted."""
         limit = job.options.limit if job.linked else None
         if limit is None:
-            self.ready.add(job.jid, job.queue, job.priority, job.run_at)
+            self.ready.add(job.jid, job.queue, job.priority, job.run_at, job.fairness_key, now)
         else:
             limit_state = self.key_limits.get(limit.key)
             if limit_state is None:
                 limit_state = self.key_limits[limit.key] = LimitState(limit, Usage())
             limit_state.limit = limit
-            self.throttled.add(job.jid, limit.key, job.priority, job.run_at)
+            limit_state.has_fairness_keys |= bool(job.fairness_key)
+            self.throttled.add(job.jid, limit.key, job.priority, job.run_at, job.fairness_key, now)
             self.held_back[job.queue] += 1
             self._admit(limit.key, now)
         if job.failures and job.run_at > now:
@@ -102,22 +105,23 @@ class QueueIndex:
 
     # --- claiming ---
 
-    def take(self, queues: Sequence[str], n: int, now: int) -> list[IndexEntry]:
-        """Remove and return up to `n` due jobs from `queues`.
+    def take(self, queues: Sequence[str], n: int, now: int) -> Iterator[list[IndexEntry]]:
+        """Remove up to `n` due jobs from `queues`, and yield them in batches. The caller may stop after any batch.
 
         For each job, the caller must then call either `start` to run it, or `put_back` to return it to the index.
         """
         if self._wakes:
             self.wake(now)
-        if not self.queue_limits:
-            return self.ready.claim(queues, now, n, "strict")
-        taken: list[IndexEntry] = []
+        if not self.queue_limits and not self.ready.keyed:
+            if entries := self.ready.unkeyed.claim(queues, now, n, "strict"):
+                yield entries
+            return
         for queue in queues:
             limit_state = self.queue_limits.get(queue)
-            maximum = n - len(taken) if limit_state is None else min(n - len(taken), limit_state.available(now))
-            if maximum > 0:
-                taken += self.ready.claim(queue, now, maximum)
-        return taken
+            maximum = n if limit_state is None else min(n, limit_state.available(now))
+            for entries in self.ready.claim(queue, now, maximum):
+                n -= len(entries)
+                yield entries
 
     def start(self, job: Job, now: int) -> str | None:
         """Count a job that is about to run against the rate and concurrency limits that apply to it.
@@ -133,7 +137,7 @@ class QueueIndex:
             key, limit_state = limit.key, self.key_limits[limit.key]
             limit_state.admitted -= 1
             if limit_state.available(now) < 1:
-                self.throttled.add(job.jid, key, job.priority, job.run_at)
+                self.throttled.add(job.jid, key, job.priority, job.run_at, job.fairness_key, now)
                 self.held_back[job.queue] += 1
                 self._admit(key, now)
                 return None
@@ -144,8 +148,11 @@ class QueueIndex:
         return key
 
     def put_back(self, entry: IndexEntry) -> None:
-        """Put a job that `take` removed back into the index, because the job was not started."""
-        self.ready.add(entry.id, entry.queue, entry.priority, entry.run_at)
+        """Put a job that `take` removed back into the index, because the job was not started.
+
+        It loses its fairness key. `take` yields jobs with a key singly, so only those that have expired are put back.
+        """
+        self.ready.unkeyed.add(entry.id, entry.queue, entry.priority, entry.run_at)
 
     def ended(self, queue: str, key: str, now: int) -> None:
         """Stop counting a job against its concurrency limits, because it is no longer running.
@@ -206,12 +213,13 @@ class QueueIndex:
     def _admit(self, key: str, now: int) -> None:
         """Unblock as many waiting jobs as the rate or concurrency limit `key` allows, and schedule its next check."""
         limit_state = self.key_limits[key]
-        free = limit_state.available(now) - limit_state.admitted
+        capacity = limit_state.available(now)
+        free = (min(capacity, FAIR_ADMITTED_MAX) if limit_state.has_fairness_keys else capacity) - limit_state.admitted
         if free > 0:
-            for entry in self.throttled.claim(key, now, free):
-                queue = self._load(str(entry.id)).queue
-                self.ready.add(entry.id, queue, entry.priority, entry.run_at)
-                self.held_back[queue] -= 1
+            for entry in chain.from_iterable(self.throttled.claim(key, now, free)):
+                job = self._load(str(entry.id))
+                self.ready.add(job.jid, job.queue, entry.priority, entry.run_at, job.fairness_key, now)
+                self.held_back[job.queue] -= 1
                 limit_state.admitted += 1
                 free -= 1
         self._wakes.discard(key)

@@ -135,7 +135,8 @@ class MemoryState:
     def apply_queue_settings(self, queue: str, settings: QueueSettings) -> None:
         """Put a queue's settings into effect in memory: pause or resume it, and set its rate and concurrency limit."""
         self.queues[queue] = settings
-        (self.waiting.ready.pause if settings.paused else self.waiting.ready.resume)(queue)
+        index = self.waiting.ready.unkeyed
+        (index.pause if settings.paused else index.resume)(queue)
         running = sum(lease.queue == queue for lease in self.leases.values()) if settings.limit else 0
         started = self.db.starts.get(b"queue:" + queue.encode())
         self.waiting.limit_queue(queue, settings.limit, Usage(running, decode_starts(started)[1] if started else []))

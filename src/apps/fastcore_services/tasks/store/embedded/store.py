@@ -8,9 +8,10 @@ Invariants:
 
 import contextlib
 import random
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
+from itertools import chain
 from os import PathLike
 from typing import Any
 
@@ -41,6 +42,7 @@ from fastcore_services.tasks.store.embedded.state import CLOSED, MemoryState
 from fastcore_services.tasks.store.embedded.transaction import Transaction
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
 from fastcore_services.tasks.store.interface import (
+    CLAIM_BYTES_MAX,
     RejectedError,
     StoreRules,
     StoreUnavailableError,
@@ -50,7 +52,6 @@ from fastcore_services.tasks.store.push import PushMixin
 from fastcore_services.tasks.store.schedules import SchedulesMixin
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
-CLAIM_BYTES_MAX = 1 << 20  # Approximate maximum total size, in bytes, of the jobs returned by one fetch.
 PURGE_INTERVAL_MS = 60_000  # Minimum interval between purges of old dead jobs.
 CHUNK_SIZE = 1000  # Maximum number of dead jobs purged, or leases expired, per transaction.
 WORKFLOWS_PER_TICK = 50
@@ -86,7 +87,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         db = Database(location, lambda: self._now / 1000, segment_bytes, **engine_options)
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
-        self._intake = Intake(db.jobs, self._memory.waiting.ready)
+        self._intake = Intake(db.jobs, self._memory.waiting.ready.unkeyed)
         self.workers, self.ended = self._memory.workers, self._memory.ended
         self._purge_at = now + PURGE_INTERVAL_MS
         self._next_tick = earliest_run(self._memory.schedules.values())
@@ -187,6 +188,23 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         worker = self._touch_worker(worker, queues, now)
         return [] if worker.quiet else self._claim([worker] * n, queues, now)
 
+    def claim_shares(
+        self, worker: Worker, queues: Sequence[str], shares: Mapping[str, int], now: int
+    ) -> dict[str, list[bytes]]:
+        worker = self._touch_worker(worker, queues, now)
+        found: dict[str, list[bytes]] = {queue: [] for queue in shares}
+        size = 0
+        for queue, share in shares.items():
+            if worker.quiet or size > CLAIM_BYTES_MAX:
+                break
+            try:
+                found[queue] = self._claim([worker] * share, (queue,), now)
+            except RejectedError:  # The disk is full. The jobs that are already leased must reach the worker.
+                if not size:
+                    raise
+            size += sum(map(len, found[queue]))
+        return found
+
     def claim_each(self, requests: Sequence[tuple[Worker, tuple[str, ...]]], now: int) -> list[bytes | None]:
         results: list[bytes | None] = [None] * len(requests)
         by_queues: dict[tuple[str, ...], list[tuple[int, Worker]]] = {}
@@ -213,29 +231,42 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         while len(payloads) < len(workers):
             wanted = len(workers) - len(payloads)
             self._memory.reserve_tokens(wanted)
-            entries = self._memory.waiting.take(queues, wanted, now)
-            if entries:
-                payloads += self._lease(entries, workers[len(payloads) :], now)
-            if len(entries) < wanted or sum(map(len, payloads)) > CLAIM_BYTES_MAX:
+            batches = self._memory.waiting.take(queues, wanted, now)
+            if (first := next(batches, None)) is None:
+                break
+            leased, taken = self._lease(chain([first], batches), workers[len(payloads) :], now)
+            payloads += leased
+            if taken < wanted or sum(map(len, payloads)) > CLAIM_BYTES_MAX:
                 break
         return payloads
 
-    def _lease(self, entries: list[IndexEntry], workers: Sequence[Worker], now: int) -> list[bytes]:
-        """Lease the dequeued jobs in `entries` to `workers`, one each, and return the JSON of the leased jobs.
+    def _lease(
+        self, batches: Iterable[list[IndexEntry]], workers: Sequence[Worker], now: int
+    ) -> tuple[list[bytes], int]:
+        """Lease the jobs in `batches` to `workers`, one each. Return their JSON, and the number of jobs examined.
 
         Expired jobs are deleted. Jobs that exceed a rate, concurrency or reply size limit go back to waiting.
         """
         memory, waiting, txn = self._memory, self._memory.waiting, self._begin(now)
         payloads: list[bytes] = []
         leases: list[tuple[Lease, Job, Worker]] = []
-        size = 0
-        for entry in entries:
+        not_started: list[IndexEntry] = []
+        size = taken = 0
+
+        def entries() -> Iterator[IndexEntry]:
+            for batch in batches:
+                yield from batch
+                if size > CLAIM_BYTES_MAX:
+                    return
+
+        for entry in entries():
+            taken += 1
             if size > CLAIM_BYTES_MAX:
-                waiting.put_back(entry)
+                not_started.append(entry)
                 continue
             job = memory.job(str(entry.id))
             if job.expires is not None and job.expires <= now:
-                waiting.put_back(entry)
+                not_started.append(entry)
                 txn.drop(job, "cancelled")
                 continue
             limit = waiting.start(job, now)
@@ -247,6 +278,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             leases.append((lease, job, worker))
             payloads.append(job.to_wire(token))
             size += len(payloads[-1])
+        for entry in not_started:
+            waiting.put_back(entry)
         try:
             txn.commit()
         except BaseException:
@@ -258,7 +291,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             memory.add_lease(lease)
             worker.jobs.add(lease.jid)
             self.counters.started(lease.queue, max(0, now - job.run_at))
-        return payloads
+        return payloads, taken
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
         [refused] = self.report_each([(worker, report)], now)

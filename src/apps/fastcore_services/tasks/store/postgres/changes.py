@@ -84,6 +84,8 @@ class Change(Struct):
     steps: list[str] = []
     receipts: list[dict[str, Any]] = []
     tracks: list[dict[str, Any]] = []
+    fairness_keys: list[dict[str, str]] = []
+    """The pushed and requeued jobs that have a fairness key, for the SQL function `fastcore.index_shares`."""
     removed_steps: list[dict[str, str]] = []
     added_steps: list[dict[str, str]] = []
     """Rows to delete from (`removed_steps`) and insert into (`added_steps`) the `workflow_steps` table.
@@ -191,7 +193,7 @@ class ChangeWriter:
         return [results[number] for number in range(len(changes))]
 
     def _send(self, change: Change) -> Outcome:
-        sections = [(name, section) for name in SECTIONS[:-4] if (section := getattr(change, name))]
+        sections = [(name, section) for name in SECTIONS[:-5] if (section := getattr(change, name))]
         if not sections and not change.workflows:
             return Outcome({}, [])
         parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
@@ -203,6 +205,9 @@ class ChangeWriter:
         if change.workflows:
             statement += ", fastcore.change_workflows(%s, %s, c.refused)"
             values += [change.workflows, change.step_records]
+        if change.fairness_keys:
+            statement += ", fastcore.index_shares(%s, c.refused)"
+            values.append(change.fairness_keys)
         [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
         return Outcome({entry["jid"]: _refusal(**entry) for entry in refused or ()}, limits or [])
 

@@ -2,13 +2,13 @@
 
 import contextlib
 from collections.abc import Iterator, Sequence
-from itertools import chain, zip_longest
+from itertools import chain, islice, zip_longest
 from typing import Any
 
 import msgspec
 from msgspec import Struct
 
-from fastcore_services.tasks.store.interface import StoreUnavailableError
+from fastcore_services.tasks.store.interface import CLAIM_BYTES_MAX, StoreUnavailableError
 from fastcore_services.tasks.store.postgres.admission import Admission
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.committer import Committer
@@ -19,8 +19,8 @@ from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import JobRow, decode_job
 
-REQUEST_BYTES_MAX, BATCH_BYTES_MAX = 1 << 20, 16 << 20
-"""Approximate maximum total bytes of the jobs leased by one fetch request, and by one SQL statement."""
+BATCH_BYTES_MAX = 16 << 20
+"""Approximate maximum total bytes of the jobs leased by one SQL statement."""
 ROUNDS_MAX = 10
 """Maximum number of queries per fetch. The query is repeated if some jobs that it found are expired or throttled."""
 FLOOR_UPDATE_JOBS = 1000
@@ -67,7 +67,7 @@ class UncertainClaim(Struct):
 class Claims:
     """Leases jobs to workers.
 
-    Calling `claim` with a `ClaimRequest` returns the database rows of the leased jobs.
+    Calling `claim` with the `ClaimRequest`s of one fetch returns the database rows of the jobs leased for each.
     """
 
     def __init__(
@@ -93,14 +93,16 @@ class Claims:
         self._uncertain: dict[int, UncertainClaim] = {}
         """Job-leasing queries whose results may have been lost with their connection, by query sequence number."""
 
-    def _claim_all(self, requests: list[ClaimRequest]) -> Sequence[list[JobRow]]:
+    def _claim_all(self, fetches: list[list[ClaimRequest]]) -> Sequence[list[list[JobRow]]]:
+        requests = list(chain.from_iterable(fetches))
+        size = min(BATCH_BYTES_MAX, CLAIM_BYTES_MAX * len(fetches))
         now = max(request.now for request in requests)
         claimed: list[list[JobRow]] = [[] for _ in requests]
         self._number += 1
         lost_results = self._db.lost_results
         try:
             for _ in range(ROUNDS_MAX):
-                if not self._claim_more(requests, claimed, now):
+                if not self._claim_more(requests, claimed, now, size):
                     break
         except BaseException:
             self._mark_uncertain(set())
@@ -112,7 +114,8 @@ class Claims:
             if not job.linked:
                 self.recent[job.jid] = Lease(job.queue, row.worker, row.token, now)
         self._raise_floors()
-        return claimed
+        results = iter(claimed)
+        return [list(islice(results, len(fetch))) for fetch in fetches]
 
     def _mark_uncertain(self, delivered: set[int]) -> None:
         # A query's result was lost, so the database may have leased jobs that no worker will receive. Record the
@@ -140,10 +143,10 @@ class Claims:
             if claim.until <= now:
                 del self._uncertain[number]
 
-    def _claim_more(self, requests: list[ClaimRequest], claimed: list[list[JobRow]], now: int) -> bool:
+    def _claim_more(self, requests: list[ClaimRequest], claimed: list[list[JobRow]], now: int, size: int) -> bool:
         """Lease jobs for the requests that have fewer than they asked for, and append them to `claimed`.
 
-        Returns whether calling again may find more jobs.
+        `size` is the approximate maximum of their total bytes. Returns whether calling again may find more jobs.
         """
         epochs: dict[str, int] = {}
         for request in requests:
@@ -155,7 +158,6 @@ class Claims:
         slots, parts = self._distribute(requests, wanted, now)
         if not parts:
             return False
-        size = min(BATCH_BYTES_MAX, REQUEST_BYTES_MAX * len(requests))
         wids = [requests[number].wid for number in slots]
         try:
             rows = self._execute_claim(wids, {wid: epochs[wid] for wid in wids}, parts, now, size)
@@ -204,8 +206,9 @@ class Claims:
             maximum = min(n, self._limits.queue_capacity(queue, now)) if ready and queue in self._lanes.limits else n
             if not ready or maximum < 1:
                 continue
-            if is_first and len(ready) > 1 and (oldest := self._lanes.fair_share(queue, maximum)):
-                yield [lane.id for lane in sorted(ready, key=lambda lane: lane.due or 0)], oldest
+            by_age = Lanes.oldest_first(ready) if is_first and len(ready) > 1 else []
+            if by_age and (oldest := self._lanes.fair_share(queue, maximum)):
+                yield [lane.id for lane in by_age], oldest
             yield [lane.id for lane in ready], maximum
             is_first = False
 
@@ -223,8 +226,11 @@ class Claims:
         )
         claimed: list[tuple[int, JobRow]] = []
         for slot, lane_id, run_at, id, jid, token, state, job in rows:
+            # A keyed lane also yields the jobs of its plain lane, which this broker may not have asked for or know.
+            if lane_id not in self._lanes.by_id:
+                self._lanes.refresh()
             lane = self._lanes.by_id[lane_id]
-            lane.update_due(run_at, versions[lane_id])
+            lane.update_due(run_at, versions.get(lane_id, lane.version))
             if jid is not None:
                 self._claimed_from.add(lane)
                 lane.claimed += 1

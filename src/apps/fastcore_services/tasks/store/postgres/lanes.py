@@ -1,5 +1,7 @@
 """A cache of when the next job is due in each lane. A lane holds the jobs of one queue with one priority.
 
+Jobs with a fairness key have separate lanes; see migrations/*_fairness.sql.
+
 The cached time is a lower bound. If it is too early, the only cost is a query that finds no job.
 """
 
@@ -13,6 +15,8 @@ from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 LANES_MAX = 65_536
+KEYED = 256
+"""Added to the priority of a lane whose jobs have fairness keys."""
 FAIRNESS_INTERVAL = 16
 """One in this many fetched jobs is chosen by age instead of priority, so that low priorities do not starve."""
 
@@ -59,7 +63,7 @@ class Lanes:
         self._lock, self._create_lock = threading.Lock(), threading.Lock()
         self.by_id: dict[int, Lane] = {}
         self._by_queue: dict[str, list[Lane]] = {}
-        """For each queue name, one `Lane` per priority in use, highest priority first."""
+        """For each queue name, its lanes by descending priority. A keyed lane comes before its plain lane."""
         self.paused: set[str] = set()
         self.limits: dict[str, Limit] = {}
         """Queue-level limits, by queue name."""
@@ -89,7 +93,7 @@ class Lanes:
                 return self.by_id[lane.id]
             self.by_id[lane.id] = lane
             lanes = [*self._by_queue.get(lane.queue, ()), lane]
-            self._by_queue[lane.queue] = sorted(lanes, key=lambda lane: -lane.priority)
+            self._by_queue[lane.queue] = sorted(lanes, key=lambda lane: (-(lane.priority % KEYED), -lane.priority))
             return lane
 
     def names(self) -> list[str]:
@@ -159,6 +163,15 @@ class Lanes:
         if queue in self.paused:
             return []
         return [lane for lane in self._by_queue.get(queue, ()) if lane.due is not None and lane.due <= now]
+
+    @staticmethod
+    def oldest_first(lanes: list[Lane]) -> list[Lane]:
+        """Sort `lanes` by the oldest due job of their priority. Return [] if they all have the same priority."""
+        oldest: dict[int, int] = {}
+        for lane in lanes:
+            due = lane.due or 0
+            oldest[lane.priority % KEYED] = min(due, oldest.get(lane.priority % KEYED, due))
+        return sorted(lanes, key=lambda lane: oldest[lane.priority % KEYED]) if len(oldest) > 1 else []
 
     def fair_share(self, queue: str, n: int) -> int:
         """Return how many of the queue's next `n` jobs to claim oldest first, so that low priorities do not starve."""

@@ -105,6 +105,7 @@ class Maintenance:
     def _purge(self, now: int) -> bool:
         """Delete expired records and old dead jobs. Return whether more may remain."""
         self._db.run("SELECT fastcore.forget(%s)", (now,))
+        self._db.run("SELECT fastcore.prune_turns()")
         self._db.run("DELETE FROM fastcore.workflow_steps WHERE until <= %s", (now,))
         rows = self._db.run(
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608

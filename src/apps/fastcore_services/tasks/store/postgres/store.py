@@ -9,7 +9,8 @@ Invariants:
 import contextlib
 import random
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -218,6 +219,19 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         return self._leases.release_unheld(worker.wid, holds, now, epoch)
 
     def claim(self, worker: Worker, queues: Sequence[str], n: int, now: int) -> list[bytes]:
+        [found] = self._claim(worker, queues, [(tuple(queues), n)], now)
+        return found
+
+    def claim_shares(
+        self, worker: Worker, queues: Sequence[str], shares: Mapping[str, int], now: int
+    ) -> dict[str, list[bytes]]:
+        found = self._claim(worker, queues, [((queue,), n) for queue, n in shares.items()], now)
+        return dict(zip(shares, found, strict=True))
+
+    def _claim(
+        self, worker: Worker, queues: Sequence[str], wanted: list[tuple[tuple[str, ...], int]], now: int
+    ) -> list[list[bytes]]:
+        """Lease jobs for each (queues, number of jobs) pair in `wanted`. The worker serves all of `queues`."""
         epoch = worker.epoch
         has_new_queues = not worker.queues.issuperset(queues)
         if has_new_queues:
@@ -228,11 +242,11 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if now - worker.recorded > worker.timeout // 2:
             self._sessions.flush()
         if worker.quiet:
-            return []
-        rows = self._claims.claim(ClaimRequest(worker.wid, epoch, tuple(queues), n, now))
-        for row in rows:
+            return [[] for _ in wanted]
+        found = self._claims.claim([ClaimRequest(worker.wid, epoch, names, n, now) for names, n in wanted])
+        for row in chain.from_iterable(found):
             self.counters.started(row.job.queue, max(0, now - row.run_at))
-        return [row.job.to_wire(row.token) for row in rows]
+        return [[row.job.to_wire(row.token) for row in rows] for rows in found]
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
         if worker is not None:

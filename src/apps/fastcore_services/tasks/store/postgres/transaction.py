@@ -15,12 +15,13 @@ from fastcore_services.tasks.store import duplicates
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, Track
 from fastcore_services.tasks.store.postgres.changes import Change, End, Move, Push
 from fastcore_services.tasks.store.postgres.ids import JobIds
-from fastcore_services.tasks.store.postgres.lanes import Lanes
+from fastcore_services.tasks.store.postgres.lanes import KEYED, Lanes
 from fastcore_services.tasks.store.postgres.limits import LimitState
 from fastcore_services.tasks.store.postgres.rows import (
     CANCELLED,
     DEAD,
     LEASED,
+    PARKED,
     WAITING,
     JobRow,
     encode_job,
@@ -84,15 +85,17 @@ class Transaction:
             RejectedError: The job would exceed the maximum number of distinct (queue, priority) pairs.
         """
         try:
-            lane = self._lanes.lane(job.queue, job.priority)
+            lane = self._lanes.lane(job.queue, job.priority + (KEYED if job.fairness_key else 0))
         except RejectedError as full:
             if not follows and not job.died:
                 raise
             job.failure, job.died = job.failure or Failure.truncated(self.now, "BadJob", str(full)), self.now
-            job.queue, job.priority = "default", DEFAULT_PRIORITY
+            job.queue, job.priority, job.fairness_key = "default", DEFAULT_PRIORITY, ""
             lane = self._lanes.lane(job.queue, job.priority, beyond_limit=True)
         push = Push(job.jid, lane.id, job.died or job.run_at, DEAD if job.died else WAITING, encode_job(job))
         self.change.pushes.append(push)
+        if job.fairness_key:
+            self.change.fairness_keys.append({"jid": job.jid, "key": storable(job.fairness_key)})
         self.awaited.append((lane.id, push.run_at))
         if job.linked:
             options = job.options
@@ -278,6 +281,8 @@ class Transaction:
         if changed:
             move.failed, move.job = row.job.failures > 0, encode_job(row.job)
         self.change.moves.append(move)
+        if row.job.fairness_key and state in (WAITING, PARKED):
+            self.change.fairness_keys.append({"jid": row.job.jid})
         if state == WAITING:
             self.awaited.append((row.lane, row.run_at if run_at is None else run_at))
 

@@ -1,0 +1,140 @@
+"""A job index that serves fairness keys in turn.
+
+A share is the set of jobs with the same queue, priority and fairness key. Each share has one turn in a waiting line.
+When the turn comes up, the share's oldest job is claimed, and the turn moves to the back. The turn of a share that has
+only delayed jobs is delayed too, so a claim never scans keys. The jobs without a key get a turn only while their queue
+also has jobs with one.
+"""
+
+import hashlib
+from collections.abc import Iterator
+
+from fastcore.jobindex import Depth, JobIndex
+from fastcore.jobindex import Job as IndexEntry
+
+QUEUES_MAX = (1 << 24) - 1
+"""The largest capacity of a `JobIndex`, in queues. Indexing a job that is already on disk must never fail."""
+
+
+def share_name(queue: str, priority: int, key: str) -> str:
+    """Return a name for the share that is short enough for a `JobIndex`."""
+    return hashlib.blake2b(f"{priority} {len(queue)} {queue}{key}".encode(), digest_size=16).hexdigest()
+
+
+class FairIndex:
+    """An index of waiting jobs. Queues without fairness keys are handled by a plain `JobIndex`, at no extra cost."""
+
+    def __init__(self) -> None:
+        self.unkeyed = JobIndex(max_queues=QUEUES_MAX)
+        """The jobs without a fairness key. It also lists all queues, and records which are paused."""
+        self.keyed = JobIndex(max_queues=QUEUES_MAX)
+        """The jobs with a fairness key. It has only the queues that contain such jobs."""
+        self._shares = JobIndex(max_queues=QUEUES_MAX)
+        """The same jobs as `keyed`, with one queue per share."""
+        self._turns = JobIndex(max_queues=QUEUES_MAX)
+        """The shares of each queue and priority, ordered by when they were last served or will next have a due job."""
+
+    def __len__(self) -> int:
+        return len(self.unkeyed) + len(self.keyed)
+
+    def __contains__(self, jid: str) -> bool:
+        return jid in self.unkeyed or jid in self.keyed
+
+    def add(self, jid: str, queue: str, priority: int, run_at: int, key: str, now: int) -> None:
+        """Add a job with the fairness key `key`, which is empty if it has none."""
+        if not key:
+            self.unkeyed.add(jid, queue, priority, run_at)
+            return
+        self.unkeyed.set_weight(queue, 1)  # Creates the queue, so that it is listed.
+        share, due = share_name(queue, priority, key), max(run_at, now)
+        self.keyed.add(jid, queue, priority, run_at)
+        self._shares.add(jid, share, 0, run_at)
+        if (turn := self._turns.get(share)) is None or turn.run_at > due:
+            self._turns.discard(share)
+            self._turns.add(share, queue, priority, due)
+
+    def discard(self, jid: str) -> bool:
+        """Remove a job, and return whether it was in the index."""
+        if self.unkeyed.discard(jid):
+            return True
+        entry, member = self.keyed.get(jid), self._shares.get(jid)
+        if entry is None or member is None:
+            return False
+        self.keyed.remove(jid)
+        self._shares.remove(jid)
+        # If the share has other jobs, its turn may now come too early. `_take_turn` then postpones it.
+        if self._shares.next_run_at(member.queue) is None:
+            self._shares.drop(member.queue)
+            self._turns.discard(member.queue)
+            if not self.has_keys(entry.queue):
+                self.keyed.drop(entry.queue)
+        return True
+
+    def has_keys(self, queue: str) -> bool:
+        """Return whether the queue has a job with a fairness key."""
+        return self.keyed.next_run_at(queue) is not None
+
+    def claim(self, queue: str, now: int, n: int) -> Iterator[list[IndexEntry]]:
+        """Remove up to `n` due jobs, and yield them in batches.
+
+        Jobs that use up a turn are removed one at a time, so no share loses its turn if the caller stops early.
+        """
+        while n > 0 and self.has_keys(queue) and not self.unkeyed.paused(queue):
+            if (entry := self._take_turn(queue, now)) is None:
+                return
+            yield [entry]
+            n -= 1
+        if n > 0 and (entries := self.unkeyed.claim(queue, now, n)):
+            yield entries
+
+    def _take_turn(self, queue: str, now: int) -> IndexEntry | None:
+        """Remove and return the next job of the first share in line that has a due job."""
+        unkeyed = self._unkeyed_heads(queue, now)
+        for share, head in unkeyed.items():
+            if share not in self._turns:
+                self._turns.add(share, queue, head.priority, now)
+        while turns := self._turns.claim(queue, now):
+            share, priority = str(turns[0].id), turns[0].priority
+            if (entry := unkeyed.get(share)) is not None:
+                self._turns.add(share, queue, priority, now)
+            elif (member := self._shares.peek(share, now)) is not None:
+                self._turns.add(share, queue, priority, now)
+                entry = IndexEntry(member.id, queue, priority, member.run_at)
+            elif (due := self._shares.next_run_at(share)) is not None:
+                self._turns.add(share, queue, priority, due)
+            if entry is not None:
+                self.discard(str(entry.id))
+                return entry
+        return None
+
+    def _unkeyed_heads(self, queue: str, now: int) -> dict[str, IndexEntry]:
+        """Return the due jobs without a key that can be next, by share: the most urgent one and the oldest one."""
+        oldest = self.unkeyed.next_run_at(queue)
+        if oldest is None or oldest > now:
+            return {}
+        heads = [self.unkeyed.page(queue, None, 1, due=due)[0][0] for due in (now, oldest)]
+        return {share_name(queue, head.priority, ""): head for head in heads}
+
+    def next_run_at(self, queue: str) -> int | None:
+        """Return the earliest due time in the queue, or None if it is empty or paused."""
+        due, keyed = self.unkeyed.next_run_at(queue), self.keyed.next_run_at(queue)
+        if keyed is None or self.unkeyed.paused(queue):
+            return due
+        return keyed if due is None else min(due, keyed)
+
+    def depth(self, queue: str, now: int) -> Depth:
+        unkeyed, keyed = self.unkeyed.depth(queue, now), self.keyed.depth(queue, now)
+        return Depth(unkeyed.ready + keyed.ready, unkeyed.delayed + keyed.delayed)
+
+    def sources(self) -> list[tuple[JobIndex, str]]:
+        """Return the (index, queue) pairs that together hold all jobs, in a stable order."""
+        return [(index, queue) for queue in sorted(self.unkeyed.queues()) for index in (self.unkeyed, self.keyed)]
+
+    def drop(self, queue: str) -> None:
+        """Forget a queue that has no jobs."""
+        self.unkeyed.drop(queue)
+        self._turns.drop(queue)
+
+    def clear(self) -> None:
+        for index in (self.unkeyed, self.keyed, self._shares, self._turns):
+            index.clear()
