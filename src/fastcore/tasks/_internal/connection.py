@@ -36,6 +36,7 @@ CHUNK = 1 << 18
 # Maximum unsent bytes in the kernel's socket buffer. A small buffer makes send() follow the real upload speed, so that
 # a slow upload is not mistaken for a broker that does not reply.
 UNSENT_MAX = 1 << 15
+TCP_NOTSENT_LOWAT = 25  # From <linux/tcp.h>. The socket module lacks it in builds of Python against old headers.
 REPLY_MAX = 1 << 30
 ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
 KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
@@ -193,7 +194,7 @@ class Connection:
             return sock
         sock = socket.create_connection((address.host, address.port), self._timeout)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_MAX)
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_MAX)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in KEEPALIVE:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
