@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from fastcore.tasks import App, JobFailedError
+from tests.support.fragmenting import Pki
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.django_projects import FASTCORE, SITE, Project
@@ -70,8 +71,9 @@ def test_settings_and_transactions(site: Project) -> None:
 
 
 def test_backend_for_the_tasks_api(site: Project) -> None:
-    with site.running(*WORKER, "--pool=threads"):
+    with site.running(*WORKER, "--pool=threads") as worker:
         run_cases(site, "tasks_api")
+        worker.wait_log("ValueError: no stock")  # With Django's default LOGGING, and DEBUG = False.
 
 
 # --- connections ---
@@ -181,3 +183,18 @@ def test_worker_reloads_if_debug_is_true(copy: Project, app: App, tmp_path: Path
     with project.running(*command, "--no-reload") as worker:
         worker.wait_log("worker limits")
         assert b"--reload" not in Path(f"/proc/{worker.process.pid}/cmdline").read_bytes()
+
+
+@pytest.mark.full
+def test_tls_setting_serves_producers_and_all_processes_of_the_worker(site: Project, tmp_path: Path) -> None:
+    pki = Pki(tmp_path)
+    broker = BrokerProcess(tmp_path / "data", f"tls: {pki.block(f'ca_file: {pki.ca_file}')}\n")
+    tls = {"CA": str(pki.ca_file), "CERTIFICATE": str(pki.pem)}
+    setting = {"URL": f"tls://127.0.0.1:{broker.port}", "TLS": tls, "DEFAULTS": {"track": True}}
+    site = site.with_variables(SITE_SETTINGS=json.dumps({"FASTCORE_TASKS": setting}))
+    try:
+        with site.running(*WORKER, "--concurrency=1") as worker:
+            site.run("manage.py", "shell", "-c", f"from shop.tasks import echo; echo.enqueue(1).get({SECONDS})")
+        assert "certificate" not in worker.log_text()
+    finally:
+        broker.stop()

@@ -389,3 +389,12 @@ def test_jobs_survive_sighup_reload(start: Callable[..., BrokerProcess]) -> None
     eventually(lambda: broker.counts() == {"ready": 1})
     with broker.connect("w") as peer:
         assert peer.fetch() is not None
+
+
+def test_track_job_returns_a_stored_job_without_leasing_it(broker: BrokerProcess) -> None:
+    with broker.connect("worker") as peer:
+        assert peer.call("TRACK", "JOB inspected") is None
+        peer.push("inspected", args=[1], custom={"tenant": 5})
+        job = json.loads(peer.call("TRACK", "JOB inspected"))
+        assert (job["args"], job["custom"]) == ([1], {"tenant": 5, "fencing_token": 0})
+        assert json.loads(peer.call("TRACK", "GET inspected"))["state"] == "enqueued"
