@@ -106,6 +106,7 @@ nav:
       - Tutorial: tasks/tutorial.md
       - How-to guides:
           - tasks/sdk.md
+          - tasks/asyncio.md
           - tasks/schedules.md
           - tasks/worker.md
           - tasks/django.md

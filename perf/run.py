@@ -46,6 +46,7 @@ BENCHES = {
         "Task queue, end to end",
         ["--seconds", "0.5", "--pairs", "1"],
     ),
+    "tasks-waiters": ("load.tasks.waiters", "Task queue, asyncio waiters", ["--seconds", "0.5", "--pairs", "1"]),
     "realtime": (
         "load.realtime.fanout",
         "Real-time server",

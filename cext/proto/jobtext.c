@@ -12,7 +12,7 @@
 #define RETRIES_MAX 1000000
 #define RESERVE_SECONDS 1800u
 #define RESERVE_MIN 60u
-#define RESERVE_MAX 86400u
+#define RESERVE_MAX (366u * 86400u)
 
 typedef enum {
     JID,

@@ -13,6 +13,7 @@ from fastcore.tasks.errors import (
     SerializationError,
     SoftTimeLimitError,
     TasksError,
+    TooLargeError,
     UnavailableError,
 )
 from fastcore.tasks.handle import Handle
@@ -47,6 +48,7 @@ __all__ = [
     "SoftTimeLimitError",
     "Task",
     "TasksError",
+    "TooLargeError",
     "UnavailableError",
     "chain",
     "chord",

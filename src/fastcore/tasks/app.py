@@ -201,7 +201,7 @@ class App:
                 "implements it"
             )
 
-        return Task(self, function, name, Options(**options))
+        return Task(self, function, name, Options()).options(**options)
 
     def register_type(
         self,
@@ -456,12 +456,33 @@ class App:
             RejectedError: The job is invalid, or a schedule with this name is declared in code.
             UnavailableError: No broker responded in time.
         """
-        fields = Schedule(name, job, cron, every, tz, missed).to_wire()
-        self.broker.set_schedule(fields if paused is None else fields | {"paused": paused})
+        run(self._schedule_op(Schedule(name, job, cron, every, tz, missed), paused))
+
+    async def aschedule(
+        self,
+        name: str,
+        job: Task[..., Any] | Draft[Any],
+        *,
+        cron: str | None = None,
+        every: int | timedelta | None = None,
+        tz: str = "UTC",
+        missed: int = 1,
+        paused: bool | None = None,
+    ) -> None:
+        """Create or replace a schedule like `schedule`, without blocking the event loop."""
+        await arun(self._schedule_op(Schedule(name, job, cron, every, tz, missed), paused))
+
+    def _schedule_op(self, schedule: Schedule, paused: bool | None) -> Operation[bytes | None]:
+        fields = schedule.to_wire()
+        return self.broker.set_schedule_op(fields if paused is None else fields | {"paused": paused})
 
     def unschedule(self, name: str) -> None:
         """Remove the schedule called `name` from the broker."""
         self.broker.remove_schedule(name)
+
+    async def aunschedule(self, name: str) -> None:
+        """Remove a schedule like `unschedule`, without blocking the event loop."""
+        await arun(self.broker.remove_schedule_op(name))
 
     def set_schedules(self) -> None:
         """Announce the declared schedules to the broker once. A worker does this every few seconds."""
@@ -507,6 +528,10 @@ class App:
         """Close the connections to the broker. A later request reconnects."""
         if isinstance(self.broker, Client):
             self.broker.close()
+
+    async def aclose(self) -> None:
+        """Close the connections like `close`. This lets `contextlib.aclosing` manage an App."""
+        self.close()
 
 
 _NULL_CONTEXT: contextlib.AbstractContextManager[None] = contextlib.nullcontext()

@@ -11,14 +11,18 @@ import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from fastcore.tasks._internal.address import Brokers, describe, read_addresses
-from fastcore.tasks._internal.connection import Connection, ConnectionLostError
+from fastcore.tasks._internal.address import Address, Brokers, describe, read_addresses
+from fastcore.tasks._internal.async_connection import AsyncConnection
+from fastcore.tasks._internal.connection import Connection
+from fastcore.tasks._internal.handshake import BaseConnection, ConnectionLostError
+from fastcore.tasks._internal.operation import arun
 from fastcore.tasks._internal.values import to_json
+from fastcore.tasks._internal.watcher import Watcher
 from fastcore.tasks.commands import WAIT_SECONDS, Commands, JobStatus, from_json
 from fastcore.tasks.errors import RejectedError, UnavailableError
 
 # For each long-polling command, the maximum seconds for which the broker may delay its reply.
-BLOCKING_SECONDS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS}
+BLOCKING_SECONDS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS, "WATCH": WAIT_SECONDS}
 # Fetch commands are not retried after a lost reply. The broker may already have reserved jobs for this worker, and a
 # silent retry would hide from the caller that those jobs were never received.
 NON_RETRYABLE = ("FETCHB", "FETCH")
@@ -28,13 +32,19 @@ ATTEMPT_SECONDS_MIN = 2.0
 # Maximum connections that block while waiting for job results. Beyond that, callers poll the job's status instead.
 WAIT_CONNECTIONS_MAX = 64
 POLL_SECONDS = 0.1
+# On each event loop, these commands have a connection of their own, so that waiting for results delays no enqueue.
+SEPARATE_COMMANDS = ("TRACK", "WATCH")
+_LINE_FEED = ord("\n")
+
+AsyncConnections = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], AsyncConnection]
 
 
 class Client(Commands):
     """A thread-safe connection to a task broker, which reconnects and fails over to the next broker address.
 
     Concurrent calls share the connection and get their replies in order. A blocking fetch therefore delays all later
-    calls, so use a separate client for fetching. A forked child opens its own connection.
+    calls, so use a separate client for fetching. A forked child opens its own connection. So does each
+    event loop; its connections are closed with it.
 
     Args:
         url: One broker URL or a list of them, such as `tcp://:password@host:7419`. Defaults to FASTCORE_TASKS_URL, then
@@ -62,6 +72,10 @@ class Client(Commands):
         self._mutex = threading.Lock()
         self._idle_wait_clients: list[Client] = []
         self._waiting = 0
+        self._async_connections = AsyncConnections()
+        """The connections of each event loop. The loops own them; see `async_connection.py`."""
+        self._watchers = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, Watcher]()
+        weakref.finalize(self, _shut_down, self._async_connections).atexit = False
         _clients.add(self)
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
@@ -71,63 +85,55 @@ class Client(Commands):
             RejectedError: The broker rejected the command.
             UnavailableError: No broker executed the command within the timeout, or the reply to a fetch was lost.
         """
-        request = b"%b %b\r\n" % (command.encode(), argument)
-        deadline = time.monotonic() + self.timeout
-        failures = 0
-        # Retry immediately the first time, because the failure may only mean that the connection was stale.
-        pause = 0.0
+        request, started, retries = _encode_request(command, argument), time.monotonic(), None
         while True:
             connection = self._get_connection()
             try:
-                reply = connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
-            except ConnectionLostError as lost:
-                reason = str(lost)
-            except UnavailableError:
-                # This broker's TLS certificate is invalid. Try the remaining brokers once each, and then give up.
-                self._fail_over(connection)
-                if (failures := failures + 1) >= len(self.addresses):
-                    raise
-                continue
-            else:
-                if not isinstance(reply, RejectedError):
-                    assert reply is None or isinstance(reply, bytes)
-                    return reply
-                if reply.code != "UNAVAILABLE":
-                    raise reply
-                reason = str(reply)
-            self._fail_over(connection)
-            failures += 1
-            tried_all = failures % len(self.addresses) == 0
-            if time.monotonic() + pause * tried_all >= deadline or (
-                command in NON_RETRYABLE and (connection.was_opened or tried_all)
-            ):
-                brokers = describe(sorted(self.addresses, key=str))
-                raise UnavailableError(f"no response from the task queue at {brokers}: {reason}")
-            if tried_all:
-                # Random jitter keeps clients from reconnecting at the same time. It need not be cryptographically
-                # secure.
-                time.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311
-                pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
+                reply: bytes | Exception | None = connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
+            except (ConnectionLostError, UnavailableError) as error:
+                reply = error
+            if not isinstance(reply, Exception):
+                return reply
+            retries = retries or _Retries(self, command, started)
+            if pause := retries.after(connection, reply):
+                time.sleep(pause)
 
     async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
-        """Send a command like `call`, without blocking the event loop."""
-        return await asyncio.to_thread(self.call, command, argument)
+        """Send a command like `call`, on the running event loop. A cancelled command may still be executed."""
+        return await self._acall(command, lambda _: argument)
 
-    async def await_job(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
-        """Wait for a job to end like `wait`, without blocking the event loop."""
-        return await asyncio.to_thread(self.wait, jid, timeout)
+    async def _acall(self, command: str, argument_for: Callable[[AsyncConnection], bytes]) -> bytes | None:
+        started, retries = time.monotonic(), None
+        while True:
+            connection = self._get_async_connection(command)
+            request = _encode_request(command, argument_for(connection))
+            try:
+                reply: bytes | Exception | None = await connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
+            except (ConnectionLostError, UnavailableError) as error:
+                reply = error.with_traceback(None)  # Its traceback would keep the connection alive in a cycle.
+            if not isinstance(reply, Exception):
+                return reply
+            retries = retries or _Retries(self, command, started)
+            await asyncio.sleep(retries.after(connection, reply))
 
-    def _fail_over(self, connection: Connection) -> None:
-        """Switch to the next broker after `connection` has failed, unless another thread has already switched.
+    def _fail_over(self, connection: BaseConnection) -> None:
+        """Switch to the next broker after `connection` has failed, unless another caller has already switched.
 
-        The old connection is not closed, so calls that are pending on it can still get their replies.
+        Calls that are pending on the old connection can still get their replies.
         """
         with self._mutex:
             if self._connection is connection:
-                self._advance()
+                self._connection = None
+                self._advance(connection)
+            for key, current in list(self._async_connections.items()):
+                if current is connection:
+                    del self._async_connections[key]
+                    self._advance(current)
+                    current.retire()
 
-    def _advance(self) -> None:
-        self._connection, self.addresses = None, (*self.addresses[1:], self.addresses[0])
+    def _advance(self, failed: BaseConnection) -> None:
+        if self.addresses[0] is failed.address:
+            self.addresses = (*self.addresses[1:], self.addresses[0])
 
     def beat(self, state: str = "", rss_kb: int = 0) -> tuple[str, list[str]]:
         """Send a worker heartbeat.
@@ -169,19 +175,33 @@ class Client(Commands):
                 self._waiting -= 1
                 self._idle_wait_clients.append(wait_client)
 
+    async def await_job(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
+        """Wait for a job to end like `wait`. All waiters of an event loop share one connection, and use no thread."""
+        loop = asyncio.get_running_loop()
+        with self._mutex:
+            if (watcher := self._watchers.get(loop)) is None:
+                watcher = self._watchers[loop] = Watcher(self._acall)
+        try:
+            if (status := await watcher.wait(jid, timeout)) is not None:
+                return status
+        except RejectedError:  # The broker watches too many jobs, or is too old to support WATCH. Poll instead.
+            await asyncio.sleep(min(timeout, WAIT_SECONDS) * random.uniform(0.5, 1.0))  # noqa: S311
+        return await arun(self.track_op(jid))
+
     def bye(self) -> None:
         """Deregister the worker and disconnect. The broker immediately requeues the worker's remaining jobs."""
         self.call("BYE")
         self.close()
 
     def close(self) -> None:
-        """Close the connections to the broker.
+        """Close the connections to the broker, including those of event loops. This does not block.
 
         A `fetch` that is waiting for jobs raises UnavailableError. The client stays usable: the next call reconnects.
         """
         with self._mutex:
             connection, self._connection = self._connection, None
             wait_clients, self._idle_wait_clients = self._idle_wait_clients, []
+            _shut_down(self._async_connections)
         if connection is not None:
             connection.close("the client closed the connection")
         for client in wait_clients:
@@ -196,21 +216,38 @@ class Client(Commands):
     def _get_connection(self) -> Connection:
         with self._mutex:
             if self._connection is not None and self._connection.error is not None:
-                self._advance()
+                self._advance(self._connection)
+                self._connection = None
             if self._connection is None:
-                hello = {
-                    "v": 2,
-                    "fastcore": 1,
-                    "hostname": socket.gethostname(),
-                    "pid": os.getpid(),
-                    "labels": ["python"],
-                    **({"wid": self.wid} if self.wid else {}),
-                    **(self._hello() if callable(self._hello) else self._hello),
-                }
-                # Split the timeout among the brokers, so that one unresponsive broker leaves time to try the others.
-                timeout = max(self.timeout / len(self.addresses), min(self.timeout / 2, ATTEMPT_SECONDS_MIN))
-                self._connection = Connection(self.addresses[0], hello, timeout)
+                self._connection = Connection(*self._connection_settings())
             return self._connection
+
+    def _get_async_connection(self, command: str) -> AsyncConnection:
+        key = asyncio.get_running_loop(), command if command in SEPARATE_COMMANDS else ""
+        with self._mutex:
+            connection = self._async_connections.get(key)
+            if connection is not None and connection.error is not None:
+                self._advance(connection)
+                connection = None
+            if connection is None:
+                for other in list(self._async_connections.values()):
+                    other.close_if_abandoned()
+                connection = self._async_connections[key] = AsyncConnection(*self._connection_settings())
+            return connection
+
+    def _connection_settings(self) -> tuple[Address, dict[str, Any], float]:
+        hello = {
+            "v": 2,
+            "fastcore": 1,
+            "hostname": socket.gethostname(),
+            "pid": os.getpid(),
+            "labels": ["python"],
+            **({"wid": self.wid} if self.wid else {}),
+            **(self._hello() if callable(self._hello) else self._hello),
+        }
+        # Split the timeout among the brokers, so that one unresponsive broker leaves time to try the others.
+        timeout = max(self.timeout / len(self.addresses), min(self.timeout / 2, ATTEMPT_SECONDS_MIN))
+        return self.addresses[0], hello, timeout
 
     def _after_fork(self) -> None:
         self._mutex = threading.Lock()  # Another thread may have held the lock during the fork.
@@ -218,6 +255,57 @@ class Client(Commands):
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close_after_fork()
+        for inherited in list(self._async_connections.values()):
+            inherited.close_after_fork()
+        self._async_connections.clear()
+        self._watchers.clear()
+
+
+class _Retries:
+    """Decides whether and when a failed call is repeated. `started` is the monotonic time of its first attempt."""
+
+    def __init__(self, client: Client, command: str, started: float):
+        self._client, self._command, self._deadline = client, command, started + client.timeout
+        self._failures = 0
+        # Retry immediately the first time, because the failure may only mean that the connection was stale.
+        self._pause = 0.0
+
+    def after(self, connection: BaseConnection, error: Exception) -> float:
+        """Fail over, and return the seconds to wait before the next attempt. Raise if there must be none."""
+        if isinstance(error, RejectedError) and error.code != "UNAVAILABLE":
+            raise error
+        client, pause = self._client, self._pause
+        client._fail_over(connection)
+        self._failures += 1
+        if isinstance(error, UnavailableError):
+            # This broker's TLS certificate is invalid. Try the remaining brokers once each, and then give up.
+            if self._failures >= len(client.addresses):
+                raise error
+            return 0.0
+        tried_all = self._failures % len(client.addresses) == 0
+        if time.monotonic() + pause * tried_all >= self._deadline or (
+            self._command in NON_RETRYABLE and (connection.was_opened or tried_all)
+        ):
+            brokers = describe(sorted(client.addresses, key=str))
+            raise UnavailableError(f"no response from the task queue at {brokers}: {error}")
+        if not tried_all:
+            return 0.0
+        self._pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
+        # Random jitter keeps clients from reconnecting at the same time. It need not be cryptographically secure.
+        return pause * random.uniform(0.5, 1.0)  # noqa: S311
+
+
+def _encode_request(command: str, argument: bytes) -> bytes:
+    # A line break would start a second request, whose reply another caller would receive.
+    if _LINE_FEED in argument:
+        raise RejectedError(f"an id or name must not contain a line break: {command} {argument[:100]!r}")
+    return b"%b %b\r\n" % (command.encode(), argument)
+
+
+def _shut_down(connections: AsyncConnections) -> None:
+    for connection in list(connections.values()):
+        connection.shut_down()
+    connections.clear()
 
 
 _clients: "weakref.WeakSet[Client]" = weakref.WeakSet()

@@ -13,7 +13,7 @@ from msgspec import Struct
 from fastcore.tasks._internal import transactional
 from fastcore.tasks._internal.operation import Operation, run, step
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks.errors import RejectedError
+from fastcore.tasks.errors import RejectedError, TooLargeError
 from fastcore.tasks.job import Job
 from fastcore.tasks.outcome import Done, Failed, Released
 from fastcore.tasks.received_job import ReceivedJob
@@ -124,12 +124,18 @@ class Commands:
 
     def _push_frame_op(self, jobs: Sequence[Job], errors: dict[str, RejectedError]) -> Operation[None]:
         text = to_json(jobs)
-        if len(text) > FRAME_BYTES and len(jobs) > 1:
+        fits = len(text) <= FRAME_BYTES or len(jobs) == 1
+        try:
+            reply = (yield from self.call_op("PUSHB", text)) if fits else None
+        except TooLargeError as error:
+            if len(jobs) == 1:
+                errors[jobs[0].jid] = error
+                return
+            fits, reply = False, None
+        if not fits:
             half = len(jobs) // 2
             yield from self._push_frame_op(jobs[:half], errors)
             yield from self._push_frame_op(jobs[half:], errors)
-            return
-        reply = yield from self.call_op("PUSHB", text)
         if reply is not None and reply != b"{}":
             errors.update({jid: RejectedError.from_reply(reason) for jid, reason in _ERRORS.decode(reply).items()})
 
@@ -211,7 +217,11 @@ class Commands:
 
     def progress(self, jid: str, percent: int, desc: str | None) -> None:
         """Update the progress of a running job."""
-        self.call("TRACK", b"SET " + to_json({"jid": jid, "percent": percent, "desc": desc}))
+        run(self.progress_op(jid, percent, desc))
+
+    def progress_op(self, jid: str, percent: int, desc: str | None) -> Operation[None]:
+        """Update the progress of a running job like `progress`."""
+        yield from self.call_op("TRACK", b"SET " + to_json({"jid": jid, "percent": percent, "desc": desc}))
 
     def new_batch(self, description: str, callbacks: Mapping[str, Job]) -> str:
         """Create a batch, a group of jobs whose completion the broker tracks, and return its id.
@@ -233,7 +243,11 @@ class Commands:
 
         `schedule` has a `name`, a `job` template, and either `cron` or `every`. See `App.schedule` for the other keys.
         """
-        self.call("CRON", b"SET " + to_json(schedule))
+        run(self.set_schedule_op(schedule))
+
+    def set_schedule_op(self, schedule: Mapping[str, Any]) -> Operation[bytes | None]:
+        """Create or replace a schedule like `set_schedule`."""
+        return self.call_op("CRON", b"SET " + to_json(schedule))
 
     def declare_schedules(self, manifest: Mapping[str, Any]) -> None:
         """Announce all schedules that an application's code declares, so that the broker can reconcile them."""
@@ -241,11 +255,19 @@ class Commands:
 
     def remove_schedule(self, name: str) -> None:
         """Remove the schedule called `name`."""
-        self.call("CRON", b"REMOVE " + name.encode())
+        run(self.remove_schedule_op(name))
+
+    def remove_schedule_op(self, name: str) -> Operation[bytes | None]:
+        """Remove a schedule like `remove_schedule`."""
+        return self.call_op("CRON", b"REMOVE " + name.encode())
 
     def schedules(self) -> list[dict[str, Any]]:
         """Return all schedules on which the broker enqueues periodic jobs."""
         return from_json(self.call("CRON", b"LIST") or b"[]", type=list[dict[str, Any]])
+
+    async def aschedules(self) -> list[dict[str, Any]]:
+        """Return all schedules like `schedules`, without blocking the event loop."""
+        return from_json(await self.acall("CRON", b"LIST") or b"[]", type=list[dict[str, Any]])
 
 
 class TransportAdapter(Commands):

@@ -5,6 +5,8 @@ import time
 from contextvars import ContextVar, Token
 from typing import TYPE_CHECKING
 
+from fastcore.tasks._internal.durations import Duration, to_seconds
+from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks.errors import TasksError
 from fastcore.tasks.received_job import ReceivedJob
 
@@ -23,9 +25,9 @@ class Retry(Exception):
     as the failure.
     """
 
-    def __init__(self, reason: str = "", *, in_: float = 0.0):
+    def __init__(self, reason: str = "", *, in_: Duration = 0.0):
         super().__init__(reason)
-        self.in_ = in_
+        self.in_ = max(0.0, to_seconds(in_, "the retry delay"))
 
 
 class Discard(Exception):
@@ -35,9 +37,9 @@ class Discard(Exception):
 class Snooze(Exception):
     """Raise in a task to run the job again after `seconds`, without recording a failure or using up a retry."""
 
-    def __init__(self, seconds: float):
-        super().__init__(f"{seconds:g} s")
-        self.seconds = seconds
+    def __init__(self, seconds: Duration):
+        self.seconds = max(0.0, to_seconds(seconds, "the snooze delay"))
+        super().__init__(f"{self.seconds:g} s")
 
 
 class Context:
@@ -85,25 +87,38 @@ class Context:
     def progress(self, percent: float, desc: str | None = None) -> None:
         """Report progress for `Handle.progress` and the web UI. Broker errors are ignored.
 
-        At most two updates per second are sent, but 100 percent is always sent.
+        At most two updates per second are sent, but 100 percent is always sent. In an `async def` task, the update is
+        sent in the background, once the task awaits something; see `aprogress`.
 
         Args:
             percent: From 0 to 100.
             desc: A description of the current step.
         """
-        if self._app is None or (percent < 100 and self._app.timer() < self._next_progress):
+        if (app := self._app) is None or not self._is_progress_due(app, percent):
             return
-        self._next_progress = self._app.timer() + PROGRESS_SECONDS
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
-            self._send_progress(self._app, int(percent), desc)
-        else:  # In an async task, send from a thread, so that the call to the broker does not block the event loop.
-            loop.run_in_executor(None, self._send_progress, self._app, int(percent), desc)
+            run(self._progress_op(app, int(percent), desc))
+        else:
+            sending = loop.create_task(arun(self._progress_op(app, int(percent), desc)))
+            _progress_tasks.add(sending)
+            sending.add_done_callback(_progress_tasks.discard)
 
-    def _send_progress(self, app: "App", percent: int, desc: str | None) -> None:
+    async def aprogress(self, percent: float, desc: str | None = None) -> None:
+        """Report progress like `progress`, and wait until the broker has received it."""
+        if (app := self._app) is not None and self._is_progress_due(app, percent):
+            await arun(self._progress_op(app, int(percent), desc))
+
+    def _is_progress_due(self, app: "App", percent: float) -> bool:
+        if percent < 100 and app.timer() < self._next_progress:
+            return False
+        self._next_progress = app.timer() + PROGRESS_SECONDS
+        return True
+
+    def _progress_op(self, app: "App", percent: int, desc: str | None) -> Operation[None]:
         try:
-            app.broker.progress(self.job.jid, percent, desc)
+            yield from app.broker.progress_op(self.job.jid, percent, desc)
         except TasksError:  # A failed progress update must not fail the job.
             self._next_progress = app.timer() + PROGRESS_BACKOFF_SECONDS
 
@@ -121,6 +136,7 @@ class Context:
             del active_contexts[self.job.jid]
 
 
+_progress_tasks: set[asyncio.Task[None]] = set()  # An event loop keeps only weak references to its tasks.
 _running: ContextVar[Context | None] = ContextVar("fastcore.tasks.context", default=None)
 running = _running.get
 

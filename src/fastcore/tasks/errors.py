@@ -27,7 +27,8 @@ class RejectedError(TasksError):
         code, _, reason = text.partition(" ")
         if not code.isupper():
             code, reason = "ERR", text
-        error = {"NOTUNIQUE": NotUniqueError, "IDINUSE": IdInUseError}.get(code, RejectedError)(reason or code)
+        kinds = {"NOTUNIQUE": NotUniqueError, "IDINUSE": IdInUseError, "TOOLARGE": TooLargeError}
+        error = kinds.get(code, RejectedError)(reason or code)
         error.code = code
         return error
 
@@ -47,6 +48,12 @@ class IdInUseError(RejectedError):
     """
 
     code = "IDINUSE"
+
+
+class TooLargeError(RejectedError):
+    """A job, schedule or result exceeds a size limit of the broker. The message names the limit and its setting."""
+
+    code = "TOOLARGE"
 
 
 class AuthenticationError(RejectedError):

@@ -4,6 +4,7 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+from fastcore.tasks._internal.durations import Duration, to_seconds
 from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks.commands import JobStatus
 from fastcore.tasks.errors import JobFailedError
@@ -64,11 +65,11 @@ class Handle(Generic[R]):
         """Return the job's `progress` without blocking the event loop."""
         return _progress(await arun(self._status_op()))
 
-    def get(self, timeout: float | None = None) -> R:
+    def get(self, timeout: Duration | None = None) -> R:
         """Wait for the job to succeed and return its result.
 
         Args:
-            timeout: Maximum seconds to wait. None waits indefinitely.
+            timeout: Maximum time to wait, in seconds or as a timedelta. None waits indefinitely.
 
         Raises:
             JobFailedError: The job failed permanently, was cancelled, or is unknown to the broker.
@@ -78,7 +79,7 @@ class Handle(Generic[R]):
         """
         return run(self._get_op(self._deadline(timeout)))
 
-    async def aget(self, timeout: float | None = None) -> R:
+    async def aget(self, timeout: Duration | None = None) -> R:
         """Wait for the job's result like `get`, without blocking the event loop."""
         return await arun(self._get_op(self._deadline(timeout)))
 
@@ -111,7 +112,7 @@ class Handle(Generic[R]):
                 "after the commit, or enqueue the job with enqueue_mode('immediate')"
             )
 
-    def _deadline(self, timeout: float | None) -> float:
+    def _deadline(self, timeout: Duration | None) -> float:
         """Return the time on `App.timer` at which `timeout` seconds have passed, or infinity for None.
 
         Raises ValueError if the task does not store its results, because there would be nothing to wait for.
@@ -120,7 +121,9 @@ class Handle(Generic[R]):
             raise ValueError(
                 f"results of {self._task.name} are not stored; the task must have track=True or track=<seconds>"
             )
-        return math.inf if timeout is None else self._task.app.timer() + timeout
+        if timeout is None or timeout == math.inf:
+            return math.inf
+        return self._task.app.timer() + to_seconds(timeout, "timeout")
 
     def _get_op(self, deadline: float) -> Operation[R]:
         self._require_committed("wait for")
@@ -153,17 +156,17 @@ class Handle(Generic[R]):
 class Handles(list[Handle[R]]):
     """The handles of jobs that were enqueued together."""
 
-    def get(self, timeout: float | None = None) -> list[R]:
+    def get(self, timeout: Duration | None = None) -> list[R]:
         """Wait for all jobs like `Handle.get`, and return their results in order. `timeout` is the total for all
         jobs.
         """
         return run(self._get_op(timeout))
 
-    async def aget(self, timeout: float | None = None) -> list[R]:
+    async def aget(self, timeout: Duration | None = None) -> list[R]:
         """Wait for all jobs like `get`, without blocking the event loop."""
         return await arun(self._get_op(timeout))
 
-    def _get_op(self, timeout: float | None) -> Operation[list[R]]:
+    def _get_op(self, timeout: Duration | None) -> Operation[list[R]]:
         deadlines = [handle._deadline(timeout) for handle in self]
         results = []
         for handle, deadline in zip(self, deadlines, strict=True):

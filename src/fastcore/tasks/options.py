@@ -6,21 +6,16 @@ from datetime import datetime
 from typing import Any, Literal, TypedDict
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from fastcore._internal.plainjson import is_plain
 from fastcore.limiter.quota import Quota
+from fastcore.tasks._internal.durations import YEAR, Duration, to_seconds, to_timestamp
 from fastcore.tasks.retry_policies import Backoff, parse_backoff
 
-YEAR = 366 * 86_400
-RANGES = {
-    "priority": (0, 255),
-    "retry": (-1, 1_000_000),
-    "timeout": (0.001, 86_400),
-    "unique_for": (1, YEAR),
-    "dedupe_for": (1, YEAR),
-    "concurrency": (1, 1_000_000),
-    "track": (0, YEAR),
-}
+NAME_MAX = 255
+INTEGER_RANGES = {"priority": (0, 255), "retry": (-1, 1_000_000), "concurrency": (1, 1_000_000)}
+DURATION_RANGES = {"timeout": (0.001, YEAR), "unique_for": (1, YEAR), "dedupe_for": (1, YEAR), "track": (0, YEAR)}
 
 Key = str | Callable[..., str]
 """A string, or a function that computes one from the task's arguments."""
@@ -33,28 +28,31 @@ class OptionArgs(TypedDict, total=False):
     """The keyword arguments of `App.task` and `Task.options`. `Options` documents them."""
 
     id: str | None
-    dedupe_for: float | None
+    dedupe_for: Duration | None
     queue: str
     priority: int | None
     retry: int | None
-    backoff: Backoff | float | Sequence[float] | None
-    timeout: float | None
-    expires: float | datetime | None
-    unique_for: float | None
+    backoff: Backoff | Duration | Sequence[Duration] | None
+    timeout: Duration | None
+    expires: Duration | datetime | None
+    unique_for: Duration | None
     unique_until: Literal["success", "start", "end"]
     unique_key: Key | None
     rate: float | str | None
     concurrency: int | None
     limit_key: Key | None
     fairness_key: FairnessKey | None
-    track: bool | int
+    track: bool | Duration
     takes_result: bool
     codec: str | None
     custom: Mapping[str, Any]
 
 
 class Options(Struct, frozen=True, kw_only=True):
-    """Job options. Pass them as keyword arguments to `App.task` or `Task.options`."""
+    """Job options. Pass them as keyword arguments to `App.task` or `Task.options`.
+
+    Wherever an option takes seconds, it also takes a timedelta, which is stored as seconds.
+    """
 
     id: str | None = None
     """The job's id; the default is a random one. While the job exists, enqueuing the same id creates no second job."""
@@ -65,10 +63,10 @@ class Options(Struct, frozen=True, kw_only=True):
     """Priority within the queue, from 0 to 255. Higher values run first; the default is 128."""
     retry: int | None = None
     """The number of retries before the job is dead-lettered; the default is 25. 0 and -1 both mean no retries."""
-    backoff: Backoff | float | Sequence[float] | None = None
+    backoff: Backoff | Duration | Sequence[Duration] | None = None
     """Delay between retries: a backoff policy, a number of seconds, or a list of seconds for each retry."""
     timeout: float | None = None
-    """Maximum run time in seconds, up to one day. The default is 1800."""
+    """Maximum run time in seconds, up to 366 days. The default is 1800."""
     expires: float | datetime | None = None
     """The deadline for starting the job: a datetime, or a number of seconds after its scheduled start time."""
     unique_for: float | None = None
@@ -104,14 +102,17 @@ class Options(Struct, frozen=True, kw_only=True):
     """Additional entries for the job's `custom` metadata, for middleware or other programs."""
 
     def __post_init__(self) -> None:
-        for name, (minimum, maximum) in RANGES.items():
-            value = getattr(self, name)
-            if value is not None and not minimum <= value <= maximum:
-                raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
+        self._check_numbers()
         if self.unique_until not in ("success", "start", "end"):
             raise ValueError(f"unique_until must be 'success', 'start' or 'end', not {self.unique_until!r}")
         if self.id == "":
             raise ValueError("the job id must not be empty")
+        if self.id is not None:
+            check_name(self.id, "the job id")
+        check_name(self.queue, "the queue name")
+        for name in ("unique_key", "limit_key"):
+            if (key := getattr(self, name)) is not None and not callable(key):
+                check_key(key, name)
         if self.unique_for is None and (self.unique_key is not None or self.unique_until != "success"):
             raise ValueError(
                 "the task options unique_key and unique_until require unique_for, the duration of the uniqueness lock"
@@ -127,6 +128,22 @@ class Options(Struct, frozen=True, kw_only=True):
             )
         if self.limit_key is not None and self.rate is None and self.concurrency is None:
             raise ValueError("the task option limit_key requires rate or concurrency to be set as well")
+
+    def _check_numbers(self) -> None:
+        """Validate the numeric options, and convert durations to seconds."""
+        for name, (minimum, maximum) in INTEGER_RANGES.items():
+            if (value := getattr(self, name)) is not None:
+                if not isinstance(value, int) or isinstance(value, bool):
+                    raise TypeError(f"{name} must be an integer, not {value!r}")
+                if not minimum <= value <= maximum:
+                    raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
+        for name, bounds in DURATION_RANGES.items():
+            if (value := getattr(self, name)) is not None and not (name == "track" and isinstance(value, bool)):
+                force_setattr(self, name, to_seconds(value, name, *bounds))
+        if isinstance(self.expires, datetime):
+            to_timestamp(self.expires, "expires")
+        elif self.expires is not None:
+            force_setattr(self, "expires", to_seconds(self.expires, "expires"))
 
     @property
     def varies(self) -> bool:
@@ -181,6 +198,23 @@ def fairness_custom(key: object) -> dict[str, str]:
     if len(text) > FAIRNESS_KEY_MAX:
         raise ValueError(f"fairness_key must have at most {FAIRNESS_KEY_MAX} characters, not {len(text)}")
     return {"fairness_key": text} if text else {}
+
+
+def check_name(name: str, subject: str) -> None:
+    """Raise TypeError or ValueError unless the broker accepts `name` as a job id, task name or queue name."""
+    if not isinstance(name, str):
+        raise TypeError(f"{subject} must be a string, not {name!r}")
+    if not (name.isprintable() and 1 <= len(name.encode()) <= NAME_MAX):
+        raise ValueError(f"{subject} must be printable text of 1 to {NAME_MAX} bytes, not {name!r:.80}")
+
+
+def check_key(key: str, option: str) -> str:
+    """Return the value of a key option. Raises TypeError or ValueError if the broker would not accept it."""
+    if not isinstance(key, str):
+        raise TypeError(f"{option} must be a string, not {key!r}")
+    if not 1 <= len(key) <= NAME_MAX:
+        raise ValueError(f"{option} must have 1 to {NAME_MAX} characters, not {len(key)}")
+    return key
 
 
 def parse_rate(rate: float | str) -> tuple[int, float]:

@@ -1,4 +1,4 @@
-"""Retry backoff policies. All durations are in seconds.
+"""Retry backoff policies. Each duration is a number of seconds or a timedelta, of at most 366 days.
 
 Without a policy, the delay after n retries is n⁴ + 15 + random(30)·(n + 1) seconds.
 """
@@ -6,9 +6,21 @@ Without a policy, the delay after n retries is n⁴ + 15 + random(30)·(n + 1) s
 from collections.abc import Sequence
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
+
+from fastcore.tasks._internal.durations import YEAR, Duration, to_seconds
+
+DELAYS_MAX = 1000
 
 
-class Exponential(Struct, tag_field="kind", tag="exponential", omit_defaults=True, frozen=True, kw_only=True):
+class _Policy(Struct, tag_field="kind", omit_defaults=True, frozen=True, kw_only=True):
+    def __post_init__(self) -> None:
+        for name in ("first", "cap", "step", "delay", "max_age"):
+            if (value := getattr(self, name, None)) is not None:
+                force_setattr(self, name, to_seconds(value, f"the backoff's {name}", 0, YEAR))
+
+
+class Exponential(_Policy, tag="exponential", frozen=True, kw_only=True):
     """Exponential backoff between retries.
 
     Attributes:
@@ -19,14 +31,19 @@ class Exponential(Struct, tag_field="kind", tag="exponential", omit_defaults=Tru
         max_age: Seconds after the job's creation beyond which it is not retried.
     """
 
-    first: float = 1.0
+    first: Duration = 1.0
     base: float = 2.0
-    cap: float | None = None
+    cap: Duration | None = None
     jitter: bool = True
-    max_age: float | None = None
+    max_age: Duration | None = None
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not (isinstance(self.base, int | float) and 1 <= self.base <= 1000):
+            raise ValueError(f"the backoff's base must be a number from 1 to 1000, not {self.base!r}")
 
 
-class Linear(Struct, tag_field="kind", tag="linear", omit_defaults=True, frozen=True, kw_only=True):
+class Linear(_Policy, tag="linear", frozen=True, kw_only=True):
     """Backoff that grows by a constant amount with each retry.
 
     Attributes:
@@ -35,12 +52,12 @@ class Linear(Struct, tag_field="kind", tag="linear", omit_defaults=True, frozen=
         max_age: Seconds after the job's creation beyond which it is not retried.
     """
 
-    step: float = 10.0
-    cap: float | None = None
-    max_age: float | None = None
+    step: Duration = 10.0
+    cap: Duration | None = None
+    max_age: Duration | None = None
 
 
-class Fixed(Struct, tag_field="kind", tag="fixed", omit_defaults=True, frozen=True, kw_only=True):
+class Fixed(_Policy, tag="fixed", frozen=True, kw_only=True):
     """Backoff with a constant delay.
 
     Attributes:
@@ -48,11 +65,11 @@ class Fixed(Struct, tag_field="kind", tag="fixed", omit_defaults=True, frozen=Tr
         max_age: Seconds after the job's creation beyond which it is not retried.
     """
 
-    delay: float = 10.0
-    max_age: float | None = None
+    delay: Duration = 10.0
+    max_age: Duration | None = None
 
 
-class DelayList(Struct, tag_field="kind", tag="list", omit_defaults=True, frozen=True, kw_only=True):
+class DelayList(_Policy, tag="list", frozen=True, kw_only=True):
     """Backoff with an explicit list of delays.
 
     Attributes:
@@ -60,15 +77,21 @@ class DelayList(Struct, tag_field="kind", tag="list", omit_defaults=True, frozen
         max_age: Seconds after the job's creation beyond which it is not retried.
     """
 
-    delays: Sequence[float]
-    max_age: float | None = None
+    delays: Sequence[Duration]
+    max_age: Duration | None = None
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not 1 <= len(self.delays) <= DELAYS_MAX:
+            raise ValueError(f"a backoff list must have 1 to {DELAYS_MAX} delays, not {len(self.delays)}")
+        force_setattr(self, "delays", [to_seconds(delay, "a backoff delay", 0, YEAR) for delay in self.delays])
 
 
 Backoff = Exponential | Linear | Fixed | DelayList
 
 
-def parse_backoff(value: Backoff | float | Sequence[float]) -> Backoff:
-    """Convert the `backoff` option to a policy: a number becomes Fixed, and a sequence becomes DelayList."""
-    if isinstance(value, int | float):
-        return Fixed(delay=value)
-    return DelayList(delays=value) if isinstance(value, Sequence) else value
+def parse_backoff(value: Backoff | Duration | Sequence[Duration]) -> Backoff:
+    """Convert the `backoff` option to a policy: a duration becomes Fixed, and a sequence becomes DelayList."""
+    if isinstance(value, Backoff):
+        return value
+    return DelayList(delays=value) if isinstance(value, Sequence) else Fixed(delay=value)

@@ -13,12 +13,13 @@ import msgspec
 
 from fastcore._internal.plainjson import have_plain_shapes
 from fastcore.tasks._internal.converters import module_name
+from fastcore.tasks._internal.durations import Duration, time_after, to_timestamp
 from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks._internal.signature import Signature
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, format_time, new_enqueue_token, new_jid
-from fastcore.tasks.options import OptionArgs, Options, fairness_custom
+from fastcore.tasks.options import OptionArgs, Options, check_key, check_name, fairness_custom
 from fastcore.tasks.workflow import Draft
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ class Task(Generic[P, R]):
     def __init__(self, app: "App", function: Callable[P, Any], name: str, job_options: Options):
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"task {name} must not be a generator, because calling one does not run its body")
+        check_name(name, "the task name")
         functools.update_wrapper(self, function)
         self.app, self.function, self.name = app, function, name
         # Argument errors omit the module, as Python's own do.
@@ -74,18 +76,18 @@ class Task(Generic[P, R]):
         Raises:
             TypeError: The arguments do not fit the parameters.
             SerializationError: An argument does not match its annotation, or cannot be serialized without loss.
-            RejectedError: The broker rejected the job, for example as NotUniqueError.
+            RejectedError: The broker rejected the job, for example as NotUniqueError or TooLargeError.
             UnavailableError: No broker responded in time.
         """
         return self._send(args, kwargs)
 
-    def enqueue_in(self, seconds: float, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Enqueue a call that runs after a delay of `seconds`. Raises the same errors as `enqueue`."""
-        return self._send(args, kwargs, self.app.clock() + seconds)
+    def enqueue_in(self, delay: Duration, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Enqueue a call that runs after `delay`, in seconds or as a timedelta. Raises the same errors as `enqueue`."""
+        return self._send(args, kwargs, time_after(self.app.clock(), delay))
 
     def enqueue_at(self, moment: datetime, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Enqueue a call that runs at `moment`. A naive datetime is local time. Raises the same errors as `enqueue`."""
-        return self._send(args, kwargs, moment.timestamp())
+        return self._send(args, kwargs, to_timestamp(moment))
 
     def enqueue_many(self, calls: Iterable[Sequence[Any]], *, connection: Any = None) -> Handles[R]:
         """Enqueue calls in bulk and return their handles. This is much faster than calling `enqueue` in a loop.
@@ -117,13 +119,13 @@ class Task(Generic[P, R]):
         """Enqueue a call like `enqueue`, without blocking the event loop."""
         return await self._asend(args, kwargs)
 
-    async def aenqueue_in(self, seconds: float, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+    async def aenqueue_in(self, delay: Duration, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Enqueue a call like `enqueue_in`, without blocking the event loop."""
-        return await self._asend(args, kwargs, self.app.clock() + seconds)
+        return await self._asend(args, kwargs, time_after(self.app.clock(), delay))
 
     async def aenqueue_at(self, moment: datetime, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Enqueue a call like `enqueue_at`, without blocking the event loop."""
-        return await self._asend(args, kwargs, moment.timestamp())
+        return await self._asend(args, kwargs, to_timestamp(moment))
 
     async def aenqueue_many(self, calls: Iterable[Sequence[Any]], *, connection: Any = None) -> Handles[R]:
         """Enqueue calls in bulk like `enqueue_many`, without blocking the event loop."""
@@ -224,14 +226,14 @@ class Task(Generic[P, R]):
         if isinstance(job_options.expires, datetime):
             custom["expires_at"] = format_time(job_options.expires)
         elif job_options.expires is not None:
-            custom["expires_at"] = format_time((at or self.app.clock()) + job_options.expires)
+            custom["expires_at"] = format_time(time_after(at or self.app.clock(), job_options.expires, "expires"))
         if callable(job_options.fairness_key):
             custom |= fairness_custom(job_options.fairness_key(*args, **kwargs))
         if callable(job_options.limit_key):
-            custom["limit"] = {**custom["limit"], "key": job_options.limit_key(*args, **kwargs)}
+            custom["limit"] = {**custom["limit"], "key": check_key(job_options.limit_key(*args, **kwargs), "limit_key")}
         if job_options.unique_for is not None:
             if callable(job_options.unique_key):
-                custom["unique_key"] = job_options.unique_key(*args, **kwargs)
+                custom["unique_key"] = check_key(job_options.unique_key(*args, **kwargs), "unique_key")
             elif job_options.unique_key is None and kwargs:
                 # The broker's default uniqueness key ignores keyword arguments, so compute one that includes them.
                 custom["unique_key"] = hashlib.sha256(_sorted_json([encoded, custom["kwargs"]])).hexdigest()

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from fastcore.tasks._internal.durations import Duration, time_after, to_timestamp
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, new_enqueue_token
 
@@ -35,17 +36,18 @@ class Draft(Generic[R]):
         """The task calls of this chain, in the order in which they run. A single call is a chain with one step."""
         return [self, *self.then]
 
-    def enqueue(self, *, in_: float | None = None, at: datetime | None = None) -> Handle[R]:
+    def enqueue(self, *, in_: Duration | None = None, at: datetime | None = None) -> Handle[R]:
         """Enqueue the job or chain, and return the last step's handle. Raises the same errors as `Task.enqueue`.
 
         Args:
-            in_: Delay in seconds.
+            in_: Delay, in seconds or as a timedelta.
             at: Time at which to run. Cannot be combined with `in_`.
         """
         if in_ is not None and at is not None:
             raise ValueError("pass either `in_` (a delay in seconds) or `at` (a start time), not both")
         app = self.task.app
-        job, handle = self.build(app.clock() + in_ if in_ is not None else at.timestamp() if at is not None else None)
+        start = time_after(app.clock(), in_) if in_ is not None else to_timestamp(at) if at is not None else None
+        job, handle = self.build(start)
         handle.created = app.send(job)
         return handle
 

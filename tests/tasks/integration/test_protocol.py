@@ -69,7 +69,12 @@ def start(tmp_path: Path) -> Iterator[Callable[..., BrokerProcess]]:
 
 def test_pushed_job_is_fetched_and_removed_by_ack(broker: BrokerProcess) -> None:
     with broker.connect() as producer, broker.connect("w") as worker:
-        assert json.loads(producer.greeting[3:]) == {"v": 2, "fastcore": 1, "line_bytes": 1 << 20}
+        assert json.loads(producer.greeting[3:]) == {
+            "v": 2,
+            "fastcore": 1,
+            "line_bytes": 1 << 20,
+            "result_bytes": 5 << 20,
+        }
         producer.push("a", args=[1, "é"], queue="q")
         got = worker.fetch("other", "q")
         assert got is not None and got["args"] == [1, "é"]

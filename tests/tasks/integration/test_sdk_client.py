@@ -1,5 +1,6 @@
 """The SDK client against a fake broker: pipelining, retries, errors, TLS, forks and failover."""
 
+import asyncio
 import contextlib
 import gc
 import hashlib
@@ -608,3 +609,79 @@ def test_fetch_that_was_sent_is_not_repeated_on_another_broker(serve: Callable[.
         with pytest.raises(UnavailableError):
             client.call("FETCH", b"q")
         assert client.call("FETCH", b"q") == b"FETCH q"
+
+
+# --- asyncio ---
+
+
+class AsyncioClient(Client):
+    """A client whose blocking calls go through the asyncio connection."""
+
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        return asyncio.run(self.acall(command, argument))
+
+
+@pytest.fixture
+def with_asyncio(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(globals(), "Client", AsyncioClient)
+
+
+@pytest.mark.usefixtures("with_asyncio")
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        test_push_is_retried_after_connection_loss,
+        test_correct_password_is_accepted_and_wrong_one_raises,
+        test_missing_password_raises_authentication_error,
+        test_tls_supports_concurrent_large_calls_and_verifies_certificate,
+        test_call_retries_while_the_database_is_down,
+        pytest.param(test_call_times_out_when_broker_does_not_reply, marks=pytest.mark.full),
+        pytest.param(test_non_broker_server_causes_protocol_error, marks=pytest.mark.full),
+        pytest.param(test_call_raises_unavailable_if_the_database_stays_down, marks=pytest.mark.full),
+    ],
+)
+def test_asyncio_client_behaves_like_the_blocking_one(serve: Callable[..., FakeBroker], scenario: Any) -> None:
+    scenario(serve)
+
+
+@pytest.mark.usefixtures("with_asyncio")
+def test_asyncio_client_connects_and_fails_to_connect_like_the_blocking_one(
+    serve: Callable[..., FakeBroker], tmp_path: Path
+) -> None:
+    test_client_connects_over_unix_socket(serve, tmp_path)
+    test_connection_error_names_address_but_not_password()
+    assert Client(serve(echo).url.replace("127.0.0.1", "localhost")).call("E", b"1") == b"E 1"
+
+
+@pytest.mark.usefixtures("with_asyncio")
+@pytest.mark.parametrize(
+    "fault",
+    [pytest.param(fault, marks=pytest.mark.full) if fault in ("hangs", "never-greets") else fault for fault in FAULTS],
+)
+def test_asyncio_client_fails_over(serve: Callable[..., FakeBroker], fault: str) -> None:
+    test_call_fails_over_to_the_next_broker_and_stays_there(serve, fault)
+
+
+def test_concurrent_coroutines_receive_their_own_replies_although_others_are_cancelled(
+    serve: Callable[..., FakeBroker],
+) -> None:
+    client = Client(serve(echo).url)
+
+    async def call(number: int) -> None:
+        sent = b"%d " % number * (1 + number % 7 * 5000)
+        try:
+            received = await client.acall("E", sent)
+        except NotUniqueError as error:
+            received = str(error).encode()
+        assert received == b"E " + sent
+
+    async def main() -> None:
+        calls = []
+        for number in range(300):
+            calls += [asyncio.create_task(call(number)), doomed := asyncio.create_task(call(number + 1000))]
+            for _ in range(number % 3):
+                await asyncio.sleep(0)
+            doomed.cancel()
+        await asyncio.gather(*calls[::2])
+
+    asyncio.run(main())

@@ -12,6 +12,7 @@ from fastcore_services.tasks.core.reports import Released, Report
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
 from fastcore_services.tasks.data.replies import DeferredReply
+from fastcore_services.tasks.data.watches import Watches
 
 JOB = protocol.bulk(b'{"jid":"a","jobtype":"t","args":[],"custom":{"fencing_token":7}}')
 
@@ -54,6 +55,8 @@ class FakeStore:
 
 class FakeDispatcher:
     """A fake dispatcher that blocks each request until `proceed` is set."""
+
+    watches = Watches()
 
     def __init__(self) -> None:
         self.proceed = gevent.event.Event()

@@ -9,6 +9,7 @@ import gevent.event
 
 from fastcore_services.tasks.data.inline_executor import InlineExecutor
 from fastcore_services.tasks.data.replies import DeferredReply
+from fastcore_services.tasks.data.watches import Watches
 
 HOUR = 3600.0
 
@@ -48,6 +49,8 @@ class FakeStore:
 
 
 class FakeDispatcher:
+    watches = Watches()
+
     def execute(self, peer: FakeConnection, request: bytes, now: int) -> DeferredReply:
         return DeferredReply(HOUR, lambda now: b"the job", b"nothing", ("q",))
 

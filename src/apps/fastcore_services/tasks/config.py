@@ -34,6 +34,9 @@ def _store_url(url: SecretStr) -> SecretStr:
     return url
 
 
+EMBEDDED_RESULT_BYTES_MAX = 15 << 20  # The embedded store writes at most 16 MB at once.
+
+
 class Timeouts(Section):
     hello: Timeout = 5_000
     """Time allowed for a new connection to send HELLO."""
@@ -52,7 +55,11 @@ class Limits(Section):
     The limit on open files can lower it."""
     line_bytes: Size = 1 << 20
     """Maximum size of a request, such as a job or an array of jobs. A larger request is rejected and its connection is
-    closed.
+    closed. It also limits jobs that are enqueued through HTTP, gRPC or SQL.
+    """
+    result_bytes: Annotated[Size, Field(ge=1024, le=64 << 20)] = 5 << 20
+    """Maximum size of a job's result as JSON, from 1KB to 64MB. A job with a larger result is dead. Without `store`,
+    the maximum is 15MB.
     """
     jobs: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 10_000_000
     """Maximum number of waiting and leased jobs. Further pushes receive `-FULL`. A waiting job uses up to 110 bytes of
@@ -141,6 +148,8 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
         )
     elif settings.store is not None and importlib.util.find_spec("psycopg") is None:
         yield ("store",), "PostgreSQL requires the package psycopg: pip install 'fastcore-services[postgres]'"
+    if settings.store is None and settings.limits.result_bytes > EMBEDDED_RESULT_BYTES_MAX:
+        yield ("limits", "result_bytes"), "must be at most 15MB, unless the jobs are stored in PostgreSQL"
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():
         yield ("data",), f"{settings.data} is not a directory"
 

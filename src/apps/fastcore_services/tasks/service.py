@@ -54,6 +54,7 @@ class TaskService:
         settings, limits = self.settings, self.settings.limits
         rules = StoreRules(
             jobs_max=limits.jobs,
+            job_bytes_max=limits.line_bytes,
             receipts_max=limits.receipts,
             crashes_max=limits.crashes,
             dead_days=limits.dead_days,
@@ -65,6 +66,7 @@ class TaskService:
             self._store,
             password=settings.password.get_secret_value() if settings.password else None,
             line_bytes=limits.line_bytes,
+            result_bytes=limits.result_bytes,
             hello_seconds=settings.timeouts.hello / 1000,
             connections=min(limits.connections, connection_limit()),
             tls=watched_context(settings.tls, worker.region),

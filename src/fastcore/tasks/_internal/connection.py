@@ -14,9 +14,7 @@ No caller blocks while holding the mutex, so greenlets never contend for it and 
 """
 
 import contextlib
-import hashlib
 import math
-import os
 import socket
 import ssl
 import threading
@@ -25,31 +23,10 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
-import msgspec
-
-from fastcore.resp import ProtocolError, Reader
+from fastcore.resp import ProtocolError
 from fastcore.tasks._internal.address import Address
-from fastcore.tasks._internal.tls import TlsSession
-from fastcore.tasks.errors import AuthenticationError, RejectedError, UnavailableError
-
-CHUNK = 1 << 18
-# Maximum unsent bytes in the kernel's socket buffer. A small buffer makes send() follow the real upload speed, so that
-# a slow upload is not mistaken for a broker that does not reply.
-UNSENT_MAX = 1 << 15
-TCP_NOTSENT_LOWAT = 25  # From <linux/tcp.h>. The socket module lacks it in builds of Python against old headers.
-REPLY_MAX = 1 << 30
-ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
-KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
-
-_PENDING: Any = object()
-
-
-class ConnectionLostError(Exception):
-    """The connection failed or was closed. The request may or may not have been executed."""
-
-
-def _reason(error: Exception) -> str:
-    return getattr(error, "strerror", None) or str(error) or type(error).__name__
+from fastcore.tasks._internal.handshake import CHUNK, PENDING, BaseConnection, ConnectionLostError, describe_error
+from fastcore.tasks._internal.operation import run
 
 
 class _Call:
@@ -58,7 +35,7 @@ class _Call:
     __slots__ = ("abandoned", "is_leader", "reply", "wakeup")
 
     def __init__(self) -> None:
-        self.reply: Any = _PENDING
+        self.reply: Any = PENDING
         self.is_leader = False
         self.wakeup: threading.Lock | None = None
         """The lock on which the caller sleeps until its reply arrives or it must take over reading from the socket.
@@ -69,18 +46,12 @@ class _Call:
         """Whether the caller was interrupted, so that its reply is discarded."""
 
 
-class Connection:
-    """A connection that opens on first use and never reopens. It fails if the broker stalls for `timeout` seconds."""
+class Connection(BaseConnection):
+    """A connection for blocking callers."""
 
     def __init__(self, address: Address, hello: Mapping[str, Any], timeout: float):
-        self.error: Exception | None = None
-        self.greeting: dict[str, Any] = {}
-        """The fields of HI, the greeting that the broker sends when a client connects."""
-        self._address, self._hello, self._timeout = address, hello, timeout
+        super().__init__(address, hello, timeout)
         self._opening, self._mutex = threading.Lock(), threading.Lock()
-        self._sock: socket.socket | None = None
-        self._tls: TlsSession | None = None
-        self._reader = Reader(replyError=RejectedError.from_reply, notEnoughData=_PENDING, max_string=REPLY_MAX)
         self._calls: deque[_Call] = deque()
         self._out: list[bytes] = []
         self._writing = self._has_leader = False
@@ -88,11 +59,6 @@ class Connection:
         """Monotonic time at which a large, partly sent request last made progress. Progress postpones the reply
         timeout.
         """
-
-    @property
-    def was_opened(self) -> bool:
-        """Whether the handshake succeeded. If not, no request has been sent."""
-        return self._sock is not None
 
     def request(self, request: bytes, wait: float = 0.0) -> Any:
         """Send a request and return its reply: bytes, None, or a RejectedError, which is returned and not raised.
@@ -103,9 +69,12 @@ class Connection:
         Raises:
             ConnectionLostError: The connection failed.
             AuthenticationError: The password is missing or wrong.
+            TooLargeError: The request exceeds the broker's size limit, and was not sent.
         """
         if self._sock is None:
             self._open()
+        if len(request) > self._line_bytes + 1:  # The broker does not count the line feed.
+            self._check_long_request(request)
         call = _Call()
         with self._mutex:
             if self.error is not None:
@@ -119,7 +88,7 @@ class Connection:
                 self._write(alone)
             if (wakeup := self._lead_or_follow(call)) is not None:
                 wakeup.acquire()
-            while call.reply is _PENDING:
+            while call.reply is PENDING:
                 wait = self._read(call, wait)
         except BaseException:  # The caller was interrupted, for example by gevent.Timeout.
             self._abandon(call)
@@ -140,115 +109,29 @@ class Connection:
             with contextlib.suppress(OSError):  # The socket may already be disconnected.
                 self._sock.shutdown(socket.SHUT_RDWR)
 
-    def close_after_fork(self) -> None:
-        """Close the socket that a forked child has inherited.
-
-        Otherwise the connection would stay open after the parent dies, and the broker would not notice the death.
-        """
-        if self._sock is not None:
-            os.close(self._sock.detach())
-
-    def __del__(self) -> None:
-        if self._sock is not None:
-            self._sock.close()
-
     # --- opening ---
 
     def _open(self) -> None:
         """Connect and authenticate once. Concurrent callers wait and get the same result."""
         with self._opening:
             if self._sock is None and self.error is None:
-                try:
-                    self._sock = self._connect_and_handshake()
-                except RejectedError as error:
-                    self.error = error
-                except ssl.SSLCertVerificationError as error:
-                    self.error = UnavailableError(f"{self._address}: {error.verify_message}")
-                except (OSError, ProtocolError, ConnectionLostError) as error:
-                    self.error = ConnectionLostError(_reason(error))
-                except BaseException:
-                    self.error = ConnectionLostError("a caller was interrupted while connecting")
-                    raise
+                with self._recording_open_error():
+                    run(self._handshake_op(self._connect()))
             if self.error is not None:
                 raise self.error
 
-    def _connect_and_handshake(self) -> socket.socket:
-        sock = self._connect()
+    def _connect(self) -> socket.socket:
+        address = self.address
+        if not address.path:
+            return socket.create_connection((address.host, address.port), self._timeout)
+        sock = socket.socket(socket.AF_UNIX)
         try:
-            self._handshake(sock)
+            sock.settimeout(self._timeout)
+            sock.connect(address.path)
         except BaseException:
             sock.close()
             raise
         return sock
-
-    def _connect(self) -> socket.socket:
-        address = self._address
-        if address.path:
-            sock = socket.socket(socket.AF_UNIX)
-            try:
-                sock.settimeout(self._timeout)
-                sock.connect(address.path)
-            except BaseException:
-                sock.close()
-                raise
-            return sock
-        sock = socket.create_connection((address.host, address.port), self._timeout)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_MAX)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in KEEPALIVE:
-            sock.setsockopt(socket.IPPROTO_TCP, option, value)
-        # Drop the connection if sent data is unacknowledged for half the request timeout (the option is in
-        # milliseconds). This leaves the other half for reconnecting.
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self._timeout * 500))
-        return sock
-
-    def _handshake(self, sock: socket.socket) -> None:
-        address = self._address
-        if address.tls is not None:
-            self._tls = TlsSession(address.tls, address.host)
-            self._tls.handshake(sock)
-            # Decrypt any buffered data, because the broker's greeting may have arrived with the last TLS handshake
-            # message.
-            self._feed(b"")
-        greeting = self._read_handshake_reply(sock)
-        if not isinstance(greeting, bytes) or not greeting.startswith(b"HI "):
-            raise ConnectionLostError(f"the server is not a task broker: expected a HI greeting, got {greeting!r}")
-        self.greeting = msgspec.json.decode(greeting[3:], type=dict[str, Any])
-        hello = {**self._hello, **self._password_hash()}
-        line = b"HELLO %b\r\n" % msgspec.json.encode(hello)
-        sock.sendall(line if self._tls is None else self._tls.encrypt(line))
-        reply = self._read_handshake_reply(sock)
-        if isinstance(reply, RejectedError):
-            if reply.code == "UNAVAILABLE":
-                raise ConnectionLostError(str(reply))
-            raise AuthenticationError(f"{address}: {reply}") if "pwdhash" in hello else reply
-
-    def _password_hash(self) -> dict[str, str]:
-        """Return HELLO's `pwdhash` field, the iterated SHA-256 of password and salt, if the broker requires it."""
-        salt, rounds = self.greeting.get("s"), int(self.greeting.get("i", 1))
-        if salt is None:
-            return {}
-        if not self._address.password:
-            raise AuthenticationError(
-                f"{self._address} requires a password; add it to the URL, as in tcp://:password@host:7419"
-            )
-        if not 1 <= rounds <= ROUNDS_MAX:
-            raise ConnectionLostError(
-                f"the broker's password hash iteration count must be from 1 to {ROUNDS_MAX}, not {rounds}"
-            )
-        digest = f"{self._address.password}{salt}".encode()
-        for _ in range(rounds):
-            digest = hashlib.sha256(digest).digest()
-        return {"pwdhash": digest.hex()}
-
-    def _read_handshake_reply(self, sock: socket.socket) -> Any:
-        while (reply := self._reader.gets()) is _PENDING:
-            data = sock.recv(CHUNK)
-            if not data:
-                raise ConnectionLostError("the broker closed the connection during the handshake")
-            self._feed(data)
-        return reply
 
     # --- sending and receiving ---
 
@@ -277,7 +160,7 @@ class Connection:
             try:
                 self._send(data)
             except OSError as error:
-                self.close(_reason(error))
+                self.close(describe_error(error))
             except BaseException:
                 self.close("a caller was interrupted in the middle of a request")
                 raise
@@ -296,7 +179,7 @@ class Connection:
         Returns None if the caller is now the reader (the leader), or if its reply has already arrived.
         """
         with self._mutex:
-            if call.reply is not _PENDING:
+            if call.reply is not PENDING:
                 return None
             if not self._has_leader:
                 self._has_leader = call.is_leader = True
@@ -319,7 +202,7 @@ class Connection:
                 self.close(f"no response within {self._timeout:g} s")
             return wait - self._timeout
         except OSError as error:
-            self.close(_reason(error))
+            self.close(describe_error(error))
             return wait
         with self._mutex:
             try:
@@ -327,7 +210,7 @@ class Connection:
                     self._feed(data)
                 else:
                     self._fail(ConnectionLostError("the broker closed the connection"))
-                while self._calls and (reply := self._reader.gets()) is not _PENDING:
+                while self._calls and (reply := self._reader.gets()) is not PENDING:
                     self._deliver(self._calls.popleft(), reply)
             except BaseException as error:
                 # After an error during parsing, replies can no longer be matched to their requests, so fail the whole
@@ -335,20 +218,17 @@ class Connection:
                 self._fail(ConnectionLostError(f"cannot parse the broker's reply: {error!r}"))
                 if not isinstance(error, ProtocolError | ssl.SSLError):
                     raise
-            if call.reply is not _PENDING:
+            if call.reply is not PENDING:
                 self._promote_leader()
         return wait
 
     def _abandon(self, call: _Call) -> None:
         with self._mutex:
             call.abandoned = True
-            if call.is_leader and call.reply is _PENDING:
+            if call.is_leader and call.reply is PENDING:
                 self._promote_leader()
 
-    # --- called with the mutex held, or during the handshake ---
-
-    def _feed(self, data: bytes) -> None:
-        self._reader.feed(data if self._tls is None else self._tls.decrypt(data))
+    # --- called with the mutex held ---
 
     @staticmethod
     def _deliver(call: _Call, reply: Any) -> None:

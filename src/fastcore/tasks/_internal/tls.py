@@ -4,7 +4,6 @@ An SSL socket does not support one thread writing while another reads. With buff
 callers can serialize access with a lock.
 """
 
-import socket
 import ssl
 
 CHUNK = 1 << 16
@@ -15,23 +14,18 @@ class TlsSession:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
 
-    def handshake(self, sock: socket.socket) -> None:
-        """Perform the TLS handshake. Raises ssl.SSLError or OSError."""
-        while True:
-            try:
-                self._session.do_handshake()
-                break
-            except ssl.SSLWantReadError:
-                sock.sendall(self._outgoing.read())
-                if not (data := sock.recv(CHUNK)):
-                    raise ConnectionError(
-                        "connection closed during the TLS handshake; check that the broker uses TLS"
-                    ) from None
-                self._incoming.write(data)
-            except ssl.SSLError:
-                sock.sendall(self._outgoing.read())  # Send the TLS alert to the broker.
-                raise
-        sock.sendall(self._outgoing.read())
+    def continue_handshake(self, data: bytes) -> bool:
+        """Feed received bytes to the handshake, and return whether it is complete. Raises ssl.SSLError."""
+        self._incoming.write(data)
+        try:
+            self._session.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        return True
+
+    def outgoing(self) -> bytes:
+        """Return the handshake messages that must be sent to the broker."""
+        return self._outgoing.read()
 
     def encrypt(self, data: bytes) -> bytes:
         self._session.write(data)  # A memory BIO is unbounded, so the write is never partial.

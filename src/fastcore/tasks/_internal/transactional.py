@@ -11,7 +11,7 @@ import msgspec
 from fastcore.tasks._internal.databases import Database
 from fastcore.tasks._internal.operation import Operation
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks.errors import AuthenticationError, TasksError, UnavailableError
+from fastcore.tasks.errors import AuthenticationError, RejectedError, TasksError, TooLargeError, UnavailableError
 from fastcore.tasks.job import Job
 
 if TYPE_CHECKING:
@@ -47,7 +47,14 @@ def push_op(broker: "Commands", connection: Any, jobs: Sequence[Job], schema: st
             broker.store_schema = yield from _find_schema_op(broker, database)
         schema = broker.store_schema
     statement = f"""SELECT array_to_string("{schema}".push(CAST(%s AS text[])), ' ')"""
-    outcomes = yield from database.query_op(statement, [to_json(job).decode() for job in jobs])
+    try:
+        outcomes = yield from database.query_op(statement, [to_json(job).decode() for job in jobs])
+    except Exception as error:  # Each driver has its own exception classes.
+        # SQLAlchemy's message also quotes the parameters, so only the first line is searched.
+        if (found := re.match(r".*?(job rejected: .*)", str(error))) is None:
+            raise
+        reason = found[1]
+        raise (TooLargeError if reason.startswith("job rejected: it has ") else RejectedError)(reason) from error
     return [outcome == "created" for outcome in outcomes.split()]
 
 

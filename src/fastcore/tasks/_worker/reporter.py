@@ -17,7 +17,7 @@ from fastcore.tasks._worker.job_table import DONE, ENDED, FREE
 from fastcore.tasks._worker.prefetch import Prefetch
 from fastcore.tasks.client import Client
 from fastcore.tasks.commands import FRAME_BYTES, from_json
-from fastcore.tasks.errors import RejectedError, UnavailableError
+from fastcore.tasks.errors import RejectedError, TooLargeError, UnavailableError
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 
 log = logging.getLogger("fastcore.tasks.worker")
@@ -75,13 +75,23 @@ class Reporter:
     def _send(self, finished: list[FinishedJob]) -> None:
         """Report outcomes, retrying indefinitely while the broker is unreachable."""
         text = _encode_report(finished)
-        if len(text) > FRAME_BYTES:
+        try:
+            reply = self._call_with_retry(text) if len(text) <= FRAME_BYTES or len(finished) == 1 else None
+        except TooLargeError as error:
+            if len(finished) > 1:
+                reply = None
+            elif isinstance(done := finished[0][1], Done):
+                failed = Failed(done.jid, done.token, "ResultTooLarge", f"the task succeeded, but {error}", final=True)
+                self._send([(finished[0][0], failed, finished[0][2])])
+                return
+            else:  # Sending it again cannot succeed. The broker fails the job when its lease expires.
+                reply = to_json({finished[0][1].jid: str(error)})
+        if reply is None:
             half = len(finished) // 2
-            parts = [finished[:half], finished[half:]] if half else [[_without_result(*finished[0], len(text))]]
-            for part in parts:
-                self._send(part)
+            self._send(finished[:half])
+            self._send(finished[half:])
             return
-        rejected = from_json(self._call_with_retry(text), type=dict[str, str])
+        rejected = from_json(reply, type=dict[str, str])
         for index, outcome, _ in finished:
             self._count_and_log(index, outcome, rejected)
             self._states[index] = FREE
@@ -94,6 +104,8 @@ class Reporter:
                 reply = self._client.call("REPORT", text)
             except UnavailableError:
                 continue  # Retry without sleeping, because the failed call has already waited for its full timeout.
+            except TooLargeError:
+                raise
             except RejectedError as rejected:
                 log.error("the broker rejected a report of job results: %s", rejected)
                 time.sleep(RETRY_DELAY)
@@ -128,11 +140,3 @@ def _encode_report(finished: list[FinishedJob]) -> bytes:
             outcome.ran = round(seconds, 6)
         by_kind.setdefault(KINDS[type(outcome)][0], []).append(outcome)
     return to_json(by_kind)
-
-
-def _without_result(index: int, outcome: Outcome, seconds: float, size: int) -> FinishedJob:
-    reason = (
-        f"the task succeeded, but its report of {size} bytes exceeds the limit of {FRAME_BYTES}; store large "
-        "results externally"
-    )
-    return index, Failed(outcome.jid, outcome.token, "SerializationError", reason, final=True), seconds

@@ -34,10 +34,14 @@ class Application:
 
     def __init__(self, server: PostgresServer, schema: str):
         self._dsn = f"{server.dsn} user=app_{schema}"
-        self.schema = schema
+        self.schema, self._server = schema, server
         server.run(f"CREATE ROLE app_{schema} LOGIN")
         server.run(f"GRANT EXECUTE ON FUNCTION {schema}.push(text[]) TO app_{schema}")
         self.connections: list[psycopg.Connection[Any]] = []
+
+    def skip_validation(self) -> None:
+        """Let invalid jobs be committed, as they could be with an earlier schema version."""
+        self._server.run(f"ALTER TABLE {self.schema}.inbox DISABLE TRIGGER check_job")
 
     def connect(self) -> "psycopg.Connection[Any]":
         self.connections.append(psycopg.connect(self._dsn))
@@ -116,6 +120,7 @@ def test_sql_push_rejects_malformed_job(harness: StoreHarness, application: Appl
 def test_invalid_job_enqueued_by_sql_is_dead_lettered_with_the_reason(
     harness: StoreHarness, application: Application
 ) -> None:
+    application.skip_validation()
     connection = application.connect()
     harness.store.open_group(Group("over", harness.now), harness.now)
     harness.store.commit_group("over", harness.now)
@@ -173,6 +178,7 @@ BAD_MEMBERS = {
 def test_invalid_inbox_job_is_dead_lettered_under_its_id_and_does_not_block_others(
     harness: StoreHarness, application: Application, fault: str
 ) -> None:
+    application.skip_validation()
     connection = application.connect()
     application.push_texts(connection, '{"jid":"bad","jobtype":"t",' + BAD_MEMBERS[fault] + "}")
     application.push(connection, "good")
@@ -306,6 +312,7 @@ def test_job_enqueued_in_a_transaction_is_dropped_if_its_id_is_taken_before_the_
 def test_dead_lettered_job_is_retried_with_all_its_arguments(
     harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
+    application.skip_validation()
     harness.push("first", queue="q")
     monkeypatch.setattr(lanes, "LANES_MAX", 1)
     arguments = {"kwargs": {"dry_run": True}, "typed": True, "codec": "msgpack"}
@@ -355,6 +362,7 @@ def test_success_of_a_job_enqueued_after_its_batch_closed_does_not_count_toward_
 def test_id_generated_for_a_malformed_job_does_not_collide_with_a_user_supplied_id(
     harness: StoreHarness, application: Application
 ) -> None:
+    application.skip_validation()
     connection = application.connect()
     application.push(connection, "\x07")
     application.push(connection, "inbox-1")
@@ -366,6 +374,7 @@ def test_id_generated_for_a_malformed_job_does_not_collide_with_a_user_supplied_
 def test_job_with_an_invalid_option_is_dead_lettered_in_its_queue(
     harness: StoreHarness, application: Application
 ) -> None:
+    application.skip_validation()
     connection = application.connect()
     application.push(connection, "a", queue="mail", custom={"priority": 1000})
     connection.commit()

@@ -139,8 +139,8 @@ class TestOneChild:
         assert details["errtype"] == "Unreadable" and "args" in details["message"]
 
     def test_job_with_oversized_result_is_dead_lettered(self, broker: BrokerProcess, worker: WorkerProcess) -> None:
-        job = jobs.large.enqueue(2_000_000)
-        assert "exceeds the limit of 900000" in wait_for_failure(broker, job.id, "dead")["message"]
+        job = jobs.large.enqueue(7_000_000)
+        assert "at most 5242880 (limits.result_bytes)" in wait_for_failure(broker, job.id, "dead")["message"]
 
     def test_subprocess_of_task_has_default_sigterm_handler(self, worker: WorkerProcess) -> None:
         jobs.signals.enqueue()

@@ -71,8 +71,9 @@ class BatchViews:
         request = decode_body(req, _StrictBatch)
 
         def update(store: JobStore, now: int) -> Group:
-            check_job_request(bytes(request.complete))
-            check_job_request(bytes(request.success))
+            for callback in (bytes(request.complete), bytes(request.success)):
+                self._access.check_size(callback)
+                check_job_request(callback)
             group = new_group(request, now)
             store.open_group(group, now)
             return group

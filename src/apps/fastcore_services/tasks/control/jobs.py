@@ -147,6 +147,7 @@ class JobViews:
         jobs: dict[int, Job] = {}
         for index, job_json in enumerate(texts):
             try:
+                self._access.check_size(bytes(job_json))
                 check_job_request(bytes(job_json))
                 jobs[index] = read_job(identify_job(req, bytes(job_json), index), now)
             except InvalidJobError as error:

@@ -82,6 +82,7 @@ class ScheduleViews:
             if (stored := _stored_job_if_unchanged(store, schedule)) is not None:
                 schedule.job = stored
             else:
+                self._access.check_size(bytes(schedule.job))
                 check_job_request(bytes(schedule.job))
             if any(old.declared_by and _definition(old) == _definition(schedule) for old in store.schedules()):
                 store.pause_schedule(name, schedule.paused, now)

@@ -18,7 +18,7 @@ T = TypeVar("T")
 # Seconds that a request may spend listing or changing jobs. It then returns a partial result and a pagination cursor.
 TIME_BUDGET_SECONDS = 2.0
 
-STATUS = {"NOTUNIQUE": 409, "DUPLICATE": 409, "IDINUSE": 409, "FULL": 507, "STALE": 409, "ERR": 409}
+STATUS = {"NOTUNIQUE": 409, "DUPLICATE": 409, "IDINUSE": 409, "FULL": 507, "STALE": 409, "TOOLARGE": 413, "ERR": 409}
 """HTTP status for each rejection code of the store."""
 
 
@@ -37,6 +37,13 @@ class StoreAccess:
                 "gunicorn worker class"
             )
         return server
+
+    def check_size(self, job: bytes) -> None:
+        """Raise InvalidJobError if a job's JSON exceeds the size limit that applies on every path to the broker."""
+        if len(job) > (limit := self.server.line_bytes):
+            raise InvalidJobError(
+                f"the job has {len(job)} bytes, but the broker accepts at most {limit} (limits.line_bytes)"
+            )
 
     def read(self, query: Callable[[JobStore, int], T]) -> T:
         """Call `query(store, now)` under the store lock and return its result."""

@@ -22,11 +22,11 @@ from fastcore_services.tasks.core.timestamps import format_time, parse_time
 NAME_MAX = 255  # Maximum length of a jid, job type or queue name, in bytes.
 DEFAULT_PRIORITY = 128
 RESERVE_SECONDS = 1800
-RESERVE_RANGE = (60, 86_400)
+YEAR = 366 * 86_400
+RESERVE_RANGE = (60, YEAR)
 DEFAULT_RETRIES = 25
 RETRIES_MAX = 1_000_000
 THEN_MAX = 100
-YEAR = 366 * 86_400
 TRACK_SECONDS = 1800
 """Default number of seconds to keep the final status and result of a job that has the `track` option."""
 

@@ -102,6 +102,11 @@ def reject_result(done: Done) -> Failed | None:
     return None
 
 
+def result_too_large(done: Done, reason: str) -> Failed:
+    """Return the permanent failure to record for a job that succeeded, but whose result cannot be stored."""
+    return Failed(done.jid, done.token, "ResultTooLarge", f"the task succeeded, but {reason}", final=True, ran=done.ran)
+
+
 def run_time_ms(report: Done | Failed, claimed: int, now: int) -> float:
     """Return a job's run time in milliseconds, clamped to between 0 and RAN_MAX_MS.
 

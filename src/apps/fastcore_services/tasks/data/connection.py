@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 import gevent
 
 from fastcore.reactor import Connection, Protocol, WriteState
+from fastcore.tasks._internal.handshake import WORKFLOW_PUSH
+from fastcore.tasks.job import WORKFLOW_BYTES_MAX
 from fastcore_services.common.runtime.time_slice import yield_to_loop
 from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.core.workers import Worker
@@ -55,15 +57,21 @@ class ClientConnection(Protocol):
     def connection_made(self, connection: Connection) -> None:
         super().connection_made(connection)
         greeting: dict[str, Any] = {"v": 2, "fastcore": 1, "line_bytes": self._server.line_bytes}
+        greeting["result_bytes"] = self._server.result_bytes
         if self.salt:
             greeting |= {"s": self.salt, "i": self.rounds}
         connection.set_deadline(self._server.hello_seconds)
         connection.write(protocol.simple("HI " + to_json(greeting).decode()))
 
+    def allow_long_requests(self) -> None:
+        """Accept workflows and results that exceed `line_bytes`. Call this once the client has authenticated."""
+        self._lines.long_requests[WORKFLOW_PUSH] = len(WORKFLOW_PUSH) + WORKFLOW_BYTES_MAX + len(b"\r")
+        if self.worker is not None:
+            self._lines.long_requests[b"REPORT "] = self._server.line_bytes + self._server.result_bytes
+
     def data_received(self, data: bytes) -> None:
         if self.ended:
             return
-        self._lines.allows_workflows = self.authenticated
         lines = self._lines.feed(data)
         if lines:
             self.requests.extend(lines)

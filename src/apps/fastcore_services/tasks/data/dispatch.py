@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from fastcore.cache import LRUCache
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.timestamps import TIME_MAX
-from fastcore_services.tasks.data import batching, extension_commands, faktory_commands, protocol
+from fastcore_services.tasks.data import batching, extension_commands, faktory_commands, protocol, watches
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, Hello, JsonReader
 from fastcore_services.tasks.data.replies import Reply, error_reply
 from fastcore_services.tasks.store.interface import JobStore, LocalStore, RejectedError, StoreUnavailableError
@@ -24,7 +24,7 @@ log = logging.getLogger("fastcore.tasks")
 BEAT_TIMEOUT_MIN = 3.0
 BEAT_TIMEOUT_MAX = TIME_MAX // 1000
 ROTATION_QUEUES_MAX = 100_000  # Maximum total number of queues in the remembered round-robin rotations.
-HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS}
+HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS, **watches.HANDLERS}
 # Handlers that combine many requests of the same type, such as PUSH, into one store call. They run in this order.
 BATCH_HANDLERS = {b"PUSH": batching.push, b"ACK": batching.ack, b"FETCH": batching.fetch}
 INTERNAL_ERROR = protocol.error("internal error; see the broker's log")
@@ -39,6 +39,7 @@ class Dispatcher:
         self.store, self.server = store, server
         self.started = time.time()
         self.command_count = 0
+        self.watches = watches.Watches()
         self._rotations: LRUCache[tuple[tuple[str, int], ...], RoundRobin] = LRUCache(
             ROTATION_QUEUES_MAX, getsizeof=len
         )
@@ -129,6 +130,7 @@ class Dispatcher:
                 client.epoch, client.worker.epoch = hello.epoch, max(hello.epoch, client.worker.epoch)
         client.supports_extensions = hello.fastcore is not None
         client.authenticated = True
+        client.allow_long_requests()
         if client.connection is not None:
             client.connection.set_deadline(None)
         return OK

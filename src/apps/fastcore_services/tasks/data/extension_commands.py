@@ -11,13 +11,14 @@ from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, read_job, to_json
-from fastcore_services.tasks.core.reports import Report
+from fastcore_services.tasks.core.reports import Report, result_too_large
 from fastcore_services.tasks.core.timestamps import parse_time
-from fastcore_services.tasks.core.workers import QUEUES_MAX
+from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
 from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, require_worker
+from fastcore_services.tasks.store.interface import JobStore, RejectedError
 from fastcore_services.tasks.store.round_robin import WEIGHT_MAX
 
 if TYPE_CHECKING:
@@ -113,8 +114,28 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 def report(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle the REPORT command: record a worker's job outcomes, and reply with an error for each rejected outcome."""
-    refused = context.store.report(require_worker(client), read_report(rest), now)
+    worker, outcomes, limit = require_worker(client), read_report(rest), context.server.result_bytes
+    if len(rest) > limit:
+        for done in [done for done in outcomes.done if len(done.result) > limit]:
+            reason = f"the result has {len(done.result)} bytes, but the broker accepts at most {limit}"
+            outcomes.done.remove(done)
+            outcomes.failed.append(result_too_large(done, f"{reason} (limits.result_bytes)"))
+    refused = _store_report(context.store, worker, outcomes, now)
     return protocol.bulk(to_json({jid: str(reason) for jid, reason in refused.items()}))
+
+
+def _store_report(store: JobStore, worker: Worker, outcomes: Report, now: int) -> dict[str, RejectedError]:
+    """Store job outcomes. If they do not fit in one write, store each result separately, or else fail its job."""
+    try:
+        return store.report(worker, outcomes, now)
+    except RejectedError as error:
+        if error.code != "TOOLARGE" or not outcomes.done:
+            raise
+        parts = [Report(done=[done]) for done in outcomes.done]
+        if len(parts) == 1 and not outcomes.failed and not outcomes.released:
+            parts = [Report(failed=[result_too_large(outcomes.done[0], str(error))])]
+    parts.append(Report(failed=outcomes.failed, released=outcomes.released))
+    return {jid: reason for part in parts for jid, reason in _store_report(store, worker, part, now).items()}
 
 
 def bye(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:

@@ -42,7 +42,7 @@ class GreenletExecutor:
         self.lock = nullcontext()
         """A dummy lock, to match `InlineExecutor.lock`. The PostgreSQL store is safe for concurrent callers."""
         self._store, self._dispatcher, self._clock = store, dispatcher, clock
-        self._waiters = WaiterRegistry(clock())
+        self._waiters = WaiterRegistry(clock(), dispatcher.watches)
         self._checked_at = 0
         """When the blocked requests were last checked."""
         self._wakeup = gevent.event.Event()
@@ -67,6 +67,8 @@ class GreenletExecutor:
         if not client.busy:
             client.busy = True
             self._spawn_for(client, self._serve, client)
+        elif self._waiters.interrupt(client):
+            self._wakeup.set()
 
     def wake(self) -> None:
         """Recheck the blocked requests, because the store has changed."""
@@ -74,7 +76,7 @@ class GreenletExecutor:
 
     def on_disconnect(self, client: ClientConnection) -> None:
         """Drop the client's blocked request and report the closed connection to the store."""
-        self._waiters.remove(client)
+        self._waiters.disconnect(client)
         # Connections that the broker closes at shutdown must not count as lost workers.
         if client.worker is not None and not client.disconnect_recorded and not self._stopping:
             client.disconnect_recorded = True

@@ -40,7 +40,7 @@ class InlineExecutor:
         self.lock = gevent.lock.RLock()
         """Serializes store access, because a disk read can yield to other greenlets."""
         self._store, self._dispatcher, self._clock = store, dispatcher, clock
-        self._waiters = WaiterRegistry(clock())
+        self._waiters = WaiterRegistry(clock(), dispatcher.watches)
         self._checked_at = 0
         """Start time of the last loop iteration."""
         self._full_until = 0
@@ -71,6 +71,8 @@ class InlineExecutor:
         """Schedule the client's queued requests for execution."""
         if not client.busy:
             self._ready[client] = None
+        else:
+            self._waiters.interrupt(client)
         self._has_work.set()
 
     def wake(self) -> None:
@@ -120,7 +122,7 @@ class InlineExecutor:
     def _run_iteration(self, now: int) -> None:
         self._checked_at, until = now, now + ITERATION_MS
         for client in self._disconnected:
-            self._waiters.remove(client)
+            self._waiters.disconnect(client)
             self._ready.pop(client, None)
             if client.worker is not None and not self.failed:
                 self._disconnect_worker(client, client.worker, now)
@@ -130,7 +132,7 @@ class InlineExecutor:
         while True:
             ready, self._ready = self._ready, {}
             self._serve(list(ready), now, until)
-            if self._waiters:
+            if self._waiters or self._dispatcher.watches:
                 self._serve_waiters(now)
             # A client whose blocking FETCH has just completed may have more requests queued. Repeat until no client has
             # any, or this iteration's time is used up.
@@ -241,14 +243,14 @@ class InlineExecutor:
 
     def _serve_waiters(self, now: int) -> None:
         if not self.failed:
-            for jid in self._store.ended:
-                for waiter in self._waiters.for_job(jid):
-                    self._poll(waiter, now)
             for queue in self._waiters.queues():
                 for waiter in self._waiters.for_queue(queue):
                     due = self._store.next_due([queue], now)
                     if due is None or due > now or not self._poll(waiter, now):
                         break
+            while self._store.ended:  # This comes second, because a fetch ends the expired jobs that it finds.
+                for waiter in self._waiters.for_job(self._store.ended.pop()):
+                    self._poll(waiter, now)
         for waiter in self._waiters.expire(now):
             self._resume(waiter, waiter.deferred.timeout_reply)
 

@@ -8,8 +8,6 @@ from typing import Annotated, Any, Generic, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from fastcore.tasks.job import WORKFLOW_BYTES_MAX
-
 _CONTROL = re.compile(r"[\r\n\0]+")
 T = TypeVar("T")
 
@@ -20,8 +18,7 @@ class BadRequestError(Exception):
 
 TOO_LONG = b"\n"
 """The marker that `LineSplitter.feed` returns in place of an oversized request. All later input is discarded."""
-LONG_REQUEST = b"WORKFLOW PUSH "
-"""The start of the only request that may exceed the usual limit."""
+_PREFIX_MAX = 16  # Maximum length of a key of `LineSplitter.long_requests`.
 
 
 class LineSplitter:
@@ -29,8 +26,8 @@ class LineSplitter:
 
     def __init__(self, bytes_max: int):
         self.bytes_max = bytes_max
-        self.allows_workflows = False
-        """Whether a LONG_REQUEST may have WORKFLOW_BYTES_MAX bytes. It is set once the client has authenticated."""
+        self.long_requests: dict[bytes, int] = {}
+        """Higher size limits for the requests that start with these prefixes."""
         self._pieces: list[bytes] = []
         """Chunks of the incomplete line. They are joined at its end, so a long line is copied only once."""
         self._size = 0
@@ -48,25 +45,23 @@ class LineSplitter:
             return [data[:-2]]  # Fast path: exactly one complete request.
         first, *others = data.split(b"\n")
         self._size += len(first)
-        if self._size > self.bytes_max and not self._is_workflow(
-            [*self._pieces[: len(LONG_REQUEST)], first], self._size
-        ):
+        if self._size > self.bytes_max and self._is_too_long(self._size, [*self._pieces[:_PREFIX_MAX], first]):
             return self._end([])
         if not others:
             self._pieces.append(first)
             return []
         lines = [b"".join([*self._pieces, first]) if self._pieces else first, *others]
         for index, line in enumerate(lines):
-            if len(line) > self.bytes_max and not self._is_workflow([line], len(line)):
+            if len(line) > self.bytes_max and self._is_too_long(len(line), [line]):
                 return self._end(lines[:index])
         rest = lines.pop()
         self._pieces, self._size = [rest] if rest else [], len(rest)
         return [line.removesuffix(b"\r") for line in lines]
 
-    def _is_workflow(self, pieces: list[bytes], size: int) -> bool:
-        start = b"".join(piece[: len(LONG_REQUEST)] for piece in pieces)
-        size_max = len(LONG_REQUEST) + WORKFLOW_BYTES_MAX + len(b"\r")
-        return self.allows_workflows and start.startswith(LONG_REQUEST) and size <= size_max
+    def _is_too_long(self, size: int, pieces: list[bytes]) -> bool:
+        """Return whether a line of more than `bytes_max` bytes, which starts with `pieces`, must be rejected."""
+        start = b"".join(piece[:_PREFIX_MAX] for piece in pieces)
+        return not any(start.startswith(prefix) and size <= limit for prefix, limit in self.long_requests.items())
 
     def _end(self, before: list[bytes]) -> list[bytes]:
         self._ended = True

@@ -28,6 +28,7 @@ class TaskServer:
         *,
         password: str | None = None,
         line_bytes: int = 1 << 20,
+        result_bytes: int = 5 << 20,
         hello_seconds: float = 5.0,
         connections: int = 10_000,
         clock: Callable[[], int] = now_ms,
@@ -35,6 +36,7 @@ class TaskServer:
     ):
         self.store, self.password, self.clock = store, password, clock
         self.line_bytes, self.hello_seconds, self._connections = line_bytes, hello_seconds, connections
+        self.result_bytes = result_bytes
         self.clients: set[ClientConnection] = set()
         self.hash_lock = gevent.lock.Semaphore()
         """Limits password hashing to one connection per iteration of the event loop."""

@@ -3,10 +3,11 @@
 from fastcore.timers import Timer, TimerWheel
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.replies import DeferredReply
+from fastcore_services.tasks.data.watches import Watches
 
 
 class Waiter:
-    """A client request that is waiting for a job to become available (FETCH) or to end (TRACK WAIT)."""
+    """A client request that is waiting for a job to become available (FETCH) or to end (TRACK WAIT, WATCH)."""
 
     def __init__(self, client: ClientConnection, deferred: DeferredReply):
         self.client, self.deferred = client, deferred
@@ -22,8 +23,10 @@ class Waiter:
 class WaiterRegistry:
     """Indexes blocked requests by client, queue, job id and deadline."""
 
-    def __init__(self, now: int):
+    def __init__(self, now: int, watches: Watches):
         self._wheel = TimerWheel(now / 1000)
+        self._watches = watches
+        self._interrupted: list[Waiter] = []
         self._by_queue: dict[str, dict[Waiter, None]] = {}
         self._by_jid: dict[str, dict[Waiter, None]] = {}
         self._by_client: dict[ClientConnection, Waiter] = {}
@@ -52,6 +55,19 @@ class WaiterRegistry:
                 if not index[name]:
                     del index[name]
 
+    def disconnect(self, client: ClientConnection) -> None:
+        """Remove a closed connection's blocked request and watched jobs."""
+        self.remove(client)
+        self._watches.disconnect(client)
+
+    def interrupt(self, client: ClientConnection) -> bool:
+        """Make the client's blocked WATCH expire now, and return whether it has one."""
+        waiter = self._by_client.get(client)
+        if waiter is None or not waiter.deferred.is_watch:
+            return False
+        self._interrupted.append(waiter)
+        return True
+
     def has(self, waiter: Waiter) -> bool:
         return self._by_client.get(waiter.client) is waiter
 
@@ -64,12 +80,16 @@ class WaiterRegistry:
         return list(self._by_queue.get(queue, ()))
 
     def for_job(self, jid: str) -> list[Waiter]:
-        """Return the requests that wait for this job to end."""
-        return list(self._by_jid.get(jid, ()))
+        """Record that this job has ended, and return the requests that wait for it."""
+        watching = [self._by_client.get(client) for client in self._watches.notify(jid)]
+        return [*self._by_jid.get(jid, ()), *(waiter for waiter in watching if waiter and waiter.deferred.is_watch)]
 
     def expire(self, now: int) -> list[Waiter]:
         """Mark the blocked requests whose deadline has passed as timed out, and return them without removing them."""
         found: list[Waiter] = self._wheel.advance(now / 1000)
+        if self._interrupted:
+            found = list(dict.fromkeys([*found, *filter(self.has, self._interrupted)]))
+            self._interrupted.clear()
         for waiter in found:
             waiter.timed_out = True
         return found

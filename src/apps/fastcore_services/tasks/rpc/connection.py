@@ -45,7 +45,8 @@ class BrokerEndpoint(NamedTuple):
         if len(text) > self.payload_max:
             raise CallError(
                 pb.REASON_INVALID,
-                f"the request is too long: {len(text)} bytes of JSON, but the broker's limit is {self.payload_max}",
+                f"the request is too long: {len(text)} bytes of JSON, but the broker's limit is {self.payload_max} "
+                "(limits.line_bytes)",
             )
         return text
 

@@ -73,6 +73,8 @@ class StoreRules(Struct, frozen=True, kw_only=True):
 
     At the limit, requests that would add a record are rejected with the error code FULL.
     """
+    job_bytes_max: int | None = None
+    """Maximum size of a job that is enqueued through SQL. None keeps the limit that the database has."""
     crashes_max: int = 5
     dead_days: float = 180.0
     worker_timeout: int = 60_000

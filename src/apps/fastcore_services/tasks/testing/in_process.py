@@ -13,6 +13,7 @@ from typing import Any
 from fastcore.resp import Reader
 from fastcore.tasks import App, RejectedError
 from fastcore.tasks._internal import execution
+from fastcore.tasks._internal.handshake import check_long_request
 from fastcore.tasks._internal.operation import Operation
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.commands import Commands, JobStatus, from_json
@@ -110,7 +111,7 @@ class InProcessBroker(Commands):
 
     def _check_size(self, request: bytes) -> None:
         if len(request) >= self._server.line_bytes:
-            raise RejectedError(f"a request must have at most {self._server.line_bytes} bytes (limits.line_bytes)")
+            check_long_request(request, self._server.line_bytes, self._server.result_bytes)
 
     def push_with_op(self, connection: Any, jobs: Sequence[NewJob], schema: str | None) -> Operation[list[bool]]:
         """Enqueue jobs when the transaction of `connection` commits, and return whether each will be created."""

@@ -128,7 +128,11 @@ class Database:
         except lsm.DiskFullError as error:
             raise RejectedError("FULL", f"the disk is full: {error}") from error
         except lsm.TooLargeError as error:
-            raise RejectedError("TOOLARGE", f"the request is too large for one write: {error}; split it") from error
+            raise RejectedError(
+                "TOOLARGE",
+                "the embedded store writes at most 16 MB at once, which includes the results that a later step or "
+                "callback receives; store large data elsewhere and pass a reference to it",
+            ) from error
         except lsm.StoreError as error:
             raise StoreUnavailableError(str(error)) from error
 

@@ -91,6 +91,12 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         db = ConnectionPool(dsn, schema)
         self.schema: str | None = schema
         self.schema_version = migrate(db)
+        if self._rules.job_bytes_max is not None:
+            db.run(
+                "INSERT INTO fastcore.job_limits (line_bytes) VALUES (%s)"
+                " ON CONFLICT (only_row) DO UPDATE SET line_bytes = excluded.line_bytes",
+                (self._rules.job_bytes_max,),
+            )
         membership = Membership(db, lease, timer)
         super().__init__(db, membership, self._rules, rng, clock, timer, self._notify)
         self.ended = self._committer.ended

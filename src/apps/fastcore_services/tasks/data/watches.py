@@ -1,0 +1,163 @@
+"""The WATCH and UNWATCH commands, with which one connection waits for many jobs to end.
+
+A watched job costs nothing until the store reports its id in `JobStore.ended`. Its status is then looked up once.
+"""
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import TYPE_CHECKING, Annotated
+
+from msgspec import Meta, Raw, Struct
+
+from fastcore_services.tasks.core.job import Name, to_json
+from fastcore_services.tasks.data import protocol
+from fastcore_services.tasks.data.protocol import OK, JsonReader
+from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply
+from fastcore_services.tasks.store.interface import JobStore, RejectedError
+
+if TYPE_CHECKING:
+    from fastcore_services.tasks.data.connection import ClientConnection
+    from fastcore_services.tasks.data.dispatch import Dispatcher
+
+CONNECTION_JOBS_MAX, BROKER_JOBS_MAX = 100_000, 1_000_000
+LOOKUPS_MAX = 200  # Maximum number of status lookups for one reply.
+REPLY_BYTES = 1 << 20  # A reply ends with the status that makes it larger than this.
+# The store does not report every end: FLUSH names no jobs, and PostgreSQL notifications can be lost. Each connection
+# therefore looks up AUDIT_JOBS of its jobs in rotation, at most once in AUDIT_MS.
+AUDIT_JOBS, AUDIT_MS = 16, 1000
+EMPTY = protocol.bulk(b"{}")
+
+
+class WatchRequest(Struct, forbid_unknown_fields=True):
+    """The payload of WATCH: the jobs to add, and the seconds for which to wait until a watched job ends."""
+
+    jids: list[Name] = []
+    wait: Annotated[float, Meta(ge=0, le=30)] = 2.0
+
+
+class Watch:
+    """The jobs that one connection watches."""
+
+    def __init__(self, client: "ClientConnection", now: int):
+        self.client, self.audited_at = client, now
+        self.jobs: dict[str, str] = {}
+        """Maps each job id to the id of the job or batch that it waits for, or to itself."""
+        self.changed: dict[str, None] = {}
+        """The jobs whose status must be looked up, in order."""
+
+
+class Watches:
+    """The watched jobs of all connections."""
+
+    def __init__(self) -> None:
+        self._by_client: dict[ClientConnection, Watch] = {}
+        self._by_id: dict[str, set[tuple[Watch, str]]] = {}
+        """Maps an id that the store may report to the watched jobs that it affects."""
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def add(self, client: "ClientConnection", jids: list[str], now: int) -> Watch:
+        """Watch more jobs. Raises RejectedError, and adds none, if that would exceed a limit."""
+        watch = self._by_client.setdefault(client, Watch(client, now))
+        new = [jid for jid in dict.fromkeys(jids) if jid not in watch.jobs]
+        if len(watch.jobs) + len(new) > CONNECTION_JOBS_MAX or self._count + len(new) > BROKER_JOBS_MAX:
+            raise RejectedError(
+                "FULL",
+                f"too many watched jobs: the limits are {CONNECTION_JOBS_MAX} per connection and {BROKER_JOBS_MAX} per "
+                "broker",
+            )
+        for jid in new:
+            self._link(watch, jid, jid)
+        watch.changed |= dict.fromkeys(jids)
+        return watch
+
+    def remove(self, client: "ClientConnection", jids: Iterable[str]) -> None:
+        if (watch := self._by_client.get(client)) is not None:
+            for jid in jids:
+                if jid in watch.jobs:
+                    self._unlink(watch, jid)
+
+    def disconnect(self, client: "ClientConnection") -> None:
+        if (watch := self._by_client.get(client)) is not None:
+            self.remove(client, list(watch.jobs))
+            del self._by_client[client]
+
+    def notify(self, id: str) -> "set[ClientConnection]":
+        """Record that the job or batch `id` has ended, and return the connections that this concerns."""
+        affected = self._by_id.get(id, ())
+        for watch, jid in affected:
+            watch.changed[jid] = None
+        return {watch.client for watch, _ in affected}
+
+    def collect(self, watch: Watch, store: JobStore, now: int, audited: Iterable[str] = ()) -> bytes | None:
+        """Look up changed jobs, and stop watching those that have ended. Return the reply, or None if it must wait."""
+        unreported = {jid for jid in audited if jid not in watch.changed}
+        watch.changed |= dict.fromkeys(unreported)
+        ended: dict[str, Raw] = {}
+        size = 0
+        jids = list(islice(watch.changed, LOOKUPS_MAX))
+        try:
+            for jid in jids:
+                # A lookup can yield. Clear the mark first, so that an end during the lookup sets it again.
+                watch.changed.pop(jid, None)
+                status = store.track(jid, now)
+                if jid not in watch.jobs:  # The connection has closed.
+                    return None
+                if status.is_final:
+                    ended[jid] = Raw(to_json(status))
+                    if (size := size + len(ended[jid])) > REPLY_BYTES:
+                        break
+                elif (parent := status.waits_for or jid) != watch.jobs[jid]:
+                    self._unlink(watch, jid)
+                    self._link(watch, jid, parent)
+                    watch.changed[jid] = None  # The parent may have ended before it was linked.
+        except BaseException:
+            watch.changed |= dict.fromkeys(jids)
+            raise
+        self.remove(watch.client, ended)
+        if not unreported.isdisjoint(ended):  # The cause of one unreported end probably affects other jobs too.
+            watch.changed |= dict.fromkeys(watch.jobs)
+        return protocol.bulk(to_json(ended)) if ended or watch.changed else None
+
+    def _link(self, watch: Watch, jid: str, parent: str) -> None:
+        watch.jobs[jid] = parent
+        self._count += 1
+        for id in {jid, parent}:
+            self._by_id.setdefault(id, set()).add((watch, jid))
+
+    def _unlink(self, watch: Watch, jid: str) -> None:
+        watch.changed.pop(jid, None)
+        self._count -= 1
+        for id in {jid, watch.jobs.pop(jid)}:
+            self._by_id[id].remove((watch, jid))
+            if not self._by_id[id]:
+                del self._by_id[id]
+
+
+read_watch, read_jids = JsonReader(WatchRequest), JsonReader(list[str])
+
+
+def watch_jobs(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+    """Handle WATCH: add jobs to the connection's watched jobs, and reply with those that have ended."""
+    request, watches = read_watch(rest), context.watches
+    watch = watches.add(client, request.jids, now)
+    audited: list[str] = []
+    if abs(now - watch.audited_at) >= AUDIT_MS:
+        watch.audited_at, audited = now, list(islice(watch.jobs, AUDIT_JOBS))
+        for jid in audited:
+            watch.jobs[jid] = watch.jobs.pop(jid)
+    reply = watches.collect(watch, context.store, now, audited)
+    if reply is not None or not request.wait or client.requests:
+        return reply or EMPTY
+    return DeferredReply(request.wait, lambda now: watches.collect(watch, context.store, now), EMPTY, is_watch=True)
+
+
+def unwatch_jobs(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle UNWATCH: stop watching the jobs in a JSON array."""
+    context.watches.remove(client, read_jids(rest))
+    return OK
+
+
+HANDLERS: dict[bytes, CommandHandler] = {b"WATCH": watch_jobs, b"UNWATCH": unwatch_jobs}

@@ -1,0 +1,85 @@
+-- Reject oversized and invalid jobs in the application's transaction, so that the application gets the error. A fault
+-- that these checks miss is found after the commit, when a broker reads the job and dead-letters it.
+-- The schema's name is substituted in this file, so the job type of a workflow is written in two parts.
+
+-- One row, with `limits.line_bytes` of the broker that started last.
+CREATE TABLE fastcore.job_limits (
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+    line_bytes bigint NOT NULL
+);
+
+-- Return the first rule that a job or one of its later steps violates, or NULL.
+CREATE FUNCTION fastcore.job_fault(job jsonb) RETURNS text
+LANGUAGE plpgsql IMMUTABLE
+AS $$
+DECLARE
+    fault text;
+    step jsonb;
+BEGIN
+    SELECT format('%s must be printable text of 1 to 255 bytes, not %s', name, left(value::text, 60)) INTO fault
+    FROM (VALUES ('jid', job -> 'jid'), ('jobtype', job -> 'jobtype'), ('queue', job -> 'queue')) names (name, value)
+    WHERE jsonb_typeof(value) <> 'string' OR octet_length(value #>> '{}') NOT BETWEEN 1 AND 255
+        OR value #>> '{}' ~ '[\x01-\x1f\x7f]'
+    UNION ALL
+    SELECT format('%s must be text of 1 to 255 characters, not %s', name, left(value::text, 60))
+    FROM (VALUES ('unique_key', job #> '{custom,unique_key}'), ('limit.key', job #> '{custom,limit,key}'),
+        ('bid', job #> '{custom,bid}'), ('fairness_key', nullif(job #> '{custom,fairness_key}', '""'))) keys (name, value)
+    WHERE value <> 'null' AND (jsonb_typeof(value) <> 'string' OR length(value #>> '{}') NOT BETWEEN 1 AND 255)
+    UNION ALL
+    SELECT format('%s must be an integer from %s to %s, not %s', name, minimum, maximum, left(value::text, 60))
+    FROM (VALUES
+        ('retry', job -> 'retry', -1, 1000000),
+        ('priority', job #> '{custom,priority}', 0, 255),
+        ('unique_for', job #> '{custom,unique_for}', 1, 31622400),
+        ('dedupe_for', job #> '{custom,dedupe_for}', 1, 31622400),
+        ('track', nullif(nullif(job #> '{custom,track}', 'true'), 'false'), 0, 31622400),
+        ('limit.concurrency', job #> '{custom,limit,concurrency}', 1, 1000000),
+        ('limit.rate', job #> '{custom,limit,rate}', 1, 1000000)) numbers (name, value, minimum, maximum)
+    WHERE value <> 'null' AND (value::text !~ '^-?[0-9]+$' OR value < to_jsonb(minimum) OR value > to_jsonb(maximum))
+    UNION ALL
+    SELECT format('%s must be an RFC 3339 time not before 1970, not %s', name, left(value, 60))
+    FROM (VALUES ('at', job ->> 'at'), ('expires_at', job #>> '{custom,expires_at}')) times (name, value)
+    WHERE value <> '' AND (value !~ '^\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:\d\d' OR left(value, 4) < '1969')
+    LIMIT 1;
+    IF jsonb_typeof(job #> '{custom,then}') = 'array' THEN
+        FOR step IN SELECT jsonb_array_elements(job #> '{custom,then}') LOOP
+            fault := coalesce(fault, fastcore.job_fault(step));
+        END LOOP;
+    END IF;
+    IF job ->> 'jobtype' = 'fast' || 'core.workflow' THEN
+        FOR step IN SELECT jsonb_path_query(job, '$.args[*].job') LOOP
+            fault := coalesce(fault, fastcore.job_fault(step));
+        END LOOP;
+    END IF;
+    RETURN fault;
+END $$;
+
+CREATE FUNCTION fastcore.check_job() RETURNS trigger
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    bytes_max bigint := coalesce((SELECT line_bytes FROM fastcore.job_limits), 1048576);
+    job jsonb;
+    fault text;
+BEGIN
+    IF octet_length(NEW.job) > bytes_max AND strpos(NEW.job, '"fast' || 'core.workflow"') > 0 THEN
+        IF octet_length(NEW.job) > 8 << 20 THEN
+            RAISE EXCEPTION 'job rejected: it has % bytes, but the broker accepts at most % for a workflow',
+                octet_length(NEW.job), 8 << 20
+            USING ERRCODE = 'program_limit_exceeded';
+        END IF;
+    ELSIF octet_length(NEW.job) > bytes_max THEN
+        RAISE EXCEPTION 'job rejected: it has % bytes, but the broker accepts at most % (limits.line_bytes)',
+            octet_length(NEW.job), bytes_max
+        USING ERRCODE = 'program_limit_exceeded';
+    END IF;
+    job := replace(NEW.job, '\u0000', '\u0001')::jsonb;  -- PostgreSQL cannot parse a string that contains a NUL.
+    fault := CASE WHEN job @? 'strict $.**{514}' THEN 'its JSON must be nested at most 513 levels deep'
+        ELSE fastcore.job_fault(job) END;
+    IF fault IS NOT NULL THEN
+        RAISE EXCEPTION 'job rejected: %', fault USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    RETURN NEW;
+END $$;
+
+CREATE TRIGGER check_job BEFORE INSERT ON fastcore.inbox FOR EACH ROW EXECUTE FUNCTION fastcore.check_job();
