@@ -148,6 +148,20 @@ def test_ui_creates_runs_and_removes_schedule(browser: Browser, broker: BrokerPr
     assert broker.get("/schedules") == [] and broker.counts() == {"ready": 1}
 
 
+@pytest.mark.full
+def test_ui_marks_a_declared_schedule_and_removes_it_once_paused(browser: Browser, broker: BrokerProcess) -> None:
+    schedule = {"name": "nightly", "cron": "@yearly", "job": {"jobtype": "t", "args": []}}
+    with broker.connect(fastcore=1) as peer:
+        peer.call("CRON DECLARE", {"app": "shop", "queues": [], "schedules": [schedule]})
+    navigate(browser, "schedules")
+    browser.wait_for("declared in the code of shop")
+    assert not browser.run("/Edit…|Remove…/.test(document.body.innerText)")
+    browser.click("Pause")
+    browser.click("Remove…")
+    browser.click("Remove", "dialog")
+    browser.wait_for("No schedules yet")
+
+
 def test_ui_escapes_html_in_job_data(browser: Browser, broker: BrokerProcess) -> None:
     quoted = urllib.parse.quote(HOSTILE, safe="")
     schedule = {"every": 86_400, "job": {"jobtype": HOSTILE, "args": []}, "tz": "UTC"}

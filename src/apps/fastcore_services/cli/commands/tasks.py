@@ -4,7 +4,7 @@ import argparse
 
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.service import run_service
-from fastcore_services.cli.tasks import backup
+from fastcore_services.cli.tasks import backup, migrate
 from fastcore_services.tasks.config import CONFIG_VARIABLE
 from fastcore_services.tasks.serving import SERVICE
 
@@ -14,6 +14,7 @@ EXAMPLES = """\
   fastcore tasks --store postgresql:///jobs        store jobs in a database that brokers can share
   fastcore tasks -c tasks.yaml --listen :7419      accept remote clients (requires `password_file`)
   fastcore tasks backup DIR                        back up a running broker; see also `restore`
+  fastcore tasks migrate --data DIR --store URL    move a stopped broker's contents to PostgreSQL
 
   curl 127.0.0.1:7420/queues                       show queue depths
   curl '127.0.0.1:7420/why?jid=JID'                explain why a job is not running
@@ -31,6 +32,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.set_defaults(run=run)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     backup.add(commands)
+    migrate.add(commands)
 
 
 def run(arguments: argparse.Namespace) -> int:

@@ -24,6 +24,7 @@
 | starts | "key:" and key of a limit, or "queue:" and a queue's name | its Limit and Starts |
 | meta | "token" | the highest reserved fencing token |
 | meta | "restored" | |
+| meta | "moved" | Moved |
 
 Records are msgpack, except for schedules, results and outputs, which are JSON. Temporary records use the engine's TTLs.
 """
@@ -50,6 +51,7 @@ UNTIL_SYNC: Final = "memory"
 
 JOB_PARENT, BATCH_PARENT = b"j", b"b"
 
+TOKEN, MOVED = b"token", b"moved"
 RESTORED = b"restored"
 """Metadata key that marks a copy of a store whose original may since have issued more fencing tokens."""
 
@@ -89,6 +91,23 @@ class QueueSettings(Struct, array_like=True):
     limit: Limit | None = None
 
 
+class Moved(Struct):
+    """Marks a store whose contents have been, or may have been, moved to PostgreSQL."""
+
+    id: str
+    destination: str
+    is_done: bool = False
+
+    def describe(self) -> str:
+        """Return why the store must not be used, and what to do instead."""
+        problem = (
+            f"the jobs in this directory were moved to {self.destination}; start the broker with --store"
+            if self.is_done
+            else f"a move to {self.destination} was interrupted; run the same `fastcore tasks migrate` again"
+        )
+        return f"{problem}. To abandon that database instead, run `fastcore tasks migrate --unlock`"
+
+
 encode = msgspec.msgpack.Encoder().encode
 decode_job = msgspec.msgpack.Decoder(Job).decode
 decode_lease = msgspec.msgpack.Decoder(Lease).decode
@@ -119,6 +138,19 @@ class Database:
         self.step_outputs = space("step_outputs")
         self.schedules, self.queues = space("schedules"), space("queues")
         self.starts, self.meta = space("starts"), space("meta")
+
+    def moved(self) -> Moved | None:
+        packed = self.meta.get(MOVED)
+        return None if packed is None else msgspec.msgpack.decode(packed, type=Moved)
+
+    def highest_token(self, now: int) -> int:
+        """Return an upper bound on the fencing tokens that have been issued. `now` is in Unix milliseconds.
+
+        For a restored store, that is the time in microseconds. No broker issues a million tokens per second, so it
+        exceeds every token issued since the backup, also by earlier restores of it. It stays below 2**53, so clients
+        that parse JSON numbers as doubles read it exactly.
+        """
+        return max(int.from_bytes(self.meta.get(TOKEN, b""), "big"), now * 1000 if RESTORED in self.meta else 0)
 
     @contextmanager
     def errors(self) -> Iterator[None]:

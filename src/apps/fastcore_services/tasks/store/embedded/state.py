@@ -12,6 +12,7 @@ from fastcore_services.tasks.core.workers import WorkerRegistry
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.embedded.database import (
     RESTORED,
+    TOKEN,
     Database,
     Lease,
     QueueSettings,
@@ -26,7 +27,6 @@ from fastcore_services.tasks.store.embedded.expiry_counter import ExpiryCounter
 from fastcore_services.tasks.store.embedded.queue_index import SINGLE_QUEUE, QueueIndex
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 
-TOKEN = b"token"
 TOKEN_BLOCK = 100_000  # Number of fencing tokens reserved per disk write.
 CLOSED = b"closed"
 """Metadata key that marks a clean shutdown, in which every reply was sent."""
@@ -60,22 +60,11 @@ class MemoryState:
         timers = db.workflow_timers.scan(limit=1, include_value=False)
         self.workflows_at = next((int.from_bytes(key[:8], "big") for key in timers), None)
         """No workflow needs maintenance before this time."""
-        self._token = self._tokens_end = int.from_bytes(db.meta.get(TOKEN) or b"\0", "big")
+        self._token = self._tokens_end = db.highest_token(now)
         if RESTORED in db.meta:
-            self._skip_issued_tokens(now)
+            db.put(db.meta, TOKEN, self._token.to_bytes(8, "big"))
+            db.delete(db.meta, RESTORED)
         self._recover(now)
-
-    def _skip_issued_tokens(self, now: int) -> None:
-        """Continue the fencing tokens of a restored store from the time in microseconds.
-
-        No broker issues a million tokens per second, so that exceeds every token issued since the backup, also by
-        earlier restores of it. It stays below 2**53, so clients that parse JSON numbers as doubles read it exactly.
-        """
-        self._token = self._tokens_end = max(self._token, now * 1000)
-        batch = self.db.meta.write_batch()
-        batch.put(TOKEN, self._token.to_bytes(8, "big"))
-        batch.delete(RESTORED)
-        self.db.write(batch, urgent=True)
 
     def _recover(self, now: int) -> None:
         db = self.db

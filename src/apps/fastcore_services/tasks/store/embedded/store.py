@@ -68,6 +68,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     Raises:
         fastcore.lsm.StoreError: The directory cannot be opened.
+        StoreUnavailableError: Its contents were moved to PostgreSQL.
     """
 
     schema: str | None = None
@@ -85,6 +86,9 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     ):
         self._now = now
         db = Database(location, lambda: self._now / 1000, segment_bytes, **engine_options)
+        if (moved := db.moved()) is not None:
+            db.store.close()
+            raise StoreUnavailableError(moved.describe())
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
         self._intake = Intake(db.jobs, self._memory.waiting.ready.unkeyed)

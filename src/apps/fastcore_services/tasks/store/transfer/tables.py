@@ -1,0 +1,214 @@
+"""Converts the records of an embedded store to the rows of the PostgreSQL store's tables."""
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from fastcore import lsm
+from fastcore_services.tasks.core.job import Job, to_json
+from fastcore_services.tasks.core.limits import Limit, Starts, Usage, window_end
+from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
+from fastcore_services.tasks.store.embedded import database
+from fastcore_services.tasks.store.embedded.database import BATCH_PARENT, Database, Lease, encode
+from fastcore_services.tasks.store.embedded.workflows import decode_step, decode_workflow
+from fastcore_services.tasks.store.interface import Track
+from fastcore_services.tasks.store.postgres.lanes import KEYED
+from fastcore_services.tasks.store.postgres.pool import Row
+from fastcore_services.tasks.store.postgres.rows import CANCELLED, DEAD, LEASED, WAITING, limit_name, storable
+from fastcore_services.tasks.store.postgres.sessions import Info
+
+
+class Record(NamedTuple):
+    key: bytes
+    value: bytes
+    version: int
+    """Increases with every write to the store, so it gives the order in which records were last written."""
+    until: int
+    """When the record expires, in Unix milliseconds."""
+
+
+def _records(space: lsm.Keyspace) -> Iterator[Record]:
+    for key in space.scan(include_value=False, fill_cache=False):
+        if (entry := space.get_entry(key)) is not None:
+            until = TIME_MAX if entry.expires is None else round(entry.expires * 1000)
+            yield Record(key, entry.value, entry.version, until)
+
+
+class Source:
+    """An embedded store whose clock is stopped at `now`. Each public method yields the rows of one table."""
+
+    def __init__(self, db: Database, now: int, worker_timeout: int):
+        self._db, self._now, self._worker_timeout = db, now, worker_timeout
+        self._leases: dict[str, Lease] = {
+            key.decode(): database.decode_lease(value) for key, value in db.leases.scan() if key in db.jobs
+        }
+        self._lanes: dict[tuple[str, int], int] = {}
+
+    # --- jobs ---
+
+    def jobs(self) -> Iterator[Row]:
+        for record in _records(self._db.jobs):
+            job = database.decode_job(record.value)
+            if job.linked and job.options.bid:
+                job.batch_position += 1  # In PostgreSQL, 0 means that the job has no position yet.
+            state = DEAD if job.died else WAITING
+            held: Row = 0, None, None
+            if (lease := self._leases.get(job.jid)) is not None:
+                state, held = CANCELLED if lease.cancelled else LEASED, (lease.token, lease.worker, lease.claimed)
+            position = record.version, job.died or job.run_at, self._lane(job), storable(job.fairness_key) or None
+            yield job.jid, *position, state, job.failures > 0, limit_name(job), encode(job), *held
+
+    def _lane(self, job: Job) -> int:
+        priority = job.priority + (KEYED if job.fairness_key else 0)
+        return self._lanes.setdefault((job.queue, priority), len(self._lanes) + 1)
+
+    def lanes(self) -> Iterator[Row]:
+        """Yield the lanes that `jobs` has used."""
+        return ((id, queue, priority) for (queue, priority), id in self._lanes.items())
+
+    def lease_timers(self) -> Iterator[Row]:
+        return ((lease.jid, lease.token, lease.until) for lease in self._leases.values())
+
+    def cancelled(self) -> Iterator[Row]:
+        return ((lease.jid,) for lease in self._leases.values() if lease.cancelled)
+
+    def sessions(self) -> Iterator[Row]:
+        """Yield a session for each worker with a lease. The first broker to start gives them time to reconnect."""
+        now, timeout = self._now, self._worker_timeout
+        for wid in {lease.worker for lease in self._leases.values()}:
+            yield wid, 0, now, timeout, now + timeout, to_json(Info(now)).decode()
+
+    def tracks(self) -> Iterator[Row]:
+        for record in _records(self._db.tracks):
+            jid, known = record.key.decode(), database.decode_tracked(record.value)
+            status = Track(jid, known.state or "working", known.percent, known.desc)  # type: ignore[arg-type]
+            status.updated_at = format_time(known.updated)
+            status.result = msgspec.Raw(known.result) if known.result else None
+            status.failure = msgspec.json.decode(known.failure) if known.failure else None
+            yield jid, record.until, bool(known.state), to_json(status).decode()
+
+    # --- deduplication ---
+
+    def unique_keys(self) -> Iterator[Row]:
+        return ((record.key, record.value.decode(), record.until) for record in _records(self._db.unique))
+
+    def receipts(self) -> Iterator[Row]:
+        for jid, packed in self._db.receipts.scan(fill_cache=False):
+            receipt = database.decode_receipt(packed)
+            yield jid.decode(), receipt.token, receipt.blocks_until, receipt.until
+
+    def idempotency_keys(self) -> Iterator[Row]:
+        return ((record.key.decode(), record.until, record.value) for record in _records(self._db.idempotency))
+
+    # --- queues, limits and schedules ---
+
+    def queues(self) -> Iterator[Row]:
+        return ((name.decode(), True) for name, packed in self._db.queues if database.decode_settings(packed).paused)
+
+    def limits(self) -> Iterator[Row]:
+        """Yield the limits of queues, and those of jobs that have recent starts. Jobs restore the others on demand."""
+        for key, packed in self._db.starts.scan(prefix=b"key:"):
+            yield _limit_row(key, *database.decode_starts(packed))
+        for name, packed in self._db.queues:
+            if (limit := database.decode_settings(packed).limit) is not None:
+                started = self._db.starts.get(b"queue:" + name)
+                yield _limit_row(b"queue:" + name, limit, database.decode_starts(started)[1] if started else [])
+
+    def schedules(self) -> Iterator[Row]:
+        return (
+            (name.decode(), database.decode_schedule(text).last, text.decode()) for name, text in self._db.schedules
+        )
+
+    # --- batches and chains ---
+
+    def groups(self) -> Iterator[Row]:
+        for record in _records(self._db.groups):
+            group = database.decode_group(record.value)
+            progress = group.total, group.ended, group.done, group.committed, group.complete_state, group.success_state
+            yield group.bid, record.until, record.value, group.collects_results, *progress
+
+    def results(self) -> Iterator[Row]:
+        """Yield a result for every member. It is null for those that have none yet, and replaced when they end."""
+        for bid, packed in self._db.groups:
+            if (group := database.decode_group(packed)).collects_results:
+                for position in range(group.total):
+                    result = self._db.results.get(bid + b"\0" + position.to_bytes(4, "big"), b"null")
+                    yield group.bid, position + 1, result.decode()
+
+    def workflow_steps(self) -> Iterator[Row]:
+        for jid, parent, _, until in _records(self._db.steps):
+            yield jid.decode(), parent[1:].decode(), until if parent[:1] == BATCH_PARENT else None
+
+    # --- workflows ---
+
+    def workflows(self) -> Iterator[Row]:
+        for _, packed in self._db.workflows.scan(fill_cache=False):
+            workflow = decode_workflow(packed)
+            yield workflow.id, workflow.created, workflow.wake_at, workflow.blocks_until, packed
+
+    def steps(self) -> Iterator[Row]:
+        db = self._db
+        for key, packed in db.step_states.scan(fill_cache=False):
+            jid = decode_step(packed).jid
+            # Of the steps that share a jid, the latest arrival is found. Later steps are numbered from 1.
+            arrival = 0 if jid and db.step_ids.get(jid.encode()) == key else -1
+            records = packed, db.step_definitions.get(key), db.step_outputs.get(key)
+            yield key[:-5].decode(), int.from_bytes(key[-4:], "big"), arrival, jid or None, *records
+
+
+def _limit_row(name: bytes, limit: Limit, starts: Starts) -> Row:
+    until = window_end(limit, Usage(0, starts))
+    return storable(name.decode()), to_json(limit).decode(), to_json(starts).decode(), until
+
+
+class Table(NamedTuple):
+    """How a table is filled. It has the name of its `rows` method."""
+
+    rows: Callable[[Source], Iterator[Row]]
+    columns: str
+    keyspaces: tuple[str, ...] = ()
+    """The keyspaces that the table replaces, including those that are only indexes."""
+
+    @property
+    def name(self) -> str:
+        return self.rows.__name__
+
+
+TABLES = (
+    Table(
+        Source.jobs,
+        "jid, id, run_at, lane, fairness_key, state, failed, limited, job, token, worker, claimed",
+        ("jobs", "leases", "dead"),
+    ),
+    Table(Source.lanes, "id, queue, priority"),
+    Table(Source.lease_timers, "jid, token, until"),
+    Table(Source.cancelled, "jid"),
+    Table(Source.sessions, "wid, broker, seen, timeout, expires, info"),
+    Table(Source.tracks, "jid, until, ended, told", ("tracks",)),
+    Table(Source.unique_keys, "key, jid, until", ("unique",)),
+    Table(Source.receipts, "jid, token, blocks_until, until", ("receipts",)),
+    Table(Source.idempotency_keys, "key, until, record", ("idempotency",)),
+    Table(Source.queues, "name, paused", ("queues",)),
+    Table(Source.limits, "name, rule, starts, until", ("starts",)),
+    Table(Source.schedules, "name, last, schedule", ("schedules",)),
+    Table(
+        Source.groups,
+        "bid, until, told, gathers, total, ended, done, committed, complete_state, success_state",
+        ("groups",),
+    ),
+    Table(Source.results, "bid, member, result", ("results",)),
+    Table(Source.workflow_steps, "jid, parent, until", ("steps",)),
+    Table(
+        Source.workflows,
+        "id, created, wake_at, blocks_until, record",
+        ("workflows", "workflow_order", "workflow_timers"),
+    ),
+    Table(
+        Source.steps,
+        "workflow, number, arrival, jid, state, definition, output",
+        ("step_states", "step_definitions", "step_outputs", "step_ids"),
+    ),
+)
+KEYSPACES = frozenset({"meta", *(name for table in TABLES for name in table.keyspaces)})
+"""The keyspaces that are moved. From `meta`, only the fencing token is needed."""
