@@ -1,5 +1,5 @@
 // A command line for faktory-worker. `work URL` runs jobs until it is stopped, `push URL NAME ARGS OPTIONS` enqueues one,
-// and `tidy URL` schedules 50 jobs and then discards them.
+// `tidy URL` schedules 50 jobs and then discards them, and `fetch URL` completes two jobs without a worker ID.
 
 const { appendFileSync, existsSync, writeFileSync } = require("fs");
 const faktory = require("faktory-worker");
@@ -34,5 +34,20 @@ async function tidy(url) {
   console.log(JSON.stringify({ refused, scheduled, left }));
 }
 
+async function fetch(url) {
+  const fetcher = await faktory.connect({ url });
+  for (const [name, priority] of [["low", 1], ["normal", 5], ["high", 9]]) {
+    await Object.assign(fetcher.job(name), { queue: "manual", priority }).push();
+  }
+  const jobs = [await fetcher.fetch("manual"), await fetcher.fetch("manual")];
+  await fetcher.close();
+  const reporter = await faktory.connect({ url });
+  await reporter.ack(jobs[0].jid);
+  await reporter.fail(jobs[1].jid, new Error("broken"));
+  await reporter.retries.matching("*broken*").kill();
+  await reporter.close();
+  console.log(JSON.stringify(jobs.map((job) => job.jobtype)));
+}
+
 const [command, ...words] = process.argv.slice(2);
-({ work, push, tidy })[command](...words);
+({ work, push, tidy, fetch })[command](...words);

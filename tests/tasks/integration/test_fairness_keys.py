@@ -12,7 +12,7 @@ from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import JobStore, StoreRules
-from fastcore_services.tasks.store.postgres import PostgresStore
+from fastcore_services.tasks.store.postgres import PostgresStore, maintenance, wakeups
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.task_store.fairness import push_keyed, run_jobs
@@ -89,15 +89,17 @@ def test_tenant_is_not_delayed_by_a_backlog_that_a_shared_limit_has_blocked(open
 
 @BOTH_STORES
 def test_keys_use_no_space_once_their_jobs_have_run_or_were_removed(
-    open_store: OpenStore, server: PostgresServer
+    open_store: OpenStore, server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(maintenance, "PRUNED_TURNS", 120)
     harness = StoreHarness(open_store)
     push_distinct_keys(harness, 300)
     assert stored_keys(harness, server)
     assert len(run_jobs(harness, 300, 100)) == 300 and not stored_keys(harness, server)
     push_distinct_keys(harness, 300, at=format_time(harness.now + 3600 * S))
     harness.store.remove_queues(["default"])
-    harness.advance(61)
+    for seconds in (61, 1, 1):
+        harness.advance(seconds)
     assert not stored_keys(harness, server)
 
 
@@ -107,6 +109,18 @@ def test_brokers_on_one_database_share_the_turns(open_store: OpenStore) -> None:
         push_keyed(one, key, 5)
     eventually(lambda: two.store.next_due(["default"], two.now))
     assert "".join(run_jobs(harness, 1) for harness in [one, two] * 3) == "abcabc"
+
+
+def test_busy_broker_without_notifications_finds_another_tenants_job(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wakeups, "_is_direct", lambda connection: False)  # As behind a connection pooler.
+    busy, other = StoreHarness(open_store, "busy"), StoreHarness(open_store, "other")
+    push_keyed(busy, "-", 20)
+    assert run_jobs(busy, 1) == "-"
+    push_keyed(other, "b", 1)
+    busy.advance(1)
+    assert "b" in run_jobs(busy, 2)
 
 
 @pytest.mark.full

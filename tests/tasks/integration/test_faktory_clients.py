@@ -144,6 +144,15 @@ def test_javascript_client_can_push_in_bulk_and_discard_with_mutate(broker: Brok
     assert broker.counts() == {}
 
 
+def test_javascript_client_fetches_without_a_worker_id_and_reports_on_another_connection(
+    broker: BrokerProcess, url: str
+) -> None:
+    assert json.loads(run_node("fetch", url)) == ["high", "normal"]
+    assert broker.counts() == {"ready": 1, "dead": 1} and not broker.get("/workers")
+    with Client(faktory_url=url, role="producer") as client:
+        client._flush()
+
+
 @pytest.mark.parametrize("worker", ["faktory-worker"], indirect=True)
 def test_batch_callbacks_run_only_after_commit(
     broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path

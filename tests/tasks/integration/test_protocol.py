@@ -153,7 +153,7 @@ def test_pipelined_requests_get_replies_in_order(broker: BrokerProcess) -> None:
         ('PUSH {"jid":"x","jobtype":"t","args":["\\xff"]}', "invalid escaped"),
         ('PUSH {"jid":"x","jobtype":"t","args":5}', "args.*must be a JSON array"),
         ("PUSHB {}", "Expected `array`"),
-        ("FETCH q", "HELLO must include a wid"),
+        ("FETCHB {}", "HELLO must include a wid"),
         ("ACK {}", "missing required field `jid`"),
         ('BEAT {"wid":"nobody"}', "send HELLO again"),
         ("QUEUE PAUSE", "followed by queue names"),
@@ -174,7 +174,7 @@ def test_malformed_request_returns_error_and_keeps_connection(broker: BrokerProc
 
 
 @pytest.mark.parametrize(
-    "first", ["INFO", "PUSH {}", "HELLO {", "HELLO []", 'HELLO {"wid":""}', 'HELLO {"wid":"w","beat_timeout":0}']
+    "first", ["INFO", "PUSH {}", "HELLO {", "HELLO []", 'HELLO {"wid":5}', 'HELLO {"wid":"w","beat_timeout":0}']
 )
 def test_connection_is_closed_without_valid_hello(broker: BrokerProcess, first: str) -> None:
     peer = Peer(broker.port, greet=False)

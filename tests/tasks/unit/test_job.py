@@ -48,6 +48,7 @@ def test_job_fields_are_parsed_and_sent_to_worker() -> None:
     assert got["custom"] == {**custom, "fencing_token": 7}
     assert got["failure"] == {
         "retry_count": 0,
+        "remaining": 0,
         "failed_at": format_time(NOW),
         "next_at": format_time(job.run_at),
         "message": "it broke",

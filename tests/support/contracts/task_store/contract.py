@@ -10,6 +10,7 @@ import pytest
 
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.task_store.admin import Admin
 from tests.support.contracts.task_store.declared_schedules import DeclaredSchedules
@@ -24,6 +25,24 @@ from tests.support.contracts.task_store.workflows import Workflows
 
 class Lifecycle(Contract):
     """The job lifecycle: ordering, leases and retries."""
+
+    def test_lease_without_a_worker_id_lasts_until_any_client_reports_or_it_expires(
+        self, harness: StoreHarness
+    ) -> None:
+        for jid in "abc":
+            harness.push(jid, reserve_for=300)
+        assert len(harness.fetch_many(3, worker=ANONYMOUS)) == 3
+        assert [worker.wid for worker in harness.store.list_workers(harness.now, with_jobs=True)] == ["w"]
+        harness.restart()
+        for _ in range(4):
+            harness.advance(70)
+        assert harness.counts() == {"leased": 3} and "a client without a worker ID" in harness.explain("a")
+        assert harness.store.report(None, Report(done=[Done("a")]), harness.now) == {}
+        harness.ack("b", harness.connect("other"))
+        harness.advance(21)
+        [job] = harness.jobs("retries")
+        assert job.jid == "c" and job.failure is not None and job.failure.errtype == "ReservationExpired"
+        assert not ANONYMOUS.jobs and not ANONYMOUS.queues
 
     def test_pushed_job_is_leased_once_and_removed_by_ack(self, harness: StoreHarness) -> None:
         assert harness.fetch() is None

@@ -30,6 +30,9 @@ THEN_MAX = 100
 TRACK_SECONDS = 1800
 """Default number of seconds to keep the final status and result of a job that has the `track` option."""
 
+FAKTORY_PRIORITIES = {level: DEFAULT_PRIORITY + 25 * (level - 5) for level in range(1, 10)}
+"""Maps the top-level `priority` of Faktory's clients, whose default is 5, to the range of `custom.priority`."""
+
 ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
 
 # Fields that the broker sets. They are removed from the producer's JSON.
@@ -160,6 +163,14 @@ class Job(Struct, array_like=True):
         """The job's options, such as its rate limit. They are decoded from its `custom` JSON field on each access."""
         return _CUSTOM.decode(b"{%b}" % self.custom) if self.custom else DEFAULT_OPTIONS
 
+    @property
+    def backtrace_lines(self) -> int:
+        """The number of lines to keep of a failure's backtrace. Faktory's `backtrace` field can lower it."""
+        if b'"backtrace"' not in self.members:
+            return BACKTRACE_MAX
+        text = bytes(_MEMBERS.decode(b"{%b}" % self.members).get("backtrace", b""))
+        return (text.isdigit() and len(text) < 3 and min(int(text), BACKTRACE_MAX)) or BACKTRACE_MAX
+
     def to_wire(self, token: int) -> bytes:
         """Return the JSON to send to a worker, including the lease's fencing `token`."""
         failure = b"" if self.failure is None else b',"failure":' + to_json(self.failure_info())
@@ -179,6 +190,7 @@ class Job(Struct, array_like=True):
         assert failure is not None
         fields: dict[str, Any] = {
             "retry_count": max(0, self.failures - 1),
+            "remaining": 0 if self.died else max(0, self.retry - max(0, self.failures - 1)),
             "failed_at": format_time(failure.at),
             "message": failure.message,
             "errtype": failure.errtype,
@@ -196,7 +208,8 @@ class _WireJob(Struct, gc=False):
     jid: Name
     jobtype: Name
     args: Raw
-    queue: Name = "default"
+    queue: Annotated[str, Meta(max_length=NAME_MAX)] | None = "default"
+    priority: Any = None
     at: str | None = None
     reserve_for: Annotated[float, Meta(ge=0)] | None = None
     retry: Annotated[int, Meta(ge=-1, le=RETRIES_MAX)] | None = None
@@ -210,6 +223,7 @@ class _WireJob(Struct, gc=False):
 class _ReadByWorkers(Struct):
     args: Any = None
     custom: Any = None
+    priority: Any = None
 
 
 _WIRE_JOB = msgspec.json.Decoder(_WireJob)
@@ -231,9 +245,11 @@ def read_job(text: bytes, now: int) -> Job:
         raise InvalidJobError(TOO_DEEP)
     try:
         job = build_job(text, now)
-        _READ_BY_WORKERS.decode(text)
+        priority = _READ_BY_WORKERS.decode(text).priority
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidJobError(str(error)) from None
+    if priority and (type(priority) is not int or priority not in FAKTORY_PRIORITIES):
+        raise InvalidJobError("`$.priority` must be from 1 to 9, as in Faktory; `$.custom.priority` takes 0 to 255")
     return job
 
 
@@ -246,6 +262,9 @@ def build_job(text: bytes, now: int) -> Job:
         wire = _WIRE_JOB.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidJobError(str(error)) from None
+    if not wire.queue:  # Faktory's Go client sends an empty name for the default queue.
+        members = _MEMBERS.decode(text) | {"queue": Raw(b'"default"')}
+        return build_job(b"{%b}" % _encode_members(members, ()), now)
     for name in (wire.jid, wire.jobtype, wire.queue):
         if not name.isprintable() or (not name.isascii() and len(name.encode()) > NAME_MAX):
             raise InvalidJobError(f"jid, jobtype and queue must each be printable text of at most {NAME_MAX} bytes")
@@ -255,7 +274,7 @@ def build_job(text: bytes, now: int) -> Job:
         wire.jid,
         wire.jobtype,
         wire.queue,
-        DEFAULT_PRIORITY,
+        FAKTORY_PRIORITIES.get(wire.priority, DEFAULT_PRIORITY) if type(wire.priority) is int else DEFAULT_PRIORITY,
         now,
         DEFAULT_RETRIES if wire.retry is None else wire.retry,
         RESERVE_SECONDS,
@@ -315,7 +334,7 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"invalid follow-up job in `$.custom.then[{number}]`: {error}") from None
     if custom.unique_for:
-        job.unique = unique_key(wire.jobtype, wire.queue, custom.unique_key or _ANY_JSON.decode(wire.args))
+        job.unique = unique_key(job.jobtype, job.queue, custom.unique_key or _ANY_JSON.decode(wire.args))
 
 
 def _encode_members(members: dict[str, Raw], without: tuple[str, ...]) -> bytes:

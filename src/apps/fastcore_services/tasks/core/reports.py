@@ -70,7 +70,8 @@ def fail(job: Job, report: Failed, now: int, random: Random, crashes_max: int) -
 
     A job that has crashed its worker `crashes_max` times is not retried again.
     """
-    job.failure = Failure.truncated(now, report.errtype or "unknown", report.message, report.backtrace)
+    backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
+    job.failure = Failure.truncated(now, report.errtype or "unknown", report.message, backtrace)
     if report.crash:
         job.crashes += 1
         job.run_at = now

@@ -54,6 +54,18 @@ class Worker:
         return self.state != ""
 
 
+ANONYMOUS = Worker("", timeout=0, seen=0)
+"""Holds the leases of all clients that fetch without a worker ID. It is never registered, so it never times out.
+
+As in Faktory, any connection can report such a job's outcome, and only `reserve_for` ends the lease otherwise.
+"""
+
+
+def may_report(worker: Worker | None, holder: str) -> bool:
+    """Return whether `worker` may report the outcome of a job that is leased to the worker ID `holder`."""
+    return holder == ANONYMOUS.wid or (worker is not None and worker.wid == holder)
+
+
 class WorkerRegistry:
     """The live workers by id, with timeout detection."""
 

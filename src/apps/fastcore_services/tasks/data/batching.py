@@ -8,7 +8,7 @@ from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import faktory_commands, protocol
 from fastcore_services.tasks.data.protocol import OK, BadRequestError
-from fastcore_services.tasks.data.replies import Reply, error_reply, require_worker
+from fastcore_services.tasks.data.replies import Reply, error_reply, fetching_worker
 from fastcore_services.tasks.store.interface import LocalStore
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def fetch(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
     for index, (client, text) in enumerate(requests):
         try:
             queues = read_queues_cached(text)
-            claims.append((require_worker(client, queues), queues))
+            claims.append((fetching_worker(client, queues), queues))
             indexes.append(index)
         except BadRequestError as error:
             replies[index] = error_reply(error)

@@ -38,6 +38,7 @@ class ClientConnection(Protocol):
         self.authenticated = False
         self.supports_extensions = False
         self.worker: Worker | None = None
+        self.has_fetched = False
         self.disconnect_recorded = False
         """Whether the store has been notified that this worker connection closed."""
         self.epoch = 0
@@ -98,14 +99,15 @@ class ClientConnection(Protocol):
 
     def eof_received(self) -> bool:
         self._half_closed = True
+        self.has_fetched |= any(request[:5].upper() == b"FETCH" for request in self.requests)
         return self._owes_replies()
 
     def _owes_replies(self) -> bool:
         """Return whether to keep the connection open for outstanding replies after the client has stopped sending.
 
-        This is never done for a worker, which could receive jobs but could no longer report their outcomes.
+        This is never done for a client that fetches jobs, which could no longer report their outcomes.
         """
-        return self.worker is None and bool(self.pending or self._unsent)
+        return self.worker is None and not self.has_fetched and bool(self.pending or self._unsent)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.end()

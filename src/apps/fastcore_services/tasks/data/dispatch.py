@@ -103,8 +103,8 @@ class Dispatcher:
         password = self.server.password
         if password and not protocol.verify_password(hello, password, client.salt, client.password_hash):
             raise BadRequestError("wrong password")
-        if hello.wid is not None:
-            if not 1 <= len(hello.wid) <= 255 or "\0" in hello.wid:
+        if hello.wid:  # Faktory's Ruby and Go producers send an empty one.
+            if len(hello.wid) > 255 or "\0" in hello.wid:
                 raise BadRequestError(
                     "invalid worker id in HELLO: wid must be a string of 1 to 255 characters, without NUL"
                 )

@@ -17,7 +17,7 @@ from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
-from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, require_worker
+from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, fetching_worker, require_worker
 from fastcore_services.tasks.store.interface import JobStore, RejectedError
 from fastcore_services.tasks.store.round_robin import WEIGHT_MAX
 
@@ -62,7 +62,7 @@ class Scale(Struct):
 class Batch(Struct):
     """The payload of the BATCH NEW command: the description and callback jobs of a new batch of jobs."""
 
-    description: Annotated[str, Meta(max_length=1000)] = ""
+    description: Annotated[str, Meta(max_length=1000)] | None = None
     complete: Raw = Raw(b"")
     success: Raw = Raw(b"")
     parent_bid: str | None = None
@@ -88,7 +88,8 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     request = read_fetch(rest)
     queues = tuple(dict.fromkeys(request.queues))
     check_queue_names(queues)
-    worker = require_worker(client, queues)
+    require_worker(client)
+    worker = fetching_worker(client, queues)
     rotation = None
     if (weights := request.weights) is not None:
         if unknown := weights.keys() - queues:
@@ -159,7 +160,7 @@ def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
         case b"SET":
             progress = read_progress(argument)
             try:
-                until = None if progress.reserve_until is None else parse_time(progress.reserve_until)
+                until = parse_time(progress.reserve_until) if progress.reserve_until else None
             except ValueError:
                 raise BadRequestError("reserve_until must be an RFC 3339 time") from None
             context.store.progress(progress.jid, progress.percent, progress.desc, now, until)
@@ -220,9 +221,9 @@ def new_group(definition: Batch, now: int) -> Group:
         raise BadRequestError(
             "nested batches (parent_bid) are not supported; reopen the parent batch, or use a workflow"
         )
-    group = Group(f"b-{new_jid()}", now, definition.description)
+    group = Group(f"b-{new_jid()}", now, definition.description or "")
     for name in ("complete", "success"):
-        if callback := bytes(getattr(definition, name)):
+        if (callback := bytes(getattr(definition, name))) not in (b"", b"null"):
             try:
                 if read_job(chains.callback(callback, b"null"), now).is_workflow:
                     raise InvalidJobError("a batch's callback must not be a workflow")

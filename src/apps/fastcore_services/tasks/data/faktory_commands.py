@@ -1,7 +1,10 @@
 """Handlers for the standard Faktory commands."""
 
+import glob
+import re
+import resource
 import time
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
@@ -9,10 +12,11 @@ from fastcore import __version__
 from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, to_json
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done, Failed, Report
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
-from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, error_reply, require_worker
+from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, error_reply, fetching_worker
 from fastcore_services.tasks.store.duplicates import DUPLICATE, is_harmless
 from fastcore_services.tasks.store.interface import (
     Filter,
@@ -34,11 +38,23 @@ class Beat(Struct):
     """The payload of Faktory's BEAT command, a worker's heartbeat."""
 
     wid: str
-    current_state: str | None = None
+    current_state: Literal["", "running", "quiet", "terminate"] | None = None
     rss_kb: Any = None
 
 
-class MutationFilter(Struct):
+class Fail(Failed):
+    """The payload of Faktory's FAIL command. Clients send null for an exception that has no name or message."""
+
+    errtype: Any = None
+    message: Any = None
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.errtype, str | None) or not isinstance(self.message, str | None):
+            raise ValueError("errtype and message must be strings")
+        self.errtype, self.message = self.errtype or "unknown", self.message or ""
+
+
+class MutationFilter(Struct, forbid_unknown_fields=True):
     """Selects the jobs that Faktory's MUTATE command deletes, marks as dead or requeues."""
 
     jids: list[str] | None = None
@@ -46,7 +62,7 @@ class MutationFilter(Struct):
     regexp: str | None = None
 
 
-class Mutation(Struct):
+class Mutation(Struct, forbid_unknown_fields=True):
     """The payload of Faktory's MUTATE command, which discards, kills or requeues jobs in bulk."""
 
     cmd: str
@@ -68,7 +84,7 @@ class QueueLimit(Struct, forbid_unknown_fields=True):
         return Limit(queue, self.concurrency, self.rate, self.per)
 
 
-read_ack, read_fail, read_beat = JsonReader(Done), JsonReader(Failed), JsonReader(Beat)
+read_ack, read_fail, read_beat = JsonReader(Done), JsonReader(Fail), JsonReader(Beat)
 read_mutation, read_limit = JsonReader(Mutation), JsonReader(QueueLimit)
 
 
@@ -117,7 +133,7 @@ def read_queues(text: bytes) -> tuple[str, ...]:
 def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
     """Handle FETCH: lease one job, blocking for up to FETCH_SECONDS."""
     queues = read_queues(rest)
-    worker = require_worker(client, queues)
+    worker = fetching_worker(client, queues)
     deferred = deferred_fetch(context.store, worker, queues)
     reply = deferred.poll(now)
     return reply or (deferred.timeout_reply if worker.quiet else deferred)
@@ -182,7 +198,7 @@ def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
     sizes: dict[str, State] = {"Scheduled": "scheduled", "Retries": "retries", "Dead": "dead", "Working": "leased"}
     done, failed = sum(queue.done for queue in queues), sum(queue.failed for queue in queues)
     stats = {
-        "now": now / 1000,
+        "now": format_time(now),
         "server_utc_time": time.strftime("%H:%M:%S UTC", time.gmtime(now / 1000)),
         "faktory": {
             "queues": {queue.name: queue.ready for queue in queues},
@@ -200,6 +216,7 @@ def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
             "uptime": int(time.time() - context.started),
             "connections": len(context.server.clients),
             "command_count": context.command_count,
+            "used_memory_mb": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024,
         },
     }
     return protocol.bulk(to_json(stats))
@@ -226,14 +243,23 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
             f"invalid MUTATE request: cmd must be one of {', '.join(commands)}, and target must be one of "
             f"{', '.join(targets)}"
         )
-    criteria = request.filter if request.filter is not None and request.cmd != "clear" else MutationFilter()
+    criteria = request.filter or MutationFilter()
+    if request.cmd == "clear" and criteria not in (MutationFilter(), MutationFilter(regexp="*")):
+        raise BadRequestError("MUTATE clear deletes the whole set and must not have a filter; use discard instead")
     job_filter = Filter(
-        jids=None if criteria.jids is None else frozenset(criteria.jids), jobtype=criteria.jobtype, text=criteria.regexp
+        jids=None if criteria.jids is None else frozenset(criteria.jids),
+        jobtype=criteria.jobtype,
+        text=_to_fnmatch(criteria.regexp or ""),
     )
     jids = [job.jid for job in all_jobs(store, target, job_filter, now)]
     for jid in jids:
         command(jid, now)
     return OK
+
+
+def _to_fnmatch(pattern: str) -> str:
+    """Translate the backslash escapes and negated sets of a Redis glob pattern, which Faktory uses, for `fnmatch`."""
+    return re.sub(r"\\(.)|\[\^", lambda match: "[!" if match[1] is None else glob.escape(match[1]), pattern)
 
 
 def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
@@ -250,6 +276,7 @@ def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
             context.store.remove_queues(names)
         case "LATENCY":
             oldest = {queue.name: queue.oldest for queue in context.store.queues(now)}
+            names = list(oldest) if "*" in names else names
             return protocol.bulk(to_json({name: (now - (oldest.get(name) or now)) / 1000 for name in names}))
         case "LIMIT":
             _, brace, members = rest.partition(b"{")

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.tasks.core.job import InvalidJobError
-from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
+from fastcore_services.tasks.core.workers import ANONYMOUS, QUEUES_MAX, Worker
 from fastcore_services.tasks.data.protocol import BadRequestError, error
 from fastcore_services.tasks.store.interface import RejectedError
 
@@ -63,14 +63,16 @@ def error_reply(cause: BadRequestError | InvalidJobError | RejectedError) -> byt
     return error(str(cause), cause.code if isinstance(cause, RejectedError) else "ERR")
 
 
-def require_worker(client: "ClientConnection", queues: Sequence[str] = ()) -> Worker:
-    """Return the worker that owns the connection.
-
-    Raises BadRequestError if the client did not identify itself as a worker, or if it wants to fetch from more than
-    QUEUES_MAX `queues`.
-    """
+def require_worker(client: "ClientConnection") -> Worker:
+    """Return the worker that owns the connection. Raises BadRequestError if the client sent no worker ID."""
     if client.worker is None:
         raise BadRequestError("this command is for workers: HELLO must include a wid (worker ID)")
+    return client.worker
+
+
+def fetching_worker(client: "ClientConnection", queues: Sequence[str]) -> Worker:
+    """Return the worker that gets the leases of the client's fetch. Raises BadRequestError for too many `queues`."""
     if len(queues) > QUEUES_MAX:
         raise BadRequestError(f"FETCH must name at most {QUEUES_MAX} queues")
-    return client.worker
+    client.has_fetched = True
+    return client.worker or ANONYMOUS

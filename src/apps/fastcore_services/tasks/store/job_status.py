@@ -24,7 +24,8 @@ def describe_death(job: Job) -> str:
 
 def describe_lease(wid: str, until: str, is_cancelled: bool) -> str:
     suffix = "; cancellation was requested" if is_cancelled else ""
-    return f"the job is leased to worker {wid} until {until}{suffix}"
+    holder = f"worker {wid}" if wid else "a client without a worker ID"
+    return f"the job is leased to {holder} until {until}{suffix}"
 
 
 def describe_limit(subject: str, limit: Limit, usage: Usage, holders: list[str], now: int) -> str:

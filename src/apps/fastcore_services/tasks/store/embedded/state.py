@@ -8,7 +8,7 @@ from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Usage
-from fastcore_services.tasks.core.workers import WorkerRegistry
+from fastcore_services.tasks.core.workers import ANONYMOUS, WorkerRegistry
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.embedded.database import (
     RESTORED,
@@ -84,10 +84,11 @@ class MemoryState:
                 self._remove_orphan(db.leases, key, lease.jid)
                 continue
             self.add_lease(lease)
-            worker = self.workers.recovered(lease.worker, self.rules.worker_timeout, now)
-            worker.jobs.add(lease.jid)
-            if lease.cancelled:
-                worker.cancelled.add(lease.jid)
+            if lease.worker != ANONYMOUS.wid:
+                worker = self.workers.recovered(lease.worker, self.rules.worker_timeout, now)
+                worker.jobs.add(lease.jid)
+                if lease.cancelled:
+                    worker.cancelled.add(lease.jid)
             if lease.limit:
                 limit = self.job(lease.jid).options.limit
                 if limit is not None:

@@ -31,7 +31,7 @@ from fastcore_services.tasks.core.reports import (
     worker_lost,
 )
 from fastcore_services.tasks.core.retry_backoff import Random
-from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.core.workers import ANONYMOUS, Worker, may_report
 from fastcore_services.tasks.store.duplicates import too_many_receipts
 from fastcore_services.tasks.store.embedded.admin import AdminMixin
 from fastcore_services.tasks.store.embedded.database import Database, Lease, Tracked, encode, encode_schedule
@@ -223,6 +223,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return results
 
     def _touch_worker(self, worker: Worker, queues: Sequence[str], now: int) -> Worker:
+        if worker is ANONYMOUS:
+            return worker
         worker = self.workers.ensure_registered(worker)
         worker.seen = now
         if not worker.queues.issuperset(queues):
@@ -293,7 +295,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise
         for lease, job, worker in leases:
             memory.add_lease(lease)
-            worker.jobs.add(lease.jid)
+            if worker is not ANONYMOUS:
+                worker.jobs.add(lease.jid)
             self.counters.started(lease.queue, max(0, now - job.run_at))
         return payloads, taken
 
@@ -350,7 +353,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                     "STALE", f"outcome ignored: the lease of {jid} has ended, and the job was requeued"
                 )
             return None
-        if worker is None or lease.worker != worker.wid or report.token not in (None, lease.token):
+        if not may_report(worker, lease.worker) or report.token not in (None, lease.token):
             refused[jid] = RejectedError("STALE", f"job outcome ignored: another worker holds the lease of {jid}")
             return None
         return None if txn.has_ended(lease) else lease

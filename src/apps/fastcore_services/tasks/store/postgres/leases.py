@@ -9,6 +9,7 @@ from itertools import islice
 
 from fastcore_services.tasks.core import reports
 from fastcore_services.tasks.core.job import RESERVE_RANGE
+from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -123,10 +124,11 @@ class Leases:
         lease's expiry time is stored, so that `expire_reservations` can enforce it.
         """
         rows = self._db.run(
-            "SELECT jid, token, worker IN (SELECT wid FROM fastcore.sessions) FROM fastcore.leases() l"
-            " WHERE claimed <= %s AND (worker NOT IN (SELECT wid FROM fastcore.sessions)"
+            "WITH alive AS (SELECT wid FROM fastcore.sessions UNION ALL SELECT %s)"
+            " SELECT jid, token, worker IN (TABLE alive) FROM fastcore.leases() l"
+            " WHERE claimed <= %s AND (worker NOT IN (TABLE alive)"
             " OR NOT EXISTS (SELECT FROM fastcore.lease_timers t WHERE t.jid = l.jid AND t.token = l.token)) LIMIT %s",
-            (now - AUDIT_MS, PASS_JOBS),
+            (ANONYMOUS.wid, now - AUDIT_MS, PASS_JOBS),
         )
         abandoned = {jid: token for jid, token, has_session in rows if not has_session}
         for batch in _batches({jid: token for jid, token, has_session in rows if has_session}):

@@ -22,6 +22,7 @@ PURGE_INTERVAL_MS = 60_000
 # Number of rows per maintenance step. It is small because jobs can be large, and the leader broker must send its own
 # heartbeat between steps.
 CHUNK_SIZE = 200
+PRUNED_TURNS = 2000  # Number of fairness keys checked per maintenance step.
 WORKFLOWS_PER_STEP = 20
 
 
@@ -47,6 +48,8 @@ class Maintenance:
         self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = now
         self._limit_cursor = ""
         """Name of the last rate or concurrency limit that `_sweep_limits` checked. The next sweep starts after it."""
+        self._turn_cursor = ""
+        """The fairness key at which `_prune_turns` continues."""
 
     def next_at(self) -> int | None:
         """Return when maintenance is next due, in Unix milliseconds, or None if this broker is not the leader."""
@@ -82,7 +85,7 @@ class Maintenance:
             self._schedules.push_due(now)
         if self._purge_at <= now:
             self._purge_at = now + PURGE_INTERVAL_MS
-            if self._purge(now) | self._committer.ids.prune(now):
+            if self._purge(now) | self._prune_turns() | self._committer.ids.prune(now):
                 self._purge_at = now
 
     def _sweep_limits(self, now: int) -> None:
@@ -102,10 +105,16 @@ class Maintenance:
             self._committer.change_workflow(id, now, partial(WorkflowChanges.maintain, id=id))
         return len(rows) == WORKFLOWS_PER_STEP
 
+    def _prune_turns(self) -> bool:
+        """Forget some of the fairness keys whose jobs were removed. Return whether more are likely to remain."""
+        [(self._turn_cursor, deleted)] = self._db.run(
+            "SELECT * FROM fastcore.prune_turns(%s, %s)", (self._turn_cursor, PRUNED_TURNS)
+        )
+        return bool(deleted and self._turn_cursor)
+
     def _purge(self, now: int) -> bool:
         """Delete expired records and old dead jobs. Return whether more may remain."""
         self._db.run("SELECT fastcore.forget(%s)", (now,))
-        self._db.run("SELECT fastcore.prune_turns()")
         self._db.run("DELETE FROM fastcore.workflow_steps WHERE until <= %s", (now,))
         rows = self._db.run(
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608

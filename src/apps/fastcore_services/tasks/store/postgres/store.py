@@ -21,7 +21,7 @@ from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, reject_result, run_time_ms
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
-from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.core.workers import ANONYMOUS, Worker, may_report
 from fastcore_services.tasks.store.duplicates import resolve_id_conflict, too_many_receipts
 from fastcore_services.tasks.store.interface import (
     RejectedError,
@@ -239,6 +239,19 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     ) -> list[list[bytes]]:
         """Lease jobs for each (queues, number of jobs) pair in `wanted`. The worker serves all of `queues`."""
         epoch = worker.epoch
+        # Without notifications, only polling reveals the jobs that compete with a backlog that keeps the workers busy.
+        if not self._wakeups.listens:
+            self.next_due(queues, now)
+        if worker is not ANONYMOUS:
+            self._touch_worker(worker, queues, now)
+        if worker.quiet:
+            return [[] for _ in wanted]
+        found = self._claims.claim([ClaimRequest(worker.wid, epoch, names, n, now) for names, n in wanted])
+        for row in chain.from_iterable(found):
+            self.counters.started(row.job.queue, max(0, now - row.run_at))
+        return [[row.job.to_wire(row.token) for row in rows] for rows in found]
+
+    def _touch_worker(self, worker: Worker, queues: Sequence[str], now: int) -> None:
         has_new_queues = not worker.queues.issuperset(queues)
         if has_new_queues:
             worker.add_queues(queues)
@@ -247,12 +260,6 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         # jobs.
         if now - worker.recorded > worker.timeout // 2:
             self._sessions.flush()
-        if worker.quiet:
-            return [[] for _ in wanted]
-        found = self._claims.claim([ClaimRequest(worker.wid, epoch, names, n, now) for names, n in wanted])
-        for row in chain.from_iterable(found):
-            self.counters.started(row.job.queue, max(0, now - row.run_at))
-        return [[row.job.to_wire(row.token) for row in rows] for rows in found]
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
         if worker is not None:
@@ -446,7 +453,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
 def _stale(row: JobRow, report: JobReport, worker: Worker | None) -> RejectedError | None:
     if row.state in (WAITING, PARKED, TAKEN):
         return RejectedError("STALE", f"outcome ignored: the lease of {report.jid} has ended, and the job was requeued")
-    if worker is None or row.worker != worker.wid or report.token not in (None, row.token):
+    if not may_report(worker, row.worker) or report.token not in (None, row.token):
         return RejectedError("STALE", f"job outcome ignored: another worker holds the lease of {report.jid}")
     return None
 

@@ -198,20 +198,25 @@ BEGIN
         SELECT jid FROM unnest(chosen, rounds) WITH ORDINALITY AS t (jid, round, position) ORDER BY round, position);
 END $$;
 
--- Delete the turns of shares whose jobs were removed without being claimed.
-CREATE FUNCTION fastcore.prune_turns() RETURNS void
+-- Delete the turns of shares whose jobs were removed without being claimed. Each call checks about `most` turns, from
+-- the key `first` on, and returns the key at which the next call continues.
+CREATE FUNCTION fastcore.prune_turns(first text, most integer, OUT next text, OUT deleted bigint)
 LANGUAGE plpgsql
-SET jit = off
+SET jit = off SET enable_seqscan = off
 AS $$
 DECLARE
-    unused tid[] := ARRAY(
-        SELECT ctid FROM fastcore.turns t
-        WHERE NOT EXISTS (SELECT FROM fastcore.share_head(t.lane, fastcore.paired_lane(t.lane), t.line, t.key, 1))
-        FOR UPDATE SKIP LOCKED);
+    unused tid[];
 BEGIN
+    SELECT key INTO next FROM fastcore.turns WHERE key > first ORDER BY key OFFSET most LIMIT 1;
+    unused := ARRAY(
+        SELECT ctid FROM fastcore.turns t WHERE key >= first AND (next IS NULL OR key < next)
+            AND NOT EXISTS (SELECT FROM fastcore.share_head(t.lane, fastcore.paired_lane(t.lane), t.line, t.key, 1))
+        FOR UPDATE SKIP LOCKED);
     -- Check again, because a job may have been committed just before its turn was locked.
     DELETE FROM fastcore.turns t WHERE ctid = ANY (unused)
         AND NOT EXISTS (SELECT FROM fastcore.share_head(t.lane, fastcore.paired_lane(t.lane), t.line, t.key, 1));
+    GET DIAGNOSTICS deleted = ROW_COUNT;
+    next := coalesce(next, '');
 END $$;
 
 -- Lease jobs to workers. See 0004_workers.sql for the parameters. A keyed lane must be listed before its plain lane,
