@@ -14,12 +14,13 @@ from typing import Any
 from fastcore.tasks._internal.address import Address, Brokers, describe, read_addresses
 from fastcore.tasks._internal.async_connection import AsyncConnection
 from fastcore.tasks._internal.connection import Connection
-from fastcore.tasks._internal.handshake import BaseConnection, ConnectionLostError
+from fastcore.tasks._internal.handshake import BaseConnection, ConnectionLostError, check_long_request
 from fastcore.tasks._internal.operation import arun
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks._internal.watcher import Watcher
 from fastcore.tasks.commands import WAIT_SECONDS, Commands, JobStatus, from_json
 from fastcore.tasks.errors import RejectedError, UnavailableError
+from fastcore.tasks.job import WORKFLOW_JOBTYPE, Job
 
 # For each long-polling command, the maximum seconds for which the broker may delay its reply.
 BLOCKING_SECONDS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS, "WATCH": WAIT_SECONDS}
@@ -31,6 +32,7 @@ RETRY_DELAYS = 0.05, 1.0  # Initial and maximum delay between connection attempt
 ATTEMPT_SECONDS_MIN = 2.0
 # Maximum connections that block while waiting for job results. Beyond that, callers poll the job's status instead.
 WAIT_CONNECTIONS_MAX = 64
+LARGE_JOB_BYTES = 64 << 10
 POLL_SECONDS = 0.1
 # On each event loop, these commands have a connection of their own, so that waiting for results delays no enqueue.
 SEPARATE_COMMANDS = ("TRACK", "WATCH")
@@ -212,6 +214,18 @@ class Client(Commands):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def check_size(self, job: Job) -> None:
+        """Raise TooLargeError if the broker would reject `job` for its size, without sending it.
+
+        The broker announces its limit when a client connects. Only a large job makes the client connect to learn it.
+        """
+        request = _encode_request("WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else "PUSH", to_json(job))
+        if len(request) > LARGE_JOB_BYTES and not self._get_connection().greeting:
+            self.call("TRACK", b"GET " + job.jid.encode())
+        limit = self._get_connection().greeting.get("line_bytes")
+        if limit is not None and len(request) > limit + 1:  # The broker does not count the line feed.
+            check_long_request(request, limit, 0)
 
     def _get_connection(self) -> Connection:
         with self._mutex:

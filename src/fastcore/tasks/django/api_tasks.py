@@ -32,7 +32,6 @@ from fastcore.tasks.shared import shared_task
 PACKAGES = {"django.tasks": "django.utils.json", "django_tasks": "django_tasks.utils"}
 """The packages that implement the API, and the module that has the `normalize_json` function of each."""
 UNKNOWN_WORKER = "unknown"
-RECORD_BYTES = 800_000  # A worker reports at most 900,000 bytes for a job.
 DEFAULT_RETRIES = 25  # The broker's default, for a job that was enqueued without the backend.
 
 # The broker keeps only the traceback of a failed attempt, so this note at its end holds the other facts.
@@ -110,11 +109,6 @@ class Record(Struct):
     def add_attempt(self, worker_id: str, started_at: str) -> None:
         self.worker_ids.append(worker_id)
         self.started_at, self.last_attempted_at = self.started_at or started_at, started_at
-
-    def to_stored(self) -> Any:
-        """Return the record as plain values. The arguments are left out if they could make it too large to store."""
-        stored = msgspec.to_builtins(self)
-        return stored if len(json.dumps(stored)) <= RECORD_BYTES else {**stored, "args": [], "kwargs": {}}
 
     def to_result(self, jid: str, status: str, task: Any = None) -> Any:
         """Return the API's TaskResult. `status` is the name of a TaskResultStatus."""
@@ -263,7 +257,7 @@ def _run(*args: Any, **kwargs: Any) -> Any:
             signals.task_finished.send_robust(attempt.sender, task_result=attempt.result)
         raise
     signals.task_finished.send_robust(attempt.sender, task_result=attempt.result)
-    return attempt.record.to_stored()
+    return msgspec.to_builtins(attempt.record)
 
 
 async def _run_async(*args: Any, **kwargs: Any) -> Any:
@@ -277,4 +271,4 @@ async def _run_async(*args: Any, **kwargs: Any) -> Any:
             await signals.task_finished.asend_robust(attempt.sender, task_result=attempt.result)
         raise
     await signals.task_finished.asend_robust(attempt.sender, task_result=attempt.result)
-    return attempt.record.to_stored()
+    return msgspec.to_builtins(attempt.record)

@@ -182,7 +182,10 @@ class DjangoApp(App):
             created = run(self._push_with_op(own[0], jobs))
             uncommitted = Uncommitted(jobs, None, own, caller)
         else:
-            for job in jobs:  # The caller may modify its arguments before the commit.
+            for job in jobs:
+                if isinstance(self.broker, Client):
+                    self.broker.check_size(job)
+                # The caller may modify its arguments before the commit.
                 job.args, job.custom = copy.deepcopy((job.args, job.custom))
             created = [True] * len(jobs)
             uncommitted = Uncommitted(jobs, delivery, transactions, caller)

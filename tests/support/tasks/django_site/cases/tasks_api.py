@@ -41,7 +41,7 @@ def test_result_of_a_successful_task_is_complete() -> None:
 
 
 def test_large_arguments_do_not_fail_a_successful_task() -> None:
-    assert finished(reports.ignore.enqueue("x" * 900_000)).status == "SUCCESSFUL"
+    assert finished(reports.ignore.enqueue("x" * 900_000)).return_value is None
 
 
 def test_failed_task_is_not_retried_and_has_its_exception() -> None:

@@ -15,7 +15,7 @@ from django.test import Client as Browser
 from shop.models import Order
 from shop.tasks import echo, query
 
-from fastcore.tasks import SerializationError, chain, group
+from fastcore.tasks import SerializationError, TooLargeError, chain, group
 from fastcore.tasks.client import Client
 from fastcore.tasks.django import app, enqueue_mode
 from tests.support.ports import free_ports
@@ -107,12 +107,15 @@ def test_views_enqueue_unless_their_request_is_rolled_back(broker: Client) -> No
     assert sent(broker) == ["from a view"] * 2
 
 
-def test_invalid_jobs_raise_at_the_call() -> None:
-    with transaction.atomic():
+@pytest.mark.parametrize("mode", ["on_commit", "transactional"])
+def test_invalid_jobs_raise_at_the_call(mode: str) -> None:
+    with configured(ENQUEUE=mode), transaction.atomic():
         with pytest.raises(TypeError):
             echo.enqueue()
         with pytest.raises(SerializationError):
             echo.enqueue(object())
+        with pytest.raises(TooLargeError, match="1048576"):
+            echo.enqueue("x" * 2_000_000)
 
 
 def test_immediate_mode_ignores_the_transaction(broker: Client) -> None:
