@@ -92,7 +92,7 @@ def terminate_connections(database: PostgresServer) -> None:
     eventually(lambda: not connections(database))
 
 
-@pytest.mark.parametrize("pool", POOLS)
+@pytest.mark.parametrize("pool", [*(pytest.param(pool, marks=pytest.mark.full) for pool in POOLS[:2]), *POOLS[2:]])
 def test_jobs_succeed_after_their_connections_are_terminated(
     site: Project, app: App, database: PostgresServer, pool: str
 ) -> None:

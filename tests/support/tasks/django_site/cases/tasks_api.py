@@ -144,7 +144,7 @@ def test_signals_are_sent() -> None:
             assert task.get_result(result.id).status == status
 
 
-@pytest.mark.parametrize("options", [{"RETRY": 1}, {"RETRIES": -1}, {"TIMEOUT": 10**6}])
+@pytest.mark.parametrize("options", [{"RETRY": 1}, {"RETRIES": -1}, {"TIMEOUT": -1}])
 def test_invalid_options_fail_the_checks(options: Any) -> None:
     with override_settings(TASKS={"default": {"BACKEND": settings.BACKEND, "OPTIONS": options}}):
         assert "fastcore_tasks.E003" in [message.id for message in checks.run_checks()]
