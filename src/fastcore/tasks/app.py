@@ -30,9 +30,9 @@ from fastcore.tasks.codecs import MSGPACK, Codec
 from fastcore.tasks.commands import Commands, Transport, TransportAdapter, from_json
 from fastcore.tasks.context import Context, running
 from fastcore.tasks.errors import BulkEnqueueError, IdInUseError, RejectedError, SerializationError
-from fastcore.tasks.handle import Handles
+from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, new_enqueue_token
-from fastcore.tasks.options import OptionArgs, Options
+from fastcore.tasks.options import OptionArgs, Options, check_defaults
 from fastcore.tasks.shared import add_shared_tasks
 from fastcore.tasks.task import Task
 from fastcore.tasks.testing import EagerMode, load_eager_mode
@@ -68,6 +68,7 @@ class App:
         codecs: Additional codecs by name, for the task option `codec`.
         schema: The PostgreSQL schema that holds the broker's tables, for `Task.enqueue_with`. Defaults to
             FASTCORE_TASKS_STORE_SCHEMA. If neither is set, the App requests it from the broker once.
+        defaults: Options for all of the App's tasks, such as `{"retry": 0}`. A task's decorator overrides them.
     """
 
     _owns_shared_tasks = False
@@ -82,6 +83,7 @@ class App:
         tls: ssl.SSLContext | None = None,
         codecs: Mapping[str, Codec] | None = None,
         schema: str | None = None,
+        defaults: OptionArgs | None = None,
     ):
         self.name: str = sys._getframe(1).f_globals.get("__name__", "app") if name is None else name
         if not (0 < len(self.name) <= NAME_MAX and self.name.isprintable()):
@@ -98,6 +100,8 @@ class App:
         self.hooks = Hooks()
         self._enqueue_middleware: list[ContextFactory[Job]] = []
         self._codecs = {"msgpack": MSGPACK, **(codecs or {})}
+        self._defaults = dict(defaults or {})
+        check_defaults(self._defaults)
         self.types = TypeRegistry()
         """The classes that `register_type` has allowed in the arguments and results of all tasks."""
         self.declared_schedules: dict[str, Schedule] = {}
@@ -185,7 +189,7 @@ class App:
 
     def _task_options(self, name: str, declared: Mapping[str, Any]) -> Options:
         """Return the options of the task called `name`, given those in its decorator."""
-        return Options(**declared)
+        return Options(**{**self._defaults, **declared})
 
     @property
     def queues(self) -> tuple[str, ...]:
@@ -202,6 +206,14 @@ class App:
             )
 
         return Task(self, function, name, Options()).options(**options)
+
+    def handle(self, id: str) -> Handle[Any]:
+        """Return a handle for the job with this id, whatever its task.
+
+        Unlike that of `Task.handle`, its result is not checked against an annotation, and may contain only built-in
+        types and those passed to `register_type`.
+        """
+        return self.external_task("an unspecified task", track=True).handle(id)
 
     def register_type(
         self,

@@ -217,6 +217,15 @@ def check_key(key: str, option: str) -> str:
     return key
 
 
+def check_defaults(defaults: Mapping[str, Any]) -> Options:
+    """Validate options that apply to all tasks, and return them. Raises ValueError or TypeError."""
+    if "id" in defaults:
+        raise ValueError("the option 'id' must not have a default, because all jobs would share it")
+    options = Options(**defaults)
+    options.static_custom("")
+    return options
+
+
 def parse_rate(rate: float | str) -> tuple[int, float]:
     """Parse a rate, given as jobs per second or as text such as "100/minute", into (job count, period in seconds).
 

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 from fastcore.tasks._internal.address import read_addresses
 from fastcore.tasks._internal.timing import NAME_MAX
 from fastcore.tasks._internal.transactional import configured_schema
-from fastcore.tasks.options import Options
+from fastcore.tasks.options import check_defaults
 
 NAME = "FASTCORE_TASKS"
 BACKEND = "fastcore.tasks.django.backend.FastcoreBackend"
@@ -110,10 +110,7 @@ def own_backends() -> dict[str, dict[str, Any]]:
 
 
 def _check_defaults(settings: Settings) -> None:
-    if "id" in settings.defaults:
-        raise ValueError("the option 'id' must not have a default, because all jobs would share it")
-    options = Options(**settings.defaults)
-    options.static_custom("")
+    options = check_defaults(settings.defaults)
     if options.codec not in (None, "msgpack", *settings.codecs):
         raise ValueError(f"the codec {options.codec!r} must be a key of CODECS")
 
