@@ -34,6 +34,8 @@ def client(broker: BrokerProcess, tmp_path_factory: pytest.TempPathFactory) -> I
         before=f"import sys; sys.path.insert(0, {str(ROOT)!r})",
     )
     with Client(f"tcp://127.0.0.1:{broker.port}") as client:
+        with jobs.app.using(client):
+            jobs.echo.enqueue("the worker has started").get(SECONDS)
         yield client
     worker.end()
 
@@ -93,7 +95,8 @@ def duplicates() -> Any:
 
 
 def invalid_jobs() -> Any:
-    return [rejection(lambda o=o: jobs.echo.options(**o).enqueue(1)) for o in ({"queue": "q" * 999}, {"id": "x" * 999})]
+    invalid = [jobs.echo.options(custom=custom) for custom in ({"priority": 999}, {"unique_for": "long"})]
+    return [rejection(lambda task=task: task.enqueue(1)) for task in invalid]
 
 
 def large_jobs() -> Any:
@@ -101,7 +104,7 @@ def large_jobs() -> Any:
 
 
 def large_results() -> Any:
-    return [str(result(jobs.text.enqueue(length)))[:500] for length in (800_000, 2_000_000, 40_000_000)]
+    return [str(result(jobs.text.enqueue(length)))[:500] for length in (5_000_000, 5_500_000, 7_000_000)]
 
 
 def job_enqueued_by_a_job() -> Any:
@@ -147,6 +150,7 @@ def async_caller() -> Any:
         queue_chosen_at_enqueue,
         duplicates,
         invalid_jobs,
+        pytest.param(large_results, marks=pytest.mark.full),
         large_jobs,
         job_enqueued_by_a_job,
         workflows,

@@ -165,8 +165,8 @@ def test_bad_connection_or_job_is_rejected_before_the_commit(server: PostgresSer
     with psycopg.connect(server.dsn) as connection:
         with pytest.raises(TypeError, match="synchronous"):
             asyncio.run(jobs.task.aenqueue_with(connection, 1))
-        with pytest.raises(RejectedError, match="queue"):
-            jobs.task.options(queue="q" * 999).enqueue_with(connection, 1)
+        with pytest.raises(RejectedError, match="priority"):
+            jobs.task.options(custom={"priority": 999}).enqueue_with(connection, 1)
         with pytest.raises(RejectedError, match="line_bytes"):
             jobs.task.enqueue_with(connection, "x" * 2_000_000)
     assert jobs.ran() == []

@@ -18,6 +18,7 @@ from fastcore.tasks._internal.operation import Operation
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.commands import Commands, JobStatus, from_json
 from fastcore.tasks.context import Context, active_contexts, running
+from fastcore.tasks.errors import TooLargeError
 from fastcore.tasks.job import Job as NewJob
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 from fastcore.tasks.received_job import ReceivedJob
@@ -213,7 +214,11 @@ class InProcessBroker(Commands):
     def _finish(self, job: ReceivedJob, outcome: Outcome, error: BaseException | None) -> None:
         """Report a job's outcome to the broker."""
         if isinstance(outcome, Done):
-            self.report(done=[outcome])
+            try:
+                self.report(done=[outcome])
+            except TooLargeError as reason:
+                message = f"the task succeeded, but {reason}"
+                self.report(failed=[Failed(job.jid, job.token, "ResultTooLarge", message, final=True)])
         elif isinstance(outcome, Released):
             self.report(released=[outcome])
         else:
