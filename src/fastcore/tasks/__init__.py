@@ -19,6 +19,7 @@ from fastcore.tasks.errors import (
 from fastcore.tasks.handle import Handle
 from fastcore.tasks.job import Job
 from fastcore.tasks.options import Options
+from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.retry_policies import DelayList, Exponential, Fixed, Linear
 from fastcore.tasks.shared import shared_task
 from fastcore.tasks.task import Task
@@ -41,6 +42,7 @@ __all__ = [
     "Linear",
     "NotUniqueError",
     "Options",
+    "ReceivedJob",
     "RejectedError",
     "Retry",
     "SerializationError",

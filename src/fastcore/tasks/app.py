@@ -33,6 +33,7 @@ from fastcore.tasks.errors import BulkEnqueueError, IdInUseError, RejectedError,
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, new_enqueue_token
 from fastcore.tasks.options import OptionArgs, Options, check_defaults
+from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.shared import add_shared_tasks
 from fastcore.tasks.task import Task
 from fastcore.tasks.testing import EagerMode, load_eager_mode
@@ -42,6 +43,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 AroundRun = TypeVar("AroundRun", bound=Middleware[Context] | AsyncMiddleware[Context])
+FailureHook = TypeVar("FailureHook", bound=Callable[[ReceivedJob, BaseException], object])
+DeadLetterHook = TypeVar("DeadLetterHook", bound=Callable[[ReceivedJob], object])
 WorkerHook = TypeVar("WorkerHook", bound=Callable[[], object])
 
 
@@ -285,6 +288,24 @@ class App:
         Stop hooks are called in the reverse order of registration. Their exceptions are logged.
         """
         self.hooks.stop.append(function)
+        return function
+
+    def on_failure(self, function: FailureHook) -> FailureHook:
+        """Register a function, sync or async, that is called with the job and the exception after each failed attempt.
+
+        It runs in the job's process, before the failure is reported. It is not called if that process has died; see
+        `on_dead_letter`. Its exceptions are logged.
+        """
+        self.hooks.failure.append(function)
+        return function
+
+    def on_dead_letter(self, function: DeadLetterHook) -> DeadLetterHook:
+        """Register a function, sync or async, that is called with each job whose last attempt has failed.
+
+        `job.failure` describes the cause, which may also be a crash, a hard time limit or a lost worker. The function
+        is called at least once, by any worker of the job's queue. Its exceptions are logged.
+        """
+        self.hooks.dead_letter.append(function)
         return function
 
     # --- enqueuing ---

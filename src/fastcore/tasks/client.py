@@ -23,7 +23,7 @@ from fastcore.tasks.errors import RejectedError, UnavailableError
 from fastcore.tasks.job import WORKFLOW_JOBTYPE, Job
 
 # For each long-polling command, the maximum seconds for which the broker may delay its reply.
-BLOCKING_SECONDS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS, "WATCH": WAIT_SECONDS}
+BLOCKING_SECONDS = {"FETCHB": 30.0, "CANCELLED": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS, "WATCH": WAIT_SECONDS}
 # Fetch commands are not retried after a lost reply. The broker may already have reserved jobs for this worker, and a
 # silent retry would hide from the caller that those jobs were never received.
 NON_RETRYABLE = ("FETCHB", "FETCH")

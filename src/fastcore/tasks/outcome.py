@@ -30,6 +30,10 @@ class Failed(Struct, omit_defaults=True):
     crash: bool = False
     """Whether the worker process crashed while running the job."""
     ran: float | None = None
+    isolate: bool = False
+    """Whether the job's next attempt must have a process to itself."""
+    shared: bool = False
+    """Whether other jobs were running in the process that crashed. The broker then does not count the crash."""
 
 
 class Released(Struct, omit_defaults=True):

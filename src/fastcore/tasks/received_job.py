@@ -15,6 +15,10 @@ class Failure(Struct):
     message: str = ""
     failed_at: str = ""
     backtrace: list[str] = []
+    uncounted: bool = False
+    """Whether the job has used up no retry, because it has only crashed or was retried manually."""
+    isolate: bool = False
+    """Whether the job may have killed its process, so that it must not share one."""
 
 
 class ReceivedJob(Struct):
@@ -43,3 +47,8 @@ class ReceivedJob(Struct):
     def attempt(self) -> int:
         """The number of this attempt, starting at 1."""
         return 1 if self.failure is None else self.failure.retry_count + 2
+
+    @property
+    def failures(self) -> int:
+        """The number of earlier failures that count against `retry`."""
+        return 0 if self.failure is None or self.failure.uncounted else self.failure.retry_count + 1

@@ -1,6 +1,7 @@
 """An App with hooks and middleware, for worker tests. Everything notes its events in the file named by $RAN."""
 
 import asyncio
+import ctypes
 import os
 import threading
 import time
@@ -11,7 +12,7 @@ from pathlib import Path
 from asgiref.sync import sync_to_async
 from django.utils.asyncio import async_unsafe
 
-from fastcore.tasks import App, current
+from fastcore.tasks import App, Fixed, ReceivedJob, current
 from fastcore.tasks.context import Context
 from tests.support.tasks.worker_jobs import note
 
@@ -47,6 +48,17 @@ async def stop_async() -> None:
 @app.on_worker_stop
 def fail_to_stop() -> None:
     raise RuntimeError("this stop hook fails")
+
+
+@app.on_failure
+def failure(job: ReceivedJob, error: BaseException) -> None:
+    note("failure", job.attempt, type(error).__name__, query())
+
+
+@app.on_dead_letter
+async def dead_letter(job: ReceivedJob) -> None:
+    assert job.failure is not None
+    note("dead", job.jid, job.failure.errtype)
 
 
 @app.around_run
@@ -95,3 +107,32 @@ def meet(directory: str, count: int) -> None:
     (Path(directory) / current().id).touch()
     while len(os.listdir(directory)) < count:  # noqa: PTH208
         time.sleep(0.01)
+
+
+@app.task(retry=1, backoff=Fixed(delay=0))
+def broken() -> None:
+    raise KeyError("customer")
+
+
+@app.task(retry=0, timeout=0.2)
+async def too_slow() -> None:
+    await asyncio.sleep(600)
+
+
+@app.task(track=True)
+def until_cancelled() -> None:
+    note("begins")
+    while not current().cancelled:
+        time.sleep(0.01)
+
+
+@app.task(track=True, retry=0)
+def bystander(gate: str) -> None:
+    note("bystander")
+    while not Path(gate).exists():
+        time.sleep(0.01)
+
+
+@app.task(retry=0)
+def crash() -> None:
+    ctypes.string_at(0)

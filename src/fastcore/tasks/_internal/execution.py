@@ -5,18 +5,22 @@ import inspect
 import traceback
 import types
 from collections.abc import Callable
-from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 from greenlet import GreenletExit
 from msgspec import Raw
 
-from fastcore.tasks._internal import django_project, eventloop
+from fastcore.tasks._internal import django_project, eventloop, sentry
+from fastcore.tasks._internal.failures import log_failure
 from fastcore.tasks._internal.masking import mask_secrets
 from fastcore.tasks._internal.middleware import RunMiddleware, apply_middleware
 from fastcore.tasks._internal.tracing import job_span
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.context import Context, Discard, Retry, Snooze
+from fastcore.tasks.errors import SerializationError
+from fastcore.tasks.job import DEAD_LETTER_TASK
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.task import Task
@@ -40,21 +44,24 @@ class UnknownTaskError(Exception):
     """The App has no task for the job's type."""
 
 
+class _UnserializableResultError(SerializationError):
+    """The task has succeeded, so it must not be retried."""
+
+
 def execute(app: "App", job: ReceivedJob) -> Outcome:
     """Run a job in the calling thread or greenlet and return its outcome.
 
     An `async def` task runs on the shared event loop while the caller blocks. Only KeyboardInterrupt, SystemExit and
     GreenletExit propagate; other exceptions become outcomes.
     """
-    with Context(app, job) as context:
+    with Context(app, job) as context, sentry.job_scope(job):
         try:
-            task = find_task(app, job)
-            return outcome_from_result(task, job, run(task, context))
+            return attempt(app, context)
         except _SHUTDOWN_EXCEPTIONS:
             raise
         except BaseException as error:
             # Catch BaseException so that gevent.Timeout, which does not derive from Exception, also fails the job.
-            return outcome_from_error(job, error)
+            return fail(app, context, error)
 
 
 async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
@@ -62,7 +69,7 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
 
     A synchronous task blocks the loop; see `is_async`. If this coroutine is cancelled, CancelledError propagates.
     """
-    with Context(app, job) as context:
+    with Context(app, job) as context, sentry.job_scope(job):
         try:
             task = find_task(app, job)
             return outcome_from_result(task, job, await _run_async(task, context))
@@ -73,9 +80,43 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
                 raise
             # The job itself was not cancelled, so the CancelledError came from something that the task awaited. Treat
             # it as an ordinary failure.
-            return outcome_from_error(job, error)
+            return await fail_async(app, context, error)
         except BaseException as error:
-            return outcome_from_error(job, error)
+            return await fail_async(app, context, error)
+
+
+def attempt(app: "App", context: Context) -> Outcome:
+    """Run the job of an entered context, and return its outcome if it succeeds. Exceptions propagate."""
+    job = context.job
+    if job.jobtype == DEAD_LETTER_TASK:
+        app.hooks.run_dead_letter(msgspec.convert(job.args[0], ReceivedJob))
+        return Done(job.jid, job.token)
+    task = find_task(app, job)
+    return outcome_from_result(task, job, run(task, context))
+
+
+def fail(app: "App", context: Context, error: BaseException) -> Outcome:
+    """Log an attempt that raised `error`, call the failure hooks, and return the attempt's outcome."""
+    outcome = outcome_from_error(context.job, error)
+    if isinstance(outcome, Failed):
+        log_failure(context, outcome, error)
+        app.hooks.run_failure(context.job, _cause(error))
+    return outcome
+
+
+async def fail_async(app: "App", context: Context, error: BaseException) -> Outcome:
+    """Handle a failure like `fail`, without running synchronous hooks on the event loop."""
+    outcome = outcome_from_error(context.job, error)
+    if isinstance(outcome, Failed):
+        log_failure(context, outcome, error)
+        if app.hooks.failure:
+            with suppress(asyncio.CancelledError):  # The time limit ends the wait, but the job has failed already.
+                await asyncio.to_thread(app.hooks.run_failure, context.job, _cause(error))
+    return outcome
+
+
+def _cause(error: BaseException) -> BaseException:
+    return error.__cause__ or error if isinstance(error, Retry) else error
 
 
 def is_async(app: "App", job: ReceivedJob) -> bool:
@@ -147,6 +188,7 @@ def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> 
     """Return the outcome to report to the broker for a task that returned `result`.
 
     The result is included only if it can be read later: the job has the `track` option or is part of a workflow.
+    Raises SerializationError if it cannot be encoded.
     """
     custom = job.custom
     if not ("track" in custom or "then" in custom or "bid" in custom):
@@ -156,16 +198,17 @@ def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> 
         return Done(job.jid, job.token, Raw(to_json(encoded)))
     except Exception as error:  # A codec may raise any exception.
         reason = f"the task succeeded, but its result cannot be serialized: {error}"
-        return Failed(job.jid, job.token, "SerializationError", _sanitize(reason, MESSAGE_MAX), final=True)
+        raise _UnserializableResultError(reason) from error
 
 
 def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
     """Return the outcome of a task that raised `error`."""
     if isinstance(error, Snooze):
         return Released(job.jid, job.token, error.seconds)
+    if isinstance(error, _UnserializableResultError):
+        return Failed(job.jid, job.token, "SerializationError", _sanitize(str(error), MESSAGE_MAX), final=True)
     retry_in = error.in_ if isinstance(error, Retry) else None
-    if isinstance(error, Retry) and error.__cause__ is not None:
-        error = error.__cause__
+    error = _cause(error)
     kind = type(error)
     omit_module = kind.__module__ == "builtins" or kind.__module__.startswith(_SDK_PACKAGE)
     name = kind.__qualname__ if omit_module else f"{kind.__module__}.{kind.__qualname__}"

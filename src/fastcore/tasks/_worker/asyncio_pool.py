@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from fastcore.tasks._internal import eventloop
-from fastcore.tasks._internal.execution import execute_async, is_async, outcome_from_error
+from fastcore.tasks._internal.execution import execute_async, fail_async, is_async
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
 from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
 from fastcore.tasks._worker.thread_pools import OutcomeCallback, Pool, ThreadSlot
 from fastcore.tasks.app import App
+from fastcore.tasks.context import Context
 from fastcore.tasks.errors import SoftTimeLimitError
 from fastcore.tasks.outcome import Outcome
 from fastcore.tasks.received_job import ReceivedJob
@@ -70,10 +71,11 @@ class AsyncioPool(Pool):
         job = self._inflight.begin(index, started)
         try:
             outcome = await (execute_async(self._app, job) if is_async(self._app, job) else self._in_thread(index, job))
-        except asyncio.CancelledError:
-            outcome = outcome_from_error(job, SoftTimeLimitError())
         except BaseException as error:
-            outcome = outcome_from_error(job, error)
+            if isinstance(error, asyncio.CancelledError):
+                error = SoftTimeLimitError().with_traceback(error.__traceback__)
+            with Context(self._app, job) as context:
+                outcome = await fail_async(self._app, context, error)
         del self._running[index]
         self._on_outcome(index, outcome, time.monotonic() - started)
 

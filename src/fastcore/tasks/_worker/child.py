@@ -1,25 +1,28 @@
 """Entry point of a process that runs jobs. The supervisor starts it with a JSON ChildConfig as its argument."""
 
-import ctypes
 import faulthandler
 import importlib
 import logging
 import os
-import signal
 import socket
 import sys
 
 import msgspec
 
 from fastcore import logformat, logstream
+from fastcore.tasks._internal import sentry
 from fastcore.tasks._internal.django_project import is_django_project
+from fastcore.tasks._internal.failures import log_final_failure
 from fastcore.tasks._internal.schedules import build_manifest
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks._worker import messages
+from fastcore.tasks._worker import messages, signals
+from fastcore.tasks._worker.cancellation import mark_cancelled, watch_cancellations
 from fastcore.tasks._worker.critical_thread import critical_thread
 from fastcore.tasks._worker.fetcher import Fetcher
 from fastcore.tasks._worker.inflight import InFlightJobs
+from fastcore.tasks._worker.isolation import Suspects, read_suspect
+from fastcore.tasks._worker.job_processes import JobProcesses
 from fastcore.tasks._worker.messages import (
     DUMP_STACKS_SIGNAL,
     EXIT_LOAD_FAILED,
@@ -37,7 +40,7 @@ from fastcore.tasks._worker.reporter import Reporter
 from fastcore.tasks._worker.thread_pools import Pool
 from fastcore.tasks.app import App
 from fastcore.tasks.client import Client
-from fastcore.tasks.context import active_contexts, running
+from fastcore.tasks.context import running
 from fastcore.tasks.outcome import Failed, Outcome, Released
 from fastcore.tasks.received_job import ReceivedJob
 
@@ -50,21 +53,22 @@ POOLS = {
     "asyncio": ("asyncio_pool", "AsyncioPool"),
 }
 """The module and class of each pool. They are imported lazily, so that only the greenlet pool loads gevent."""
-
-PR_SET_PDEATHSIG = 1
+SUSPECT_START_SECONDS = 10.0  # The job of an isolated child is requeued if it has not started after this long.
 
 
 def main() -> None:
     config = msgspec.json.decode(sys.argv[1], type=ChildConfig)
-    _exit_with_parent(config.supervisor)
+    signals.stop_with_parent(config.supervisor)
     # Dump the stacks of all threads only for the pools that run jobs on several threads.
     all_threads = config.pool in ("threads", "asyncio")
     faulthandler.enable(all_threads=all_threads)
     faulthandler.register(DUMP_STACKS_SIGNAL, all_threads=all_threads)
     has_event_loop = config.pool in ("greenlets", "asyncio")
     logstream.install(helper=True, supervised=True, burst_wait=None if has_event_loop else messages.LOG_BURST_WAIT)
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, _ignore_signal)
+    signals.install((config.control, config.table, *config.pipe))
+    module, name = POOLS[config.pool]
+    pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
+    processes = JobProcesses(pool_class.after_fork)  # Before the application can import the functions that it wraps.
     # The format is set again after the import, because importing the application may change it.
     logformat.set_format(config.log_format)
     try:
@@ -88,13 +92,13 @@ def main() -> None:
     if not config.queues and (unknown := set(config.weights or ()) - set(app.queues)):
         log.error("--weight names the queue %r, which no task uses; correct it or list it with --queue", min(unknown))
         sys.exit(EXIT_LOAD_FAILED)
-    module, name = POOLS[config.pool]
-    pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
     with pool_class.prepare_process():
         if not app.hooks.run_start():
+            sentry.flush()
             sys.exit(1)
-        Child(config, app, broker, pool_class, manifest).run()
+        Child(config, app, broker, pool_class, manifest, processes).run()
         app.hooks.run_stop()
+    sentry.flush()
     app.close()
 
 
@@ -127,34 +131,31 @@ def select_brokers(app: App, urls: str | None) -> Client:
     return app.broker
 
 
-def _ignore_signal(*_: object) -> None:
-    """Ignore a stop or reload signal. systemd sends it to all processes, but only the supervisor should react to it.
-
-    An empty handler is used instead of SIG_IGN, which subprocesses started by tasks would inherit.
-    """
-
-
-def _exit_with_parent(supervisor: int) -> None:
-    """Have the kernel kill this process when the supervisor dies. This works even if a task holds the GIL."""
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != supervisor:  # The supervisor died before the prctl call.
-        os.kill(os.getpid(), signal.SIGKILL)
-
-
 class Child:
-    def __init__(self, config: ChildConfig, app: App, broker: Client, pool_class: type[Pool], manifest: str):
-        for fd in (config.control, config.table, *config.pipe):
-            os.set_inheritable(fd, False)
+    def __init__(
+        self,
+        config: ChildConfig,
+        app: App,
+        broker: Client,
+        pool_class: type[Pool],
+        manifest: str,
+        processes: JobProcesses,
+    ):
+        self._processes = processes
+        self._suspect = None if config.suspect is None else read_suspect(config.suspect)
         self._app = app
         self._control = socket.socket(fileno=config.control)
         self._inflight = inflight = InFlightJobs(config.table, config.pipe, config.slots, self._wake_fetcher)
+        signals.close_in_forks([inflight.pipe.fd])
         prefetch = Prefetch(config.slots)
-        brokers, hello = broker.addresses, {"beat_timeout": config.timeout}
+        brokers, hello = broker.addresses, {"beat_timeout": config.timeout, "pid": config.owner or os.getpid()}
+        wid = app.hooks.worker_id(config.wid) if config.suspect is None else config.wid
+        self._cancellations = Client(brokers, wid=wid, hello=hello)
         queues = config.queues or _default_queues(app, config.excluded_queues)
-        self._reporter = Reporter(Client(brokers, wid=config.wid, hello=hello), inflight, prefetch, self._wake_fetcher)
+        self._reporter = Reporter(Client(brokers, wid=wid, hello=hello), inflight, prefetch, self._wake_fetcher)
         self._fetcher = Fetcher(
             brokers,
-            config.wid,
+            wid,
             hello,
             queues,
             config.weights,
@@ -164,6 +165,8 @@ class Child:
             config.max_jobs,
             self._on_max_jobs,
         )
+        if config.slots > 1:
+            self._fetcher.divert = Suspects(inflight, self._control, self._reporter).divert
         self._pool = pool_class(app, inflight, self._on_outcome)
         self._prefetch = prefetch
         addresses = [
@@ -171,7 +174,7 @@ class Child:
         ]
         for start in range(0, len(manifest), PART_CHARACTERS):
             messages.send(self._control, ManifestPart(manifest[start : start + PART_CHARACTERS]))
-        messages.send(self._control, Ready(addresses, queues))
+        messages.send(self._control, Ready(wid, addresses, queues))
 
     def run(self) -> None:
         """Run jobs until the pool stops and all outcomes are reported."""
@@ -180,6 +183,10 @@ class Child:
         self._reporter.finish()
 
     def _on_outcome(self, index: int, outcome: Outcome, seconds: float) -> None:
+        if signals.is_fork:
+            signals.exit_if_fork()
+        if self._processes.by_job and (job := self._inflight.jobs[index]) is not None:
+            self._processes.end(job, self._inflight.has_timed_out(index))
         self._prefetch.record_run_time(seconds)
         self._reporter.put(index, outcome, seconds)
 
@@ -187,7 +194,9 @@ class Child:
         self._fetcher.wake()
 
     def _reject(self, job: ReceivedJob, reason: str) -> None:
-        self._reporter.put(self._inflight.hold(job), Failed(job.jid, job.token, "Unreadable", reason, final=True), 0.0)
+        failed = Failed(job.jid, job.token, "Unreadable", reason, final=True)
+        log_final_failure(job, failed)
+        self._reporter.put(self._inflight.hold(job), failed, 0.0)
 
     def _on_max_jobs(self) -> None:
         messages.send(self._control, MaxJobsReached())
@@ -197,12 +206,19 @@ class Child:
         while packet := self._control.recv(messages.PACKET_MAX):
             match messages.to_child(packet):
                 case Start():
-                    self._fetcher.start()
+                    self._start()
                 case Stop():
                     self._stop()
                 case Cancelled(jid):
-                    if (run := active_contexts.get(jid)) is not None:
-                        run.cancelled = True
+                    mark_cancelled(jid)
+
+    def _start(self) -> None:
+        critical_thread(lambda: watch_cancellations(self._cancellations, self._inflight), "cancellations").start()
+        if self._suspect is not None:
+            self._inflight.enqueue([self._suspect], SUSPECT_START_SECONDS)
+            self._inflight.finish()
+            return
+        self._fetcher.start()
 
     def _stop(self) -> None:
         """Stop fetching jobs, and return those that were fetched but have not started to the broker's queue.

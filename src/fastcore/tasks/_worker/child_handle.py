@@ -18,10 +18,22 @@ from msgspec import Struct
 from fastcore import logformat
 from fastcore.logstream import LineWriter
 from fastcore.tasks._internal.address import Brokers
-from fastcore.tasks._worker import crash_report, messages
+from fastcore.tasks._worker import crash_report, messages, process_tree
 from fastcore.tasks._worker.heartbeat import Heartbeat, Report
-from fastcore.tasks._worker.job_table import CAPACITY, DONE, FETCHED, FREE, OVERDUE, RUNNING, Entry, JobPipe, JobTable
-from fastcore.tasks._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL, Cancelled, ChildConfig, Start, Stop
+from fastcore.tasks._worker.isolation import REQUEUE_SECONDS
+from fastcore.tasks._worker.job_table import (
+    CAPACITY,
+    DONE,
+    FETCHED,
+    FREE,
+    ISOLATED,
+    OVERDUE,
+    RUNNING,
+    Entry,
+    JobPipe,
+    JobTable,
+)
+from fastcore.tasks._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL, ChildConfig, Start, Stop
 from fastcore.tasks._worker.settings import GroupConfig, Settings
 from fastcore.tasks.outcome import Done, Failed, Released
 
@@ -64,6 +76,17 @@ class ExitInfo(Struct, frozen=True):
         return self.cause.reason + (f"; running jobs: {jobs}{more}" if jobs else "")
 
 
+class Isolation(Struct, frozen=True):
+    """The one job of an isolated child."""
+
+    owner: "ChildHandle"
+    """The child that has fetched the job, and under whose worker id it runs."""
+    job: Entry
+    """The job's entry in the owner's table."""
+    json: int
+    """File descriptor with the job's JSON. It is valid until the child has started."""
+
+
 def _watch_exit(pid: int) -> int:
     """Return a file descriptor that becomes readable when the child `pid` exits.
 
@@ -87,9 +110,15 @@ class ChildHandle:
     `excluded_queues` lists queues that other children serve. This child skips them unless its group names them.
     """
 
-    def __init__(self, settings: Settings, group: GroupConfig, excluded_queues: Sequence[str]):
-        self.group = group
-        self.wid = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
+    def __init__(
+        self, settings: Settings, group: GroupConfig, excluded_queues: Sequence[str], isolation: Isolation | None = None
+    ):
+        self.group, self.isolation = group, isolation
+        self.wid: str = (
+            isolation.owner.wid if isolation else f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
+        )
+        self.tag = secrets.token_hex(8)
+        """Marks the environment of the child's subprocesses."""
         self.started = self._busy_at = time.monotonic()
         self.is_active = False
         """Whether the child has been allowed to fetch jobs."""
@@ -97,7 +126,7 @@ class ChildHandle:
         """Why the child process is to be stopped or replaced, such as "scaling down". Empty if it should keep
         running.
         """
-        self.stop_requested = False
+        self.stop_requested = isolation is not None
         self.killed: ExitCause | None = None
         self.heartbeat: Heartbeat | None = None
         self.manifest = ""
@@ -113,15 +142,20 @@ class ChildHandle:
         self._dumped_token = 0
         self._oom_kills = crash_report.oom_kills()
         self._start(settings, excluded_queues)
-        self.pid = self._process.pid
+        self.pid: int = self._process.pid
+        self.process = process_tree.find(self.pid) or process_tree.Process(self.pid, 0)
+        if isolation is not None:
+            self.retire_reason = "it has run its isolated job"
+            assert isolation.owner.heartbeat is not None
+            isolation.owner.heartbeat.controls[self.control] = isolation.job.jid
 
     def _start(self, settings: Settings, excluded_queues: Sequence[str]) -> None:
-        group = self.group
+        group, isolation = self.group, self.isolation
         self.control, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.control.setblocking(False)
         memory = JobTable.create()
         read, self._write = os.pipe()
-        fds = child_socket.fileno(), memory, read, self._write
+        fds = child_socket.fileno(), memory, read, self._write, *([isolation.json] if isolation else [])
         config = ChildConfig(
             app=settings.app,
             wid=self.wid,
@@ -130,19 +164,23 @@ class ChildHandle:
             excluded_queues=tuple(excluded_queues),
             weights=group.weights,
             pool=group.pool,
-            slots=group.slots,
+            slots=1 if isolation else group.slots,
             max_jobs=settings.max_jobs,
             control=fds[0],
             table=memory,
             pipe=(read, self._write),
             supervisor=os.getpid(),
+            suspect=isolation.json if isolation else None,
+            owner=isolation.owner.pid if isolation else None,
             log_level=settings.log_level,
             log_format=logformat.resolve_format(settings.log_format),
         )
         # gevent must patch the standard library before anything is imported.
         patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
         command = [sys.executable, "-P", "-m", *patched, MODULE, msgspec.json.encode(config).decode()]
-        environment = {**os.environ, messages.BROKER_VARIABLE: settings.broker} if settings.broker else None
+        environment = {**os.environ, process_tree.TAG_VARIABLE: self.tag}
+        if settings.broker:
+            environment[messages.BROKER_VARIABLE] = settings.broker
         self._process = subprocess.Popen(
             command, stderr=subprocess.PIPE, pass_fds=fds, start_new_session=True, env=environment
         )
@@ -157,13 +195,13 @@ class ChildHandle:
 
     # --- reading from the child ---
 
-    def receive(self) -> messages.FromChild | None:
-        """Read one message from the readable control socket. Return None at end of file."""
+    def receive(self) -> tuple[messages.FromChild | None, list[int]]:
+        """Read one message and its file descriptors from the readable control socket. It is None at end of file."""
         try:
-            packet = self.control.recv(messages.PACKET_MAX)
+            packet, fds, _, _ = socket.recv_fds(self.control, messages.PACKET_MAX, 1)
         except ConnectionResetError:
-            return None
-        return messages.from_child(packet) if packet else None
+            return None, []
+        return messages.from_child(packet) if packet else None, fds
 
     def read_stderr(self) -> bytes:
         """Return the available standard error output, and keep its last lines for a crash report."""
@@ -176,16 +214,13 @@ class ChildHandle:
 
     # --- controlling the child ---
 
-    def start_heartbeat(self, brokers: Brokers) -> Heartbeat:
+    def start_heartbeat(self, brokers: Brokers, wid: str) -> Heartbeat:
         """Start sending heartbeats for the child. It may fetch jobs once the first heartbeat succeeds."""
+        self.wid = wid
         self.heartbeat = Heartbeat(
-            brokers,
-            self.wid,
-            self.pid,
-            self._timeout,
-            lambda: crash_report.resident_bytes(self.pid) // 1024,
-            lambda jid: messages.send(self.control, Cancelled(jid)),
+            brokers, wid, self.pid, self._timeout, lambda: crash_report.resident_bytes(self.pid) // 1024
         )
+        self.heartbeat.controls[self.control] = None
         return self.heartbeat
 
     def stop(self) -> None:
@@ -200,6 +235,9 @@ class ChildHandle:
     def kill(self, cause: ExitCause) -> None:
         if self.killed is None:
             self.killed = cause
+            # While the child exists, subprocesses that have left its session can still be found through their parent.
+            os.kill(self.pid, signal.SIGSTOP)
+            process_tree.kill_tree([self.process], self.tag, self.process.started, spare=self.pid)
             os.kill(self.pid, signal.SIGKILL)
 
     # --- monitoring ---
@@ -230,18 +268,21 @@ class ChildHandle:
             self.table.times[FETCHED] = now
             messages.send(self.control, Start())
         if self.table.times[OVERDUE] < now and (indexes := self._pipe.reclaim()):
-            self._release(indexes, self.heartbeat)
+            self.release(indexes)
+        if self.table.count(ISOLATED):  # These may occupy all slots, so that the child does not fetch.
+            self._busy_at = now
         for index in self.table.indexes(RUNNING):
             self._busy_at = now
             if now >= self.table.deadlines[index]:
                 self._enforce_timeout(self.table.read(index), now - self.table.deadlines[index], self.heartbeat)
 
-    def _release(self, indexes: list[int], heartbeat: Heartbeat) -> None:
+    def release(self, indexes: list[int], delay: float = 0.0) -> None:
         """Return the fetched but unstarted jobs at the job table `indexes` to the broker, so that other workers run
         them.
         """
         jobs = [self.table.read(index) for index in indexes]
-        heartbeat.report(Report(released=[Released(job.jid, job.token) for job in jobs]))
+        assert self.heartbeat is not None
+        self.heartbeat.report(Report(released=[Released(job.jid, job.token, delay) for job in jobs]))
         for index in indexes:
             self.table.states[index] = FREE
 
@@ -261,7 +302,8 @@ class ChildHandle:
     # --- exit ---
 
     def reap(self) -> ExitInfo:
-        """Reap the exited child, report its jobs to the broker, and return how it exited."""
+        """Reap the exited child, kill its subprocesses, report its jobs to the broker, and return how it exited."""
+        process_tree.kill_tree([self.process], self.tag, self.process.started)
         _, status, usage = os.wait4(self.pid, 0)
         self._process.returncode = os.waitstatus_to_exitcode(status)
         running = [self.table.read(index) for index in self.table.indexes(RUNNING)]
@@ -269,22 +311,32 @@ class ChildHandle:
         if cause is None:
             kills = crash_report.oom_kills() - self._oom_kills
             cause = ExitCause(*crash_report.describe_exit(self._process.returncode, usage.ru_maxrss, kills), crash=True)
-        failed_jobs = [job for job in running if cause.fails_jobs and cause.culprit in (None, job.table_index)]
-        if self.heartbeat is not None:
-            done = [self.table.read(index) for index in self.table.indexes(DONE)]
-            failed = [
-                Failed(job.jid, job.token, cause.errtype, cause.reason, self.tail.lines(), crash=cause.crash)
-                for job in failed_jobs
-            ]
-            # Unfinished jobs need not be listed: the final report deregisters the child, and the broker then requeues
-            # them.
-            has_jobs = self.table.count(FREE) < CAPACITY
-            self.heartbeat.report(
-                Report([Done(job.jid, job.token) for job in done], failed, last=True, has_jobs=has_jobs)
-            )
+        if (heartbeat := (self.isolation.owner if self.isolation else self).heartbeat) is not None:
+            del heartbeat.controls[self.control]
+            heartbeat.report(self._final_report(cause, running, list(heartbeat.controls.values())))
+        if self.isolation is not None:
+            self.isolation.owner.table.states[self.isolation.job.table_index] = FREE
         counts = self.table.counts.tolist()
         self._close()
         return ExitInfo(self._process.returncode, cause, running, counts)
+
+    def _final_report(self, cause: ExitCause, running: list[Entry], others: list[str | None]) -> Report:
+        """Return the report for an exited child. `others` has the isolated job of each process with its worker id."""
+        done = [Done(job.jid, job.token) for job in map(self.table.read, self.table.indexes(DONE))]
+        tail, shared = self.tail.lines(), cause.crash and len(running) > 1
+        failed = [
+            Failed(
+                job.jid, job.token, cause.errtype, cause.reason, tail, crash=cause.crash, isolate=True, shared=shared
+            )
+            for job in running
+            if cause.fails_jobs and cause.culprit in (None, job.table_index)
+        ]
+        if self.isolation is None:
+            # Unfinished jobs need not be listed: the broker requeues all but those that still run in isolation.
+            holds = [jid for jid in others if jid is not None]
+            return Report(done, failed, (), not others, self.table.count(FREE) < CAPACITY, holds)
+        job, is_reported = self.isolation.job, done or failed or any(self.table.counts)
+        return Report(done, failed, () if is_reported else [Released(job.jid, job.token, REQUEUE_SECONDS)], not others)
 
     def _close(self) -> None:
         self.control.close()

@@ -68,6 +68,8 @@ class Fetcher:
         self._inflight, self._prefetch, self._reject = inflight, prefetch, reject
         self._remaining, self._on_max_jobs = max_jobs, on_max_jobs
         self._client = Client(brokers, wid=wid, hello=self._next_hello)
+        self.divert: Callable[[list[ReceivedJob]], list[ReceivedJob]] = lambda jobs: jobs
+        """Receives the fetched jobs, and returns those that run in this process."""
         self._wake = threading.Event()
         self._stopped = False
         self._thread = critical_thread(self._run, "fetcher")
@@ -142,7 +144,7 @@ class Fetcher:
         if self._stopped:
             return
         if jobs:
-            self._inflight.enqueue(jobs, self._prefetch.start_timeout)
+            self._inflight.enqueue(self.divert(jobs), self._prefetch.start_timeout)
             if self._remaining is not None:
                 self._remaining -= len(jobs)
         elif now - started < WAIT / 2:

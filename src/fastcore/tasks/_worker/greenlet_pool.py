@@ -2,22 +2,39 @@
 
 import asyncio
 import contextlib
+import multiprocessing.connection
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import gevent
+from gevent import _hub_local
 from gevent.lock import Semaphore
 from gevent.socket import wait_read
 from greenlet import settrace
 
-from fastcore.tasks._internal.execution import execute, outcome_from_error
+from fastcore.tasks._internal.execution import execute
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
 from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
-from fastcore.tasks._worker.thread_pools import OutcomeCallback, Pool
+from fastcore.tasks._worker.thread_pools import OutcomeCallback, Pool, fail_job
 from fastcore.tasks.app import App
 from fastcore.tasks.errors import SoftTimeLimitError
+
+_inherited_hubs: list[object] = []
+"""Keeps the parent's greenlets alive in a forked process. Collecting them would run their `finally` blocks."""
+
+
+def _make_pipes_cooperative() -> None:
+    """Make multiprocessing yield while it waits for a message. The helper threads of its pools are greenlets here."""
+    connection: Any = multiprocessing.connection.Connection
+    receive = connection._recv_bytes
+
+    def receive_when_readable(self: Any, *args: Any) -> Any:
+        wait_read(self.fileno())
+        return receive(self, *args)
+
+    connection._recv_bytes = receive_when_readable
 
 
 class GreenletPool(Pool):
@@ -49,9 +66,21 @@ class GreenletPool(Pool):
             if previous is not None:
                 previous(_event, greenlets)
 
+        _make_pipes_cooperative()
         previous: Any = settrace(on_switch)
         yield
         settrace(previous)
+
+    @staticmethod
+    def after_fork() -> None:
+        """Give the forked process a new hub. The inherited one would resume the fetcher and all running jobs."""
+        hub = gevent.get_hub()
+        _inherited_hubs.append(hub)
+        hub.loop.destroy()
+        _hub_local.set_hub(None)  # type: ignore[arg-type]
+        _hub_local.set_loop(None)  # type: ignore[arg-type]
+        settrace(None)
+        asyncio._set_running_loop(None)
 
     def run(self) -> None:
         gevent.signal_handler(TIMEOUT_SIGNAL, self._interrupt)
@@ -78,7 +107,7 @@ class GreenletPool(Pool):
         try:
             outcome = execute(self._app, job)
         except BaseException as error:
-            outcome = outcome_from_error(job, error)
+            outcome = fail_job(self._app, job, error)
         del self._running[index]
         self._interrupted.discard(index)
         self._free.release()

@@ -6,6 +6,7 @@ This runs in the supervisor process, where no task can block it.
 import contextlib
 import logging
 import queue
+import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -13,7 +14,9 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 
 from fastcore.tasks._internal.address import Brokers
+from fastcore.tasks._internal.failures import CANCELLED, DEAD, RETRIED
 from fastcore.tasks._internal.values import to_json
+from fastcore.tasks._worker import messages
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import RejectedError, TasksError, UnavailableError
 from fastcore.tasks.job import format_time
@@ -29,6 +32,7 @@ BEAT_SECONDS_MAX = 2.0
 FIRST_REPLY_SECONDS = 2.0  # Seconds to wait for the first reply before the broker counts as unreachable.
 REQUEST_TIMEOUT_MIN = 3.0  # Minimum request timeout, in seconds.
 CLOCK_SKEW_MAX = 60.0  # Assumed maximum clock skew between worker and broker, in seconds.
+EPOCH_MAX = 2**31 - 1  # Supersedes all fetch connections of a child that has exited.
 RETRY_DELAY = 1.0  # Seconds before a failed request is retried.
 
 
@@ -40,6 +44,8 @@ class Report(Struct):
     """Whether this is the final report, sent after the child has exited."""
     has_jobs: bool = True
     """Whether the child process still held jobs. If not, the supervisor may exit without delivering this report."""
+    holds: list[str] | None = None
+    """If not None, the broker requeues all of the worker's jobs but these."""
 
 
 class LeaseExtension(Struct):
@@ -50,12 +56,11 @@ class LeaseExtension(Struct):
 
 
 class Heartbeat(threading.Thread):
-    """The supervisor thread that communicates with the broker for one child.
+    """The supervisor thread that communicates with the broker for one child, and for its isolated jobs.
 
     Args:
         timeout: Seconds without a heartbeat after which the broker requeues the child's jobs.
         rss_kb: Returns the child's resident memory in KiB.
-        cancelled: Called with the id of each cancelled job.
     """
 
     def __init__(
@@ -65,13 +70,15 @@ class Heartbeat(threading.Thread):
         pid: int,
         timeout: float,
         rss_kb: Callable[[], int],
-        cancelled: Callable[[str], None],
     ):
         super().__init__(name=f"heartbeat-{wid}", daemon=True)
         request_timeout = max(REQUEST_TIMEOUT_MIN, timeout / BEATS_PER_TIMEOUT)
-        self._client = Client(brokers, wid=wid, hello={"beat_timeout": timeout, "pid": pid}, timeout=request_timeout)
+        self._hello = {"beat_timeout": timeout, "pid": pid}
+        self._client = Client(brokers, wid=wid, hello=self._hello, timeout=request_timeout)
         self._timeout = timeout
-        self._rss_kb, self._cancelled = rss_kb, cancelled
+        self._rss_kb = rss_kb
+        self.controls: dict[socket.socket, str | None] = {}
+        """The control socket of each live process that uses this worker id, and the id of its isolated job."""
         self._outbox: queue.SimpleQueue[Report | LeaseExtension] = queue.SimpleQueue()
         self.state = ""
         """The state that the broker requests for the child: "" (keep running), "quiet" (stop fetching) or
@@ -134,7 +141,9 @@ class Heartbeat(threading.Thread):
             return
         self.last_reply_at = time.monotonic()
         for jid in cancelled:
-            self._cancelled(jid)
+            for control in tuple(self.controls):
+                with contextlib.suppress(OSError):  # The main thread may have closed the socket.
+                    messages.send(control, messages.Cancelled(jid))
 
     def _send(self, message: Report | LeaseExtension) -> bool:
         """Send a message to the broker. Return False if it must be retried."""
@@ -147,11 +156,24 @@ class Heartbeat(threading.Thread):
                 self._client.call("TRACK", b"SET " + to_json(message))
             elif message.done or message.failed or message.released:
                 self._client.report(message.done, message.failed, message.released)
+                for failed in message.failed:
+                    if not failed.shared:
+                        self._log_failure(failed)
             if isinstance(message, Report) and message.last:
                 self._client.bye()
+            elif isinstance(message, Report) and message.holds is not None:
+                hello = {**self._hello, "holds": message.holds, "epoch": EPOCH_MAX}
+                with Client(self._client.addresses, wid=self._client.wid, hello=hello) as client:
+                    client.beat()
         except UnavailableError:
             return False
         except RejectedError as error:
             log.error("the broker rejected a report of job results or a lease extension: %s", error)
             return isinstance(message, LeaseExtension)
         return True
+
+    def _log_failure(self, failed: Failed) -> None:
+        state = self._client.track(failed.jid).state
+        fate = {"dead": DEAD, "cancelled": CANCELLED, "unknown": "no longer exists"}.get(state, RETRIED)
+        extra = {"fields": {"job_id": failed.jid}}
+        log.error("job %s failed and %s: %s: %s", failed.jid, fate, failed.errtype, failed.message, extra=extra)

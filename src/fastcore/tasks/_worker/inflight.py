@@ -4,7 +4,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 
-from fastcore.tasks._worker.job_table import CAPACITY, END, FREE, OVERDUE, QUEUED, RUNNING, JobPipe, JobTable
+from fastcore.tasks._worker.job_table import CAPACITY, END, FREE, ISOLATED, OVERDUE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore.tasks.context import RESERVE_SECONDS
 from fastcore.tasks.received_job import ReceivedJob
 
@@ -43,7 +43,7 @@ class InFlightJobs:
         self.pipe.put(indexes)
 
     def hold(self, job: ReceivedJob) -> int:
-        """Add a job that cannot be run to the job table, so that its failure can be reported. Return its index."""
+        """Add a job that this process will not run to the job table, so that it can be reported. Return its index."""
         (index,) = self.table.indexes(FREE, 1)
         self.jobs[index] = job
         self.table.write(index, job.jid, job.token or 0, job.jobtype)
@@ -84,9 +84,9 @@ class InFlightJobs:
         return self.table.deadlines[index] <= time.monotonic()
 
     def counts(self) -> tuple[int, int, int]:
-        """Return the numbers of queued jobs, running jobs and free table entries."""
+        """Return the numbers of queued or isolated jobs, running jobs and free table entries."""
         states = self.table.states.tobytes()
-        return states.count(QUEUED), states.count(RUNNING), states.count(FREE)
+        return states.count(QUEUED) + states.count(ISOLATED), states.count(RUNNING), states.count(FREE)
 
     def jids(self) -> list[str]:
         """Return the ids of all jobs whose outcome the broker has not acknowledged."""

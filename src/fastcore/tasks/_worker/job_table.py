@@ -18,11 +18,11 @@ CAPACITY = 4096
 # Maximum concurrent jobs per process. The other half of the job table is left for finished jobs whose outcome the
 # broker has not yet acknowledged.
 SLOTS_MAX = CAPACITY // 2
-FREE, QUEUED, RUNNING, DONE, ENDED = range(5)
+FREE, QUEUED, RUNNING, DONE, ENDED, ISOLATED = range(6)
 """The states of a job table entry. DONE and ENDED both mean that the job has finished but is not yet reported.
 
 DONE is a success without a result value, which the supervisor can report from the table alone if the child process
-crashes. ENDED is any other outcome.
+crashes. ENDED is any other outcome. An ISOLATED job runs in another process, and the supervisor frees its entry.
 """
 
 _MFD_CLOEXEC = 1
@@ -37,6 +37,15 @@ OVERDUE, FETCHED = range(2)
 
 END = 0xFFFF
 """Sentinel in the job pipe that makes the thread or pool that reads it stop taking jobs."""
+
+
+def create_memory_file(name: bytes) -> int:
+    """Create an anonymous file in memory, and return its file descriptor."""
+    # Call libc directly: CPython builds that target an old glibc, such as conda-forge's, lack os.memfd_create.
+    fd: int = ctypes.CDLL(None, use_errno=True).memfd_create(name, _MFD_CLOEXEC)
+    if fd < 0:
+        raise OSError(ctypes.get_errno(), f"memfd_create: {os.strerror(ctypes.get_errno())}")
+    return fd
 
 
 class Entry(NamedTuple):
@@ -65,10 +74,7 @@ class JobTable:
     @staticmethod
     def create() -> int:
         """Create the shared memory and return its file descriptor."""
-        # Call libc directly: CPython builds that target an old glibc, such as conda-forge's, lack os.memfd_create.
-        fd: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"fastcore-job-table", _MFD_CLOEXEC)
-        if fd < 0:
-            raise OSError(ctypes.get_errno(), f"memfd_create: {os.strerror(ctypes.get_errno())}")
+        fd = create_memory_file(b"fastcore-job-table")
         os.ftruncate(fd, SIZE)
         return fd
 

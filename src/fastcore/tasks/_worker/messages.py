@@ -31,6 +31,8 @@ EXIT_LOAD_FAILED = 78
 class Ready(Struct, tag=True):
     """The child has loaded the App."""
 
+    wid: str
+    """The worker id that the child uses. It depends on the App's hooks."""
     brokers: list[tuple[str, int, str, str, bool]]
     """For each broker: host, port, Unix socket path, password, and whether it uses TLS."""
     queues: tuple[str, ...]
@@ -46,6 +48,14 @@ class MaxJobsReached(Struct, tag=True):
     """The child has reached `max_jobs` and has stopped fetching."""
 
 
+class Suspect(Struct, tag=True):
+    """The child has fetched a job that needs a process to itself. The packet carries a descriptor with its JSON."""
+
+    table_index: int
+    timeout: float
+    """The job's timeout, in seconds."""
+
+
 class Start(Struct, tag=True):
     """The child is registered with the broker and may start fetching."""
 
@@ -58,7 +68,7 @@ class Cancelled(Struct, tag=True):
     jid: str
 
 
-FromChild = Ready | ManifestPart | MaxJobsReached
+FromChild = Ready | ManifestPart | MaxJobsReached | Suspect
 ToChild = Start | Stop | Cancelled
 
 _encode = msgspec.json.Encoder().encode
@@ -88,6 +98,10 @@ class ChildConfig(Struct, kw_only=True):
     pipe: tuple[int, int]
     supervisor: int
     """The supervisor's process id."""
+    suspect: int | None = None
+    """File descriptor with the JSON of the only job to run. None if the child fetches jobs."""
+    owner: int | None = None
+    """The id of the process that has fetched that job. Both processes are one worker to the broker."""
     log_level: LogLevel = "info"
     log_format: LogFormat = "auto"
 

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 
 from fastcore import logformat
+from fastcore.tasks._internal.failures import log_final_failure
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks._worker.critical_thread import critical_thread
 from fastcore.tasks._worker.inflight import InFlightJobs
@@ -115,22 +116,12 @@ class Reporter:
 
     def _count_and_log(self, index: int, outcome: Outcome, rejected: dict[str, str]) -> None:
         self._inflight.table.counts[KINDS[type(outcome)][1]] += 1
-        if type(outcome) is Done and not rejected:
-            return
-        job = self._inflight.jobs[index]
-        assert job is not None
-        extra = {"fields": {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}}
-        if job.jid in rejected:
-            log.warning(
-                "%s %s: outcome reported after the lease ended: %s",
-                job.jobtype,
-                job.jid,
-                rejected[job.jid],
-                extra=extra,
-            )
-        elif isinstance(outcome, Failed):
-            reason = f"{outcome.errtype}: {outcome.message}"
-            log.warning("%s %s failed on attempt %d: %s", job.jobtype, job.jid, job.attempt, reason, extra=extra)
+        if outcome.jid in rejected:
+            job = self._inflight.jobs[index]
+            assert job is not None
+            fields = {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}
+            message = "%s %s: outcome reported after the lease ended: %s"
+            log.warning(message, job.jobtype, job.jid, rejected[job.jid], extra={"fields": fields})
 
 
 def _encode_report(finished: list[FinishedJob]) -> bytes:

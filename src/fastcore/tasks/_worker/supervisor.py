@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import os
 import random
 import selectors
 import signal
@@ -11,11 +12,13 @@ from collections import Counter
 
 from fastcore.tasks._internal.address import Address, describe
 from fastcore.tasks._worker import crash_report
-from fastcore.tasks._worker.child_handle import STOPPED, ChildHandle, ExitCause, ExitInfo
+from fastcore.tasks._worker.child_handle import STOPPED, ChildHandle, ExitCause, ExitInfo, Isolation
 from fastcore.tasks._worker.file_watcher import FileWatcher
+from fastcore.tasks._worker.guardian import Guardian
 from fastcore.tasks._worker.heartbeat import Heartbeat
+from fastcore.tasks._worker.isolation import REQUEUE_SECONDS
 from fastcore.tasks._worker.job_table import CAPACITY, FREE
-from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, ManifestPart, MaxJobsReached, Ready
+from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, ManifestPart, MaxJobsReached, Ready, Suspect
 from fastcore.tasks._worker.schedule_announcer import ScheduleAnnouncer
 from fastcore.tasks._worker.settings import GroupConfig, Settings
 
@@ -80,6 +83,7 @@ class Supervisor:
         self.broker_unreachable = False
         """Whether the heartbeats of all children are failing."""
         self._logged_errors: set[str] = set()
+        self._guardian = Guardian()
 
     def run(self) -> int:
         """Supervise the children until shutdown, and return the exit status."""
@@ -100,6 +104,7 @@ class Supervisor:
             elif now >= self._kill_at:
                 for child in self.children:
                     child.kill(STOPPED)
+        self._guardian.close()
         deadline = time.monotonic() + FINAL_REPORT_SECONDS
         for heartbeat in self._heartbeats:
             if heartbeat.must_flush or heartbeat.is_broker_reachable(time.monotonic()):
@@ -154,15 +159,19 @@ class Supervisor:
 
     def _handle_message(self, child: ChildHandle) -> bool:
         """Handle one control message from a child. Return False at end of file."""
-        message = child.receive()
-        if isinstance(message, Ready):
+        message, fds = child.receive()
+        if isinstance(message, Ready) and child.isolation is not None:
+            child.heartbeat = child.isolation.owner.heartbeat
+        elif isinstance(message, Suspect):
+            self._isolate(child, message, fds)
+        elif isinstance(message, Ready):
             process_group = self._group_of(child)
             process_group.brokers = [
                 Address(host, port, path, password, self._tls if tls else None)
                 for host, port, path, password, tls in message.brokers
             ]
             process_group.queues, process_group.failures = message.queues, 0
-            self._heartbeats.append(child.start_heartbeat(process_group.brokers))
+            self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
             queues = (queue for group in self.process_groups for queue in group.queues)
             self._announcer.update(process_group.brokers, child.manifest, queues)
         elif isinstance(message, ManifestPart):
@@ -170,6 +179,19 @@ class Supervisor:
         elif isinstance(message, MaxJobsReached):
             child.retire_reason, child.stop_requested = f"reached the limit of {self.settings.max_jobs} jobs", True
         return message is not None
+
+    def _isolate(self, owner: ChildHandle, suspect: Suspect, fds: list[int]) -> None:
+        """Start a process for a job that `owner` has fetched, or requeue the job if that is not possible now."""
+        job = owner.table.read(suspect.table_index)
+        assert owner.heartbeat is not None
+        if fds and self._kill_at is None and len(self.children) < self._children_max:
+            log.info("%s %s may have killed its last process, so it runs in one of its own", job.jobtype, job.jid)
+            owner.heartbeat.extend_lease(job.jid, suspect.timeout)  # Loading the App must not shorten the job's time.
+            self._start(self._group_of(owner), Isolation(owner, job, fds[0]))
+        else:
+            owner.release([job.table_index], REQUEUE_SECONDS)
+        for fd in fds:
+            os.close(fd)
 
     def _forward_stderr(self, child: ChildHandle) -> bool:
         """Forward the child's standard error. Return False at end of file."""
@@ -190,6 +212,7 @@ class Supervisor:
                 break
         child.log.close()
         exit_info = child.reap()
+        self._update_guardian()
         self.counts = [sum(both) for both in zip(self.counts, exit_info.counts, strict=True)]
         process_group = self._group_of(child)
         if child.heartbeat is None and child.killed is None:
@@ -223,7 +246,7 @@ class Supervisor:
     # --- group sizing ---
 
     def _resize(self, process_group: ProcessGroup, now: float) -> None:
-        members = [child for child in self.children if child.group is process_group.group]
+        members = [child for child in self.children if child.group is process_group.group and not child.isolation]
         current = [child for child in members if not child.retire_reason]
         while (
             len(current) < process_group.size
@@ -240,16 +263,20 @@ class Supervisor:
         for child in retiring[: max(0, process_group.working + len(retiring) - process_group.size)]:
             child.stop()
 
-    def _start(self, process_group: ProcessGroup) -> ChildHandle:
+    def _start(self, process_group: ProcessGroup, isolation: Isolation | None = None) -> ChildHandle:
         excluded_queues = [
             queue for other in self.process_groups if other is not process_group for queue in other.group.queues
         ]
-        child = ChildHandle(self.settings, process_group.group, excluded_queues)
+        child = ChildHandle(self.settings, process_group.group, excluded_queues, isolation)
         self.children.append(child)
+        self._update_guardian()
         self._selector.register(child.exit, selectors.EVENT_READ, (child, self._reap))
         self._selector.register(child.control, selectors.EVENT_READ, (child, self._handle_message))
         self._selector.register(child.stderr, selectors.EVENT_READ, (child, self._forward_stderr))
         return child
+
+    def _update_guardian(self) -> None:
+        self._guardian.update((child.process, child.tag) for child in self.children)
 
     def _group_of(self, child: ChildHandle) -> ProcessGroup:
         return next(process_group for process_group in self.process_groups if process_group.group is child.group)
@@ -259,6 +286,7 @@ class Supervisor:
     def _run_checks(self, now: float) -> None:
         self._heartbeats = [heartbeat for heartbeat in self._heartbeats if heartbeat.is_alive()]
         self._check_broker(now)
+        self._update_guardian()
         if self._file_watcher is not None and self._file_watcher.has_changes():
             self.restart_children("a file has changed")
         for child in self.children:

@@ -8,11 +8,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 
-from fastcore.tasks._internal.execution import execute, outcome_from_error
+from fastcore.tasks._internal.execution import execute, fail
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
 from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
+from fastcore.tasks._worker.signals import exit_if_fork
 from fastcore.tasks.app import App
+from fastcore.tasks.context import Context
 from fastcore.tasks.errors import SoftTimeLimitError
 from fastcore.tasks.outcome import Outcome
 from fastcore.tasks.received_job import ReceivedJob
@@ -30,11 +32,22 @@ class Pool(ABC):
         """Return a context manager that encloses the start hooks, `run` and the stop hooks."""
         return nullcontext()
 
+    @staticmethod  # noqa: B027
+    def after_fork() -> None:
+        """Keep a process that a task has forked from running the pool's other jobs."""
+
     @abstractmethod
     def run(self) -> None:
         """Run jobs until shutdown. Call it on the main thread, where TIMEOUT_SIGNAL interrupts jobs that have timed
         out.
         """
+
+
+def fail_job(app: App, job: ReceivedJob, error: BaseException) -> Outcome:
+    """Handle an exception that `execute` has let through, such as SystemExit."""
+    exit_if_fork(error)
+    with Context(app, job) as context:
+        return fail(app, context, error)
 
 
 class Slot:
@@ -62,7 +75,7 @@ class Slot:
             # Disarm the timeout again, because SoftTimeLimitError may have been raised inside the `finally` block
             # above before that block could disarm it.
             self._disarm_timeout()
-            return outcome_from_error(job, error)
+            return fail_job(self._app, job, error)
 
     def _disarm_timeout(self) -> None:
         """Prevent SoftTimeLimitError from being raised after this point."""

@@ -1,5 +1,8 @@
-"""Hooks, middleware, and the mixture of sync and async tasks, in every pool of `fastcore worker`."""
+"""Hooks, middleware, failure logs, crashes, and the mixture of sync and async tasks, in every pool."""
 
+import json
+import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,12 +11,19 @@ import pytest
 from fastcore.tasks.client import Client
 from tests.support.tasks import hooked_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, run_broker, worker_factory
+from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, wait_for_failure, worker_factory
+from tests.support.waiting import eventually
 
 APP = "tests.support.tasks.hooked_jobs:app"
 
-broker = pytest.fixture(scope="module")(run_broker)
 start = pytest.fixture(worker_factory)
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
+    process = BrokerProcess(tmp_path_factory.mktemp("worker") / "data", "limits: {crashes: 2}\n")
+    yield process
+    process.stop()
 
 
 @pytest.fixture(autouse=True)
@@ -27,14 +37,36 @@ def broker_in_use(broker: BrokerProcess) -> Iterator[None]:
 def test_hooks_middleware_and_both_kinds_of_task_run_in_every_pool(
     pool: str, slots: int, start: Start, tmp_path: Path
 ) -> None:
-    worker = start("--pool", pool, "--concurrency", str(slots), app=APP)
+    worker = start("--pool", pool, "--concurrency", str(slots), "--log-format", "json", app=APP)
     for task in (jobs.inspect_async, jobs.inspect_sync) * 2:
         assert task.enqueue().get(30) == "rows"
     (meeting := tmp_path / "meeting").mkdir()
     for handle in [jobs.meet.enqueue(str(meeting), slots) for _ in range(slots)]:
         handle.get(30)
+
+    broken = jobs.broken.enqueue()
+    worker.wait_for_line(f"dead {broken.id} KeyError")
+    too_slow = jobs.too_slow.enqueue()
+    worker.wait_for_line(f"dead {too_slow.id} SoftTimeLimitError")
+    cancelled = jobs.until_cancelled.enqueue()
+    worker.wait_for_line("begins")
+    assert cancelled.cancel() == "told"
+    eventually(lambda: cancelled.state == "cancelled", "the job to end")
+
     assert worker.stop() == 0
-    assert worker.lines() == ["start rows", "stop True"]
+    assert [line for line in worker.lines() if not line.startswith(("dead", "begins"))] == [
+        "start rows",
+        "failure 1 KeyError rows",
+        "failure 2 KeyError rows",
+        "failure 1 SoftTimeLimitError rows",
+        "stop True",
+    ]
+    records = [record for line in worker.log if (record := json.loads(line)).get("job_id") == broken.id]
+    assert [(record["level"], record["message"].partition(" failed ")[2]) for record in records] == [
+        ("ERROR", "on attempt 1 and will be retried: KeyError: 'customer'"),
+        ("ERROR", "on attempt 2 and is dead: KeyError: 'customer'"),
+    ]
+    assert all('raise KeyError("customer")' in record["exception"] for record in records)
     assert "the on_worker_stop hook fail_to_stop failed" in worker.text
 
 
@@ -47,3 +79,43 @@ def test_process_takes_no_job_until_its_start_hooks_succeed(start: Start, tmp_pa
     assert handle.state == "enqueued"
     obstacle.unlink()
     assert handle.get(30) == "rows"
+
+
+@pytest.mark.parametrize(
+    "pool", ["threads", *(pytest.param(p, marks=pytest.mark.full) for p in ("greenlets", "asyncio"))]
+)
+def test_crashing_job_dies_alone_and_is_passed_to_the_dead_letter_hook(
+    pool: str, broker: BrokerProcess, start: Start, tmp_path: Path
+) -> None:
+    gate = tmp_path / "gate"
+    bystanders = [jobs.bystander.enqueue(str(gate)) for _ in range(2)]
+    worker = start("--pool", pool, "--concurrency", "4", app=APP)
+    eventually(lambda: worker.lines().count("bystander") == 2, "the healthy jobs to start")
+    crash = jobs.crash.enqueue()
+    eventually(lambda: f"dead {crash.id} SIGSEGV" in worker.lines(), "the dead-letter hook", 60)
+    assert wait_for_failure(broker, crash.id, "dead")["crashes"] == 2
+    worker.wait_for_log(f"job {crash.id} failed and is dead: SIGSEGV")
+    assert [job["crashes"] for job in broker.get("/jobs?state=leased") if job["jobtype"] == jobs.bystander.name] == [
+        0,
+        0,
+    ]
+    gate.touch()
+    for handle in bystanders:
+        handle.get(30)
+    assert worker.lines().count("bystander") == 4, "only the first crash may interrupt the healthy jobs"
+    assert worker.stop() == 0
+
+
+@pytest.mark.full
+def test_isolated_job_outlives_the_process_that_fetched_it_and_sees_cancellation(start: Start, tmp_path: Path) -> None:
+    job = jobs.until_cancelled.enqueue()
+    worker = start("--pool", "threads", "--concurrency", "2", app=APP)
+    worker.wait_for_line("begins")
+    os.kill(worker.processes()[-1], signal.SIGKILL)
+    eventually(lambda: worker.lines().count("begins") == 2, "the isolated attempt")
+    (owner,) = worker.children() - {worker.processes()[-1]}
+    os.kill(owner, signal.SIGKILL)
+    assert jobs.inspect_sync.enqueue().get(30) == "rows"
+    assert job.cancel() == "told"
+    eventually(lambda: job.state == "cancelled", "the job to end")
+    assert worker.lines().count("begins") == 2

@@ -105,6 +105,8 @@ class Failure(Struct, array_like=True):
     errtype: str
     message: str
     backtrace: list[str] = []
+    isolate: bool = False
+    """Whether the job may have killed its process, so that its next attempt must not share one."""
 
     @classmethod
     def truncated(cls, at: int, errtype: str, message: str, backtrace: list[str] | None = None) -> "Failure":
@@ -173,7 +175,7 @@ class Job(Struct, array_like=True):
 
     def to_wire(self, token: int) -> bytes:
         """Return the JSON to send to a worker, including the lease's fencing `token`."""
-        failure = b"" if self.failure is None else b',"failure":' + to_json(self.failure_info())
+        failure = b"" if self.failure is None else b',"failure":' + to_json(self._failure_for_worker())
         return b'{%b,"created_at":"%b","enqueued_at":"%b"%b,"custom":{%b%b"fencing_token":%d}}' % (
             self.members,
             format_time(self.created).encode(),
@@ -183,6 +185,14 @@ class Job(Struct, array_like=True):
             b"," if self.custom else b"",
             token,
         )
+
+    def _failure_for_worker(self) -> dict[str, Any]:
+        fields = self.failure_info()
+        if not self.failures:  # `retry_count` is 0 both before and after the first retry is used.
+            fields["uncounted"] = True
+        if self.failure is not None and self.failure.isolate:
+            fields["isolate"] = True
+        return fields
 
     def failure_info(self) -> dict[str, Any]:
         """Return the last failure in Faktory's wire format. The job must have failed at least once."""

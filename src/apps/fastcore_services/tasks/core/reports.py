@@ -43,6 +43,10 @@ class Failed(Struct):
     crash: bool = False
     """Whether the job crashed its worker process. Crashes use up no retries; `limits.crashes` caps them instead."""
     ran: float | None = None
+    isolate: bool = False
+    """Whether the job's next attempt must have a process to itself."""
+    shared: bool = False
+    """Whether other jobs were running in the process that crashed, so that the crash may not be this job's fault."""
 
 
 class Released(Struct):
@@ -71,9 +75,14 @@ def fail(job: Job, report: Failed, now: int, random: Random, crashes_max: int) -
     A job that has crashed its worker `crashes_max` times is not retried again.
     """
     backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
+    was_isolated = job.failure is not None and job.failure.isolate
     job.failure = Failure.truncated(now, report.errtype or "unknown", report.message, backtrace)
+    job.failure.isolate = report.isolate
     if report.crash:
-        job.crashes += 1
+        # A shared crash is not counted, unless the worker was told to isolate the job and has not done so.
+        job.crashes += was_isolated or not report.shared
+        # One lost worker usually means a deploy or a failed machine. Isolating all of its jobs would be slow.
+        job.failure.isolate = report.isolate or report.shared or was_isolated or job.crashes > 1
         job.run_at = now
         return "dead" if job.crashes >= crashes_max else "waiting"
     backoff = retry_policy(job)

@@ -8,6 +8,11 @@ from typing import Any
 QUEUES_MAX = 1000
 
 
+def cancellation_topic(wid: str) -> str:
+    """Return the name that a store adds to its `ended` set when it cancels a job that is leased to worker `wid`."""
+    return f"\tcancelled {wid}"  # No job id contains a tab.
+
+
 @dataclass(slots=True, eq=False)
 class Worker:
     """A worker process, which may have several connections. Times are Unix milliseconds."""

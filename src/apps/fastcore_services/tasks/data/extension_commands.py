@@ -13,7 +13,7 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, read_job, to_json
 from fastcore_services.tasks.core.reports import Report, result_too_large
 from fastcore_services.tasks.core.timestamps import parse_time
-from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
+from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker, cancellation_topic
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
@@ -37,6 +37,13 @@ class Fetch(Struct):
     wait: Annotated[float, Meta(ge=0, le=30)] = 2.0
     weights: dict[str, Annotated[int, Meta(ge=1, le=WEIGHT_MAX)]] | None = None
     """If set, the queues are served round-robin instead of in order. A queue that is not listed has the weight 1."""
+
+
+class CancellationPoll(Struct):
+    """The payload of the CANCELLED command: the cancelled jobs that the worker knows, and the seconds to wait."""
+
+    known: frozenset[str] = frozenset()
+    wait: Annotated[float, Meta(ge=0, le=30)] = 2.0
 
 
 class Progress(Struct):
@@ -78,6 +85,7 @@ class WorkflowQuery(Struct):
 
 read_fetch, read_report, read_progress = JsonReader(Fetch), JsonReader(Report), JsonReader(Progress)
 read_workflow_query = JsonReader(WorkflowQuery)
+read_cancellation_poll = JsonReader(CancellationPoll)
 read_jids = JsonReader(list[str])
 read_manifest, read_members = JsonReader(Manifest), JsonReader(dict[str, Raw])
 read_batch, read_schedule, read_scale = JsonReader(Batch), JsonReader(Schedule), JsonReader(Scale)
@@ -151,6 +159,21 @@ def cancel(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     """Handle the CANCEL command: cancel the jobs whose ids are in `rest`, as a JSON array or separated by spaces."""
     jids = read_jids(rest) if rest.startswith(b"[") else protocol.utf8(rest).decode().split()
     return protocol.bulk(to_json(context.store.cancel(jids, now)))
+
+
+def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+    """Handle CANCELLED: list the worker's cancelled jobs, blocking until there is one that it does not know."""
+    request, worker = read_cancellation_poll(rest), require_worker(client)
+
+    def poll(now: int) -> bytes | None:
+        found = context.store.beat(worker, now, worker.rss_kb)
+        return None if request.known.issuperset(found) else protocol.bulk(to_json(found))
+
+    jids = context.store.beat(worker, now, worker.rss_kb)
+    reply = protocol.bulk(to_json(jids))
+    if request.wait and request.known.issuperset(jids):
+        return DeferredReply(request.wait, poll, reply, ids=(cancellation_topic(worker.wid),))
+    return reply
 
 
 def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
@@ -299,6 +322,7 @@ HANDLERS: dict[bytes, CommandHandler] = {
     b"REPORT": report,
     b"BYE": bye,
     b"CANCEL": cancel,
+    b"CANCELLED": cancelled,
     b"TRACK": track,
     b"BATCH": batch,
     b"WORKFLOW": workflow,

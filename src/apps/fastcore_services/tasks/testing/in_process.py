@@ -1,7 +1,6 @@
 """The broker's real command handlers and a minimal worker, shared by the test broker and eager mode."""
 
 import functools
-import logging
 import math
 import os
 import threading
@@ -12,7 +11,7 @@ from typing import Any
 
 from fastcore.resp import Reader
 from fastcore.tasks import App, RejectedError
-from fastcore.tasks._internal import execution
+from fastcore.tasks._internal import execution, sentry
 from fastcore.tasks._internal.handshake import check_long_request
 from fastcore.tasks._internal.operation import Operation
 from fastcore.tasks._internal.values import to_json
@@ -20,8 +19,7 @@ from fastcore.tasks.commands import Commands, JobStatus, from_json
 from fastcore.tasks.context import Context, active_contexts, running
 from fastcore.tasks.errors import TooLargeError
 from fastcore.tasks.job import Job as NewJob
-from fastcore.tasks.outcome import Done, Failed, Outcome, Released
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore.tasks.outcome import Done, Outcome, Released
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workers import QUEUES_MAX
 from fastcore_services.tasks.data.connection import ClientConnection
@@ -34,8 +32,6 @@ from fastcore_services.tasks.testing.commits import after_commit_op
 from fastcore_services.tasks.testing.store import MemoryStore, StoreResizedError
 from fastcore_services.tasks.testing.threads import await_off_loop, call_off_loop
 from fastcore_services.tasks.testing.time_limits import time_limit
-
-log = logging.getLogger("fastcore.tasks")
 
 
 class _UncommittedId:
@@ -71,8 +67,12 @@ class InProcessBroker(Commands):
         """The ids of the jobs that wait for a transaction to commit. A rollback drops the strong references."""
         self._store = MemoryStore(self._rules, self._now(), self._on_waiting)
         self._server = TaskServer(self._store, clock=self._now)
-        self._dispatcher, self._client = Dispatcher(self._store, self._server), ClientConnection(self._server)
-        self._execute("HELLO", to_json({"v": 2, "fastcore": 1, "wid": "test", "beat_timeout": BEAT_TIMEOUT_MAX}))
+        self._dispatcher = Dispatcher(self._store, self._server)
+        self._connect()
+
+    def _connect(self) -> None:
+        self._client, self._wid = ClientConnection(self._server), self._app.hooks.worker_id("test")
+        self._execute("HELLO", to_json({"v": 2, "fastcore": 1, "wid": self._wid, "beat_timeout": BEAT_TIMEOUT_MAX}))
 
     def close(self) -> None:
         """Discard all jobs and free the broker's memory."""
@@ -187,6 +187,8 @@ class InProcessBroker(Commands):
     def _next_job(self) -> ReceivedJob | None:
         """Lease the next job, or return None if none can start now."""
         with self._mutex:
+            if not self._busy and self._wid != self._app.hooks.worker_id("test"):  # A test has registered a hook.
+                self._connect()
             queues = self._queues()
             for start in range(0, len(queues), QUEUES_MAX):
                 for job in self.fetch(queues[start : start + QUEUES_MAX], 1, 0):
@@ -199,17 +201,15 @@ class InProcessBroker(Commands):
 
     def _attempt(self, job: ReceivedJob) -> tuple[Outcome, BaseException | None]:
         """Run a job, and return its outcome and the exception that it raised."""
-        with Context(self._app, job) as context:
+        with Context(self._app, job) as context, sentry.job_scope(job):
             try:
-                task = execution.find_task(self._app, job)
-                with time_limit(job.reserve_for, task.signature.is_async):
-                    result = execution.run(task, context)
-                return execution.outcome_from_result(task, job, result), None
+                with time_limit(job.reserve_for, execution.is_async(self._app, job)):
+                    return execution.attempt(self._app, context), None
             except KeyboardInterrupt:
                 self.report(released=[Released(job.jid, job.token)])
                 raise
             except BaseException as error:
-                return execution.outcome_from_error(job, error), error
+                return execution.fail(self._app, context, error), error
 
     def _finish(self, job: ReceivedJob, outcome: Outcome, error: BaseException | None) -> None:
         """Report a job's outcome to the broker."""
@@ -223,17 +223,6 @@ class InProcessBroker(Commands):
             self.report(released=[outcome])
         else:
             self.report(failed=[outcome])
-
-    def report(
-        self, done: Sequence[Done] = (), failed: Sequence[Failed] = (), released: Sequence[Released] = ()
-    ) -> dict[str, str]:
-        """Report jobs to the broker as succeeded, failed or given back, and log the tracebacks of the failed ones.
-
-        Returns an error message, keyed by job id, for each report that the broker rejected.
-        """
-        for failure in failed:  # pytest shows these log records if the test fails.
-            log.warning("job %s has failed\n%s", failure.jid, "\n".join(failure.backtrace))
-        return super().report(done, failed, released)
 
     # --- waiting ---
 

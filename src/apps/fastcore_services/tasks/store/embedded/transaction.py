@@ -7,11 +7,13 @@ import msgspec
 
 from fastcore_services.tasks.core import chains, limits, reports
 from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.dead_letters import notice_for
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Custom, Job, build_job, to_json
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import time_after
+from fastcore_services.tasks.core.workers import cancellation_topic
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.core.workflow_run import StepEvent
 from fastcore_services.tasks.store import duplicates
@@ -196,6 +198,8 @@ class Transaction:
             self._save_waiting(job)
         elif next_state == "dead":
             self.dead_letter(job)
+            if (notice := notice_for(job, lease.worker, self._now)) is not None:
+                self.admit(notice, forced=True)
         else:
             self._remove(job, "dead")
 
@@ -458,6 +462,7 @@ class Transaction:
             lease.cancelled = True
             if (worker := memory.workers.by_wid.get(lease.worker)) is not None:
                 worker.cancelled.add(lease.jid)
+                memory.ended.add(cancellation_topic(worker.wid))
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
         # Remove jobs that are blocked by a rate or concurrency limit before jobs that are ready to run. Removing a

@@ -5,10 +5,12 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from fastcore_services.tasks.core import chains, limits, reports
+from fastcore_services.tasks.core.dead_letters import notice_for
 from fastcore_services.tasks.core.job import DEFAULT_PRIORITY, Custom, Failure, Job, build_job
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, time_after
+from fastcore_services.tasks.core.workers import cancellation_topic
 from fastcore_services.tasks.core.workflow_plan import Plan, read_plan
 from fastcore_services.tasks.core.workflow_run import StepEvent
 from fastcore_services.tasks.store import duplicates
@@ -212,6 +214,8 @@ class Transaction:
             self._move(row, WAITING, job.run_at, changed=True)
         elif next_state == "dead":
             self.dead_letter(row)
+            if (notice := notice_for(job, row.worker, self.now)) is not None:
+                self.admit_or_dead_letter(notice)
         else:
             self.drop(row, "dead")
 
@@ -289,6 +293,7 @@ class Transaction:
     def cancel(self, row: JobRow) -> None:
         """Mark a leased job as cancelled, so that its worker is signalled to stop it."""
         self._move(row, CANCELLED)
+        self.ended.append(cancellation_topic(row.worker))
 
     # --- jobs that were claimed ---
 

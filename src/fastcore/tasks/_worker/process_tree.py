@@ -1,0 +1,123 @@
+"""Finds and kills the processes that a child process or a job has started, and guards against the supervisor's death.
+
+A process is found through its parent, its session, or a tag in its environment. The tag identifies those that have
+left the session and lost their parent, as daemons do.
+
+Run as a script, this file is the guardian. It imports only the standard library, to stay small.
+"""
+
+import contextlib
+import os
+import signal
+import sys
+import time
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+TAG_VARIABLE = "FASTCORE_PROCESS_TAG"
+"""The environment variable with the tag of a child process. The tag of a job begins with that of its process."""
+KILL_SECONDS = 2.0  # Maximum wait for killed processes. One in uninterruptible sleep may take longer.
+
+
+class Process(NamedTuple):
+    pid: int
+    started: int
+    """Clock ticks since boot. Together with `pid`, this identifies a process even after its id is reused."""
+
+
+class _Status(NamedTuple):
+    process: Process
+    parent: int
+    session: int
+    is_alive: bool
+
+
+def _read(pid: int, name: str) -> bytes:
+    try:
+        with open(f"/proc/{pid}/{name}", "rb") as file:  # noqa: PTH123
+            return file.read()
+    except OSError:
+        return b""
+
+
+def _status(pid: int) -> _Status | None:
+    if not (fields := _read(pid, "stat").rpartition(b")")[2].split()):
+        return None
+    is_alive = fields[0] not in b"ZX" or int(fields[17]) > 1  # Other threads may outlive the main thread.
+    return _Status(Process(pid, int(fields[19])), int(fields[1]), int(fields[3]), is_alive)
+
+
+def find(pid: int) -> Process | None:
+    """Return the process with this id, or None if there is none. It may be a zombie."""
+    return None if (status := _status(pid)) is None else status.process
+
+
+def _members(roots: Collection[Process], tag: str, since: int) -> Iterator[Process]:
+    """Yield the live `roots`, the processes in their sessions or with `tag`, and the descendants of all of these."""
+    statuses = (_status(int(name)) for name in os.listdir("/proc") if name.isdigit())  # noqa: PTH208
+    candidates = {status.process.pid: status for status in statuses if status and status.process.started >= since}
+    # A session keeps the id of its leader in use, so that id is either the root's or belongs to no process.
+    sessions = {root.pid for root in roots if root.pid not in candidates or candidates[root.pid].process == root}
+    marker = f"\0{TAG_VARIABLE}={tag}".encode()
+    children: dict[int, list[_Status]] = {}
+    found = []
+    for pid, status in candidates.items():
+        if pid in sessions or status.session in sessions or marker in b"\0" + _read(pid, "environ"):
+            found.append(status)
+        else:
+            children.setdefault(status.parent, []).append(status)
+    while found:
+        status = found.pop()
+        found += children.pop(status.process.pid, ())
+        if status.is_alive:
+            yield status.process
+
+
+def kill_tree(roots: Collection[Process], tag: str, since: int, spare: int = 0) -> None:
+    """Kill `roots` and everything that they have started, and wait until those processes have exited.
+
+    Args:
+        tag: Also kill the processes whose tag begins with this.
+        since: Ignore processes that started before this time, in clock ticks since boot.
+        spare: The id of a process that is not killed.
+    """
+    deadline = time.monotonic() + KILL_SECONDS
+    roots, forbidden = set(roots), set[Process]()
+    while members := {one for one in _members(roots, tag, since) if one.pid != spare} - forbidden:
+        roots |= members
+        for process in members:
+            try:
+                os.kill(process.pid, signal.SIGKILL)
+            except ProcessLookupError:
+                pass
+            except PermissionError:  # It runs as another user.
+                forbidden.add(process)
+        if time.monotonic() > deadline:
+            return
+        time.sleep(0.002)
+
+
+def _guard() -> None:
+    """Track the supervisor's children, and kill those that are left when standard input ends, with their subprocesses.
+
+    Each line lists all children as `pid:start time:tag`. When the supervisor dies, the kernel only stops its children.
+    Their connections stay open, so the broker requeues their jobs only after the subprocesses are gone.
+    """
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # systemd sends these to all processes.
+        signal.signal(number, signal.SIG_IGN)
+    if os.fork():  # The supervisor's only children are those that run jobs.
+        os._exit(0)
+    latest = ""
+    for line in sys.stdin:
+        latest = line if line.endswith("\n") else latest
+    for entry in latest.split():
+        pid, started, tag = entry.split(":")
+        child = Process(int(pid), int(started))
+        kill_tree([child], tag, child.started, spare=child.pid)
+        if find(child.pid) == child:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(child.pid, signal.SIGKILL)
+
+
+if __name__ == "__main__":
+    _guard()

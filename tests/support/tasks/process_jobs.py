@@ -1,0 +1,102 @@
+"""Tasks that start processes and use signals, for worker tests. They note their events in the file named by $RAN."""
+
+import asyncio
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+import time
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+from fastcore.tasks import App, current
+from tests.support.tasks.worker_jobs import note
+
+app = App()
+
+# Prints the ids of a grandchild, of an orphan and of a daemon, and then its own.
+FAMILY = "sleep 600 & echo $!; (sleep 600 & echo $!); (setsid sleep 600 & echo $!); echo $$; exec >&-; wait"
+
+
+def start_family() -> None:
+    shell = subprocess.Popen(["sh", "-c", FAMILY], stdout=subprocess.PIPE)
+    assert shell.stdout is not None
+    pids = [int(shell.stdout.readline()) for _ in range(4)]
+    pids.append(subprocess.Popen(["sleep", "600"], start_new_session=True).pid)
+    forked = multiprocessing.get_context("fork").Process(target=time.sleep, args=(600,))
+    forked.start()
+    note("family", current().id, *pids, forked.pid)
+
+
+@app.task(retry=0)
+def keep_family(ignores_limit: bool = False) -> None:
+    start_family()
+    while not current().cancelled:
+        try:
+            time.sleep(0.02)
+        except Exception:
+            if not ignores_limit:
+                raise
+
+
+@app.task(retry=0)
+async def keep_family_async() -> None:
+    shell = await asyncio.create_subprocess_shell(FAMILY, stdout=subprocess.PIPE)
+    assert shell.stdout is not None
+    note("family", current().id, *[int(await shell.stdout.readline()) for _ in range(4)])
+    await asyncio.sleep(600)
+
+
+@app.task(track=True, retry=0)
+def use_multiprocessing(method: str) -> list[int | None]:
+    context = multiprocessing.get_context(method)
+    process = context.Process(target=time.sleep, args=(600,))  # type: ignore[attr-defined]
+    process.start()
+    process.terminate()
+    process.join()
+    with context.Pool(1) as pool:
+        first = pool.apply(abs, (-1,))
+        pool.apply_async(time.sleep, (600,))  # Leaving the block terminates the pool.
+    with ProcessPoolExecutor(1, context) as executor:
+        return [process.exitcode, first, executor.submit(abs, -2).result()]
+
+
+@app.task(track=True, retry=0)
+def exit_in_fork() -> int:
+    """Fork, and leave the task with SystemExit. The status counts the worker's own files that the fork has open."""
+    if not (pid := os.fork()):
+        time.sleep(0.01)  # Under gevent, this lets other greenlets run.
+        links = [os.path.realpath(fd) for fd in Path("/proc/self/fd").iterdir()]
+        sys.exit(10 + sum("socket:" in link and is_control(link) for link in links))
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+def is_control(link: str) -> bool:
+    """Return whether a socket is of the type SOCK_SEQPACKET, which only the connection to the supervisor has."""
+    rows = (line.split() for line in Path("/proc/net/unix").read_text().splitlines())
+    return any(row[4] == "0005" and link.endswith(f"[{row[6]}]") for row in rows)
+
+
+@app.task(track=True, retry=0)
+def subprocess_signals() -> list[str]:
+    """Return the masks of the signals that a subprocess has blocked and ignored."""
+    status = subprocess.run(["cat", "/proc/self/status"], capture_output=True, text=True).stdout
+    return [line.split()[1] for line in status.splitlines() if line.startswith(("SigBlk", "SigIgn"))]
+
+
+@app.task(track=True, retry=0)
+def use_signals() -> list[str]:
+    def interrupt(*_: object) -> None:
+        raise TimeoutError
+
+    seen = []
+    signal.signal(signal.SIGALRM, interrupt)
+    signal.setitimer(signal.ITIMER_REAL, 0.01)
+    try:
+        time.sleep(600)
+    except TimeoutError:
+        seen.append("SIGALRM")
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
+    os.kill(os.getpid(), signal.SIGUSR2)
+    return [*seen, signal.Signals(signal.sigwait([signal.SIGUSR2])).name]

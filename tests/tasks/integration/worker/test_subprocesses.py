@@ -1,0 +1,107 @@
+"""A job's subprocesses end with it, and signals and multiprocessing work in a task as they do elsewhere."""
+
+import os
+import signal
+from collections.abc import Iterator
+
+import pytest
+
+from fastcore.tasks.client import Client
+from tests.support.tasks import process_jobs as jobs
+from tests.support.tasks.broker_process import BrokerProcess
+from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, run_broker, wait_for_failure, worker_factory
+from tests.support.tasks.worker_process import WorkerProcess, has_exited
+from tests.support.waiting import eventually
+
+APP = "tests.support.tasks.process_jobs:app"
+SHARED_POOLS = [pytest.param(pool, marks=pytest.mark.full) for pool in ("greenlets", "asyncio")]
+
+broker = pytest.fixture(scope="module")(run_broker)
+start = pytest.fixture(worker_factory)
+
+
+@pytest.fixture(autouse=True)
+def broker_in_use(broker: BrokerProcess) -> Iterator[None]:
+    with Client(f"tcp://127.0.0.1:{broker.port}") as client, jobs.app.using(client):
+        client.call("FLUSH")
+        yield
+
+
+def family(worker: WorkerProcess, jid: str) -> list[int]:
+    """Wait until a job has started its processes, and return their ids."""
+    lines = eventually(lambda: [line for line in worker.lines() if jid in line], f"the processes of {jid}")
+    return [int(pid) for pid in lines[0].split()[2:]]
+
+
+def survivors(pids: list[int]) -> list[int]:
+    return [pid for pid in pids if not has_exited(pid)]
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["shutdown", "supervisor killed"])
+def test_subprocesses_end_before_the_job_of_a_stopped_worker_is_requeued(
+    number: int, broker: BrokerProcess, start: Start
+) -> None:
+    worker = start(*SINGLE_PROCESS, "--grace", "100ms", app=APP)
+    pids = family(worker, jobs.keep_family.enqueue().id)
+    assert survivors(pids) == pids
+    with broker.connect("next") as successor:
+        worker.process.send_signal(number)
+        eventually(successor.fetch, "the job to be requeued")
+        assert not survivors(pids)
+    worker.wait()
+
+
+def test_subprocesses_end_before_a_crash_is_reported(start: Start) -> None:
+    worker = start(*SINGLE_PROCESS, app=APP)
+    job = jobs.keep_family.enqueue()
+    pids = family(worker, job.id)
+    os.kill(worker.processes()[0], signal.SIGKILL)
+    worker.wait_for_log(f"job {job.id} failed and will be retried: SIGKILL")
+    assert not survivors(pids)
+
+
+@pytest.mark.full
+def test_subprocesses_end_at_a_hard_time_limit(broker: BrokerProcess, start: Start) -> None:
+    worker = start(*SINGLE_PROCESS, "--cleanup-timeout", "100ms", app=APP)
+    job = jobs.keep_family.options(timeout=3).enqueue(ignores_limit=True)
+    assert wait_for_failure(broker, job.id, "dead")["errtype"] == "HardTimeLimit"
+    assert not survivors(family(worker, job.id))
+
+
+@pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
+def test_cancellation_ends_the_subprocesses_of_only_that_job(pool: str, start: Start) -> None:
+    worker = start("--pool", pool, "--concurrency", "2", app=APP)
+    cancelled = jobs.keep_family.options(track=True).enqueue()
+    ended = family(worker, cancelled.id)
+    kept = family(worker, jobs.keep_family.enqueue().id)
+    cancelled.cancel()
+    eventually(lambda: cancelled.state == "cancelled", "the job to end")
+    assert survivors(ended + kept) == kept
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("pool", ["processes", "threads", "greenlets", "asyncio"])
+def test_soft_time_limit_ends_the_subprocesses_of_only_that_job(pool: str, broker: BrokerProcess, start: Start) -> None:
+    worker = start("--pool", pool, "--concurrency", "3", app=APP)
+    kept = family(worker, jobs.keep_family.enqueue().id)
+    families = {}
+    for task in (jobs.keep_family, jobs.keep_family_async):
+        job = task.options(timeout=4).enqueue()
+        families[job.id] = family(worker, job.id)  # One at a time, because a fork would inherit the pipes of Popen.
+    for jid, pids in families.items():
+        assert wait_for_failure(broker, jid, "dead")["errtype"] == "SoftTimeLimitError"
+        assert survivors(pids + kept) == kept
+
+
+@pytest.mark.parametrize("pool", ["processes", pytest.param("threads", marks=pytest.mark.full), *SHARED_POOLS])
+def test_multiprocessing_and_signals_behave_normally_in_a_task(pool: str, start: Start) -> None:
+    worker = start("--pool", pool, "--concurrency", "1" if pool == "processes" else "2", app=APP)
+    for method in ("fork", "spawn", "forkserver"):
+        assert jobs.use_multiprocessing.enqueue(method).get(60) == [-signal.SIGTERM, 1, 2], method
+    assert jobs.exit_in_fork.enqueue().get(30) == 10
+    blocked, ignored = (int(mask, 16) for mask in jobs.subprocess_signals.enqueue().get(30))
+    assert blocked == 0 and not any(ignored >> (number - 1) & 1 for number in (signal.SIGTERM, signal.SIGINT))
+    if pool == "processes":
+        assert jobs.use_signals.enqueue().get(30) == ["SIGALRM", "SIGUSR2"]
+    assert worker.stop(signal.SIGINT) == 0
+    assert "Traceback" not in worker.text, worker.text
