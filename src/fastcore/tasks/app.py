@@ -23,6 +23,7 @@ from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks._internal.schedules import Schedule, build_manifest
 from fastcore.tasks._internal.task_registry import TaskRegistry, default_name
 from fastcore.tasks._internal.timing import NAME_MAX
+from fastcore.tasks._internal.tracing import is_tracing, send_span
 from fastcore.tasks._internal.type_registry import TypeRegistry
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.client import Client
@@ -337,13 +338,16 @@ class App:
     def submit_op(
         self, jobs: Sequence[Job], delivery: Operation[list[bool]], connection: Any = None
     ) -> Operation[list[bool]]:
-        """Run `delivery` inside the enqueue middleware of `jobs`. Every job that is enqueued passes through here.
+        """Run `delivery` inside the span and enqueue middleware of `jobs`. Every job that is enqueued passes through here.
 
         Args:
             delivery: Sends the jobs, and returns whether each was created. It must not encode them before it starts.
             connection: The database connection in whose transaction `delivery` inserts the jobs, if any.
         """
-        with self._run_middleware(jobs) if self._enqueue_middleware else _NULL_CONTEXT:
+        with (
+            send_span(jobs) if jobs and is_tracing() else _NULL_CONTEXT,
+            self._run_middleware(jobs) if self._enqueue_middleware else _NULL_CONTEXT,
+        ):
             return (yield from delivery)
 
     def send(self, job: Job) -> bool:
@@ -351,7 +355,7 @@ class App:
 
         Raises RejectedError if the broker rejects the job.
         """
-        if self._enqueue_middleware:
+        if self._enqueue_middleware or is_tracing():
             return run(self.send_op(job))
         # The fast path, which is valid only while `submit_op` has nothing to do.
         try:

@@ -16,6 +16,8 @@ WORKFLOW_STEPS_MAX = 25_000
 """Maximum number of steps in a workflow. Each job is a step, and so is the end of each group."""
 WORKFLOW_BYTES_MAX = 8 << 20
 """Maximum size of a workflow's JSON, and of the combined results of a group."""
+TRACE_FIELDS = ("traceparent", "tracestate", "baggage")
+"""The fields of `custom` that hold the W3C headers of the same names."""
 DEAD_LETTER_TASK = "fastcore.dead_letter"
 """The type of the job that the broker enqueues to report another job's death. Its one argument is the dead job."""
 DEAD_LETTER_SUFFIX = "+dead-letters"

@@ -16,7 +16,6 @@ from fastcore.tasks._internal.converters import module_name
 from fastcore.tasks._internal.durations import Duration, time_after, to_timestamp
 from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks._internal.signature import Signature
-from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, format_time, new_enqueue_token, new_jid
 from fastcore.tasks.options import OptionArgs, Options, check_key, check_name, fairness_custom
@@ -158,11 +157,11 @@ class Task(Generic[P, R]):
         return Handle(self, job.jid, (), created)
 
     def _send_many_op(self, calls: Iterable[Sequence[Any]], connection: Any) -> Operation[Handles[R]]:
-        jobs, parent = [], traceparent()
+        jobs = []
         for args in calls:
             if not isinstance(args, _SEQUENCES):
                 raise TypeError(f"enqueue_many takes a tuple of arguments for each call, not {args!r}")
-            jobs.append(self._build_job(args, {}, None, 0, parent))
+            jobs.append(self.build_job(args, {}))
         created = yield from self.app.send_many_op(jobs, connection)
         return Handles(map(Handle, repeat(self), map(attrgetter("jid"), jobs), repeat(()), created))
 
@@ -191,16 +190,9 @@ class Task(Generic[P, R]):
             at: Unix time at which the job runs.
             injected: The number of leading arguments that the broker will add, such as a previous job's result.
         """
-        return self._build_job(args, kwargs, at, injected, traceparent())
-
-    def _build_job(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, injected: int, parent: str | None
-    ) -> Job:
         custom, signature = self._custom, self.signature
         if kwargs or injected or self._varies or not have_plain_shapes(args, signature.shapes, signature.min_args):
             args, custom = self._encode(args, kwargs, at, injected)
-        if parent is not None:
-            custom = {**custom, "traceparent": parent}
         job_options = self.job_options
         return Job(
             jid=job_options.id or new_jid(),

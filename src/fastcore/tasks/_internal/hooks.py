@@ -2,10 +2,13 @@
 
 import inspect
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
 from typing import Any
 
 from fastcore.tasks._internal import eventloop, sentry
+from fastcore.tasks._internal.middleware import RunMiddleware, apply_middleware
+from fastcore.tasks.context import Context, current
 from fastcore.tasks.job import DEAD_LETTER_SUFFIX
 from fastcore.tasks.received_job import ReceivedJob
 
@@ -18,6 +21,8 @@ class Hooks:
         self.stop: list[Callable[[], object]] = []
         self.failure: list[Callable[[ReceivedJob, BaseException], object]] = []
         self.dead_letter: list[Callable[[ReceivedJob], object]] = []
+        self.middleware: list[RunMiddleware[Context]] = []
+        """Encloses the failure and dead-letter hooks, which the application's own middleware does not."""
 
     def worker_id(self, name: str) -> str:
         """Return the id with which a worker called `name` must connect, so that the broker serves these hooks."""
@@ -33,18 +38,25 @@ class Hooks:
 
     def run_failure(self, job: ReceivedJob, error: BaseException) -> None:
         for hook in self.failure:
-            _call("on_failure", hook, job, error)
+            _call("on_failure", hook, (job, error), self.middleware)
 
     def run_dead_letter(self, job: ReceivedJob) -> None:
         for hook in self.dead_letter:
-            _call("on_dead_letter", hook, job)
+            _call("on_dead_letter", hook, (job,), self.middleware)
 
 
-def _call(event: str, hook: Callable[..., object], *args: object) -> bool:
+def _call(
+    event: str,
+    hook: Callable[..., object],
+    args: tuple[object, ...] = (),
+    middleware: Sequence[RunMiddleware[Context]] = (),
+) -> bool:
     """Call a hook and wait for it if it is async. Log its exception, and return whether it succeeded."""
     try:
-        if inspect.isawaitable(result := hook(*args)):
-            eventloop.run(_await(result))
+        with apply_middleware([each.around_sync for each in middleware], [current()]):
+            result = hook(*args)
+        if inspect.isawaitable(result):
+            eventloop.run(_await(result, middleware))
     except KeyboardInterrupt:
         raise
     except BaseException as error:
@@ -54,5 +66,8 @@ def _call(event: str, hook: Callable[..., object], *args: object) -> bool:
     return True
 
 
-async def _await(result: Awaitable[Any]) -> None:
-    await result
+async def _await(result: Awaitable[Any], middleware: Sequence[RunMiddleware[Context]]) -> None:
+    async with AsyncExitStack() as stack:
+        for each in middleware:
+            await each.enter_async(stack, current())
+        await result

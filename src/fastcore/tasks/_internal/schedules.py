@@ -48,7 +48,7 @@ class Schedule:
         template = from_json(to_json(self._draft().build()[0]), type=dict[str, Any])
         for step in (template, *template.get("custom", {}).get("then", ())):
             del step["jid"]  # The broker generates a new job ID for each run.
-            for member in ("traceparent", "tracestate", "baggage", "enqueue_token", "enqueue_token_ttl"):
+            for member in ("enqueue_token", "enqueue_token_ttl"):
                 step.get("custom", {}).pop(member, None)
         timing = {"cron": self.cron, "tz": self.tz} if self.cron else {"every": self._seconds()}
         return {"name": self.name, "job": template, **timing, "missed": self.missed}

@@ -1,22 +1,26 @@
-"""Propagation of W3C Trace Context from producers to workers.
+"""Propagation of W3C Trace Context and Baggage, and spans that follow OpenTelemetry's messaging conventions.
 
-OpenTelemetry is used only if the application has already imported it.
+OpenTelemetry is used only if the application has already imported it. Without it, a job passes its trace context on to
+the jobs that it enqueues.
 """
 
-import re
+import contextlib
+import functools
 import sys
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
-from fastcore.tasks.context import running
+from fastcore.tasks.context import Retry, Snooze, running
+from fastcore.tasks.job import TRACE_FIELDS, Job
 from fastcore.tasks.received_job import ReceivedJob
 
-_PARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})")
+API, TRACER = "opentelemetry.trace", "fastcore.tasks"
 
 
 def traceparent() -> str | None:
     """Return the `traceparent` of the current span, falling back to that of the running job."""
-    api: Any = sys.modules.get("opentelemetry.trace")
+    api: Any = sys.modules.get(API)
     if api is not None:
         span = api.get_current_span().get_span_context()
         if span.is_valid:
@@ -25,23 +29,90 @@ def traceparent() -> str | None:
     return None if context is None else context.traceparent
 
 
-def job_span(job: ReceivedJob) -> AbstractContextManager[Any] | None:
+def is_tracing() -> bool:
+    """Return whether jobs that are enqueued now need `send_span`."""
+    api: Any = sys.modules.get(API)
+    if api is not None and (
+        sys.modules["opentelemetry.context"].get_current() or not isinstance(api.get_tracer(TRACER), api.ProxyTracer)
+    ):
+        return True
+    context = running()
+    return context is not None and bool(_carrier_of(context.job))
+
+
+@contextlib.contextmanager
+def send_span(jobs: Sequence[Job]) -> Iterator[None]:
+    """Enclose the sending of `jobs` in a producer span, and store its trace context in each of them."""
+    carrier: dict[str, str] = {}
+    with _span("send", jobs) if API in sys.modules else contextlib.nullcontext():
+        if API in sys.modules:
+            _propagator().inject(carrier)
+        elif (context := running()) is not None:
+            carrier = _carrier_of(context.job)
+        for job in jobs if carrier else ():
+            for step in (job, *job.custom.get("then", ())):
+                step.custom = carrier | step.custom
+        yield
+
+
+def job_span(job: ReceivedJob) -> AbstractContextManager[None] | None:
     """Return a consumer span that is a child of the producer's span, or None if OpenTelemetry is not in use."""
-    api: Any = sys.modules.get("opentelemetry.trace")
-    if api is None:
-        return None
-    parent_context = None
-    match = _PARENT.fullmatch(str(job.custom.get("traceparent")))
-    if match is not None:
-        trace, span, flags = (int(part, 16) for part in match.groups())
-        parent = api.SpanContext(trace, span, is_remote=True, trace_flags=api.TraceFlags(flags))
-        parent_context = api.set_span_in_context(api.NonRecordingSpan(parent))
-    attributes = {
-        "messaging.operation.type": "process",
-        "messaging.destination.name": job.queue,
-        "messaging.message.id": job.jid,
+    return _process_span(job) if API in sys.modules else None
+
+
+@contextlib.contextmanager
+def _process_span(job: ReceivedJob) -> Iterator[None]:
+    from opentelemetry import context
+
+    token = context.attach(_propagator().extract(_carrier_of(job), context.Context()))
+    try:
+        with _span("process", [job]):
+            yield
+    finally:
+        context.detach(token)
+
+
+@contextlib.contextmanager
+def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> Iterator[None]:
+    api: Any = sys.modules[API]
+    name = operation
+    attributes: dict[str, str | int] = {
+        "messaging.system": "fastcore",
+        "messaging.operation.type": operation,
+        "messaging.operation.name": operation,
     }
-    consumer_span: AbstractContextManager[Any] = api.get_tracer("fastcore.tasks").start_as_current_span(
-        f"process {job.jobtype}", context=parent_context, kind=api.SpanKind.CONSUMER, attributes=attributes
-    )
-    return consumer_span
+    if len({job.queue for job in jobs}) == 1:
+        name = f"{operation} {jobs[0].queue}"
+        attributes["messaging.destination.name"] = jobs[0].queue
+    if len({job.jobtype for job in jobs}) == 1:
+        attributes["messaging.fastcore.task"] = jobs[0].jobtype
+    if len(jobs) == 1:
+        attributes["messaging.message.id"] = jobs[0].jid
+    else:
+        attributes["messaging.batch.message_count"] = len(jobs)
+    kind = api.SpanKind.PRODUCER if operation == "send" else api.SpanKind.CONSUMER
+    with api.get_tracer(TRACER).start_as_current_span(
+        name, kind=kind, attributes=attributes, record_exception=False, set_status_on_exception=False
+    ) as span:
+        try:
+            yield
+        except (Retry, Snooze, GeneratorExit):
+            raise
+        except BaseException as error:
+            span.record_exception(error)
+            span.set_attribute("error.type", type(error).__qualname__)
+            span.set_status(api.Status(api.StatusCode.ERROR, type(error).__qualname__))
+            raise
+
+
+def _carrier_of(job: ReceivedJob) -> dict[str, str]:
+    return {name: value for name in TRACE_FIELDS if isinstance(value := job.custom.get(name), str)}
+
+
+@functools.cache
+def _propagator() -> Any:
+    from opentelemetry.baggage.propagation import W3CBaggagePropagator
+    from opentelemetry.propagators.composite import CompositePropagator
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    return CompositePropagator([TraceContextTextMapPropagator(), W3CBaggagePropagator()])

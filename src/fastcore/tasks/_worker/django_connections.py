@@ -27,7 +27,9 @@ class ConnectionCleanup:
 
     def install(self, app: App) -> None:
         """Add the middleware outside all others, so that they can use the database too."""
-        app.run_middleware.insert(0, RunMiddleware(self._around, self._around_async))
+        middleware = RunMiddleware(self._around, self._around_async)
+        app.run_middleware.insert(0, middleware)
+        app.hooks.middleware.append(middleware)
 
     def _around(self, _: Context) -> Iterator[None]:
         if _in_transaction():  # A task runs this job inline, and its transaction must stay open.

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import multiprocessing.connection
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -14,6 +13,7 @@ from gevent.socket import wait_read
 from greenlet import settrace
 
 from fastcore.tasks._internal.execution import execute
+from fastcore.tasks._worker.gevent_multiprocessing import patch_multiprocessing
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
 from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
@@ -23,18 +23,6 @@ from fastcore.tasks.errors import SoftTimeLimitError
 
 _inherited_hubs: list[object] = []
 """Keeps the parent's greenlets alive in a forked process. Collecting them would run their `finally` blocks."""
-
-
-def _make_pipes_cooperative() -> None:
-    """Make multiprocessing yield while it waits for a message. The helper threads of its pools are greenlets here."""
-    connection: Any = multiprocessing.connection.Connection
-    receive = connection._recv_bytes
-
-    def receive_when_readable(self: Any, *args: Any) -> Any:
-        wait_read(self.fileno())
-        return receive(self, *args)
-
-    connection._recv_bytes = receive_when_readable
 
 
 class GreenletPool(Pool):
@@ -66,7 +54,7 @@ class GreenletPool(Pool):
             if previous is not None:
                 previous(_event, greenlets)
 
-        _make_pipes_cooperative()
+        patch_multiprocessing()
         previous: Any = settrace(on_switch)
         yield
         settrace(previous)

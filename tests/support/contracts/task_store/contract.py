@@ -376,6 +376,36 @@ class Lifecycle(Contract):
         assert [harness.store.track(jid, harness.now).state for jid in ("first", "second")] == ["cancelled"] * 2
         assert harness.counts() == {}
 
+    def test_shared_crash_is_not_counted_and_marks_the_job_for_isolation(self, harness: StoreHarness) -> None:
+        harness.push("a")
+        harness.fetch()
+        for crashes in (0, 1):  # The second crash counts, because the worker has ignored the mark.
+            harness.fail("a", crash=True, shared=True)
+            assert [job.crashes for job in harness.jobs("ready")] == [crashes]
+            harness.restart()
+            assert (job := harness.fetch()) is not None and job["failure"]["isolate"]
+        harness.fail("a", retry_in=0)
+        assert (job := harness.fetch()) is not None and "isolate" not in job["failure"]
+
+    @pytest.mark.parametrize("errtype", ["E", "WorkerLost"])
+    def test_death_of_a_job_enqueues_a_notice_if_its_worker_asks(self, open_store: OpenStore, errtype: str) -> None:
+        harness = StoreHarness(open_store, crashes_max=1, jobs_max=1)
+        harness.push("a", retry=-1, args=[7])
+        worker = harness.connect("other+dead-letters")
+        harness.fetch(worker=worker)
+        if errtype == "E":
+            harness.fail("a", worker)
+        else:
+            harness.disconnect(worker)
+        harness.restart()
+        worker = harness.connect("next+dead-letters")
+        (notice,) = harness.fetch_many(2, worker=worker)
+        (dead,) = notice["args"]
+        assert notice["jobtype"] == "fastcore.dead_letter"
+        assert (dead["jid"], dead["args"], dead["failure"]["errtype"]) == ("a", [7], errtype)
+        harness.fail(notice["jid"], worker, final=True)
+        assert harness.counts() == {"dead": 2}, "a notice must not cause another"
+
     def test_heartbeat_reports_cancelled_job_after_restart(self, harness: StoreHarness) -> None:
         for jid in "ab":
             harness.push(jid)

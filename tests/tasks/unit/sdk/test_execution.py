@@ -12,10 +12,6 @@ from typing import Any
 import msgspec
 import pytest
 from greenlet import GreenletExit
-from opentelemetry import trace
-from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from fastcore.tasks import App, Discard, Retry, Snooze, UnavailableError, current
 from fastcore.tasks._internal import eventloop
@@ -314,33 +310,6 @@ def test_async_jobs_have_separate_contexts_and_raise_cancelled_error_only_if_the
 
 
 # --- traces ---
-
-
-def test_trace_context_propagates_through_nested_jobs(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    exporter = InMemorySpanExporter()
-    provider = TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    monkeypatch.setattr(trace, "get_tracer", lambda name: provider.get_tracer(name))
-
-    @app.task(queue="q")
-    def second() -> None: ...
-
-    @app.task
-    def first() -> None:
-        second.enqueue()
-
-    with app.eager() as broker:
-        with provider.get_tracer("test").start_as_current_span("request") as request:
-            first.enqueue()
-        request_span = request.get_span_context()
-        parent = f"00-{request_span.trace_id:032x}-{request_span.span_id:016x}-{request_span.trace_flags:02x}"
-        assert broker.jobs[0].custom["traceparent"] == parent
-    spans = {span.name: span for span in exporter.get_finished_spans()}
-    assert set(spans) == {"request", f"process {first.name}", f"process {second.name}"}
-    assert {span.context.trace_id for span in spans.values()} == {request_span.trace_id}
-    assert spans[f"process {first.name}"].parent.span_id == request_span.span_id
-    assert spans[f"process {second.name}"].parent.span_id == spans[f"process {first.name}"].context.span_id
-    assert spans[f"process {second.name}"].attributes["messaging.destination.name"] == "q"
 
 
 WITHOUT_OPENTELEMETRY = """

@@ -27,6 +27,7 @@ from fastcore_services.tasks.control.store_access import (
     to_http_error,
 )
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
+from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
 from fastcore_services.tasks.store.duplicates import DUPLICATE
 from fastcore_services.tasks.store.interface import STATES, Filter, JobStore, Page, State, Track
 
@@ -143,13 +144,14 @@ class JobViews:
         if len(texts) > JOBS_MAX:
             raise falcon.HTTPBadRequest(description=f"the array in the request body must have at most {JOBS_MAX} jobs")
         now = self._access.server.clock()
+        trace = read_trace_context(req.get_header)
         errors: dict[str, str] = {}
         jobs: dict[int, Job] = {}
         for index, job_json in enumerate(texts):
             try:
                 self._access.check_size(bytes(job_json))
                 check_job_request(bytes(job_json))
-                jobs[index] = read_job(identify_job(req, bytes(job_json), index), now)
+                jobs[index] = read_job(with_trace_context(identify_job(req, bytes(job_json), index), trace), now)
             except InvalidJobError as error:
                 if is_single:
                     raise falcon.HTTPBadRequest(description=str(error)) from None

@@ -3,13 +3,18 @@
 import logging
 import re
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from typing import Any
 
 import grpc
 
+from fastcore_services.tasks.core.trace_context import read_trace_context
 from fastcore_services.tasks.rpc.errors import CallError, abort
 
 log = logging.getLogger("fastcore.tasks.grpc")
+
+trace_context: ContextVar[dict[str, str]] = ContextVar("fastcore.tasks.grpc.trace_context")
+"""The W3C trace headers in the current call's metadata."""
 
 
 def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHandler":
@@ -33,6 +38,8 @@ def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHan
 
 def _with_error_handling(call: Callable[..., Awaitable[Any]], is_stream: bool) -> Callable[..., Awaitable[Any]]:
     async def wrapper(request: Any, context: "grpc.aio.ServicerContext") -> Any:
+        metadata = dict(context.invocation_metadata() or ())
+        trace_context.set(read_trace_context(metadata.get))
         try:
             return await (call(request, context) if is_stream else call(request))
         except CallError as error:

@@ -9,10 +9,12 @@ import msgspec
 from msgspec import Raw, Struct
 
 from fastcore.tasks.job import new_enqueue_token, new_jid
+from fastcore_services.tasks.core.trace_context import with_trace_context
 from fastcore_services.tasks.rpc.broker_client import BrokerClient
 from fastcore_services.tasks.rpc.chunking import split_by_size
 from fastcore_services.tasks.rpc.connection import TIMEOUT_SECONDS
 from fastcore_services.tasks.rpc.errors import CallError
+from fastcore_services.tasks.rpc.handlers import trace_context
 from fastcore_services.tasks.rpc.job_info import Failure
 from fastcore_services.tasks.rpc.jobs import job_to_fields
 from fastcore_services.tasks.rpc.messages import pb
@@ -74,7 +76,7 @@ def _push_text(job: Any, jid: str) -> bytes:
     members = job_to_fields(job, jid)
     if job.id:
         members["custom"] = new_enqueue_token(2 * TIMEOUT_SECONDS) | members.get("custom", {})
-    return to_json(members)
+    return with_trace_context(to_json(members), trace_context.get({}))
 
 
 class QueueService:

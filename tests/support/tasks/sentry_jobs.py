@@ -1,0 +1,21 @@
+"""An App that initializes Sentry with its defaults. $SENTRY_DSN names the server."""
+
+import sentry_sdk
+
+from fastcore.tasks import App, Fixed, Retry, current
+
+sentry_sdk.init()
+app = App()
+
+
+@app.task(retry=2, backoff=Fixed(delay=0))
+def broken() -> None:
+    if current().attempt == 1:
+        raise Retry
+    sentry_sdk.set_tag(f"attempt {current().attempt}", sentry_sdk.VERSION[0])
+    raise KeyError("customer")
+
+
+@app.task(retry=0)
+async def broken_async() -> None:
+    raise ValueError("price")
