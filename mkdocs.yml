@@ -109,6 +109,7 @@ nav:
           - tasks/asyncio.md
           - tasks/schedules.md
           - tasks/worker.md
+          - tasks/hooks.md
           - tasks/django.md
           - tasks/testing.md
           - tasks/postgres.md

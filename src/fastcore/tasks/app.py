@@ -338,7 +338,7 @@ class App:
     def submit_op(
         self, jobs: Sequence[Job], delivery: Operation[list[bool]], connection: Any = None
     ) -> Operation[list[bool]]:
-        """Run `delivery` inside the span and enqueue middleware of `jobs`. Every job that is enqueued passes through here.
+        """Run `delivery` inside the span and enqueue middleware of `jobs`. Every enqueued job passes through here.
 
         Args:
             delivery: Sends the jobs, and returns whether each was created. It must not encode them before it starts.

@@ -88,7 +88,8 @@ class Handle(Generic[R]):
 
         Returns:
             "cancelled" if the job was waiting and will not run, "unknown" if it is dead or no longer exists, or "told"
-            if it is running. A running task soon sees `current().cancelled`, and is not retried if it fails.
+            if it is running. A running task soon sees `current().cancelled`, and ends as "cancelled" even if it
+            returns normally.
         """
         return run(self._cancel_op())
 

@@ -83,6 +83,8 @@ class Reporter:
                 reply = None
             elif isinstance(done := finished[0][1], Done):
                 failed = Failed(done.jid, done.token, "ResultTooLarge", f"the task succeeded, but {error}", final=True)
+                if (job := self._inflight.jobs[finished[0][0]]) is not None:
+                    log_final_failure(job, failed)
                 self._send([(finished[0][0], failed, finished[0][2])])
                 return
             else:  # Sending it again cannot succeed. The broker fails the job when its lease expires.

@@ -1,6 +1,7 @@
 """The broker's real command handlers and a minimal worker, shared by the test broker and eager mode."""
 
 import functools
+import logging
 import math
 import os
 import threading
@@ -39,6 +40,9 @@ class _UncommittedId:
     """Shared by the uncommitted jobs that have the same id, of which only the first to commit is enqueued."""
 
     is_delivered = False
+
+
+log = logging.getLogger("fastcore.tasks")
 
 
 class InProcessBroker(Commands):
