@@ -20,7 +20,7 @@ from fastcore.tasks.commands import Commands, JobStatus, from_json
 from fastcore.tasks.context import Context, active_contexts, running
 from fastcore.tasks.errors import TooLargeError
 from fastcore.tasks.job import Job as NewJob
-from fastcore.tasks.outcome import Done, Outcome, Released
+from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workers import QUEUES_MAX
