@@ -9,6 +9,7 @@ from fastcore import lsm
 from fastcore_services.tasks.core.job import Job, to_json
 from fastcore_services.tasks.core.limits import Limit, Starts, Usage, window_end
 from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
+from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.embedded import database
 from fastcore_services.tasks.store.embedded.database import BATCH_PARENT, Database, Lease, encode
 from fastcore_services.tasks.store.embedded.workflows import decode_step, decode_workflow
@@ -76,7 +77,7 @@ class Source:
     def sessions(self) -> Iterator[Row]:
         """Yield a session for each worker with a lease. The first broker to start gives them time to reconnect."""
         now, timeout = self._now, self._worker_timeout
-        for wid in {lease.worker for lease in self._leases.values()}:
+        for wid in {lease.worker for lease in self._leases.values()} - {ANONYMOUS.wid}:
             yield wid, 0, now, timeout, now + timeout, to_json(Info(now)).decode()
 
     def tracks(self) -> Iterator[Row]:
