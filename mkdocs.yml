@@ -107,6 +107,7 @@ nav:
       - How-to guides:
           - tasks/sdk.md
           - tasks/asyncio.md
+          - tasks/workflows.md
           - tasks/schedules.md
           - tasks/worker.md
           - tasks/hooks.md

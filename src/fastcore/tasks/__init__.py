@@ -23,7 +23,8 @@ from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.retry_policies import DelayList, Exponential, Fixed, Linear
 from fastcore.tasks.shared import shared_task
 from fastcore.tasks.task import Task
-from fastcore.tasks.workflow import chain, chord, group
+from fastcore.tasks.workflow import Workflow, chain, chord, group
+from fastcore.tasks.workflow_handle import WorkflowHandle
 
 __all__ = [
     "App",
@@ -52,6 +53,8 @@ __all__ = [
     "TasksError",
     "TooLargeError",
     "UnavailableError",
+    "Workflow",
+    "WorkflowHandle",
     "chain",
     "chord",
     "current",

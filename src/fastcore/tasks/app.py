@@ -32,13 +32,14 @@ from fastcore.tasks.commands import Commands, Transport, TransportAdapter, from_
 from fastcore.tasks.context import Context, running
 from fastcore.tasks.errors import BulkEnqueueError, IdInUseError, RejectedError, SerializationError
 from fastcore.tasks.handle import Handle, Handles
-from fastcore.tasks.job import Job, new_enqueue_token
+from fastcore.tasks.job import Job, new_enqueue_token, task_jobs
 from fastcore.tasks.options import OptionArgs, Options, check_defaults
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.shared import add_shared_tasks
 from fastcore.tasks.task import Task
 from fastcore.tasks.testing import EagerMode, load_eager_mode
-from fastcore.tasks.workflow import Draft
+from fastcore.tasks.workflow import Part
+from fastcore.tasks.workflow_handle import WorkflowHandle
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -311,11 +312,11 @@ class App:
 
     # --- enqueuing ---
 
-    def enqueue_many(self, drafts: Iterable[Draft[R]], *, connection: Any = None) -> Handles[R]:
+    def enqueue_many(self, drafts: Iterable[Part[R]], *, connection: Any = None) -> Handles[R]:
         """Enqueue jobs of different tasks in bulk, and return their handles in order.
 
         Args:
-            drafts: Results of `Task.job` or `chain`.
+            drafts: Results of `Task.job`, or workflows, each of which is accepted whole or not at all.
             connection: Enqueue in this PostgreSQL connection's transaction, like `Task.enqueue_with`.
 
         Raises:
@@ -324,16 +325,20 @@ class App:
         """
         return run(self._enqueue_many_op(drafts, connection))
 
-    async def aenqueue_many(self, drafts: Iterable[Draft[R]], *, connection: Any = None) -> Handles[R]:
+    async def aenqueue_many(self, drafts: Iterable[Part[R]], *, connection: Any = None) -> Handles[R]:
         """Enqueue jobs in bulk like `enqueue_many`, without blocking the event loop."""
         return await arun(self._enqueue_many_op(drafts, connection))
 
-    def _enqueue_many_op(self, drafts: Iterable[Draft[R]], connection: Any) -> Operation[Handles[R]]:
-        built = [draft.build() for draft in drafts]
+    def _enqueue_many_op(self, drafts: Iterable[Part[R]], connection: Any) -> Operation[Handles[R]]:
+        built = [draft.build(app=self) for draft in drafts]
         created = yield from self.send_many_op([job for job, _ in built], connection)
         for (_, handle), is_new in zip(built, created, strict=True):
             handle.created = is_new
         return Handles(handle for _, handle in built)
+
+    def workflow(self, id: str) -> WorkflowHandle[Any]:
+        """Return a handle for the existing workflow with this id, which another process may have enqueued."""
+        return WorkflowHandle(self, id)
 
     def submit_op(
         self, jobs: Sequence[Job], delivery: Operation[list[bool]], connection: Any = None
@@ -424,6 +429,7 @@ class App:
 
     @contextlib.contextmanager
     def _run_middleware(self, jobs: Sequence[Job]) -> Iterator[None]:
+        jobs = task_jobs(jobs)
         for job in jobs:
             job.custom = dict(job.custom)
         jids = [job.jid for job in jobs]
@@ -443,7 +449,7 @@ class App:
     def declare_schedule(
         self,
         name: str,
-        job: Task[..., Any] | Draft[Any],
+        job: Task[..., Any] | Part[Any],
         *,
         cron: str | None = None,
         every: int | timedelta | None = None,
@@ -456,7 +462,7 @@ class App:
 
         Args:
             name: Unique name of the schedule.
-            job: A task without arguments, or a result of `Task.job` or `chain`.
+            job: A task without arguments, or a result of `Task.job`, or a workflow.
             cron: A five-field cron expression or a nickname such as "@hourly", with the semantics of Debian's cron.
             every: Interval in whole seconds, aligned to the Unix epoch. An alternative to `cron`.
             tz: Time zone of `cron`.
@@ -473,7 +479,7 @@ class App:
     def schedule(
         self,
         name: str,
-        job: Task[..., Any] | Draft[Any],
+        job: Task[..., Any] | Part[Any],
         *,
         cron: str | None = None,
         every: int | timedelta | None = None,
@@ -498,7 +504,7 @@ class App:
     async def aschedule(
         self,
         name: str,
-        job: Task[..., Any] | Draft[Any],
+        job: Task[..., Any] | Part[Any],
         *,
         cron: str | None = None,
         every: int | timedelta | None = None,

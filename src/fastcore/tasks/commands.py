@@ -14,7 +14,7 @@ from fastcore.tasks._internal import transactional
 from fastcore.tasks._internal.operation import Operation, run, step
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.errors import RejectedError, TooLargeError
-from fastcore.tasks.job import Job
+from fastcore.tasks.job import WORKFLOW_JOBTYPE, Job
 from fastcore.tasks.outcome import Done, Failed, Released
 from fastcore.tasks.received_job import ReceivedJob
 
@@ -48,6 +48,7 @@ class JobStatus(Struct):
     result: Any = None
     failure: dict[str, Any] | None = None
     waits_for: str | None = None
+    workflow: str | None = None
     updated_at: str | None = None
     wid: str | None = None
     """The worker that is running the job."""
@@ -59,6 +60,25 @@ class JobStatus(Struct):
         return self.state in ("success", "dead", "cancelled", "unknown")
 
 
+class StepStatus(Struct, rename={"id": "jid", "task": "jobtype"}):
+    """The status of one job of a workflow."""
+
+    state: str
+    """One of the states of `Handle.state`, "blocked" by an unsuccessful step, or "skipped" for an unneeded callback."""
+    id: str = ""
+    task: str = ""
+    """The task's name."""
+    errtype: str | None = None
+    message: str | None = None
+    """The type and message of the error, if the step has failed permanently or has expired."""
+
+
+class _StepPage(Struct):
+    size: int
+    steps: list[StepStatus]
+
+
+_STEPS = msgspec.json.Decoder(_StepPage)
 _STATUS = msgspec.json.Decoder(JobStatus)
 _JOBS = msgspec.json.Decoder(list[ReceivedJob])
 _ERRORS = msgspec.json.Decoder(dict[str, str])
@@ -96,6 +116,8 @@ class Commands:
 
     def push_op(self, job: Job) -> Operation[bool]:
         """Enqueue a job like `push`."""
+        if job.jobtype == WORKFLOW_JOBTYPE:  # This command accepts more than `limits.line_bytes`.
+            return (yield from self.call_op("WORKFLOW", b"PUSH " + to_json(job))) != b"DUPLICATE"
         return (yield from self.call_op("PUSH", to_json(job))) != b"DUPLICATE"
 
     def push_with_op(self, connection: Any, jobs: Sequence[Job], schema: str | None) -> Operation[list[bool]]:
@@ -130,6 +152,8 @@ class Commands:
         except TooLargeError as error:
             if len(jobs) == 1:
                 errors[jobs[0].jid] = error
+                if jobs[0].jobtype == WORKFLOW_JOBTYPE:
+                    yield from self._push_large_workflow_op(jobs[0], errors)
                 return
             fits, reply = False, None
         if not fits:
@@ -138,6 +162,15 @@ class Commands:
             yield from self._push_frame_op(jobs[half:], errors)
         if reply is not None and reply != b"{}":
             errors.update({jid: RejectedError.from_reply(reason) for jid, reason in _ERRORS.decode(reply).items()})
+
+    def _push_large_workflow_op(self, workflow: Job, errors: dict[str, RejectedError]) -> Operation[None]:
+        try:
+            if (yield from self.push_op(workflow)):
+                del errors[workflow.jid]
+            else:
+                errors[workflow.jid] = RejectedError.from_reply("DUPLICATE a workflow with this id exists")
+        except RejectedError as error:
+            errors[workflow.jid] = error
 
     def cancel(self, *jids: str) -> dict[str, str]:
         """Cancel jobs, and return the outcome by job id.
@@ -182,7 +215,7 @@ class Commands:
             self.call("REPORT", to_json({name: outcomes for name, outcomes in by_kind.items() if outcomes})) or b"{}"
         )
 
-    # --- progress, results, batches, schedules ---
+    # --- progress, results, workflows, schedules ---
 
     def track(self, jid: str) -> JobStatus:
         """Return a job's current status."""
@@ -223,20 +256,19 @@ class Commands:
         """Update the progress of a running job like `progress`."""
         yield from self.call_op("TRACK", b"SET " + to_json({"jid": jid, "percent": percent, "desc": desc}))
 
-    def new_batch(self, description: str, callbacks: Mapping[str, Job]) -> str:
-        """Create a batch, a group of jobs whose completion the broker tracks, and return its id.
+    def workflow_steps_op(self, id: str) -> Operation[list[StepStatus]]:
+        """Return the status of each job of a workflow, or an empty list if the workflow is unknown."""
+        steps: list[StepStatus] = []
+        while reply := (yield from self.call_op("WORKFLOW", b"GET " + to_json({"id": id, "start": len(steps)}))):
+            page = _STEPS.decode(reply)
+            steps += page.steps
+            if len(steps) >= page.size:
+                break
+        return [step for step in steps if step.id]
 
-        `callbacks` may have a "success" job, which runs once all jobs have succeeded, and a "complete" job, which runs
-        once all have ended with any outcome.
-        """
-        return (self.call("BATCH", b"NEW " + to_json({"description": description, **callbacks})) or b"").decode()
-
-    def commit_batch(self, bid: str) -> None:
-        """Tell the broker that all jobs of the batch with id `bid` have been enqueued.
-
-        The callback jobs that were passed to `new_batch` cannot run before this call.
-        """
-        self.call("BATCH", b"COMMIT " + bid.encode())
+    def resume_op(self, id: str) -> Operation[int]:
+        """Run a workflow's failed steps again, and return their number."""
+        return int((yield from self.call_op("WORKFLOW", b"RESUME " + id.encode())) or 0)
 
     def set_schedule(self, schedule: Mapping[str, Any]) -> None:
         """Create or replace a schedule on which the broker enqueues a job periodically.

@@ -61,6 +61,11 @@ class Context:
         return self.job.jid
 
     @property
+    def workflow_id(self) -> str | None:
+        """The id of the workflow that the job is a step of, or None."""
+        return self.job.custom.get("workflow_id")
+
+    @property
     def attempt(self) -> int:
         """The number of this attempt, starting at 1."""
         return self.job.attempt

@@ -1,7 +1,6 @@
 """Handles for querying the state, progress and result of enqueued jobs."""
 
 import math
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from fastcore.tasks._internal.durations import Duration, to_seconds
@@ -10,6 +9,7 @@ from fastcore.tasks.commands import JobStatus
 from fastcore.tasks.errors import JobFailedError
 
 if TYPE_CHECKING:
+    from fastcore.tasks.app import App
     from fastcore.tasks.task import Task
 
 R = TypeVar("R")
@@ -25,12 +25,10 @@ class Progress(NamedTuple):
 class Handle(Generic[R]):
     """A reference to an enqueued job. `Task.enqueue` returns one, and `Task.handle(id)` creates one in any process."""
 
-    __slots__ = ("_dependencies", "_task", "created", "id")
+    __slots__ = ("_task", "created", "id")
 
-    def __init__(
-        self, task: "Task[..., R]", id: str, dependencies: "Sequence[Handle[Any]]" = (), created: bool | None = None
-    ):
-        self._task, self.id, self._dependencies = task, id, dependencies
+    def __init__(self, task: "Task[..., R]", id: str, created: bool | None = None):
+        self._task, self.id = task, id
         self.created = created
         """True if enqueuing created a new job, and False if the job was a duplicate of an existing one.
 
@@ -38,7 +36,7 @@ class Handle(Generic[R]):
         """
 
     def __repr__(self) -> str:
-        return f"<job {self.id} of {self._task.name}>"
+        return f"<{self._subject}>"
 
     @property
     def state(self) -> str:
@@ -75,7 +73,8 @@ class Handle(Generic[R]):
             JobFailedError: The job failed permanently, was cancelled, or is unknown to the broker.
             TimeoutError: The job did not end within `timeout`.
             UnavailableError: No broker responded within the App's timeout.
-            ValueError: The task does not store its results, because its `track` option is off.
+            ValueError: The task does not store its results, because its `track` option is off and the job is
+                not part of a workflow.
         """
         return run(self._get_op(self._deadline(timeout)))
 
@@ -99,59 +98,60 @@ class Handle(Generic[R]):
 
     def _cancel_op(self) -> Operation[str]:
         self._require_committed("cancel")
-        return (yield from self._task.app.broker.cancel_op(self.id))[self.id]
+        return (yield from self._app.broker.cancel_op(self.id))[self.id]
 
     def _status_op(self) -> Operation[JobStatus]:
-        if self._task.app.uncommitted_job(self.id) is not None:
+        if self._app.uncommitted_job(self.id) is not None:
             return JobStatus("pending")
-        return (yield from self._task.app.broker.track_op(self.id))
+        return (yield from self._app.broker.track_op(self.id))
 
     def _require_committed(self, action: str) -> None:
-        if self._task.app.uncommitted_job(self.id) is not None:
+        if self._app.uncommitted_job(self.id) is not None:
             raise RuntimeError(
-                f"cannot {action} job {self.id} of {self._task.name} inside the transaction that enqueues it; do so "
+                f"cannot {action} {self._subject} inside the transaction that enqueues it; do so "
                 "after the commit, or enqueue the job with enqueue_mode('immediate')"
             )
 
     def _deadline(self, timeout: Duration | None) -> float:
-        """Return the time on `App.timer` at which `timeout` seconds have passed, or infinity for None.
-
-        Raises ValueError if the task does not store its results, because there would be nothing to wait for.
-        """
-        if not self._task.job_options.track:
-            raise ValueError(
-                f"results of {self._task.name} are not stored; the task must have track=True or track=<seconds>"
-            )
+        """Return the time on `App.timer` at which `timeout` seconds have passed, or infinity for None."""
         if timeout is None or timeout == math.inf:
             return math.inf
-        return self._task.app.timer() + to_seconds(timeout, "timeout")
+        return self._app.timer() + to_seconds(timeout, "timeout")
 
     def _get_op(self, deadline: float) -> Operation[R]:
         self._require_committed("wait for")
-        app = self._task.app
+        app = self._app
         status = yield from self._status_op()
-        if status.state == "unknown" and self._dependencies:
-            for handle in self._dependencies:
-                # Wait for the earlier workflow steps first, because the broker enqueues this job only after they
-                # succeed.
-                yield from handle._get_op(deadline)
-            status = yield from self._status_op()
+        self._check_tracked(status)
         while not status.is_final:
             remaining = deadline - app.timer()
             if remaining <= 0:
-                raise TimeoutError(
-                    f"timed out waiting for the result: job {self.id} of {self._task.name} is still {status.state}"
-                )
+                raise TimeoutError(f"timed out waiting for the result: {self._subject} is still {status.state}")
             status = yield from app.broker.wait_op(self.id, remaining)
         if status.state == "success":
-            result: R = self._task.signature.decode_result(status.result)
+            result: R = self._decode(status.result)
             return result
-        # If a job that this one depends on has failed, raise that job's error, which names the root cause.
-        if status.waits_for:
-            for handle in self._dependencies:
-                if (earlier := (yield from handle._status_op())).state in ("dead", "cancelled"):
-                    raise _failure_error(handle.id, earlier)
-        raise _failure_error(self.id, status)
+        raise _failure_error(self._subject, status)
+
+    # --- overridden by WorkflowHandle ---
+
+    @property
+    def _app(self) -> "App":
+        return self._task.app
+
+    @property
+    def _subject(self) -> str:
+        return f"job {self.id} of {self._task.name}"
+
+    def _check_tracked(self, status: JobStatus) -> None:
+        """Raise ValueError if the job's result is not stored, because there would be nothing to wait for."""
+        if not self._task.job_options.track and status.workflow is None:
+            raise ValueError(
+                f"results of {self._task.name} are not stored; the task must have track=True or track=<seconds>"
+            )
+
+    def _decode(self, result: Any) -> Any:
+        return self._task.signature.decode_result(result)
 
 
 class Handles(list[Handle[R]]):
@@ -179,11 +179,11 @@ def _progress(status: JobStatus) -> Progress:
     return Progress(status.percent or 0, status.desc or "")
 
 
-def _failure_error(jid: str, status: JobStatus) -> JobFailedError:
+def _failure_error(subject: str, status: JobStatus) -> JobFailedError:
     failure = status.failure or {}
     message = failure.get("message", "")
     if status.state == "unknown":
-        message = f"job {jid} is unknown: it never existed, or its result has expired"
+        message = f"{subject} is unknown: it never existed, or its result has expired"
     elif status.state == "cancelled":
-        message = f"job {jid} was cancelled, or has expired"
+        message = f"{subject} was cancelled, or has expired"
     return JobFailedError(status.state, failure.get("errtype", ""), message, failure.get("backtrace", []))

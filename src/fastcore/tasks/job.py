@@ -2,7 +2,7 @@
 
 import math
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
@@ -39,6 +39,14 @@ class Job(Struct, omit_defaults=True, kw_only=True):
     """Job metadata. Jobs of one task may share this dictionary, so copy it before modifying it outside middleware."""
 
     __repr__ = masked_repr
+
+
+def task_jobs(jobs: Iterable[Job]) -> list[Job]:
+    """Return `jobs` with each workflow replaced by the jobs of its steps."""
+    found: list[Job] = []
+    for job in jobs:
+        found += [step["job"] for step in job.args if "job" in step] if job.jobtype == WORKFLOW_JOBTYPE else [job]
+    return found
 
 
 def new_jid() -> str:

@@ -142,19 +142,19 @@ class Task(Generic[P, R]):
     def _send(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None) -> Handle[R]:
         job = self.build_job(args, kwargs, at)
         created = self.app.send(job)
-        return Handle(self, job.jid, (), created)
+        return Handle(self, job.jid, created)
 
     async def _asend(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None) -> Handle[R]:
         job = self.build_job(args, kwargs, at)
         created = await arun(self.app.send_op(job))
-        return Handle(self, job.jid, (), created)
+        return Handle(self, job.jid, created)
 
     def _send_with_op(self, connection: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[Handle[R]]:
         if connection is None:
             raise TypeError("enqueue_with requires a database connection or session, not None")
         job = self.build_job(args, kwargs)
         created = yield from self.app.send_op(job, connection)
-        return Handle(self, job.jid, (), created)
+        return Handle(self, job.jid, created)
 
     def _send_many_op(self, calls: Iterable[Sequence[Any]], connection: Any) -> Operation[Handles[R]]:
         jobs = []
@@ -163,14 +163,14 @@ class Task(Generic[P, R]):
                 raise TypeError(f"enqueue_many takes a tuple of arguments for each call, not {args!r}")
             jobs.append(self.build_job(args, {}))
         created = yield from self.app.send_many_op(jobs, connection)
-        return Handles(map(Handle, repeat(self), map(attrgetter("jid"), jobs), repeat(()), created))
+        return Handles(map(Handle, repeat(self), map(attrgetter("jid"), jobs), created))
 
     # --- drafts and handles ---
 
     def job(self, *args: Any, **kwargs: Any) -> Draft[R]:
         """Prepare a call for `chain`, `group`, `chord` or `App.enqueue_many` without enqueuing it.
 
-        A later step of a chain, or a chord's callback, normally receives the preceding result as its first argument.
+        A later step of a workflow normally receives the preceding result as its first argument.
         Leave that argument out of `args`.
         """
         return Draft(self, args, kwargs)

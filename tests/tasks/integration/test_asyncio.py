@@ -323,7 +323,7 @@ def test_chord_whose_results_exceed_one_write_does_not_harm_the_broker(app: App,
     count = app.task(name="count", track=True)(lambda texts: len(texts))
     handle = chord([make.job(5_000_000)] * 4, count.job()).enqueue()
     work(app, worker, batch_size=1)
-    with pytest.raises(JobFailedError, match="at most 16 MB"):
+    with pytest.raises(JobFailedError, match="results of a group must have at most 8388608 bytes"):
         handle.get(SECONDS)
     assert make.enqueue(1).created
 

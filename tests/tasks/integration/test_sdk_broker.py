@@ -187,6 +187,16 @@ def test_workflows_pass_results_and_propagate_failures(app: App, worker: Client)
             flow.enqueue().get(SECONDS)
 
 
+@pytest.mark.parametrize("members", [100, pytest.param(10_000, marks=pytest.mark.full)])
+def test_workflow_larger_than_a_request_line_runs(app: App, worker: Client, members: int) -> None:
+    length, total = app.task(name="length")(lambda text: len(text)), app.task(name="total")(lambda sizes: sum(sizes))
+    workflow = chord([length.job("x" * (2_000_000 // members))] * members, total.job())
+    assert workflow.enqueue().get(SECONDS) == 2_000_000
+    [handle] = app.enqueue_many([workflow])
+    assert handle.created and app.workflow(handle.id).get(SECONDS) == 2_000_000
+    assert len(app.workflow(handle.id).steps()) == members + 1
+
+
 def test_unique_task_rejects_a_second_job_with_the_same_arguments(app: App) -> None:
     @app.task(unique_for=60)
     def once(a: int, *, b: int = 0) -> None: ...

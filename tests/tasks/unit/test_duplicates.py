@@ -48,10 +48,11 @@ def test_created_attribute_of_job_handle_is_false_for_duplicate(
 ) -> None:
     a, b, c = (task.options(id=jid) for jid in "abc")
     assert [handle.created for handle in (task.enqueue(0), a.enqueue(1), a.enqueue(2))] == [True, True, False]
-    handles = group(a.job(3), b.job(4), b.job(5), task.job(6)).enqueue()
+    handles = app.enqueue_many([a.job(3), b.job(4), b.job(5), task.job(6)])
     assert [handle.created for handle in handles] == [False, True, False, True]
     assert [handle.created for handle in c.enqueue_many([(7,), (8,)])] == [True, False]
-    assert chain(a.job(9), task.job()).enqueue().created is False
+    with pytest.raises(IdInUseError, match="the id a belongs to a job outside this workflow"):
+        chain(a.job(9), task.job()).enqueue()
     assert task.handle("a").created is None
     broker.run_until_idle()
     assert ran == [0, 1, 4, 6, 7]
@@ -89,7 +90,8 @@ def test_automatically_resent_enqueue_reports_the_job_as_created_and_runs_it_onc
     with app.using(Resending(broker, runs_in_between)):
         handles = [
             task.options(id="a").enqueue(1),
-            *group(task.options(id="b").job(2), task.job("fail")).enqueue(),
+            *app.enqueue_many([task.options(id="b").job(2), task.job("fail")]),
+            group(task.options(id="c").job(7)).enqueue(),
             task.enqueue("fail"),
             task.options(dedupe_for=60).enqueue(6),
             chain(task.job(3), task.job()).enqueue(),
@@ -97,7 +99,7 @@ def test_automatically_resent_enqueue_reports_the_job_as_created_and_runs_it_onc
         ]
     assert all(handle.created for handle in handles)
     broker.run_until_idle()
-    assert sorted(map(str, ran)) == ["1", "2", "3", "3", "4", "5", "6", "[4, 5]", "fail", "fail"]
+    assert sorted(map(str, ran)) == ["1", "2", "3", "3", "4", "5", "6", "7", "[4, 5]", "fail", "fail"]
 
 
 @pytest.mark.parametrize("mode", ["broker", "eager"])
@@ -133,15 +135,12 @@ def test_job_enqueuing_own_id_raises_error_that_suggests_snooze(app: App, broker
     assert len(errors) == 2 and "raise Snooze(seconds)" in errors[0]
 
 
-def test_chord_callback_does_not_run_if_one_of_the_chords_jobs_could_not_be_enqueued(
-    task: Any, broker: Broker, ran: list[Any]
-) -> None:
+def test_no_job_of_a_chord_runs_if_the_id_of_one_is_in_use(task: Any, broker: Broker, ran: list[Any]) -> None:
     task.options(id="x").enqueue_in(3600, "other")
-    with pytest.raises(BulkEnqueueError, match="use another id") as caught:
+    with pytest.raises(IdInUseError, match=r"the id x .* use another id"):
         chord([task.job(1), task.options(id="x").job(2)], task.job()).enqueue()
-    assert list(caught.value.errors) == ["x"]
     broker.run_until_idle()
-    assert ran == [1]
+    assert ran == []
     assert chord([task.job(1), task.options(id="y").job(2)], task.job()).enqueue().get() == [1, 2]
 
 

@@ -8,7 +8,7 @@ from fastcore.tasks._internal.timing import check_schedule
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.commands import from_json
 from fastcore.tasks.task import Task
-from fastcore.tasks.workflow import Draft
+from fastcore.tasks.workflow import Part, Workflow
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
@@ -19,7 +19,7 @@ class Schedule:
     """A periodic job. The constructor raises ValueError if a field is invalid; see `App.schedule`."""
 
     name: str
-    job: Task[..., Any] | Draft[Any]
+    job: Task[..., Any] | Part[Any]
     cron: str | None
     every: int | timedelta | None
     tz: str
@@ -28,15 +28,17 @@ class Schedule:
     def __post_init__(self) -> None:
         try:
             check_schedule(self.name, self.cron, self._seconds(), self.tz, self.missed)
-            for step in self._draft().steps:
+            for step in self._draft().calls():
                 if step.task.job_options.expires is not None:
                     raise ValueError("the job must not use expires=, because all runs would share one expiry time")
                 if step.task.job_options.id is not None:
                     raise ValueError("the job must not have an id, because a new one is generated for each run")
+            if isinstance(self.job, Workflow) and self.job.workflow_options and self.job.workflow_options.id:
+                raise ValueError("the workflow must not have an id, because a new one is generated for each run")
         except ValueError as error:
             raise ValueError(f"schedule {self.name!r}: {error}") from None
 
-    def _draft(self) -> Draft[Any]:
+    def _draft(self) -> Part[Any]:
         return self.job.job() if isinstance(self.job, Task) else self.job
 
     def _seconds(self) -> Any:
@@ -46,7 +48,8 @@ class Schedule:
     def to_wire(self) -> dict[str, Any]:
         """Return the schedule's protocol fields. Raises the errors of `Task.enqueue` for invalid arguments."""
         template = from_json(to_json(self._draft().build()[0]), type=dict[str, Any])
-        for step in (template, *template.get("custom", {}).get("then", ())):
+        steps = template["args"] if isinstance(self.job, Workflow) else []
+        for step in (template, *(step["job"] for step in steps if "job" in step)):
             del step["jid"]  # The broker generates a new job ID for each run.
             for member in ("enqueue_token", "enqueue_token_ttl"):
                 step.get("custom", {}).pop(member, None)

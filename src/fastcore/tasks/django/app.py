@@ -23,7 +23,7 @@ from fastcore.tasks.codecs import MSGPACK
 from fastcore.tasks.commands import Commands
 from fastcore.tasks.django.settings import NAME, Settings, own_backends, read_settings
 from fastcore.tasks.django.transactions import Uncommitted, mode_override, open_transactions
-from fastcore.tasks.job import Job
+from fastcore.tasks.job import Job, task_jobs
 from fastcore.tasks.options import Options
 
 
@@ -190,7 +190,7 @@ class DjangoApp(App):
             created = [True] * len(jobs)
             uncommitted = Uncommitted(jobs, delivery, transactions, caller)
         for job in jobs:
-            for each in (job, *job.custom.get("then", ())):
+            for each in (job, *task_jobs([job])):
                 self._uncommitted[each.jid] = uncommitted
         return created
 

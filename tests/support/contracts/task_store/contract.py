@@ -18,6 +18,7 @@ from tests.support.contracts.task_store.duplicates import Duplicates
 from tests.support.contracts.task_store.fairness import FairnessKeys, QueueRotation
 from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore, S, StoreHarness
 from tests.support.contracts.task_store.limits import Limits
+from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
 from tests.support.contracts.task_store.pending_steps import PendingSteps
 from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs
 from tests.support.contracts.task_store.workflows import Workflows
@@ -440,6 +441,7 @@ class StoreContract(
     Lifecycle,
     Workflows,
     WorkflowGraphs,
+    NestedWorkflows,
     PendingSteps,
     Limits,
     Admin,

@@ -387,7 +387,7 @@ def test_custom_codec_encodes_arguments_and_workflow_results(transport: Recordin
 # --- workflows ---
 
 
-def test_chain_is_sent_as_one_job_with_nested_steps(app: App, transport: RecordingTransport) -> None:
+def test_nested_workflow_is_sent_as_one_graph_of_steps(app: App, transport: RecordingTransport) -> None:
     @app.task
     def load(path: str) -> None: ...
 
@@ -395,63 +395,18 @@ def test_chain_is_sent_as_one_job_with_nested_steps(app: App, transport: Recordi
     def shrink(image: Any, factor: int) -> None: ...
 
     clean = app.task(name="clean", takes_result=False)(lambda: None)
-    handle = chain(load.job("a"), shrink.job(2), clean.job()).enqueue()
-    job = transport.job
-    second, third = job["custom"]["then"]
-    assert job["args"] == ["a"] and "queue" not in job
+    handle = chain(load.job("a"), chord([shrink.job(2), shrink.job(3)], clean.job(), complete=clean.job())).enqueue()
+    [(command, request)] = transport.requests
+    workflow = json.loads(request.removeprefix(b"PUSH "))
+    assert (command, workflow["jid"], workflow["custom"]["result"]) == ("WORKFLOW", handle.id, 5)
+    first, second, _, _, _, last = (step.pop("job", None) for step in workflow["args"])
+    edges = [{}, {"after": 0}, {"after": 0}, {"join": [1, 2]}, {"after": 0, "on_end": 3}, {"after": 3}]
+    assert workflow["args"] == edges
+    assert first["args"] == ["a"] and "queue" not in first
     assert second["args"] == [2] and second["queue"] == "b" and second["custom"] == {"takes_result": True, "track": 60}
-    assert third == {"jid": handle.id, "jobtype": "clean", "args": []}
-    # Tracking the last step also tracks earlier ones, so that their failures can be reported.
-    chain(load.job("a"), chain(shrink.job(2))).enqueue()
-    assert transport.job["custom"]["track"] == 60
+    assert last == {"jid": last["jid"], "jobtype": "clean", "args": []}
     with pytest.raises(TypeError, match="too many"):
         chain(load.job("a"), load.job("b")).enqueue()
-
-
-def test_chord_is_sent_as_batch_with_callbacks(app: App) -> None:
-    @app.task
-    def part(n: int) -> None: ...
-
-    @app.task
-    def whole(parts: list[Any]) -> None: ...
-
-    @app.task
-    def over() -> None: ...
-
-    transport = RecordingTransport(BATCH=b"b-1")
-    with app.using(transport):
-        handle = chord(group(part.job(1), part.job(2)), whole.job(), complete=over.job()).enqueue()
-    (_, new), (bulk, jobs), commit = transport.requests
-    assert new.startswith(b"NEW ") and bulk == "PUSHB" and commit == ("BATCH", b"COMMIT b-1")
-    callbacks = json.loads(new[4:])
-    assert callbacks["success"] == {
-        "jid": handle.id,
-        "jobtype": whole.name,
-        "args": [],
-        "custom": {"takes_result": True},
-    }
-    assert callbacks["complete"]["jobtype"] == over.name and callbacks["complete"]["args"] == []
-    assert [(job["args"], job["custom"]["bid"]) for job in json.loads(jobs)] == [([n], "b-1") for n in (1, 2)]
-
-
-def test_chain_in_a_chord_is_sent_as_one_job_and_every_step_has_result_tracking_enabled(app: App) -> None:
-
-    @app.task
-    def load(path: str) -> None: ...
-
-    @app.task
-    def shrink(image: Any) -> None: ...
-
-    @app.task(track=60)
-    def whole(parts: list[Any]) -> None: ...
-
-    transport = RecordingTransport(BATCH=b"b-1")
-    with app.using(transport):
-        chord([chain(load.job("a"), shrink.job())], whole.job()).enqueue()
-    [first] = json.loads(transport.requests[1][1])
-    [second] = first["custom"].pop("then")
-    del first["custom"]["enqueue_token"], first["custom"]["enqueue_token_ttl"]
-    assert first["custom"] == {"bid": "b-1", "track": 60} and second["custom"] == {"takes_result": True, "track": 60}
 
 
 def test_workflows_return_results_in_eager_mode(app: App) -> None:
@@ -497,7 +452,7 @@ def test_schedules_are_set_and_removed_on_broker(app: App) -> None:
         assert schedules[report.name].get("missed", 1) == 1 and not schedules[report.name].get("paused")
         hourly = schedules["hourly"]
         assert hourly["every"] == 3600 and hourly.get("cron") is None
-        assert hourly["job"]["custom"]["then"] == [{"jobtype": report.name, "args": []}]  # Each tick gets a new jid.
+        assert hourly["job"]["args"][1]["job"] == {"jobtype": report.name, "args": []}  # Each tick gets a new jid.
         app.unschedule("hourly")
         assert [schedule["name"] for schedule in app.broker.schedules()] == [report.name]
         with pytest.raises(ValueError, match="expires"):

@@ -19,6 +19,7 @@ from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.commands import Commands, JobStatus, from_json
 from fastcore.tasks.context import Context, active_contexts, running
 from fastcore.tasks.errors import TooLargeError
+from fastcore.tasks.job import WORKFLOW_JOBTYPE
 from fastcore.tasks.job import Job as NewJob
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 from fastcore.tasks.received_job import ReceivedJob
@@ -103,6 +104,7 @@ class InProcessBroker(Commands):
             try:
                 raw = self._dispatcher.execute(self._client, request, self._now())
             except StoreResizedError:
+                self._store.continue_workflows(self._now())
                 raw = self._dispatcher.execute(self._client, request, self._now())
             self._store.reclaim_memory()
             for jid in self._client.worker.cancelled if self._client.worker else ():
@@ -123,8 +125,8 @@ class InProcessBroker(Commands):
         """Enqueue jobs when the transaction of `connection` commits, and return whether each will be created."""
         texts = [to_json(job) for job in jobs]
         created, pending = [], []
-        for text in texts:
-            self._check_size(b"PUSH " + text)
+        for new, text in zip(jobs, texts, strict=True):
+            self._check_size((b"WORKFLOW PUSH " if new.jobtype == WORKFLOW_JOBTYPE else b"PUSH ") + text)
         with self._mutex:
             try:
                 stored = [read_job(text, self._now()) for text in texts]
@@ -256,7 +258,9 @@ class InProcessBroker(Commands):
         status = self.track(jid)
         if not status.is_final and timeout == math.inf:
             with self._mutex:
-                reason = self._store.explain(status.waits_for or jid, self._now())
+                workflow = self._store.workflow(status.workflow or jid, self._now())
+                jids = [status.waits_for or jid, *(step.jid for step in (workflow.steps if workflow else ()))]
+                reason = next(filter(None, (self._store.explain(each, self._now()) for each in jids)), None)
             raise RuntimeError(f"job {jid} would never finish: {reason}")
         return status
 

@@ -10,6 +10,7 @@ from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.database import Database
 from fastcore_services.tasks.store.embedded.intake import Intake
+from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 
 # One write can use at most a quarter of a log segment. Allocating the segments of a real broker takes a quarter of a
@@ -66,7 +67,14 @@ class MemoryStore(EmbeddedStore):
 
     def is_duplicate(self, job: Job, now: int) -> bool:
         """Return whether the job's id belongs to a job that exists, or that has ended but still prevents duplicates."""
+        if job.is_workflow:
+            workflow = WorkflowRecords(self._memory).workflow(job.jid)
+            return workflow is not None and not 0 <= workflow.blocks_until <= now
         return self._begin(now)._holder_of_id(job) is not None
+
+    def continue_workflows(self, now: int) -> None:
+        """Start the workflow steps that were left waiting by a StoreResizedError."""
+        self._maintain_workflows(now)
 
     def reclaim_memory(self) -> None:
         """Do the clean-up that a real broker leaves to its executor and to the storage engine's threads."""

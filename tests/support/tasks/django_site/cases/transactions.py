@@ -70,7 +70,7 @@ def test_job_waits_for_the_transactions_of_all_databases(broker: Client) -> None
 ENQUEUES = {
     "bulk": lambda: echo.enqueue_many([(1,), (2,)])[0],
     "chain": lambda: chain(echo.job(1), echo.job()).enqueue(),
-    "group": lambda: group(echo.job(1), echo.job(2)).enqueue()[0],
+    "group": lambda: group(echo.job(1), echo.job(2)).enqueue(),
     "coroutine": lambda: async_to_sync(echo.aenqueue)(1),
 }
 
@@ -83,7 +83,7 @@ def test_every_kind_of_enqueue_follows_the_transaction(broker: Client, kind: str
             dropped = ENQUEUES[kind]()
         with transaction.atomic():
             handle = ENQUEUES[kind]()
-            assert (handle.state, sent(broker)) == ("pending", [])
+            assert (handle.state, sent(broker)) == ("running" if kind in ("chain", "group") else "pending", [])
             with pytest.raises(RuntimeError, match="inside the transaction that enqueues it"):
                 handle.get()
             with pytest.raises(RuntimeError, match="inside the transaction that enqueues it"):

@@ -1,0 +1,144 @@
+"""Workflows on PostgreSQL: several brokers, and enqueuing in the application's transaction."""
+
+import json
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from typing import Any
+
+import psycopg
+import pytest
+from msgspec import Raw
+
+from fastcore.tasks import App, chord
+from fastcore.tasks._internal.values import to_json
+from fastcore_services.tasks.core.reports import Done
+from fastcore_services.tasks.store.postgres import PostgresStore
+from tests.support.contracts.task_store.harness import StoreHarness
+from tests.support.contracts.task_store.nested_workflows import RandomWorkflow
+from tests.support.contracts.task_store.workflow_graphs import describe, envelope, job, join, result, run_all, submit
+from tests.support.postgres_server import PostgresServer
+from tests.support.waiting import eventually
+
+numbers = count()
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[PostgresServer]:
+    server = PostgresServer()
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def schema() -> str:
+    return f"workflows{next(numbers)}"
+
+
+@pytest.fixture
+def brokers(server: PostgresServer, schema: str) -> Iterator[list[StoreHarness]]:
+    harnesses = [
+        StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, schema=schema, clock=clock), wid)
+        for wid in ("first", "second")
+    ]
+    yield harnesses
+    for harness in harnesses:
+        harness.store.close()
+
+
+def push_in_transaction(server: PostgresServer, schema: str, workflow: dict[str, Any]) -> str:
+    with psycopg.connect(server.dsn) as connection:
+        [([outcome],)] = connection.execute(f"SELECT {schema}.push(%s)".encode(), [[json.dumps(workflow)]])
+    return str(outcome)
+
+
+def fetch_announced(harness: StoreHarness, n: int) -> list[dict[str, Any]]:
+    """Fetch jobs, including those of which the other broker's notification has not arrived yet."""
+    harness.store.next_due(["default"], harness.now)
+    harness.store._poll(harness.now)  # type: ignore[attr-defined]
+    return harness.fetch_many(n)
+
+
+def test_two_brokers_that_finish_sibling_steps_concurrently_run_each_step_once(brokers: list[StoreHarness]) -> None:
+    workflows = [RandomWorkflow(seed) for seed in range(3)]
+    for workflow in workflows:
+        brokers[0].store.push_text(to_json(workflow.job), brokers[0].now)
+    ran: list[str] = []
+
+    def finish(harness: StoreHarness, job: dict[str, Any]) -> None:
+        ran.append(job["jid"])
+        harness.report(done=[Done(job["jid"], result=Raw(json.dumps(RandomWorkflow.run(job["args"]))))])
+
+    with ThreadPoolExecutor(8) as pool:
+        while leased := [(harness, job) for harness in brokers for job in fetch_announced(harness, 4)]:
+            list(pool.map(finish, *zip(*leased, strict=True)))
+    assert [result(brokers[1], workflow.job.jid) for workflow in workflows] == [each.expected for each in workflows]
+    assert len(ran) == len(set(ran))
+
+
+def test_workflow_that_two_brokers_accept_concurrently_is_created_once(brokers: list[StoreHarness]) -> None:
+    with ThreadPoolExecutor(4) as pool:
+        replies = pool.map(lambda harness: submit(harness, job(None), job(None), join(0, 1)), brokers * 2)
+        assert sorted(replies) == ["DUPLICATE"] * 3 + ["OK"]
+    assert len(fetch_announced(brokers[0], 10)) == 2
+
+
+def test_end_of_a_workflow_wakes_the_clients_of_another_broker(brokers: list[StoreHarness]) -> None:
+    for harness in brokers:
+        harness.advance(5)  # The heartbeat tells each broker that the other one exists.
+    submit(brokers[0], job("a"))
+    run_all(brokers[0])
+    eventually(lambda: "w" in brokers[1].store.ended)
+
+
+def test_workflow_from_a_transaction_can_be_polled_before_it_is_imported(
+    brokers: list[StoreHarness], server: PostgresServer, schema: str
+) -> None:
+    harness, workflow = brokers[0], envelope(job("a"), job("b", 0, padding="x" * 2_000_000))
+    assert push_in_transaction(server, schema, workflow) == "created"
+    assert [harness.store.track(id, harness.now).state for id in "wab"] == ["pending"] * 3
+    harness.advance(1)
+    assert push_in_transaction(server, schema, workflow) == "duplicate"
+    assert run_all(harness) == {"a": [], "b": ["a"]}
+
+
+@pytest.mark.parametrize(("id", "ran"), [("w", []), ("b", ["a"])], ids=["workflow", "step"])
+def test_workflow_from_a_transaction_can_be_cancelled_before_it_is_imported(
+    brokers: list[StoreHarness], server: PostgresServer, schema: str, id: str, ran: list[str]
+) -> None:
+    push_in_transaction(server, schema, envelope(job("a"), job("b", 0)))
+    assert brokers[1].store.cancel([id], brokers[1].now) == {id: "cancelled"}
+    assert list(run_all(brokers[1])) == ran
+
+
+def test_refused_workflow_from_a_transaction_is_stored_as_failed_and_can_be_resumed(
+    brokers: list[StoreHarness], server: PostgresServer, schema: str
+) -> None:
+    harness, workflow = brokers[0], envelope(job("a"), job("b", unique_for=60), join(0, 1))
+    harness.push("holder", custom={"unique_for": 60})
+    push_in_transaction(server, schema, workflow)
+    info = describe(harness)
+    assert (info.state, [step.errtype for step in info.steps]) == ("failed", ["NotUnique", "NotUnique", None])
+    with pytest.raises(psycopg.errors.UniqueViolation, match="workflow w has failed"):
+        push_in_transaction(server, schema, workflow)
+    assert list(run_all(harness)) == ["holder"]
+    harness.store.resume_workflow("w", harness.now)
+    run_all(harness)
+    assert result(harness) == ["a", "b"]
+
+
+def test_malformed_workflow_from_a_transaction_is_dead_lettered(
+    brokers: list[StoreHarness], server: PostgresServer, schema: str
+) -> None:
+    push_in_transaction(server, schema, envelope(job("a", 5)))
+    brokers[0].advance(1)
+    track = brokers[0].store.track("w", brokers[0].now)
+    assert track.state == "dead" and "only to earlier steps" in (track.failure or {})["message"]
+
+
+@pytest.mark.full
+def test_chord_of_ten_thousand_members_collects_every_result(brokers: list[StoreHarness]) -> None:
+    task = App().external_task("step")
+    workflow, _ = chord([task.options(id=str(n)).job() for n in range(10_000)], task.options(id="last").job()).build()
+    brokers[0].store.push_text(to_json(workflow), brokers[0].now)
+    assert run_all(brokers[0])["last"] == [[str(n) for n in range(10_000)]]

@@ -1,0 +1,230 @@
+"""Building, polling, cancelling and resuming workflows with the SDK, on the in-process broker."""
+
+import asyncio
+import functools
+import operator
+from collections.abc import Iterator
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+from fastcore.tasks import (
+    App,
+    Context,
+    Job,
+    JobFailedError,
+    NotUniqueError,
+    RejectedError,
+    TooLargeError,
+    chain,
+    chord,
+    current,
+    group,
+)
+from fastcore_services.tasks.testing import Broker
+
+
+@pytest.fixture
+def app() -> App:
+    return App()
+
+
+@pytest.fixture
+def ran() -> list[str]:
+    return []
+
+
+@pytest.fixture
+def broken() -> set[str]:
+    return set()
+
+
+@pytest.fixture
+def step(app: App, ran: list[str], broken: set[str]) -> Any:
+    """Return a task that takes an optional previous result and a name, and returns them as a list."""
+
+    @app.task(name="step", retry=0)
+    def step(*args: Any) -> Any:
+        if args[-1] in broken:
+            raise OSError(f"{args[-1]} is broken")
+        ran.append(args[-1])
+        return list(args) if len(args) > 1 else args[0]
+
+    return step
+
+
+@pytest.fixture(autouse=True)
+def broker(app: App, step: Any) -> Iterator[Broker]:
+    with Broker(app) as broker:
+        yield broker
+
+
+def test_groups_and_chords_nest_in_chains_and_pass_results_as_in_celery(step: Any) -> None:
+    a, b, c, d = (step.job(name) for name in "abcd")
+    assert chain(a, group(b, c), d).enqueue().get() == [[["a", "b"], ["a", "c"]], "d"]
+    assert chain(a, chord([b], c), d).enqueue().get() == [[[["a", "b"]], "c"], "d"]
+    assert (group(a, b) | group(c, d)).enqueue().get() == [[["a", "b"], "c"], [["a", "b"], "d"]]
+    assert group(a, group(b, c), a | d).enqueue().get() == ["a", "b", "c", ["a", "d"]]
+    assert (a | step.options(takes_result=False).job("b")).enqueue().get() == "b"
+
+
+def test_empty_group_waits_for_the_step_before_it(step: Any, ran: list[str], broken: set[str]) -> None:
+    broken.add("a")
+    workflow = (step.job("a") | group() | step.job("b")).enqueue()
+    with pytest.raises(JobFailedError):
+        workflow.get()
+    broken.clear()
+    workflow.resume()
+    assert (workflow.get(), ran) == ([[], "b"], ["a", "b"])
+
+
+def test_workflow_is_polled_by_its_id_without_tracked_tasks(app: App, step: Any, broker: Broker) -> None:
+    id = group(step.job(Decimal(1)), step.options(codec="msgpack").job((2,))).enqueue(in_=5).id
+    workflow = app.workflow(id)
+    assert (workflow.state, [each.state for each in workflow.steps()]) == ("running", ["scheduled"] * 2)
+    broker.clock.forward(seconds=5)
+    assert (workflow.state, workflow.get(), workflow.progress.percent) == ("success", [Decimal(1), (2,)], 100)
+    assert [step.handle(each.id).get() for each in workflow.steps()] == [Decimal(1), (2,)]
+    assert step.handle(id).get() == [Decimal(1), (2,)]
+    assert (app.workflow("missing").state, app.workflow("missing").steps()) == ("unknown", [])
+    with pytest.raises(RejectedError, match="no such workflow: missing"):
+        app.workflow("missing").resume()
+
+
+@dataclass
+class Point:
+    x: int
+
+
+def test_result_may_contain_the_classes_in_the_annotations_of_its_tasks(app: App) -> None:
+    @app.task
+    def locate(x: int) -> Point:
+        return Point(x)
+
+    assert app.workflow(group(locate.job(1), locate.job(2)).enqueue().id).get() == [Point(1), Point(2)]
+
+
+def test_resume_does_not_rerun_successful_steps(app: App, step: Any, ran: list[str], broken: set[str]) -> None:
+    async def scenario() -> None:
+        workflow = await (step.job("a") | group(step.job("b"), step.job("c")) | step.job("d")).aenqueue()
+        with pytest.raises(JobFailedError, match="OSError: c is broken"):
+            await workflow.aget()
+        assert await workflow.astate() == "failed"
+        assert [(each.state, each.errtype) for each in await workflow.asteps()][2:] == [
+            ("dead", "OSError"),
+            ("blocked", None),
+        ]
+        broken.clear()
+        assert await app.workflow(workflow.id).aresume() == 1
+        await workflow.aget()
+        assert (ran, await workflow.acancel()) == (["a", "b", "c", "d"], "unknown")
+
+    broken.add("c")
+    asyncio.run(scenario())
+
+
+def test_cancelled_delayed_chain_never_runs(step: Any, broker: Broker, ran: list[str]) -> None:
+    workflow = chain(step.job("a"), step.job("b")).enqueue(in_=1)
+    assert workflow.cancel() == "cancelled"
+    broker.clock.forward(seconds=10)
+    assert (workflow.state, ran) == ("cancelled", [])
+    with pytest.raises(JobFailedError, match=f"workflow {workflow.id} was cancelled"):
+        workflow.get()
+
+
+def test_step_that_returns_after_cancellation_stops_its_chain(
+    app: App, step: Any, broker: Broker, ran: list[str]
+) -> None:
+    @app.task
+    def cancel_own_workflow() -> None:
+        ran.append(app.workflow(current().workflow_id or "").cancel())
+        assert current().cancelled
+
+    workflow = (cancel_own_workflow.job() | step.job("b")).enqueue()
+    broker.run_until_idle()
+    assert (ran, [each.state for each in workflow.steps()]) == (["told"], ["cancelled"] * 2)
+
+
+def test_chord_with_a_member_that_is_not_unique_runs_nothing(step: Any, broker: Broker, ran: list[str]) -> None:
+    unique = step.options(unique_for=60)
+    unique.enqueue_in(30, "b")
+    with pytest.raises(NotUniqueError):
+        chord([step.job("a"), unique.job("b")], step.job("c")).enqueue()
+    assert broker.run_until_idle() == 0
+
+
+def test_error_callback_runs_only_for_a_failure_of_its_own_part(
+    step: Any, broker: Broker, ran: list[str], broken: set[str]
+) -> None:
+    broken.update("ab")
+    workflow = (step.job("a") | step.job("b").on_error(step.job("alert") | step.job("log"))).enqueue()
+    broker.run_until_idle()
+    assert ran == []
+    broken.remove("a")
+    workflow.resume()
+    broker.run_until_idle()
+    assert ran == ["a", "alert", "log"]
+    error, _ = step.handle(workflow.steps()[2].id).get()
+    assert (error["workflow_id"], error["message"]) == (workflow.id, "b is broken")
+
+
+def test_middleware_and_options_apply_to_every_step(app: App, step: Any, broker: Broker) -> None:
+    seen = []
+
+    @app.around_enqueue
+    def add_tenant(job: Job) -> Iterator[None]:
+        job.custom["tenant"] = job.args[-1]
+        yield
+
+    @app.around_run
+    def record(context: Context) -> Iterator[None]:
+        seen.append((context.job.custom["tenant"], context.job.queue, context.job.custom.get("priority")))
+        yield
+
+    urgent, other = step.options(priority=200), step.options(queue="other")
+    chain(step.job("a"), chord([urgent.job("b")], other.job("c"), complete=step.job("d"))).enqueue()
+    broker.run_until_idle()
+    assert sorted(seen) == [("a", "default", None), ("b", "default", 200), ("c", "other", None), ("d", "default", None)]
+
+
+def test_workflows_are_accepted_in_bulk_and_by_schedules(app: App, step: Any, broker: Broker, ran: list[str]) -> None:
+    workflow = step.job("a") | group(step.job("b"))
+    assert app.enqueue_many([step.options(track=True).job("x"), workflow, group()]).get() == ["x", [["a", "b"]], []]
+    ran.clear()
+    app.schedule("every-minute", workflow, every=60)
+    broker.clock.forward(seconds=120)
+    assert ran == ["a", "b"] * 2
+    with pytest.raises(ValueError, match="must not have an id"):
+        app.schedule("with-id", workflow.options(id="w"), every=60)
+
+
+def test_workflow_with_an_id_is_created_once(step: Any, broker: Broker, ran: list[str]) -> None:
+    workflow = chain(step.job("a")).options(id="w").options(dedupe_for=60)
+    assert [workflow.enqueue().created for _ in range(2)] == [True, False]
+    broker.run_until_idle()
+    assert (workflow.enqueue().created, ran) == (False, ["a"])
+    with pytest.raises(ValueError, match="outermost workflow"):
+        chain(workflow, step.job("b"))
+
+
+def test_chain_of_a_thousand_steps_runs(app: App) -> None:
+    add = app.task(name="add")(lambda a, b: a + b)
+    assert functools.reduce(operator.or_, [add.job(1)] * 999, add.job(0, 1)).enqueue().get() == 1000
+
+
+def test_workflow_beyond_a_limit_is_rejected_with_that_limit(step: Any) -> None:
+    with pytest.raises(TooLargeError, match="at most 25000 jobs and groups, not 25001"):
+        group([step.job()] * 25_000).enqueue()
+    with pytest.raises(TooLargeError, match="at most 8388608 bytes"):
+        group([step.job("x" * 900_000)] * 10).enqueue()
+    with pytest.raises(ValueError, match="at most 200 levels"):
+        functools.reduce(lambda inner, _: chord([inner], step.job()), range(200), step.job())
+    with pytest.raises(TypeError, match=r"must consist of task.job\(...\)"):
+        chain(step, step.job())
+
+
+def test_nested_faktory_batch_is_rejected(broker: Broker) -> None:
+    with pytest.raises(RejectedError, match=r"nested batches \(parent_bid\) are not supported"):
+        broker.call("BATCH", b'NEW {"parent_bid":"b-1"}')
