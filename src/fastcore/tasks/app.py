@@ -36,7 +36,7 @@ from fastcore.tasks.job import Job, new_enqueue_token, task_jobs
 from fastcore.tasks.options import OptionArgs, Options, check_defaults
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.shared import add_shared_tasks
-from fastcore.tasks.task import Task
+from fastcore.tasks.task import ExceptionTypes, Task
 from fastcore.tasks.testing import EagerMode, load_eager_mode
 from fastcore.tasks.workflow import Part
 from fastcore.tasks.workflow_handle import WorkflowHandle
@@ -154,6 +154,7 @@ class App:
         cron: str | None = None,
         every: int | timedelta | None = None,
         tz: str = "UTC",
+        retry_for: ExceptionTypes = BaseException,
         **options: Unpack[OptionArgs],
     ) -> _Decorator: ...
     def task(
@@ -165,6 +166,7 @@ class App:
         cron: str | None = None,
         every: int | timedelta | None = None,
         tz: str = "UTC",
+        retry_for: ExceptionTypes = BaseException,
         **options: Any,
     ) -> Any:
         """Register a function as a task. Use it as `@app.task` or `@app.task(...)`.
@@ -174,6 +176,7 @@ class App:
             cron: Also run the task on this cron schedule; see `declare_schedule`.
             every: Also run the task at this interval, in seconds.
             tz: Time zone of `cron`.
+            retry_for: The exceptions after which a job is retried, besides `Retry`. Any other fails it permanently.
             **options: Defaults for the task's jobs; see `Options`.
 
         Raises:
@@ -182,7 +185,7 @@ class App:
 
         def register(function: Callable[..., Any]) -> Task[..., Any]:
             task_name = name or default_name(function)
-            task: Task[..., Any] = Task(self, function, task_name, self._task_options(task_name, options))
+            task: Task[..., Any] = Task(self, function, task_name, self._task_options(task_name, options), retry_for)
             if tz != "UTC" and cron is None:
                 raise ValueError("tz requires cron: a time zone applies only to a task with a cron schedule")
             self.tasks.add(task)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, cast, overloa
 
 from fastcore.tasks._internal.task_registry import default_name
 from fastcore.tasks.options import OptionArgs
-from fastcore.tasks.task import Task
+from fastcore.tasks.task import ExceptionTypes, Task
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App, _Decorator
@@ -56,6 +56,7 @@ def shared_task(
     cron: str | None = None,
     every: int | None = None,
     tz: str = "UTC",
+    retry_for: ExceptionTypes = BaseException,
     **options: Unpack[OptionArgs],
 ) -> "_Decorator": ...
 def shared_task(function: Callable[..., Any] | None = None, /, **arguments: Any) -> Any:

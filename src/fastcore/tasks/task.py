@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
+ExceptionTypes = type[BaseException] | tuple[type[BaseException], ...]
 
 _SEQUENCES = (tuple, list)
 _sorted_json = msgspec.json.Encoder(order="deterministic").encode
@@ -34,12 +35,22 @@ _sorted_json = msgspec.json.Encoder(order="deterministic").encode
 class Task(Generic[P, R]):
     """A function that can be enqueued, created by `App.task`. Calling it directly runs the function without a job."""
 
-    def __init__(self, app: "App", function: Callable[P, Any], name: str, job_options: Options):
+    def __init__(
+        self,
+        app: "App",
+        function: Callable[P, Any],
+        name: str,
+        job_options: Options,
+        retry_for: ExceptionTypes = BaseException,
+    ):
+        kinds = retry_for if isinstance(retry_for, tuple) else (retry_for,)
+        if not all(isinstance(kind, type) and issubclass(kind, BaseException) for kind in kinds):
+            raise TypeError(f"retry_for must be an exception class or a tuple of them, not {retry_for!r}")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"task {name} must not be a generator, because calling one does not run its body")
         check_name(name, "the task name")
         functools.update_wrapper(self, function)
-        self.app, self.function, self.name = app, function, name
+        self.app, self.function, self.name, self.retry_for = app, function, name, retry_for
         # Argument errors omit the module, as Python's own do.
         self.signature = Signature(app, function, name.removeprefix(f"{module_name(function)}."))
         self._set_options(job_options)

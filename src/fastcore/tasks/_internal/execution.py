@@ -97,7 +97,7 @@ def attempt(app: "App", context: Context) -> Outcome:
 
 def fail(app: "App", context: Context, error: BaseException) -> Outcome:
     """Log an attempt that raised `error`, call the failure hooks, and return the attempt's outcome."""
-    outcome = outcome_from_error(context.job, error)
+    outcome = _outcome_of_attempt(app, context.job, error)
     if isinstance(outcome, Failed):
         log_failure(context, outcome, error)
         app.hooks.run_failure(context.job, _cause(error))
@@ -106,12 +106,22 @@ def fail(app: "App", context: Context, error: BaseException) -> Outcome:
 
 async def fail_async(app: "App", context: Context, error: BaseException) -> Outcome:
     """Handle a failure like `fail`, without running synchronous hooks on the event loop."""
-    outcome = outcome_from_error(context.job, error)
+    outcome = _outcome_of_attempt(app, context.job, error)
     if isinstance(outcome, Failed):
         log_failure(context, outcome, error)
         if app.hooks.failure:
             with suppress(asyncio.CancelledError):  # The time limit ends the wait, but the job has failed already.
                 await asyncio.to_thread(app.hooks.run_failure, context.job, _cause(error))
+    return outcome
+
+
+def _outcome_of_attempt(app: "App", job: ReceivedJob, error: BaseException) -> Outcome:
+    """Return the outcome of an attempt that raised `error`. It is final if `retry_for` excludes the error."""
+    outcome = outcome_from_error(job, error)
+    if isinstance(outcome, Failed) and not isinstance(error, Retry):
+        with suppress(KeyError):  # A worker of another release may know the task.
+            if not isinstance(error, app.tasks[job.jobtype].retry_for):
+                return msgspec.structs.replace(outcome, final=True)
     return outcome
 
 
