@@ -15,7 +15,7 @@ from django.test import Client as Browser
 from shop.models import Order
 from shop.tasks import echo, query
 
-from fastcore.tasks import SerializationError, TooLargeError, chain, group
+from fastcore.tasks import SerializationError, TooLargeError, chain, chord, group
 from fastcore.tasks.client import Client
 from fastcore.tasks.django import app, enqueue_mode
 from tests.support.ports import free_ports
@@ -71,6 +71,7 @@ ENQUEUES = {
     "bulk": lambda: echo.enqueue_many([(1,), (2,)])[0],
     "chain": lambda: chain(echo.job(1), echo.job()).enqueue(),
     "group": lambda: group(echo.job(1), echo.job(2)).enqueue(),
+    "chord": lambda: chord([echo.job(1), echo.job(2)], echo.job()).enqueue(),
     "coroutine": lambda: async_to_sync(echo.aenqueue)(1),
 }
 
@@ -83,7 +84,7 @@ def test_every_kind_of_enqueue_follows_the_transaction(broker: Client, kind: str
             dropped = ENQUEUES[kind]()
         with transaction.atomic():
             handle = ENQUEUES[kind]()
-            assert (handle.state, sent(broker)) == ("running" if kind in ("chain", "group") else "pending", [])
+            assert (handle.state, sent(broker)) == ("running" if kind in ("chain", "group", "chord") else "pending", [])
             with pytest.raises(RuntimeError, match="inside the transaction that enqueues it"):
                 handle.get()
             with pytest.raises(RuntimeError, match="inside the transaction that enqueues it"):
