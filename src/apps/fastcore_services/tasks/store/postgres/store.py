@@ -52,6 +52,7 @@ LEASE_MS = 10_000
 """Milliseconds without a heartbeat after which a broker is considered dead and can be replaced as the leader."""
 POLL_MS, FAST_POLL_MS = 1000, 100
 """Milliseconds between database polls for new jobs. FAST_POLL_MS applies when LISTEN/NOTIFY is unavailable."""
+WATCHED_MS = 10_000  # Without LISTEN/NOTIFY, how long a job is polled after its status was requested.
 AWAITED_MS = 10_000
 RETRY_MS = 250
 """Milliseconds before periodic maintenance (`tick`) is retried after a failure."""
@@ -112,8 +113,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         """When a worker last waited on each queue."""
         self._poll_at = clock()
         self._not_before = 0
-        self._watched: set[str] = set()
-        """Ids of unfinished jobs whose status a client has requested, to poll while LISTEN/NOTIFY is unavailable."""
+        self._watched: dict[str, int] = {}
+        """When a client last requested the status of each unfinished job, while LISTEN/NOTIFY is unavailable."""
         self._membership.join(clock())
         self._lanes.refresh()
         self._wakeups = Wakeups(db, self._membership, self._on_notification)
@@ -209,7 +210,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if not track.is_final and not self._wakeups.listens:
             if not self._watched:
                 self._poll_at = min(self._poll_at, now + FAST_POLL_MS)
-            self._watched.add(jid)
+            self._watched[jid] = now
         return track
 
     # --- workers ---
@@ -362,9 +363,20 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._awaited = {queue: at for queue, at in self._awaited.items() if at > now - AWAITED_MS}
         self._lanes.refresh()
         self._lanes.poll(self._awaited)
-        self.ended |= self._watched
-        self._watched = set()
+        if self._watched:
+            self._poll_watched(now)
         self.on_change()
+
+    def _poll_watched(self, now: int) -> None:
+        """Report the watched jobs that may have ended, with one query for all of them.
+
+        Jobs that were last requested WATCHED_MS ago are reported too. If a client still waits, it requests them again.
+        """
+        watched = dict(self._watched)
+        rows = self._db.run("SELECT jid FROM fastcore.jobs WHERE jid = ANY (%s) AND state <> 'd'", (list(watched),))
+        for jid in watched.keys() - {jid for (jid,) in rows if watched[jid] > now - WATCHED_MS}:
+            self._watched.pop(jid, None)
+            self.ended.add(jid)
 
     def _notify(self, lanes: list[tuple[int, int]], ended: list[str]) -> None:
         """Wake the waiters on this and other brokers after jobs were added or have ended."""
