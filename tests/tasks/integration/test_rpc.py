@@ -138,7 +138,7 @@ def test_backoff_policy_is_converted_to_json(client: Client, backoff: dict[str, 
         ({"backoff": {"max_age": {"seconds": 1}}}, "backoff: the kind must be set"),
         ({"priority": 256}, "priority"),
         ({"expires_at": {"seconds": 1 << 50}}, "a timestamp must be between"),
-        ({"args": b'["' + b"x" * (1 << 20) + b'"]'}, "too long"),
+        ({"args": b'["' + b"x" * (1 << 20) + b'"]'}, "limits.line_bytes"),
         ({"id": "a\r\nFLUSH"}, "printable"),
     ],
 )

@@ -8,7 +8,7 @@ from fastcore_services.tasks.store.interface import JobStore, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
 from tests.support.contracts.task_store.contract import StoreContract
-from tests.support.contracts.task_store.harness import OpenStore
+from tests.support.contracts.task_store.harness import OpenStore, StoreHarness
 from tests.support.postgres_server import Pooler, PostgresServer
 
 
@@ -51,3 +51,15 @@ class TestBehindAPooler(TestPostgresStore):
     @pytest.fixture
     def dsn(self, pooler: Pooler) -> str:
         return pooler.dsn
+
+    def test_awaited_job_is_reported_only_once_it_has_ended(
+        self, harness: StoreHarness, server: PostgresServer
+    ) -> None:
+        for jid in "ab":
+            harness.push(jid, custom={"track": 60})
+            harness.store.track(jid, harness.now)
+        harness.advance(0.2)
+        assert harness.store.ended == set()
+        server.run("DELETE FROM fastcore.jobs WHERE jid = 'a'")  # Another broker has ended the job.
+        harness.advance(0.2)
+        assert harness.store.ended == {"a"}

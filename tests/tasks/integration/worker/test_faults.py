@@ -28,7 +28,7 @@ from tests.support.tasks.worker_fixtures import (
     worker_factory,
 )
 from tests.support.tasks.worker_process import WorkerProcess, has_exited
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 broker = pytest.fixture(scope="module")(run_broker)
 broker_in_use = pytest.fixture(autouse=True)(use_broker)
@@ -139,6 +139,7 @@ class TestOneChild:
         assert details["errtype"] == "Unreadable" and "args" in details["message"]
 
     def test_job_with_oversized_result_is_dead_lettered(self, broker: BrokerProcess, worker: WorkerProcess) -> None:
+        assert len(jobs.large.enqueue(2_000_000).get(SECONDS)) == 2_000_000
         job = jobs.large.enqueue(7_000_000)
         assert "at most 5242880 (limits.result_bytes)" in wait_for_failure(broker, job.id, "dead")["message"]
 
