@@ -23,6 +23,7 @@ from fastcore.tasks import (
     Task,
     TooLargeError,
     chain,
+    chord,
     current,
 )
 from fastcore.tasks._internal.execution import execute_async

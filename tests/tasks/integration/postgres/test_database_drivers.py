@@ -133,7 +133,7 @@ def test_only_committed_jobs_exist_and_invalid_ones_fail_before_the_commit(
             lost += await enqueue(connection)
             await finish(execute("ROLLBACK"))
         assert len(kept) == 5 and all(handle.created for handle in kept)
-        assert {handle.state for handle in kept} <= {"pending", "enqueued"}
+        assert {handle.state for handle in kept} <= {"pending", "enqueued", "running"}  # A chain is "running".
         assert {handle.state for handle in lost} == {"unknown"}
 
     asyncio.run(main())
