@@ -68,6 +68,7 @@ class Calls:
             self.channel = grpc.insecure_channel(address)
         self.services = {"Queue": stubs.QueueStub(self.channel), "Admin": stubs.AdminStub(self.channel)}
         self.metadata = [("authorization", f"Bearer {options['password']}")] if "password" in options else []
+        self.metadata += [(name, options[name]) for name in ("traceparent", "baggage") if name in options]
         self.sent: dict[int, queue.Queue[Any]] = {}
         self.streams: dict[int, Any] = {}
         self.mutex = threading.Lock()

@@ -69,6 +69,16 @@ def test_job_is_enqueued_streamed_and_completed_over_grpc(client: Client) -> Non
     assert work.end() == "OK"
 
 
+def test_trace_context_in_the_metadata_reaches_the_job(client: Client, generated: Path) -> None:
+    headers = {"traceparent": f"00-{'a' * 32}-{'b' * 16}-01", "baggage": "tenant=acme"}
+    traced = Client(generated, client.port, **headers)
+    try:
+        traced.enqueue("a")
+    finally:
+        traced.close()
+    assert json.loads(client.work().job()["custom"]).items() >= headers.items()
+
+
 def test_all_job_options_reach_the_broker(client: Client) -> None:
     job: dict[str, Any] = {
         "args_list": [1, 2.5, "x", None, True, {"a": [2**53 - 1]}],

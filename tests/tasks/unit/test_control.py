@@ -31,6 +31,14 @@ def test_post_jobs_accepts_single_job_and_array(api: ControlPlane) -> None:
     assert jids(api, "/jobs?state=ready") == [created["jids"][0], "a"]
 
 
+def test_trace_headers_reach_the_job(api: ControlPlane) -> None:
+    headers = {"traceparent": f"00-{'a' * 32}-{'b' * 16}-01", "tracestate": "vendor=1", "baggage": "tenant=acme"}
+    sent = b'{"jid":"a","jobtype":"t","args":[1.10]}'
+    assert api.request("POST", "/jobs", sent, **headers).status_code == 200
+    text = api.request("GET", "/jobs/a").text
+    assert "[1.10]" in text and all(f'"{name}":"{value}"' in text for name, value in headers.items())
+
+
 def test_json_numbers_are_preserved_verbatim(api: ControlPlane) -> None:
     sent = b'{"jid":"a","jobtype":"t","args":[123456789012345678901234567890,1.10,"\xc3\xa9"],"custom":{"x":1e300}}'
     assert api.request("POST", "/jobs", sent).status_code == 200

@@ -29,6 +29,7 @@ def patch_multiprocessing() -> None:
         self.acquire = lambda block=True, timeout=None: _poll(acquire, timeout if block else 0)
 
     lock._make_methods = make_cooperative_methods
+    lock.__enter__ = lambda self: self.acquire()
 
 
 def _read(fd: int, size: int) -> bytes:

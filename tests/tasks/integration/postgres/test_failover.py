@@ -80,6 +80,17 @@ def deployment(database: PostgresServer, tmp_path: Path) -> Iterator[Deployment]
         yield Deployment(database, tmp_path, stack)
 
 
+def test_cancellation_wakes_a_worker_that_waits_on_another_broker(deployment: Deployment) -> None:
+    first, second = deployment.broker(), deployment.broker()
+    with first.connect("w") as worker, second.connect() as producer:
+        worker.push("a")
+        assert worker.fetch() is not None
+        worker.send("CANCELLED", {"wait": 15})
+        assert json.loads(producer.call("TRACK", "GET a"))["state"] == "working"
+        producer.call("CANCEL", "a")
+        assert json.loads(worker.read_reply()) == ["a"], "a timeout would return no jobs"
+
+
 def test_faktory_worker_uses_both_brokers_and_keeps_its_job_when_one_stops(deployment: Deployment) -> None:
     first, second = deployment.broker(), deployment.broker()
     with first.connect("w") as fetches, second.connect() as producer:

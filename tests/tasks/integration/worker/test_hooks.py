@@ -119,3 +119,13 @@ def test_isolated_job_outlives_the_process_that_fetched_it_and_sees_cancellation
     assert job.cancel() == "told"
     eventually(lambda: job.state == "cancelled", "the job to end")
     assert worker.lines().count("begins") == 2
+
+
+def test_cancellation_wakes_a_waiting_worker(broker: BrokerProcess) -> None:
+    with broker.connect("w") as worker, broker.connect() as producer:
+        worker.push("a")
+        assert worker.fetch() is not None
+        worker.send("CANCELLED", {"wait": 15})
+        assert json.loads(producer.call("TRACK", "GET a"))["state"] == "working"
+        producer.call("CANCEL", "a")
+        assert json.loads(worker.read_reply()) == ["a"], "a timeout would return no jobs"
