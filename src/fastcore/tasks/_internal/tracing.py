@@ -50,8 +50,7 @@ def send_span(jobs: Sequence[Job]) -> Iterator[None]:
         elif (context := running()) is not None:
             carrier = _carrier_of(context.job)
         for job in jobs if carrier else ():
-            for step in (job, *job.custom.get("then", ())):
-                step.custom = carrier | step.custom
+            job.custom = carrier | job.custom
         yield
 
 

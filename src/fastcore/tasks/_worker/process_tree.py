@@ -113,10 +113,15 @@ def _guard() -> None:
     for entry in latest.split():
         pid, started, tag = entry.split(":")
         child = Process(int(pid), int(started))
+        _signal(child, signal.SIGSTOP)  # The kernel closes the supervisor's files before it stops the children.
         kill_tree([child], tag, child.started, spare=child.pid)
-        if find(child.pid) == child:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(child.pid, signal.SIGKILL)
+        _signal(child, signal.SIGKILL)
+
+
+def _signal(process: Process, number: int) -> None:
+    if find(process.pid) == process:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process.pid, number)
 
 
 if __name__ == "__main__":

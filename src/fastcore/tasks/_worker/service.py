@@ -1,6 +1,7 @@
 """Worker startup: configures logging and limits, then runs the supervisor, health server and autoscalers."""
 
 import logging
+import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -47,6 +48,11 @@ def _fit_limits(settings: Settings) -> int:
     return fitting + 1
 
 
+def _log_thread_failure(failure: "threading.ExceptHookArgs") -> None:
+    name = failure.thread and failure.thread.name
+    log.critical("the supervisor's thread %s has failed", name, exc_info=failure.exc_value)
+
+
 def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" = lambda: None) -> int:
     """Run the worker's supervisor until it is stopped, and return the exit status.
 
@@ -59,6 +65,7 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
     """
     logstream.install(burst_wait=messages.LOG_BURST_WAIT)
     logformat.configure(settings.log_level, settings.log_format)
+    threading.excepthook = _log_thread_failure
     supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:
         # Imported only when needed, because it loads gevent and the HTTP server.

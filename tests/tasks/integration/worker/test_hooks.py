@@ -3,6 +3,8 @@
 import json
 import os
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -129,3 +131,13 @@ def test_cancellation_wakes_a_waiting_worker(broker: BrokerProcess) -> None:
         assert json.loads(producer.call("TRACK", "GET a"))["state"] == "working"
         producer.call("CANCEL", "a")
         assert json.loads(worker.read_reply()) == ["a"], "a timeout would return no jobs"
+
+
+def test_failure_of_an_internal_thread_is_logged_and_ends_the_process() -> None:
+    code = (
+        "import logging; logging.basicConfig(); from fastcore.tasks._worker.critical_thread import critical_thread;"
+        "(thread := critical_thread(lambda: 1 / 0, 'fetcher')).start(); thread.join()"
+    )
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
+    assert result.returncode == 1
+    assert result.stderr.startswith("CRITICAL:fastcore.tasks.worker:") and "ZeroDivisionError" in result.stderr

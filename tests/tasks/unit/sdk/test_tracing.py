@@ -12,7 +12,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from fastcore.tasks import App, Retry, chain, current
+from fastcore.tasks import App, Retry, chain, chord, current
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks._internal.tracing import _propagator
 from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
@@ -66,6 +66,7 @@ def run_in_request(enqueue: Callable[[], object]) -> None:
         pytest.param(lambda: asyncio.run(observe.aenqueue_in(1)), 1, id="async"),
         pytest.param(lambda: observe.enqueue_many([(), ()]), 2, id="bulk"),
         pytest.param(lambda: chain(observe.job(), observe.job()).enqueue(), 2, id="chain"),
+        pytest.param(lambda: chord([observe.job()], observe.job()).enqueue(), 2, id="chord"),
     ],
 )
 def test_each_job_runs_in_a_child_of_its_producer_span(
