@@ -70,6 +70,13 @@ def test_http_api_manages_jobs_queues_and_schedules_end_to_end(broker: BrokerPro
         assert broker.counts() == {}
 
 
+def test_http_api_reports_a_workflow_and_its_later_steps_as_pending(broker: BrokerProcess) -> None:
+    steps = [{"job": {"jobtype": "t", "args": []}}, {"job": {"jid": "later", "jobtype": "t", "args": []}, "after": 0}]
+    broker.post("/jobs", {"jid": "flow", "jobtype": "fastcore.workflow", "args": steps})
+    assert [broker.get(f"/jobs/{id}")["state"] for id in ("flow", "later")] == ["pending", "pending"]
+    broker.request("DELETE", "/queues/default")
+
+
 def test_http_api_reports_a_chained_job_as_pending_while_it_waits_for_the_previous_job(broker: BrokerProcess) -> None:
     last = {"jid": "last", "jobtype": "t", "args": []}
     broker.post("/jobs", {**last, "jid": "first", "custom": {"then": [last]}})

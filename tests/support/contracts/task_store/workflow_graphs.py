@@ -183,6 +183,16 @@ class WorkflowGraphs(Contract):
         run_all(harness)
         assert states(harness) == "success: success dead skipped success"
 
+    def test_removing_a_queue_also_removes_the_callback_that_this_starts(self, harness: StoreHarness) -> None:
+        submit(harness, job("a"), job("end", on_end=0), job("b", 0))
+        harness.store.remove_queues(["default"])
+        assert (states(harness), harness.counts()) == ("cancelled: cancelled cancelled blocked", {})
+
+    def test_workflow_without_options_is_not_stored_as_a_plain_job(self, harness: StoreHarness) -> None:
+        text = json.dumps([{"jid": "w", "jobtype": WORKFLOW_JOBTYPE, "args": [job("a")]}]).encode()
+        assert harness.store.push_array(text, harness.now) == {}
+        assert list(run_all(harness)) == ["a"]
+
     def test_cancelled_workflow_runs_no_further_step(self, harness: StoreHarness) -> None:
         members = [job("running"), job("dead"), job("waiting"), join(0, 1, 2)]
         submit(harness, *members, job("end", on_end=3), job("last", 3))

@@ -80,14 +80,13 @@ def test_empty_group_waits_for_the_step_before_it(step: Any, ran: list[str], bro
     assert (workflow.get(), ran) == ([[], "b"], ["a", "b"])
 
 
-def test_workflow_is_polled_by_its_id_without_tracked_tasks(app: App, step: Any, broker: Broker) -> None:
+def test_workflow_is_polled_by_its_id_without_tracked_tasks(app: App, step: Any) -> None:
     id = group(step.job(Decimal(1)), step.options(codec="msgpack").job((2,))).enqueue(in_=5).id
     workflow = app.workflow(id)
     assert (workflow.state, [each.state for each in workflow.steps()]) == ("running", ["scheduled"] * 2)
-    broker.clock.forward(seconds=5)
+    assert step.handle(id).get() == [Decimal(1), (2,)]
     assert (workflow.state, workflow.get(), workflow.progress.percent) == ("success", [Decimal(1), (2,)], 100)
     assert [step.handle(each.id).get() for each in workflow.steps()] == [Decimal(1), (2,)]
-    assert step.handle(id).get() == [Decimal(1), (2,)]
     assert (app.workflow("missing").state, app.workflow("missing").steps()) == ("unknown", [])
     with pytest.raises(RejectedError, match="no such workflow: missing"):
         app.workflow("missing").resume()

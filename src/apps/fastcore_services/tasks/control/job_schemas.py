@@ -135,6 +135,8 @@ class JobDetails(Struct, kw_only=True):
     """When the lease expires."""
     waits_for: str | UnsetType = UNSET
     """For a later step of a workflow: the id of the job or batch that it waits for."""
+    workflow: str | UnsetType = UNSET
+    """Id of the workflow that the job belongs to."""
     percent: int | UnsetType = UNSET
     desc: str | UnsetType = UNSET
     updated_at: str | UnsetType = UNSET

@@ -150,7 +150,7 @@ class Track(Struct, omit_defaults=True):
     waits_for: str | None = None
     """For a workflow step that is not enqueued yet: the id of the job or batch that it waits for."""
     workflow: str | None = None
-    """For a step of a workflow: the workflow's id."""
+    """For a workflow or one of its steps: the workflow's id."""
 
     @classmethod
     def of_step(cls, jid: str, parent: Job | Group | None) -> "Track | None":

@@ -153,7 +153,7 @@ def _track(reader: WorkflowReader, jid: str) -> list[Track]:
 
 def _track_workflow(reader: WorkflowReader, workflow: Workflow) -> Track:
     id = workflow.id
-    track = Track(id, "cancelled" if workflow.is_cancelled else "pending")
+    track = Track(id, "cancelled" if workflow.is_cancelled else "pending", workflow=id)
     if workflow.has_result:
         track = _track_step(reader, id, id, workflow.result_step, reader.steps(id, [workflow.result_step])[0])
     elif workflow.state != "running" and not workflow.is_cancelled:

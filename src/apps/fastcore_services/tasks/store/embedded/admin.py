@@ -195,20 +195,25 @@ class AdminMixin(WorkflowMixin):
 
     def remove_queues(self, queues: Iterable[str]) -> None:
         names = set(self._resolve_queues(queues))
-        throttled = self._memory.waiting.throttled.sources()
-        sources = [source for source in self._memory.waiting.ready.sources() if source[1] in names]
-        jids = [jid for jid, _ in self._scan(sources, "")]
-        held_back = [jid for jid, _ in self._scan(throttled, "")]
-        jids += [jid for jid in held_back if self._memory.job(jid).queue in names]
-        remaining = iter(jids)
-        while chunk := list(islice(remaining, CHUNK_SIZE)):
-            txn = self._begin(self._now)
-            for jid in chunk:
-                txn.drop(self._memory.job(jid), "cancelled")
-            txn.commit()
+        # Deleting a job can enqueue a callback in one of the queues, so repeat until they are empty.
+        while jids := self._waiting_in(names):
+            remaining = iter(jids)
+            while chunk := list(islice(remaining, CHUNK_SIZE)):
+                txn = self._begin(self._now)
+                for jid in chunk:
+                    txn.drop(self._memory.job(jid), "cancelled")
+                txn.commit()
         for name in names:
             self._db.delete(self._db.queues, name.encode())
             self._memory.remove_queue(name)
+
+    def _waiting_in(self, queues: set[str]) -> list[str]:
+        waiting = self._memory.waiting
+        ready = [
+            jid for jid, _ in self._scan([source for source in waiting.ready.sources() if source[1] in queues], "")
+        ]
+        held_back = [jid for jid, _ in self._scan(waiting.throttled.sources(), "")]
+        return ready + [jid for jid in held_back if self._memory.job(jid).queue in queues]
 
     def flush(self) -> None:
         self._db.clear()
