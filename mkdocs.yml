@@ -119,7 +119,8 @@ nav:
           - tasks/monitoring.md
           - tasks/grpc.md
           - tasks/faktory.md
-          - tasks/equivalents.md
+          - tasks/celery.md
+          - tasks/sidekiq.md
       - Reference:
           - tasks/configuration.md
           - tasks/protocol.md
