@@ -233,7 +233,8 @@ def test_cancel_removes_scheduled_job_and_flags_running_job(app: App, worker: Cl
     with Client(app.broker.addresses, wid="sdk-test") as beats:  # type: ignore[attr-defined]
         eventually(lambda: jid in beats.beat()[1])
         active_contexts[jid].cancelled = True
-        assert handle.get(SECONDS) == "stopped"
+        with pytest.raises(JobFailedError, match="was cancelled"):
+            handle.get(SECONDS)
 
 
 def test_schedule_runs_and_invalid_cron_is_rejected(app: App, worker: Client) -> None:
