@@ -19,6 +19,8 @@ from fastcore.tasks.errors import SoftTimeLimitError
 from fastcore.tasks.outcome import Outcome
 from fastcore.tasks.received_job import ReceivedJob
 
+SIGNAL_CHECK_SECONDS = 0.2
+
 OutcomeCallback = Callable[[int, Outcome, float], None]
 """Receives a job's table index, outcome and run time in seconds."""
 
@@ -140,7 +142,9 @@ class ThreadPool(Pool):
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join()
+            # Python does not handle a signal that arrives just before the wait begins until the wait has ended.
+            while thread.is_alive():
+                thread.join(SIGNAL_CHECK_SECONDS)
 
     def _interrupt(self, *_: object) -> None:
         for slot in self._slots:

@@ -89,7 +89,7 @@ def test_soft_time_limit_ends_the_subprocesses_of_only_that_job(pool: str, broke
         job = task.options(timeout=4).enqueue()
         families[job.id] = family(worker, job.id)  # One at a time, because a fork would inherit the pipes of Popen.
     for jid, pids in families.items():
-        assert wait_for_failure(broker, jid, "dead")["errtype"] == "SoftTimeLimitError"
+        assert wait_for_failure(broker, jid, "dead")["errtype"] == "SoftTimeLimitError", worker.text
         assert survivors(pids + kept) == kept
 
 
