@@ -5,9 +5,12 @@ import random
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from email.message import Message
+from typing import Any
 
 import pytest
 
+from fastcore.tasks._internal.masking import MASKED
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import SECONDS, eventually
@@ -85,6 +88,117 @@ def test_http_api_reports_a_chained_job_as_pending_while_it_waits_for_the_previo
     with pytest.raises(urllib.error.HTTPError, match="409"):
         broker.post("/jobs/last/cancel", {})
     broker.request("DELETE", "/jobs/first")
+
+
+def step(jid: str, **edges: int) -> dict[str, Any]:
+    return {"job": {"jid": jid, "jobtype": "t", "args": [], "queue": "steps", "retry": -1}, **edges}
+
+
+def call(broker: BrokerProcess, path: str, body: Any = None, **headers: str) -> tuple[int, Any, Message]:
+    """Send a GET request, or a POST request with `body`. Return the status, the JSON and the headers."""
+    request = urllib.request.Request(
+        f"http://127.0.0.1:{broker.control}{path}",
+        None if body is None else json.dumps(body).encode(),
+        {"Content-Type": "application/json", **{name.replace("_", "-"): value for name, value in headers.items()}},
+    )
+    try:
+        response = urllib.request.urlopen(request, timeout=SECONDS)  # noqa: S310
+    except urllib.error.HTTPError as error:
+        response = error
+    with response:
+        return response.status, json.load(response), response.headers
+
+
+def follow_links(broker: BrokerProcess, path: str) -> list[Any]:
+    _, page, headers = call(broker, path)
+    return [page, *(follow_links(broker, headers["Link"][1:].partition(">")[0]) if "Link" in headers else ())]
+
+
+@pytest.fixture
+def flushed(broker: BrokerProcess) -> Iterator[None]:
+    """Remove the test's jobs and workflows afterwards."""
+    yield
+    with broker.connect() as peer:
+        assert peer.call("FLUSH") == "OK"
+
+
+@pytest.mark.usefixtures("flushed")
+def test_failed_workflow_is_described_and_resumed_until_it_succeeds(broker: BrokerProcess) -> None:
+    request = {"id": "a/b", "custom": {"name": "n"}, "steps": [step("one"), step("two", after=0)]}
+    assert broker.post("/workflows", request) == {"id": "a/b", "duplicate": False}
+    assert broker.post("/workflows", request) == {"id": "a/b", "duplicate": True}
+    assert [(job["jid"], job["workflow"]) for job in broker.get("/jobs?state=ready")] == [("one", "a/b")]
+    for jid, state in (("one", "ready"), ("two", "pending"), ("a%2Fb", "pending")):
+        job = broker.get(f"/jobs/{jid}")
+        assert (job["state"], job["workflow"]) == (state, "a/b")
+    assert broker.get("/why?jid=two")["reasons"] == ["the job waits for earlier steps of workflow a/b"]
+    pages = follow_links(broker, "/workflows/a%2Fb?limit=1")
+    assert [[one["state"] for one in page["steps"]] for page in pages] == [["ready"], ["pending"]]
+    with broker.connect("w") as peer:
+        assert peer.fetch("steps") is not None
+        assert peer.call("FAIL", {"jid": "one", "errtype": "E", "message": "broke"}) == "OK"
+        workflow = broker.get("/workflows/a%2Fb")
+        assert (workflow["name"], workflow["state"], workflow["resumable"]) == ("n", "failed", True)
+        assert [(one["state"], one.get("message")) for one in workflow["steps"]] == [
+            ("dead", "broke"),
+            ("blocked", None),
+        ]
+        assert call(broker, "/workflows", request)[0] == 409
+        assert broker.post("/workflows/a%2Fb/resume", {}) == {"id": "a/b", "resumed": 1}
+        for jid in ("one", "two"):
+            assert peer.fetch("steps") is not None
+            assert peer.call("REPORT", {"done": [{"jid": jid, "result": 5}]}) == b"{}"
+    assert (broker.get("/workflows/a%2Fb")["state"], broker.get("/jobs/a%2Fb")["result"]) == ("success", 5)
+    assert call(broker, "/workflows/a%2Fb/cancel", {})[0] == 409
+
+
+@pytest.mark.usefixtures("flushed")
+def test_cancelled_workflows_are_listed_by_state_and_cannot_be_resumed(broker: BrokerProcess) -> None:
+    for id in "abcde":
+        broker.post("/workflows", {"id": id, "steps": [step(id + "1"), step(id + "2", after=0)]})
+    with broker.connect("w") as peer:
+        assert peer.fetch("steps") is not None
+        assert [call(broker, f"/workflows/{id}/cancel", {})[0] for id in "acee"] == [202, 200, 200, 200]
+    for query, expected in (
+        ("", "edcba"),
+        ("&state=cancelled", "eca"),
+        ("&state=running", "db"),
+        ("&state=failed", ""),
+    ):
+        pages = follow_links(broker, "/workflows?limit=2" + query)
+        assert "".join(workflow["id"] for page in pages for workflow in page) == expected
+        assert max(map(len, pages)) <= 2
+    assert call(broker, "/workflows/c/resume", {})[0] == 409
+    assert [call(broker, f"/workflows/b1/{action}", {})[0] for action in ("cancel", "resume")] == [404, 404]
+    assert broker.get("/jobs/b1")["state"] == "ready"
+
+
+@pytest.mark.usefixtures("flushed")
+def test_workflow_with_an_idempotency_key_is_created_once_and_its_steps_are_traced(broker: BrokerProcess) -> None:
+    traceparent = f"00-{'a' * 32}-{'b' * 16}-01"
+    request = {"steps": [{"job": {"jobtype": "t", "args": [10**25]}}]}
+    first, second = (call(broker, "/workflows", request, Idempotency_Key="w", traceparent=traceparent) for _ in "12")
+    assert (second[1], second[2]["Idempotent-Replayed"]) == (first[1], "true")
+    [workflow] = broker.get("/workflows")
+    job = broker.get("/jobs/" + broker.get(f"/workflows/{workflow['id']}")["steps"][0]["jid"])
+    assert (job["args"], job["custom"]["traceparent"]) == ([10**25], traceparent)
+
+
+def test_invalid_workflow_requests_are_rejected_and_create_nothing(broker: BrokerProcess) -> None:
+    for request, message in (
+        ({"steps": []}, "1 to 25000 steps"),
+        ({"steps": [step("a")], "queue": "q"}, "unknown field `queue`"),
+        ({"steps": [step("a"), step("b", after=1)]}, "`$.steps[1]`"),
+        ({"steps": [step("a"), 5]}, "`$.steps[1]`"),
+        ({"steps": [{"job": {"jobtype": "t", "args": [], "priority": 1}}]}, "unknown field 'priority'"),
+        ({"steps": [{"job": {"jobtype": "t", "args": [MASKED]}}]}, "masked secret"),
+    ):
+        status, problem, _ = call(broker, "/workflows", request)
+        assert status == 400 and message in problem["detail"], problem
+    for query in ("state=dead", "stat=failed", "limit=0", "after=x", "after=-1:a", f"after={10**30}:a"):
+        assert call(broker, "/workflows?" + query)[0] == 400, query
+    assert [call(broker, f"/workflows/{id}")[0] for id in ("never", "a%00b", "x" * 3000)] == [404] * 3
+    assert broker.get("/workflows?after=5:%00") == broker.get("/workflows") == [] and broker.counts() == {}
 
 
 def test_malicious_input_causes_no_internal_error_and_leaves_the_store_available(broker: BrokerProcess) -> None:

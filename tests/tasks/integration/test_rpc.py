@@ -79,6 +79,50 @@ def test_trace_context_in_the_metadata_reaches_the_job(client: Client, generated
     assert json.loads(client.work().job()["custom"]).items() >= headers.items()
 
 
+def test_failed_workflow_is_described_and_resumed_until_it_succeeds(client: Client) -> None:
+    steps = [
+        {"job": {"id": "a", "job_type": "t", "retries": -1}},
+        {"join": {"steps": [0]}},
+        {"job": {"id": "b", "job_type": "t", "takes_result": True}, "after": 1},
+        {"job": {"job_type": "alert", "queue": "alerts"}, "on_failure": 0},
+    ]
+    request = {"id": "w", "name": "n", "steps": steps, "result_step": 2}
+    assert client.call("Queue/EnqueueWorkflow", **request) == {"id": "w"}
+    assert client.call("Queue/EnqueueWorkflow", **request) == {"id": "w", "duplicate": True}
+    assert client.call("Queue/GetJob", id="b")["workflow"] == "w"
+    work = client.work()
+    work.send(failed=[{**lease(work.job()), "error_type": "E", "message": "broke"}])
+    assert client.call("Queue/GetJob", id="w", wait={"seconds": 20})["state"] == "JOB_STATE_DEAD"
+    workflow = client.call("Queue/GetWorkflow", id="w")
+    assert (workflow["name"], workflow["state"], workflow["resumable"]) == ("n", "WORKFLOW_STATE_FAILED", True)
+    states = [step["state"].removeprefix("JOB_STATE_") for step in workflow["steps"]]
+    assert states == ["DEAD", "BLOCKED", "BLOCKED", "READY"]
+    assert (workflow["steps"][0]["failure"]["message"], workflow["steps"][3]["on_failure"]) == ("broke", 0)
+    assert client.call("Queue/ResumeWorkflow", id="w") == {"resumed": 1}
+    for args in (b"[]", b"[[7]]"):
+        job = work.job()
+        assert job["args"] == args
+        work.send(done=[{**lease(job), "result": b"7"}])
+    assert client.call("Queue/GetJob", id="w", wait={"seconds": 20})["result"] == b"7"
+    with pytest.raises(RpcError, match="FAILED_PRECONDITION REASON_OVER"):
+        client.call("Queue/CancelWorkflow", id="w")
+
+
+def test_workflow_longer_than_a_request_line_is_enqueued_and_cancelled(client: Client, broker: BrokerProcess) -> None:
+    step = {"job": {"job_type": "t", "args": b'["%b"]' % (b"x" * 600_000)}}
+    with pytest.raises(RpcError, match=r"INVALID_ARGUMENT .* a workflow must have at most"):
+        client.call("Queue/EnqueueWorkflow", steps=[step] * 14)
+    id = client.call("Queue/EnqueueWorkflow", steps=[step] * 3)["id"]
+    assert [step["number"] for step in client.call("Queue/GetWorkflow", id=id, start=1, limit=1)["steps"]] == [1]
+    client.call("Queue/CancelWorkflow", id=id)
+    assert client.call("Queue/GetWorkflow", id=id)["state"] == "WORKFLOW_STATE_CANCELLED" and broker.counts() == {}
+    with pytest.raises(RpcError, match="FAILED_PRECONDITION REASON_OVER"):
+        client.call("Queue/ResumeWorkflow", id=id)
+    for method in ("GetWorkflow", "CancelWorkflow", "ResumeWorkflow"):
+        with pytest.raises(RpcError, match="NOT_FOUND"):
+            client.call(f"Queue/{method}", id="never enqueued")
+
+
 def test_all_job_options_reach_the_broker(client: Client) -> None:
     job: dict[str, Any] = {
         "args_list": [1, 2.5, "x", None, True, {"a": [2**53 - 1]}],

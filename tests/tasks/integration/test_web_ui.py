@@ -4,6 +4,7 @@ import json
 import urllib.parse
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -160,6 +161,102 @@ def test_ui_marks_a_declared_schedule_and_removes_it_once_paused(browser: Browse
     browser.click("Remove…")
     browser.click("Remove", "dialog")
     browser.wait_for("No schedules yet")
+
+
+def step(jobtype: str, **edges: int) -> dict[str, Any]:
+    return {"job": {"jobtype": jobtype, "args": [], "retry": -1}, **edges}
+
+
+def run_steps(broker: BrokerProcess, count: int, error: str | None = None) -> None:
+    """Complete the next `count` jobs, or fail them with the message `error`."""
+    with broker.connect("step-worker") as peer:
+        for _ in range(count):
+            job = peer.fetch("default")
+            assert job is not None
+            failure = {} if error is None else {"errtype": "ValueError", "message": error}
+            assert peer.call("FAIL" if failure else "ACK", {"jid": job["jid"], **failure}) == "OK"
+
+
+def expect_nodes(browser: Browser, *nodes: str) -> None:
+    """Wait until the graph consists of nodes with these texts."""
+    texts = "[...document.querySelectorAll('.step')].map((node) => [...node.children].map((line) => line.textContent))"
+    try:
+        eventually(lambda: [" | ".join(lines) for lines in browser.run(texts)] == list(nodes))
+    except AssertionError as error:
+        error.add_note(f"The graph shows {browser.run(texts)}. Errors: {browser.errors}")
+        raise
+
+
+def test_ui_draws_resumes_and_cancels_a_workflow(browser: Browser, broker: BrokerProcess) -> None:
+    steps = [step("split"), step(HOSTILE, after=0), step("right", after=0), {"join": [1, 2]}, step("merge", after=3)]
+    broker.post("/workflows", {"id": HOSTILE, "custom": {"name": HOSTILE}, "steps": steps})
+    run_steps(broker, 1)
+    run_steps(broker, 1, HOSTILE)
+    run_steps(broker, 1)
+    navigate(browser, "workflows/failed")
+    browser.page.click("td.first a:has-text('onerror')")
+    failed = f"{HOSTILE} | ✕ Failed | ValueError: {HOSTILE}"
+    expect_nodes(browser, "split | ✓ Done", failed, "right | ✓ Done", "join | ■ Blocked", "merge | ■ Blocked")
+    assert browser.page.locator(".edge").count() == 5
+    assert browser.page.locator("main img, main script, [onerror]").count() == 0
+    browser.page.click(".step.bad")
+    browser.wait_for("Last failed")
+    browser.page.click("dd a[href^='#/workflow/']")
+    browser.click("Resume")
+    expect_nodes(
+        browser, "split | ✓ Done", f"{HOSTILE} | ● Ready", "right | ✓ Done", "join | ○ Pending", "merge | ○ Pending"
+    )
+    browser.click("Cancel…")
+    browser.click("Cancel the workflow", "dialog")
+    browser.wait_for("⊘ Cancelled")
+    eventually(lambda: browser.page.locator("main button").count() == 0)
+    assert broker.counts() == {} and browser.run("window.owned") is None
+
+
+@pytest.mark.full
+def test_ui_collapses_a_large_chord_and_lists_its_failed_members(browser: Browser, broker: BrokerProcess) -> None:
+    steps = [*[step("resize")] * 10_000, {"join": list(range(10_000))}, step("publish", after=10_000)]
+    broker.post("/workflows", {"id": "chord", "steps": steps})
+    run_steps(broker, 60)
+    run_steps(broker, 2, "no such colour")
+    navigate(browser, "workflow/chord")
+    members = "resize | 10,000 in parallel | ✕ 2 failed | ● 9,938 ready | ✓ 60 done"
+    expect_nodes(browser, members, "join | ○ Pending", "publish | ○ Pending")
+    assert browser.page.locator("tbody tr:has-text('no such colour')").count() == 2
+    browser.page.click(".step.many")
+    browser.wait_for("1 to 50 of 10,000")
+    assert "no such colour" in browser.page.locator("tbody tr").first.inner_text()
+    browser.click("Next page")
+    browser.wait_for("51 to 100 of 10,000")
+
+
+@pytest.mark.full
+def test_ui_folds_a_long_chain_around_its_current_step_on_a_phone(browser: Browser, broker: BrokerProcess) -> None:
+    name = "x" * 200
+    steps = [step("first"), *(step(name, after=number) for number in range(999))]
+    broker.post("/workflows", {"id": "chain", "custom": {"name": name}, "steps": steps})
+    browser.resize(360, 740)
+    try:
+        navigate(browser, "workflow/chain")
+        expect_nodes(
+            browser, "first | ● Ready", f"{name} | 998 steps in sequence | ○ 998 pending", f"{name} | ○ Pending"
+        )
+        run_steps(broker, 11)
+        run_steps(broker, 1, name)
+        expect_nodes(
+            browser,
+            "first | ✓ Done",
+            f"{name} | 10 steps in sequence | ✓ 10 done",
+            f"{name} | ✕ Failed | ValueError: {name}",
+            f"{name} | 987 steps in sequence | ■ 987 blocked",
+            f"{name} | ■ Blocked",
+        )
+        wide = (
+            "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
+        )
+        assert browser.run(f"{wide}.length") == 0
+    finally:
+        browser.resize()
 
 
 def test_ui_escapes_html_in_job_data(browser: Browser, broker: BrokerProcess) -> None:

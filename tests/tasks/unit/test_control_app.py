@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from prometheus_client.openmetrics import parser as openmetrics
 
+from fastcore.tasks._internal.masking import MASKED, SECRET_PREFIX
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.service import TasksApp
 from tests.support.tasks.control_plane import ControlPlane
@@ -155,6 +156,22 @@ def test_metrics_track_queue_depth_latency_and_job_counts() -> None:
     assert (found["fastcore_tasks_queue_jobs q ready"], found["fastcore_tasks_queue_workers q"]) == (0, 0), (
         "the gauges of a removed queue must be zero"
     )
+
+
+def test_workflow_changes_are_audited_and_its_secrets_are_masked(tmp_path: Path) -> None:
+    trail = tmp_path / "audit"
+    api = ControlPlane(f"audit_log: {trail}\n")
+    steps = [{"job": {"jid": "a", "jobtype": "t", "args": []}}]
+    api.request("POST", "/workflows", {"id": "w", "custom": {"name": SECRET_PREFIX + "c2VjcmV0"}, "steps": steps})
+    assert api.get("/workflows/w")["name"] == api.get("/workflows")[0]["name"] == MASKED
+    for path in ("/jobs/a/kill", "/workflows/w/resume", "/workflows/w/cancel"):
+        api.request("POST", path, {})
+    entries = [json.loads(line) for line in trail.read_text().splitlines()]
+    assert [(one["path"], one["status"], one.get("resumed")) for one in entries] == [
+        ("/jobs/a/kill", 200, None),
+        ("/workflows/w/resume", 200, 1),
+        ("/workflows/w/cancel", 200, None),
+    ]
 
 
 def test_audit_log_records_admin_changes_and_never_contains_the_bearer_token(tmp_path: Path) -> None:

@@ -23,8 +23,9 @@ from fastcore_services.tasks.control.service_state import ServiceState
 from fastcore_services.tasks.control.statistics import StatisticsViews
 from fastcore_services.tasks.control.store_access import StoreAccess, describe_failure
 from fastcore_services.tasks.control.workers import WorkerViews
+from fastcore_services.tasks.control.workflows import WorkflowViews
 
-PRODUCER_PATHS = ("/jobs", "/batches", "/batches/{bid}/commit")
+PRODUCER_PATHS = ("/jobs", "/workflows", "/batches", "/batches/{bid}/commit")
 """The endpoints that applications use to enqueue jobs. Requests to them are not written to the audit log."""
 
 
@@ -36,6 +37,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         *QueueViews(access).endpoints,
         *JobViews(access).endpoints,
         *JobActionViews(access).endpoints,
+        *WorkflowViews(access).endpoints,
         *WorkerViews(access).endpoints,
         *ScheduleViews(access).endpoints,
         *BatchViews(access).endpoints,

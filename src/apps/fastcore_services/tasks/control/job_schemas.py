@@ -6,6 +6,7 @@ import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from fastcore.tasks._internal.masking import MASKED
+from fastcore.tasks.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Track
@@ -65,6 +66,8 @@ def check_job_request(text: bytes) -> None:
             )
         if isinstance(custom := job.get("custom"), dict) and isinstance(custom.get("then"), list):
             pending += custom["then"]
+        if job.get("jobtype") == WORKFLOW_JOBTYPE and isinstance(job.get("args"), list):
+            pending += [step.get("job") for step in job["args"] if isinstance(step, dict)]
 
 
 class EnqueueResponse(Struct, omit_defaults=True):
@@ -98,6 +101,8 @@ class JobSummary(Struct):
     """Id of the worker that is running the job."""
     failure: dict[str, Any] | UnsetType = UNSET
     """The most recent failure."""
+    workflow: str | UnsetType = UNSET
+    """Id of the workflow that the job belongs to."""
 
 
 class JobDetails(Struct, kw_only=True):
@@ -163,6 +168,7 @@ def job_summary(job: Job, wid: str | None) -> JobSummary:
         format_time(job.died) if job.died else UNSET,
         wid or UNSET,
         UNSET if job.failure is None else job.failure_info(),
+        job.workflow or UNSET,
     )
 
 
@@ -173,6 +179,10 @@ def describe_deferral(track: Track) -> str:
     """
     if track.waits_for is not None:
         return f"the job is a workflow step that waits for {track.waits_for}"
+    if track.workflow == track.jid:
+        return "the id belongs to a workflow that has not finished"
+    if track.workflow is not None:
+        return f"the job waits for earlier steps of workflow {track.workflow}"
     return "the job's transaction has committed, and it is about to be enqueued"
 
 

@@ -20,8 +20,10 @@ from fastcore_services.tasks.control.job_schemas import (
     job_summary,
 )
 from fastcore_services.tasks.control.store_access import (
+    INVALID_CURSOR,
     StoreAccess,
     check_parameters,
+    link_next_page,
     read_body,
     time_slices,
     to_http_error,
@@ -108,7 +110,7 @@ class JobViews:
         holders = {jid: worker.wid for worker in workers for jid in worker.jobs}
         resp.media = [job_summary(job, holders.get(job.jid)) for job in found]
         if after is not None:
-            resp.append_link(f"{req.path}?{falcon.to_query_str({**req.params, 'after': after}, prefix=False)}", "next")
+            link_next_page(req, resp, after=after)
 
     def _scan(self, state: State, job_filter: Filter, after: str | None, limit: int) -> tuple[list[Job], str | None]:
         found: list[Job] = []
@@ -175,9 +177,7 @@ def read_page(store: JobStore, now: int, state: State, job_filter: Filter, after
     try:
         return store.jobs(state, job_filter, now, after, limit)
     except ValueError:
-        raise falcon.HTTPBadRequest(
-            description="`after` is not a valid cursor for this listing; use the one from the previous page"
-        ) from None
+        raise falcon.HTTPBadRequest(description=INVALID_CURSOR) from None
 
 
 def build_filter(

@@ -18,6 +18,8 @@ T = TypeVar("T")
 # Seconds that a request may spend listing or changing jobs. It then returns a partial result and a pagination cursor.
 TIME_BUDGET_SECONDS = 2.0
 
+INVALID_CURSOR = "`after` is not a valid cursor for this listing; use the one from the previous page"
+
 STATUS = {"NOTUNIQUE": 409, "DUPLICATE": 409, "IDINUSE": 409, "FULL": 507, "STALE": 409, "TOOLARGE": 413, "ERR": 409}
 """HTTP status for each rejection code of the store."""
 
@@ -134,6 +136,11 @@ def require_found(found: T | None, resource: str) -> T:
     if found is None:
         raise falcon.HTTPNotFound(description=f"no such {resource}")
     return found
+
+
+def link_next_page(req: falcon.Request, resp: falcon.Response, **cursor: str) -> None:
+    """Add a Link header that repeats the request with the query parameters `cursor`."""
+    resp.append_link(req.path + falcon.to_query_str({**req.params, **cursor}), "next")
 
 
 def check_parameters(req: falcon.Request, names: Any) -> None:

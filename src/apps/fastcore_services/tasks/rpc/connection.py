@@ -10,6 +10,7 @@ import msgspec
 
 from fastcore.resp import ProtocolError, Reader
 from fastcore.tasks._internal.address import Address
+from fastcore.tasks.job import WORKFLOW_BYTES_MAX
 from fastcore_services.tasks.data.protocol import password_hash
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
@@ -68,7 +69,7 @@ class BrokerConnection(asyncio.Protocol):
         """A future for the greeting line ("HI ...") that the broker sends when the connection opens."""
 
     async def request(self, command: str, argument: bytes = b"", wait: float = 0.0) -> bytes:
-        """Send a command and return its reply. `wait` is the number of seconds for which the broker may block.
+        """Send a command and return its reply, which is empty for null. The broker may block for `wait` seconds.
 
         Raises:
             CallError: The request is invalid, or the broker replied with an error.
@@ -78,7 +79,12 @@ class BrokerConnection(asyncio.Protocol):
         # and an oversized line would close the connection.
         if b"\n" in argument:
             raise CallError(pb.REASON_INVALID, "names and ids in a request to the broker must not contain a line break")
-        request = b"%b %b\r\n" % (command.encode(), self._endpoint.check_size(argument))
+        if command != "WORKFLOW PUSH":
+            self._endpoint.check_size(argument)
+        elif len(argument) > WORKFLOW_BYTES_MAX:
+            message = f"a workflow must have at most {WORKFLOW_BYTES_MAX} bytes of JSON, not {len(argument)}"
+            raise CallError(pb.REASON_INVALID, message)
+        request = b"%b %b\r\n" % (command.encode(), argument)
         await self._writable.wait()
         if self.ended.is_set():
             raise ConnectionLostError("the connection to the broker is closed")
@@ -96,8 +102,8 @@ class BrokerConnection(asyncio.Protocol):
             raise ConnectionLostError(f"no reply from the broker within {seconds:g} s") from None
         if isinstance(reply, Exception):
             raise reply
-        assert isinstance(reply, bytes)
-        return reply
+        assert isinstance(reply, bytes | None)
+        return reply or b""
 
     async def handshake(self, hello: Mapping[str, Any], password: str) -> None:
         """Perform the HI/HELLO handshake. Raises CallError or ConnectionLostError on failure."""

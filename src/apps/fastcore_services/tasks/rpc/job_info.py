@@ -9,6 +9,17 @@ from fastcore_services.tasks.core.job import RESERVE_RANGE, RESERVE_SECONDS
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.values import to_duration, to_timestamp
 
+STATES = {
+    "pending": pb.JOB_STATE_PENDING,
+    "enqueued": pb.JOB_STATE_READY,
+    "scheduled": pb.JOB_STATE_SCHEDULED,
+    "failed": pb.JOB_STATE_RETRYING,
+    "working": pb.JOB_STATE_RUNNING,
+    "dead": pb.JOB_STATE_DEAD,
+    "success": pb.JOB_STATE_SUCCEEDED,
+    "cancelled": pb.JOB_STATE_CANCELLED,
+}
+
 
 class Failure(Struct):
     errtype: str = ""

@@ -15,22 +15,13 @@ from fastcore_services.tasks.rpc.chunking import split_by_size
 from fastcore_services.tasks.rpc.connection import TIMEOUT_SECONDS
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.handlers import trace_context
-from fastcore_services.tasks.rpc.job_info import Failure
+from fastcore_services.tasks.rpc.job_info import STATES, Failure
 from fastcore_services.tasks.rpc.jobs import job_to_fields
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.values import invalid, to_seconds, to_timestamp
 from fastcore_services.tasks.rpc.work_stream import WorkStream
+from fastcore_services.tasks.rpc.workflows import WorkflowCalls
 
-STATES = {
-    "pending": pb.JOB_STATE_PENDING,
-    "enqueued": pb.JOB_STATE_READY,
-    "scheduled": pb.JOB_STATE_SCHEDULED,
-    "failed": pb.JOB_STATE_RETRYING,
-    "working": pb.JOB_STATE_RUNNING,
-    "dead": pb.JOB_STATE_DEAD,
-    "success": pb.JOB_STATE_SUCCEEDED,
-    "cancelled": pb.JOB_STATE_CANCELLED,
-}
 ENDED = ("dead", "success", "cancelled", "unknown")
 OUTCOMES = {
     "cancelled": pb.CancelResponse.OUTCOME_CANCELLED,
@@ -50,6 +41,7 @@ class Track(Struct):
     updated_at: str | None = None
     result: Raw = Raw()
     failure: Failure | None = None
+    workflow: str = ""
 
 
 _read_track = msgspec.json.Decoder(Track).decode
@@ -79,7 +71,7 @@ def _push_text(job: Any, jid: str) -> bytes:
     return with_trace_context(to_json(members), trace_context.get({}))
 
 
-class QueueService:
+class QueueService(WorkflowCalls):
     """Implements the Queue RPCs, which are documented in fastcore_tasks_v1.proto."""
 
     def __init__(self, broker: BrokerClient):
@@ -144,6 +136,7 @@ class QueueService:
             updated_at=to_timestamp(track.updated_at) if track.updated_at else None,
             result=bytes(track.result),
             failure=None if track.failure is None else track.failure.to_proto(),
+            workflow=track.workflow,
         )
 
     async def work(self, requests: AsyncIterator[Any], context: "grpc.aio.ServicerContext") -> None:

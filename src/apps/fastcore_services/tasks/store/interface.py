@@ -219,6 +219,8 @@ class WorkflowInfo(Struct, kw_only=True):
     succeeded: int
     active: int
     """The number of steps that are jobs, and how many of them have succeeded, and are queued or running."""
+    resumable: bool
+    """Whether a step that the result depends on has failed or was cancelled, and the workflow can still succeed."""
     steps: list[StepInfo] = []
 
 

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from fastcore_services.tasks.core.job import InvalidJobError, Job
-from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.core.workflow_records import BROKEN, Step, Workflow, WorkflowReader, WorkflowState
 from fastcore_services.tasks.store.interface import RejectedError, StepInfo, Track, WorkflowInfo, WorkflowPage
@@ -93,6 +93,8 @@ class WorkflowMixin:
 
     def workflows(self, state: WorkflowState | None = None, after: str | None = None, limit: int = 100) -> WorkflowPage:
         created, _, id = (after or "").partition(":")
+        if after and not 0 <= int(created) <= TIME_MAX:
+            raise ValueError(f"invalid cursor {after!r}")
         before, scan = (int(created), id) if after else None, SCAN_MAX if state else min(limit, SCAN_MAX)
         found: list[WorkflowInfo] = []
         for scanned, workflow in enumerate(self._read_workflows(lambda reader: reader.page(before, scan)), 1):
@@ -123,6 +125,7 @@ def _summarize(workflow: Workflow) -> WorkflowInfo:
         jobs=workflow.jobs,
         succeeded=workflow.succeeded,
         active=workflow.active,
+        resumable=workflow.is_resumable,
     )
 
 

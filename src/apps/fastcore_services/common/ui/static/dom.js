@@ -1,7 +1,7 @@
 // Minimal DOM rendering. Each render builds new elements and patches the differences into the document, which preserves
 // focus, selection and scroll position. Strings are always inserted as text, never as HTML.
 
-const SVG = new Set(["svg", "path", "line", "circle", "g"]);
+const SVG = new Set(["svg", "path", "line", "circle", "g", "foreignObject"]);
 const EVENTS = ["onclick", "onsubmit", "onchange", "onkeydown", "onpointermove", "onpointerleave"];
 const USER_ATTRIBUTES = new Set(["open"]); // Attributes that the user toggles, which a patch must keep.
 

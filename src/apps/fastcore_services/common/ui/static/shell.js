@@ -22,6 +22,7 @@ export function start(name, routes, navigation) {
   addEventListener("hashchange", refresh);
   addEventListener("changed", refresh); // A user action has changed the server's state.
   addEventListener("cursormove", redraw); // The chart cursor has moved.
+  addEventListener("resize", redraw);
   addEventListener("keydown", search);
   poll();
 }

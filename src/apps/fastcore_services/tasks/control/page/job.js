@@ -24,7 +24,7 @@ export async function job({ about }) {
     h(
       "div",
       { class: "head" },
-      h("h1", {}, job.jobtype || "Finished job"),
+      h("h1", {}, job.jobtype || (job.workflow ? (job.workflow === job.jid ? "Workflow" : "Workflow step") : "Finished job")),
       badge(label, kind),
       isStored && actions(job.jid, job.state),
     ),
@@ -69,6 +69,8 @@ const hasEntries = (object) => object && Object.keys(object).length > 0;
 function detailRows(job) {
   return [
     ["jid", h("code", {}, job.jid)],
+    ["Workflow", job.workflow && h("a", { href: "#/workflow/" + encodeURIComponent(job.workflow) }, job.workflow)],
+    ["Waits for", job.waits_for && h("a", { href: "#/job/" + encodeURIComponent(job.waits_for) }, job.waits_for)],
     ["Queue", job.queue && h("a", { href: "#/queue/" + encodeURIComponent(job.queue) }, job.queue)],
     ["Priority", job.priority],
     ["Created", job.created_at && moment(job.created_at)],

@@ -6,12 +6,15 @@ import { queue, queues } from "./queues.js";
 import { schedules } from "./schedules.js";
 import { start } from "./shell.js";
 import { workers } from "./workers.js";
+import { workflow, workflows } from "./workflows.js";
 
 const PAGES = {
   queues: { load: queues },
   queue: { load: queue },
   jobs: { load: jobs, manualRefresh: true },
   job: { load: job },
+  workflows: { load: workflows },
+  workflow: { load: workflow },
   workers: { load: workers },
   schedules: { load: schedules },
 };
@@ -23,6 +26,7 @@ start("fastcore tasks", PAGES, ({ jobs: counts }, at) => {
     { to: "queues", name: "Queues", here: at.name.startsWith("queue") },
     { to: "jobs/ready", name: "Jobs", here: at.name.startsWith("job") && !isDead, count: alive },
     { to: "jobs/dead", name: "Dead", here: isDead, count: counts.dead, bad: true },
+    { to: "workflows", name: "Workflows", here: at.name.startsWith("workflow") },
     { to: "workers", name: "Workers", here: at.name === "workers" },
     { to: "schedules", name: "Schedules", here: at.name === "schedules" },
   ];

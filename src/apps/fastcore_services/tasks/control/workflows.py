@@ -1,0 +1,228 @@
+"""HTTP endpoints that submit, list, describe, cancel and resume workflows."""
+
+from typing import Any, get_args
+
+import falcon
+from msgspec import UNSET, Raw, Struct, UnsetType
+
+from fastcore.tasks.job import WORKFLOW_BYTES_MAX, WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.tasks.control.idempotency import identify_job
+from fastcore_services.tasks.control.job_schemas import API_STATES, JobRequest, check_job_request
+from fastcore_services.tasks.control.store_access import (
+    INVALID_CURSOR,
+    StoreAccess,
+    check_parameters,
+    decode_body,
+    link_next_page,
+    require_found,
+    time_slices,
+    to_http_error,
+)
+from fastcore_services.tasks.core.job import InvalidJobError, read_job, to_json
+from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
+from fastcore_services.tasks.core.workflow_records import WorkflowState
+from fastcore_services.tasks.store.duplicates import DUPLICATE
+from fastcore_services.tasks.store.interface import JobStore, WorkflowInfo, WorkflowPage
+
+PAGE_MAX = 1000  # Maximum number of workflows or steps in one response.
+STATES = get_args(WorkflowState)
+
+
+class StepRequest(Struct):
+    """A step of a workflow, with either `job` or `join`. It refers to earlier steps by their numbers, from 0."""
+
+    job: JobRequest | UnsetType = UNSET
+    join: list[int] | UnsetType = UNSET
+    """The steps that must all succeed. The result is the array of their results."""
+    after: int | UnsetType = UNSET
+    """The step that must succeed first. `custom.takes_result` passes its result as the job's first argument."""
+    on_end: int | UnsetType = UNSET
+    """Makes the job a callback, which runs when that step has ended or is blocked."""
+    on_failure: int | UnsetType = UNSET
+    """Like `on_end`, but the job runs only if that step has not succeeded."""
+
+
+class WorkflowRequest(Struct):
+    """A request to start a workflow. Unknown fields are rejected. A workflow without an `id` gets a random one.
+
+    `custom` holds the options `name`, `result` (the number of the result step), `track` and `dedupe_for`.
+    """
+
+    steps: list[StepRequest]
+    id: str | UnsetType = UNSET
+    at: str | UnsetType = UNSET
+    """Earliest start time, in RFC 3339 format."""
+    custom: dict[str, Any] = {}
+
+
+class _RawRequest(Struct, forbid_unknown_fields=True):
+    """A `WorkflowRequest` whose values are not decoded, so that the jobs' arguments stay exactly as they were sent."""
+
+    steps: list[Raw]
+    id: str | UnsetType = UNSET
+    at: str | UnsetType = UNSET
+    custom: dict[str, Raw] = {}
+
+
+class SubmitResponse(Struct):
+    """The outcome of submitting a workflow."""
+
+    id: str
+    duplicate: bool
+    """Whether nothing was created, because a workflow with this id exists."""
+
+
+class ResumeResponse(Struct):
+    """The outcome of resuming a workflow."""
+
+    id: str
+    resumed: int
+    """The number of failed and cancelled steps that run again."""
+
+
+class WorkflowViews:
+    """Handlers for `/workflows`."""
+
+    def __init__(self, access: StoreAccess):
+        self._access = access
+        not_found = {404: "no such workflow"}
+        self.endpoints = (
+            Endpoint(
+                "/workflows",
+                "List workflows without their steps, newest first. The Link header points to the next page.",
+                self.list_all,
+                schema=list[WorkflowInfo],
+                query={
+                    "state": f"filter by state: {', '.join(STATES)}",
+                    "limit": f"page size (default 100, maximum {PAGE_MAX})",
+                    "after": "cursor from the Link header of the previous response",
+                },
+            ),
+            Endpoint(
+                "/workflows",
+                "Submit a workflow. It is accepted whole or not at all.",
+                self.submit,
+                responses={200: "the workflow is durable"},
+                errors={409: "an id is in use, or a first step violates uniqueness", 507: "the store is full"},
+                schema=SubmitResponse,
+                method="POST",
+                body=WorkflowRequest,
+                body_bytes=WORKFLOW_BYTES_MAX,
+            ),
+            Endpoint(
+                "/workflows/{id}",
+                "Describe a workflow and its steps, which have the states of /jobs/{jid}, or `blocked` or `skipped`. "
+                "The Link header points to the next page of steps.",
+                self.show,
+                schema=WorkflowInfo,
+                query={
+                    "start": "the number of the first step (default 0)",
+                    "limit": f"the number of steps (default and maximum {PAGE_MAX})",
+                },
+                errors=not_found,
+            ),
+            Endpoint(
+                "/workflows/{id}/cancel",
+                "Cancel a workflow permanently. Its running jobs are signalled to stop, and no further step runs.",
+                self.cancel,
+                responses={200: "the workflow was cancelled", 202: "the workflow was cancelled, but jobs still run"},
+                errors={**not_found, 409: "the workflow has succeeded"},
+                schema=WorkflowInfo,
+                method="POST",
+            ),
+            Endpoint(
+                "/workflows/{id}/resume",
+                "Run a workflow's failed and cancelled steps again. Steps that have succeeded are not repeated.",
+                self.resume,
+                errors={**not_found, 409: "the workflow was cancelled as a whole"},
+                schema=ResumeResponse,
+                method="POST",
+            ),
+        )
+
+    # --- queries ---
+
+    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
+        check_parameters(req, ("state", "limit", "after"))
+        limit = req.get_param_as_int("limit", min_value=1, max_value=PAGE_MAX, default=100)
+        state: Any = req.get_param("state")
+        if state not in (None, *STATES):
+            raise falcon.HTTPBadRequest(description=f"state must be one of {', '.join(STATES)}, not {state!r}")
+        found: list[WorkflowInfo] = []
+        after = req.get_param("after")
+
+        def read_page(store: JobStore, now: int) -> WorkflowPage:
+            try:
+                return store.workflows(state, after, limit - len(found))
+            except ValueError:
+                raise falcon.HTTPBadRequest(description=INVALID_CURSOR) from None
+
+        for _ in time_slices():
+            page = self._access.read(read_page)
+            found += page.workflows
+            after = page.after
+            if after is None or len(found) >= limit:
+                break
+        resp.media = found
+        if after is not None:
+            link_next_page(req, resp, after=after)
+
+    def show(self, req: falcon.Request, resp: falcon.Response, id: str) -> None:
+        check_parameters(req, ("start", "limit"))
+        start = req.get_param_as_int("start", min_value=0, max_value=WORKFLOW_STEPS_MAX, default=0)
+        limit = req.get_param_as_int("limit", min_value=0, max_value=PAGE_MAX, default=PAGE_MAX)
+        workflow = require_found(
+            self._access.read(lambda store, now: store.workflow(id, now, start, limit)), "workflow"
+        )
+        for step in workflow.steps:
+            step.state = API_STATES.get(step.state, step.state)
+        resp.media = workflow
+        if limit and start + limit < workflow.size:
+            link_next_page(req, resp, start=str(start + limit))
+
+    # --- changes ---
+
+    def submit(self, req: falcon.Request, resp: falcon.Response) -> None:
+        check_parameters(req, ())
+        request = decode_body(req, _RawRequest)
+        fields = {"jid": request.id, "at": request.at, "args": request.steps, "custom": request.custom}
+        text = to_json({"jobtype": WORKFLOW_JOBTYPE} | {name: one for name, one in fields.items() if one is not UNSET})
+        try:
+            check_job_request(text)
+            text = with_trace_context(identify_job(req, text, 0), read_trace_context(req.get_header))
+            envelope = read_job(text, self._access.server.clock())
+        except InvalidJobError as error:
+            raise falcon.HTTPBadRequest(description=str(error)) from None
+        [refused] = self._access.change(lambda store, now: store.push([envelope], now))
+        if refused is not None and refused.code == "ERR":
+            raise falcon.HTTPBadRequest(description=str(refused).replace("`$.args[", "`$.steps[", 1))
+        if refused is not None and refused.code != DUPLICATE:
+            raise to_http_error(refused)
+        resp.media = SubmitResponse(envelope.jid, refused is not None)
+
+    def cancel(self, req: falcon.Request, resp: falcon.Response, id: str) -> None:
+        def update(store: JobStore, now: int) -> WorkflowInfo:
+            if _summarize(store, now, id).state != "success":
+                store.cancel([id], now)
+            return _summarize(store, now, id)
+
+        workflow = self._access.change(update)
+        if workflow.state == "success":
+            raise falcon.HTTPConflict(description=f"workflow {id} has succeeded and cannot be cancelled")
+        resp.status = falcon.HTTP_202 if workflow.active else falcon.HTTP_200
+        resp.media = workflow
+
+    def resume(self, req: falcon.Request, resp: falcon.Response, id: str) -> None:
+        def update(store: JobStore, now: int) -> int:
+            _summarize(store, now, id)
+            return store.resume_workflow(id, now)
+
+        details(req)["resumed"] = resumed = self._access.change(update)
+        resp.media = ResumeResponse(id, resumed)
+
+
+def _summarize(store: JobStore, now: int, id: str) -> WorkflowInfo:
+    """Return a workflow without its steps. Raises HTTP 404 if it is unknown."""
+    return require_found(store.workflow(id, now, limit=0), "workflow")
