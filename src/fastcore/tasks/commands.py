@@ -3,6 +3,7 @@
 src/apps/fastcore_services/tasks/PROTOCOL.md specifies the commands.
 """
 
+import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol
@@ -310,3 +311,7 @@ class TransportAdapter(Commands):
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
         return self._transport.call(command, argument)
+
+    async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
+        # An application's own transport may block.
+        return await asyncio.to_thread(self._transport.call, command, argument)

@@ -191,11 +191,12 @@ def test_progress_reports_are_throttled_and_failing_to_send_them_does_not_fail_t
 
 def test_reporting_job_progress_does_not_block_the_event_loop(app: App) -> None:
     replied, requested = threading.Event(), threading.Event()
+    task_continued = []
 
     class Broker:
         def call(self, command: str, argument: bytes = b"") -> bytes | None:
             requested.set()
-            assert replied.wait(SECONDS)
+            task_continued.append(replied.wait(SECONDS))
             return b"OK"
 
     @app.task
@@ -207,6 +208,7 @@ def test_reporting_job_progress_does_not_block_the_event_loop(app: App) -> None:
 
     with app.using(Broker()):
         assert isinstance(asyncio.run(execute_async(app, received("work"))), Done)
+    assert task_continued == [True]
 
 
 # --- event loops ---
