@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from asgiref.sync import sync_to_async
+from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.dispatch import receiver
@@ -146,7 +147,8 @@ class DjangoApp(App):
                     raise ValueError(f"there is no task named {entry.task!r}; is its module missing from IMPORTS?")
                 job = self.tasks[entry.task].options(**entry.options).job(*entry.args, **entry.kwargs)
                 job.task.build_job(entry.args, entry.kwargs)  # Check the arguments.
-                self.declare_schedule(name, job, cron=entry.cron, every=entry.every, tz=entry.tz, missed=entry.missed)
+                tz = entry.tz or (django_settings.TIME_ZONE if entry.cron else None) or "UTC"
+                self.declare_schedule(name, job, cron=entry.cron, every=entry.every, tz=tz, missed=entry.missed)
             except (ValueError, TypeError) as error:
                 raise ImproperlyConfigured(f"{NAME}['SCHEDULES'][{name!r}] is invalid: {error}") from None
             self._schedules_from_settings.append(name)

@@ -43,7 +43,7 @@ class Schedule(Struct, forbid_unknown_fields=True):
     task: str
     cron: str | None = None
     every: Any = None
-    tz: str = "UTC"
+    tz: str | None = None
     missed: int = 1
     args: list[Any] = []
     kwargs: dict[str, Any] = {}

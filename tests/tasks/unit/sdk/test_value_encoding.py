@@ -222,8 +222,11 @@ def test_result_that_contradicts_its_annotation_fails_the_job() -> None:
     def lookup() -> list[UUID]:
         return [str(ID)]  # type: ignore[list-item]
 
-    with app.eager(), pytest.raises(JobFailedError, match=r"lookup: result: at result\[0\]: must be uuid.UUID"):
+    message = r"lookup: result: at result\[0\]: must be uuid.UUID"
+    with app.eager(raises=False), pytest.raises(JobFailedError, match=message):
         lookup.enqueue().get()
+    with app.eager(), pytest.raises(SerializationError, match=message):
+        lookup.enqueue()
 
 
 def test_task_result_is_not_coerced_to_the_parameter_type_of_the_next_chain_step() -> None:

@@ -63,6 +63,7 @@ def test_schedules_in_the_settings_are_declared(broker: Client) -> None:
         assert "slow" in app.queues
     [schedule] = broker.schedules()
     assert (schedule["name"], schedule["job"]["args"], schedule["job"]["queue"]) == ("nightly", ["night"], "slow")
+    assert schedule["tz"] == settings.TIME_ZONE != "UTC"
     assert (app.name, app.declared_schedules) == ("mysite", {})
 
 

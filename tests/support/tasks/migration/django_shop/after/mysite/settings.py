@@ -1,7 +1,6 @@
 import os
 
 from mysite.base_settings import *  # noqa: F403
-from mysite.base_settings import TIME_ZONE
 
 INSTALLED_APPS = ["shop", "fastcore.tasks.django"]
 
@@ -10,6 +9,6 @@ FASTCORE_TASKS = {
     "DEFAULTS": {"retry": 0, "track": 86400, "timeout": 86400},
     "SCHEDULES": {
         "stock": {"task": "shop.tasks.sync_stock", "every": 1, "args": ["north"]},
-        "nightly": {"task": "shop.tasks.sync_stock", "cron": "30 4 * * *", "tz": TIME_ZONE, "args": ["all"]},
+        "nightly": {"task": "shop.tasks.sync_stock", "cron": "30 4 * * *", "args": ["all"]},
     },
 }
