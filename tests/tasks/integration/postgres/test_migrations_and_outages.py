@@ -177,6 +177,21 @@ def test_workers_get_a_full_heartbeat_timeout_after_a_database_outage(
     assert harness.counts() == {"ready": 1}
 
 
+def test_schema_upgrade_waits_for_brokers_that_know_no_workflows(
+    server: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    earlier = known_migrations()[:6]
+    with monkeypatch.context() as patch:
+        patch.setattr(migrations, "known_migrations", lambda: earlier)
+        migrations.migrate(ConnectionPool(server.dsn, "previous"))
+    server.run("SELECT previous.join('running', 3600000)")
+    with pytest.raises(StoreUnavailableError, match="Stop all of them"):
+        PostgresStore(server.dsn, schema="previous")
+    assert server.run("SELECT max(version) FROM previous.migrations") == [(6,)]
+    server.run("DELETE FROM previous.brokers")
+    PostgresStore(server.dsn, schema="previous").close()
+
+
 def test_schema_upgrade_waits_for_older_brokers_and_keeps_their_leases(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,5 +1,15 @@
 -- Workflows. The records are those of fastcore_services.tasks.core.workflow_records, in MessagePack.
 
+-- A broker of an earlier version would finish a step without advancing its workflow, and cannot use the version of
+-- `claim` in the next migration.
+DO $$
+BEGIN
+    IF EXISTS (SELECT FROM fastcore.brokers WHERE until > extract(epoch FROM now()) * 1000) THEN
+        RAISE EXCEPTION USING MESSAGE = 'brokers of an earlier version are using it. Stop all of them, wait 10 seconds'
+            || ' if one was killed, and start this version again. Workers can keep running';
+    END IF;
+END $$;
+
 CREATE TABLE fastcore.workflows (
     id text COLLATE "C" PRIMARY KEY,
     version bigint NOT NULL DEFAULT 0,  -- Changes whenever the workflow or one of its steps does.
