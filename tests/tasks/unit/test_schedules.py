@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App
+from fastcore.tasks import App, RejectedError
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.task_store.declared_schedules import declared, worker
 from tests.support.tasks.control_plane import ControlPlane
@@ -83,6 +83,21 @@ def test_cron_nickname_is_accepted(nickname: str, next_at: str) -> None:
 def test_broker_rejects_a_time_zone_with_an_interval() -> None:
     response = ControlPlane().request("PUT", "/schedules/s", {"every": 60, "tz": "Asia/Tokyo", "job": JOB})
     assert response.status_code == 400 and "tz requires cron" in response.text
+
+
+def test_edit_of_a_periodic_task_is_not_mistaken_for_a_worker_of_the_previous_release() -> None:
+    app = App(name="shop")
+    task = app.task(name="s", every=3600)(lambda: None)
+    edits: list[dict[str, Any]] = [{}, {"paused": True}, {"paused": False, "missed": 5}]
+    with Broker(app):
+        for edit in edits:
+            with pytest.raises(RejectedError, match="declared in the code"):
+                app.schedule("s", task.options(retry=0), every=3600, **edit)
+        app.broker.set_schedule({"name": "s", "job": {"jobtype": "s", "args": []}, "every": 3600, "paused": False})
+    api = ControlPlane()
+    api.store.declare_schedules(worker(declared("s", former_name="s")), api.now)
+    shown = api.get("/schedules/s")
+    assert api.request("PUT", "/schedules/s", shown | {"job": shown["job"] | {"retry": 0}}).status_code == 409
 
 
 def test_http_api_changes_only_the_pause_of_a_declared_schedule() -> None:

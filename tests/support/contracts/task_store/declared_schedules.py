@@ -132,7 +132,7 @@ class DeclaredSchedules(Contract):
         adopted = {"shop.a": 10, "shop.b": 3600, "shop.c": 3600, "c": 3600, "named": 3600}
         assert run(harness, 2, new) == [adopted]
         assert harness.jids("ready") == [f"cron-shop.a-{NOW // S + 10}"]
-        harness.store.set_schedule(undeclared("b"), harness.now)  # A child of an old worker restarts.
+        harness.store.set_schedule(undeclared("b"), harness.now, maybe_worker=True)  # An old worker's child restarts.
         assert intervals(harness) == adopted and paused(harness) == ["shop.b"]
         run(harness, GRACE, new)
         assert b'"shop.b"' in bytes(harness.store.schedules()[3].job)

@@ -15,6 +15,7 @@ from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.store.interface import JobStore, RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
+from tests.support.contracts.task_store.declared_schedules import declared, worker
 from tests.support.contracts.task_store.harness import S, StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
@@ -35,14 +36,14 @@ class Brokers:
     """Creates harnesses that share one schema. Each has its own store, worker and clock."""
 
     def __init__(self, server: PostgresServer):
-        self._server, self._schema = server, f"brokers{next(numbers)}"
+        self._server, self.schema = server, f"brokers{next(numbers)}"
         self.opened: list[PostgresStore] = []
 
     def _open(self, rules: StoreRules, clock: Callable[[], int]) -> JobStore:
         store = PostgresStore(
             self._server.dsn,
             rules,
-            schema=self._schema,
+            schema=self.schema,
             clock=clock,
             timer=lambda: 0.0,
             rng=lambda: 0.0,
@@ -301,6 +302,29 @@ def test_leader_failover_enqueues_each_schedule_tick_once(brokers: Brokers) -> N
     assert not first.store.health()["leads"] and second.counts() == {"ready": 23}
     second.advance(1)
     assert len({job.jid for job in second.jobs("ready")}) == 24
+
+
+@pytest.mark.parametrize("change", ["pause", "replace"])
+def test_schedule_change_on_another_broker_applies_to_the_next_run(brokers: Brokers, change: str) -> None:
+    leader, other = brokers.new("leader"), brokers.new("other")
+    other.store.set_schedule(Schedule("s", msgspec.Raw(b'{"jobtype":"old","args":[]}'), every=2), other.now)
+    leader.advance(1.5)  # The leader next polls the schedules after the run is due.
+    if change == "pause":
+        other.store.pause_schedule("s", True, leader.now)
+    else:
+        other.store.set_schedule(Schedule("s", msgspec.Raw(b'{"jobtype":"new","args":[]}'), every=2), leader.now)
+    leader.advance(0.5)
+    assert [job.jobtype for job in leader.jobs("ready")] == ([] if change == "pause" else ["new"])
+
+
+def test_announcement_does_not_read_schedules_that_were_created_at_run_time(
+    brokers: Brokers, server: PostgresServer
+) -> None:
+    harness = brokers.new("w")
+    row = "('customer', 0, 'unreadable')"
+    server.run(f"INSERT INTO {brokers.schema}.schedules (name, last, schedule) VALUES {row}")  # noqa: S608
+    harness.store.declare_schedules(worker(declared("s")), harness.now)
+    assert harness.store.pause_schedule("s", True, harness.now)
 
 
 def test_concurrency_limits_hold_across_brokers(brokers: Brokers) -> None:

@@ -52,6 +52,10 @@ class Manifest(Struct, forbid_unknown_fields=True):
     entry: Name = ""
     """The import path from which the worker loaded the application."""
 
+    def names(self) -> set[str]:
+        """Return the names of the stored schedules that these declarations can take over or conflict with."""
+        return {name for one in self.schedules for name in (one.name, f"{self.app}:{one.name}", one.former_name)}
+
 
 class _Target(Struct):
     """The fields of a job template that determine which code runs it."""
@@ -179,17 +183,19 @@ def _is_former(schedule: Schedule, version: Declaration, queues: list[str]) -> b
     return target.jobtype == schedule.name and not target.args and target.queue in (*queues, _target(version.job).queue)
 
 
-def register_former(table: ScheduleTable, schedule: Schedule, now: int) -> str | None:
+def register_former(table: ScheduleTable, schedule: Schedule, now: int, maybe_worker: bool) -> str | None:
     """Handle CRON SET from a worker of the previous release whose schedule has been adopted under a new name.
 
     Such a worker registers its periodic tasks whenever a child starts. Instead of a second schedule, that adds a
-    version with the former task name, which both old and new workers can run.
+    version with the former task name, which both old and new workers can run. `maybe_worker` is false if
+    the request cannot have come from such a worker.
 
     Returns None if that was done, and otherwise the name of the schedule that `schedule` would replace.
     """
     for stored in table.values():
         if stored.declarations and not stored.retired and _is_former(schedule, current := stored.declarations[-1], []):
-            if (schedule.cron, schedule.tz, schedule.every) != (stored.cron, stored.tz, stored.every):
+            timing = schedule.cron, schedule.tz, schedule.every
+            if not maybe_worker or timing != (stored.cron, stored.tz, stored.every):
                 return stored.name
             former = replace(current, job=schedule.job, challenged=None)
             _follow(

@@ -1,6 +1,6 @@
 """The schedule operations that both stores share."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from msgspec.structs import replace
 
@@ -12,20 +12,22 @@ from fastcore_services.tasks.store.interface import RejectedError
 class SchedulesMixin:
     """Implements the schedule methods of `JobStore` on top of `_edit_schedules`."""
 
-    def _edit_schedules(self, edit: Callable[[ScheduleTable], None]) -> ScheduleTable:
+    def _edit_schedules(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
         """Call `edit` on a copy of the stored schedules, save its changes atomically, and return the previous ones.
 
         `edit` must replace schedules instead of modifying them. It is called again if another broker interferes.
+        Unless `names` is None, it needs only those schedules and the declared ones. An application can have one
+        schedule per customer, which are too many to read for each announcement of each worker.
         """
         raise NotImplementedError
 
     def schedules(self) -> list[Schedule]:
-        stored = self._edit_schedules(lambda table: None)
+        stored = self._edit_schedules(lambda table: None, None)
         return [schedule for _, schedule in sorted(stored.items()) if not schedule.retired]
 
-    def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False) -> None:
+    def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False, maybe_worker: bool = False) -> None:
         def edit(table: ScheduleTable) -> None:
-            if (name := declarations.register_former(table, schedule, now)) is None:
+            if (name := declarations.register_former(table, schedule, now, maybe_worker)) is None:
                 return
             old = _visible(table, name)
             if old is not None and old.declared_by:
@@ -36,14 +38,14 @@ class SchedulesMixin:
                 )
             put_schedule(table, replace(schedule, paused=old.paused) if old and keep_pause else schedule, now)
 
-        self._edit_schedules(edit)
+        self._edit_schedules(edit, [schedule.name])
 
     def pause_schedule(self, name: str, paused: bool, now: int) -> bool:
         def edit(table: ScheduleTable) -> None:
             if (old := _visible(table, name)) is not None:
                 put_schedule(table, replace(old, paused=paused), now)
 
-        return _visible(self._edit_schedules(edit), name) is not None
+        return _visible(self._edit_schedules(edit, [name]), name) is not None
 
     def remove_schedule(self, name: str, now: int) -> bool:
         def edit(table: ScheduleTable) -> None:
@@ -60,10 +62,10 @@ class SchedulesMixin:
                     "there or, if that application no longer runs, pause the schedule and then delete it",
                 )
 
-        return _visible(self._edit_schedules(edit), name) is not None
+        return _visible(self._edit_schedules(edit, [name]), name) is not None
 
     def declare_schedules(self, manifest: declarations.Manifest, now: int) -> None:
-        self._edit_schedules(lambda table: declarations.reconcile(table, manifest, now))
+        self._edit_schedules(lambda table: declarations.reconcile(table, manifest, now), manifest.names())
 
 
 def _visible(table: ScheduleTable, name: str) -> Schedule | None:

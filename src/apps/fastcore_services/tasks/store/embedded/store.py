@@ -457,7 +457,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     # --- schedules ---
 
-    def _edit_schedules(self, edit: Callable[[ScheduleTable], None]) -> ScheduleTable:
+    def _edit_schedules(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
         before, after = self._memory.schedules, dict(self._memory.schedules)
         edit(after)
         if after != before:

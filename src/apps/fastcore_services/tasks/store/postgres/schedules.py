@@ -3,7 +3,7 @@
 Each run is enqueued exactly once, because one transaction inserts its job and updates the schedule's last run time.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import msgspec
 
@@ -14,6 +14,11 @@ from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 _decode_schedule = msgspec.json.Decoder(Schedule).decode
+
+LOAD = """
+SELECT name, schedule, last FROM fastcore.schedules
+WHERE %s OR name = ANY(%s::text[]) OR strpos(schedule, '"declarations":') > 0 ORDER BY name
+"""
 
 # Compare-and-swap on several rows. A null `was` creates a schedule, and a null `schedule` deletes one. Nothing changes
 # unless all existing rows are as expected. Returns whether every change was made.
@@ -45,25 +50,26 @@ class Schedules:
 
     def __init__(self, db: ConnectionPool, committer: Committer, membership: Membership):
         self._db, self._committer, self._membership = db, committer, membership
-        self._known: list[Schedule] = []
         self.next_tick: int | None = None
-        """The earliest next run time, as of the last `refresh`."""
+        """No run is due before this time, unless another broker has changed a schedule since the last `refresh`."""
 
-    def _load(self) -> tuple[ScheduleTable, dict[str, str]]:
-        """Return the schedules, and the JSON from which each was decoded."""
-        rows = self._db.run("SELECT name, schedule, last FROM fastcore.schedules ORDER BY name")
+    def _load(self, names: Collection[str] | None = None) -> tuple[ScheduleTable, dict[str, str]]:
+        """Return the schedules, and the JSON from which each was decoded.
+
+        `names` limits the result to those schedules and the declared ones.
+        """
+        rows = self._db.run(LOAD, (names is None, list(names or ())))
         table = {name: msgspec.structs.replace(_decode_schedule(text), last=last) for name, text, last in rows}
         return table, {name: text for name, text, _ in rows}
 
     def refresh(self) -> None:
-        """Reload the periodic jobs' schedules from the database, and set `next_tick` to the earliest next run time."""
-        self._known = list(self._load()[0].values())
-        self.next_tick = earliest_run(self._known)
+        """Set `next_tick` to the earliest next run time of the schedules in the database."""
+        self.next_tick = earliest_run(self._load()[0].values())
 
-    def edit(self, edit: Callable[[ScheduleTable], None]) -> ScheduleTable:
+    def edit(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
         """Apply `edit` to the stored schedules, again if they change meanwhile, and return the previous ones."""
         while True:
-            before, texts = self._load()
+            before, texts = self._load(names)
             after = dict(before)
             edit(after)
             changes = [
@@ -80,12 +86,14 @@ class Schedules:
             if not changes:
                 return before
             if self._db.run(SWAP, (msgspec.json.encode(changes).decode(),))[0][0]:
-                self.refresh()
+                if (tick := earliest_run(after.values())) is not None:
+                    self.next_tick = min(tick, self.next_tick or tick)
                 return before
 
     def push_due(self, now: int) -> None:
         """Enqueue a job for each scheduled run that is due. Only the broker that is elected leader may call this."""
-        for schedule in self._known:
+        schedules = list(self._load()[0].values())  # Another broker may have just paused or changed one.
+        for schedule in schedules:
             if schedule.paused or not (ticks := schedule.due(now)):
                 continue
             txn = self._committer.begin(now)
@@ -95,5 +103,6 @@ class Schedules:
             txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
             # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs
             # that are still due are enqueued the next time that the leader calls this method.
-            self._committer.try_commit(txn)
-        self.refresh()
+            if self._committer.try_commit(txn):
+                schedule.last = ticks[-1]
+        self.next_tick = earliest_run(schedules)

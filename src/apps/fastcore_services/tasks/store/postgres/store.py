@@ -397,8 +397,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
 
     # --- schedules, progress, groups ---
 
-    def _edit_schedules(self, edit: Callable[[ScheduleTable], None]) -> ScheduleTable:
-        return self._schedules.edit(edit)
+    def _edit_schedules(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
+        return self._schedules.edit(edit, names)
 
     def progress(
         self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None
