@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import repeat
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, Unpack
 
 import msgspec
 
@@ -230,14 +230,37 @@ class Task(Generic[P, R]):
             custom["expires_at"] = format_time(job_options.expires)
         elif job_options.expires is not None:
             custom["expires_at"] = format_time(time_after(at or self.app.clock(), job_options.expires, "expires"))
+
+        def compute(option: str) -> Any:
+            if not injected:
+                return getattr(job_options, option)(*args, **kwargs)
+            previous = _PreviousResult(f"{self.name}: {option}")
+            key = getattr(job_options, option)(previous, *args, **kwargs)
+            return previous.refuse() if key is previous else key
+
         if callable(job_options.fairness_key):
-            custom |= fairness_custom(job_options.fairness_key(*args, **kwargs))
+            custom |= fairness_custom(compute("fairness_key"))
         if callable(job_options.limit_key):
-            custom["limit"] = {**custom["limit"], "key": check_key(job_options.limit_key(*args, **kwargs), "limit_key")}
+            custom["limit"] = {**custom["limit"], "key": check_key(compute("limit_key"), "limit_key")}
         if job_options.unique_for is not None:
             if callable(job_options.unique_key):
-                custom["unique_key"] = check_key(job_options.unique_key(*args, **kwargs), "unique_key")
-            elif job_options.unique_key is None and kwargs:
-                # The broker's default uniqueness key ignores keyword arguments, so compute one that includes them.
+                custom["unique_key"] = check_key(compute("unique_key"), "unique_key")
+            elif job_options.unique_key is None and kwargs and not injected:
+                # Older brokers ignore keyword arguments in the default uniqueness key, so compute it for them.
                 custom["unique_key"] = hashlib.sha256(_sorted_json([encoded, custom["kwargs"]])).hexdigest()
         return encoded, custom
+
+
+class _PreviousResult:
+    """Stands in for a workflow step's first argument when a key function is called. Using it raises TypeError."""
+
+    def __init__(self, subject: str):
+        self._subject = subject
+
+    def refuse(self, *_: object) -> NoReturn:
+        raise TypeError(
+            f"{self._subject} must not use the first argument in this workflow, because that is the previous step's "
+            "result, which is unknown at enqueue; give this step a fixed key with options()"
+        )
+
+    __getattr__ = __getitem__ = __repr__ = __format__ = __bool__ = __eq__ = __hash__ = __len__ = __int__ = refuse

@@ -111,7 +111,7 @@ class WorkflowGraphs(Contract):
         assert [step.after for step in info.steps] == [[], [0], [0], [1, 2], [3]]
 
     def test_workflow_without_jobs_succeeds_at_once(self, harness: StoreHarness) -> None:
-        submit(harness, join(), join(0, 0))
+        submit(harness, join(), join(), join(0, 1))
         assert result(harness) == [[], []]
 
     def test_delayed_workflow_starts_no_step_early(self, harness: StoreHarness) -> None:
@@ -229,6 +229,9 @@ class WorkflowGraphs(Contract):
             ("ERR", [job("b", on_end=0)]),
             ("ERR", [{"join": [0], "after": 0}]),
             ("ERR", [{"job": envelope(job("b"))}]),
+            ("ERR", [{"job": {"jobtype": "t", "args": [], "priority": 10}, "after": 0}]),
+            ("ERR", [join(0, 0)]),  # Each such join would double the stored results.
+            ("ERR", [join(0), join(0)]),
             ("ERR", [join()] * WORKFLOW_STEPS_MAX),
         ],
     )
@@ -242,6 +245,22 @@ class WorkflowGraphs(Contract):
     def test_job_options_on_the_workflow_itself_are_rejected(self, harness: StoreHarness) -> None:
         [refused] = harness.push_all(envelope(job("a"), priority=1))
         assert "must not set custom.priority" in str(refused)
+        for field in ("priority", "reserve_for"):
+            [refused] = harness.push_all(envelope(job("a")) | {field: 9})
+            assert "set it on the jobs of its steps" in str(refused)
+
+    def test_step_receives_the_result_however_its_json_is_escaped(self, harness: StoreHarness) -> None:
+        text = json.dumps(envelope(job("a"), job("b", 0))).replace("takes_result", r"takes\u005fresult")
+        harness.store.push_text(text.encode(), harness.now)
+        assert run_all(harness) == {"a": [], "b": ["a"]}
+
+    def test_id_of_a_cancelled_workflow_is_refused_until_its_steps_have_stopped(self, harness: StoreHarness) -> None:
+        submit(harness, job("a"))
+        harness.fetch_jid()
+        harness.store.cancel(["w"], harness.now)
+        assert submit(harness, job("b")) == "IDINUSE"
+        harness.ack("a")
+        assert submit(harness, job("b")) == "OK"
 
     def test_later_step_whose_id_was_taken_is_dead_until_it_is_resumed(self, harness: StoreHarness) -> None:
         submit(harness, job("a"), job("b", 0))
@@ -303,13 +322,13 @@ class WorkflowGraphs(Contract):
         assert [info.state for info in harness.store.workflows().workflows] == ["success"] * 2
 
     def test_oversized_group_result_fails_only_its_workflow(self, harness: StoreHarness) -> None:
-        submit(harness, job("a"), join(*[0] * 100), job("b", 1))
+        submit(harness, *[job(None)] * 10, join(*range(10)), job("b", 10))
         submit(harness, job("c"), id="other")
-        large = Raw(json.dumps("x" * 100_000).encode())
+        large = Raw(json.dumps("x" * 850_000).encode())
         harness.report(done=[Done(jid, result=large) for jid in harness.fetch_jids()])
         failure = harness.store.track("w", harness.now).failure or {}
         assert (failure["errtype"], "at most 8388608 bytes" in failure["message"]) == ("ResultTooLarge", True)
-        assert (states(harness), describe(harness, "other").state) == ("failed: success blocked", "success")
+        assert (states(harness), describe(harness, "other").state) == (f"failed: {'success ' * 10}blocked", "success")
 
     def test_fan_out_that_exceeds_one_transaction_survives_an_interruption(
         self, harness: StoreHarness, monkeypatch: pytest.MonkeyPatch

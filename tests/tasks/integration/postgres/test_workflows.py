@@ -14,6 +14,7 @@ from fastcore.tasks import App, chord
 from fastcore.tasks._internal.values import to_json
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.store.postgres import PostgresStore
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.contracts.task_store.nested_workflows import RandomWorkflow
 from tests.support.contracts.task_store.workflow_graphs import describe, envelope, job, join, result, run_all, submit
@@ -134,6 +135,19 @@ def test_malformed_workflow_from_a_transaction_is_dead_lettered(
     brokers[0].advance(1)
     track = brokers[0].store.track("w", brokers[0].now)
     assert track.state == "dead" and "only to earlier steps" in (track.failure or {})["message"]
+
+
+def test_blocking_and_resuming_a_long_chain_does_not_query_each_step(
+    brokers: list[StoreHarness], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness, queries, run = brokers[0], count(), ConnectionPool.run
+    submit(harness, job("a"), *(job(None, number) for number in range(500)))
+    monkeypatch.setattr(ConnectionPool, "run", lambda *args, **kwargs: (next(queries), run(*args, **kwargs))[1])
+    harness.fail(harness.fetch_jid())
+    assert describe(harness).steps[-1].state == "blocked"
+    harness.store.requeue("a", harness.now)
+    assert describe(harness).steps[-1].state == "pending"
+    assert next(queries) < 150
 
 
 @pytest.mark.full

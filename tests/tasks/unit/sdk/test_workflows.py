@@ -188,6 +188,36 @@ def test_middleware_and_options_apply_to_every_step(app: App, step: Any, broker:
     assert sorted(seen) == [("a", "default", None), ("b", "default", 200), ("c", "other", None), ("d", "default", None)]
 
 
+@pytest.mark.parametrize("option", ["fairness_key", "limit_key", "unique_key"])
+def test_key_function_of_a_later_step_gets_its_arguments_in_their_positions(app: App, step: Any, option: str) -> None:
+    @app.task(concurrency=1, unique_for=60)
+    def keys(previous: str, tenant: str, region: str = "eu") -> list[Any]:
+        custom = current().job.custom
+        return [custom.get("fairness_key"), custom["limit"]["key"], custom.get("unique_key")]
+
+    def run(key: Any) -> Any:
+        task: Any = keys
+        return (step.job("a") | task.options(**{option: key}).job("acme", "us")).enqueue().get()
+
+    assert "acme" in run(lambda previous, tenant, *_: tenant)
+    for key in (lambda previous, *_: previous, lambda previous, *_: f"{previous}", lambda previous, *_: previous.id):
+        with pytest.raises(TypeError, match=f"{option} must not use the first argument"):
+            run(key)
+
+
+def test_uniqueness_of_a_later_step_covers_the_result_and_keyword_arguments(
+    app: App, step: Any, broker: Broker
+) -> None:
+    @app.task(unique_for=60, unique_until="end")
+    def notify(user: str, *, channel: str) -> None: ...
+
+    notify.enqueue("a", channel="mail")
+    calls = [("a", "mail"), ("a", "sms"), ("b", "sms")]
+    workflows = [(step.job(user) | notify.job(channel=channel)).enqueue() for user, channel in calls]
+    broker.run_until_idle()
+    assert [workflow.steps()[1].errtype for workflow in workflows] == ["NotUnique", None, None]
+
+
 def test_workflows_are_accepted_in_bulk_and_by_schedules(app: App, step: Any, broker: Broker, ran: list[str]) -> None:
     workflow = step.job("a") | group(step.job("b"))
     assert app.enqueue_many([step.options(track=True).job("x"), workflow, group()]).get() == ["x", [["a", "b"]], []]

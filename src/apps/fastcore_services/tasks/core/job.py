@@ -344,7 +344,14 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"invalid follow-up job in `$.custom.then[{number}]`: {error}") from None
     if custom.unique_for:
-        job.unique = unique_key(job.jobtype, job.queue, custom.unique_key or _ANY_JSON.decode(wire.args))
+        job.unique = unique_key(job.jobtype, job.queue, custom.unique_key or _default_unique_key(wire.args, text))
+
+
+def _default_unique_key(args: Raw, custom: Raw) -> Any:
+    """Return the arguments or, if there are keyword arguments too, the digest that the SDK sends as `unique_key`."""
+    if (kwargs := _MEMBERS.decode(custom).get("kwargs")) is None:
+        return _ANY_JSON.decode(args)
+    return hashlib.sha256(_sorted_json([_ANY_JSON.decode(args), _ANY_JSON.decode(kwargs)])).hexdigest()
 
 
 def _encode_members(members: dict[str, Raw], without: tuple[str, ...]) -> bytes:

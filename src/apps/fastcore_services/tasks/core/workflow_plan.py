@@ -9,7 +9,16 @@ from msgspec.structs import replace
 
 from fastcore.tasks.job import WORKFLOW_BYTES_MAX, WORKFLOW_STEPS_MAX, new_jid
 from fastcore_services.tasks.core.chains import encode_step
-from fastcore_services.tasks.core.job import DEFAULT_RETRIES, Custom, InvalidJobError, Job, build_job, to_json
+from fastcore_services.tasks.core.job import (
+    DEFAULT_PRIORITY,
+    DEFAULT_RETRIES,
+    RESERVE_SECONDS,
+    Custom,
+    InvalidJobError,
+    Job,
+    read_job,
+    to_json,
+)
 from fastcore_services.tasks.core.workflow_records import Definition, Step, Workflow
 
 KEEP_SECONDS = 86_400
@@ -75,6 +84,10 @@ def read_plan(envelope: Job) -> Plan:
     options = _read_options(envelope)
     dedupe = options.dedupe_for or 0
     keep = max(options.track_seconds or KEEP_SECONDS, dedupe, options.enqueue_token_ttl if options.enqueue_token else 0)
+    # A join stores a copy of its members' results. If joins could share members, each could double the stored bytes.
+    for member, count in Counter(member for step in steps for member in step.join or ()).most_common(1):
+        if count > 1:
+            raise InvalidJobError(f"a step must be joined at most once, but step {member} is joined {count} times")
     jobs = sum(step.job is not None for step in steps)
     workflow = Workflow(
         envelope.jid, wire.name, envelope.enqueued, envelope.run_at, len(steps), result, jobs, keep * 1000
@@ -108,8 +121,9 @@ def step_job(definition: Definition, jid: str, workflow_id: str, argument: bytes
 
 def _read_options(envelope: Job) -> Custom:
     given = _members(b"{%b}" % envelope.custom).keys() & set(Custom.__struct_fields__).difference(_WORKFLOW_OPTIONS)
-    if given or (envelope.queue, envelope.retry) != ("default", DEFAULT_RETRIES):
-        field = f"custom.{min(given)}" if given else "queue or retry"
+    fields = envelope.queue, envelope.retry, envelope.priority, envelope.reserve
+    if given or fields != ("default", DEFAULT_RETRIES, DEFAULT_PRIORITY, RESERVE_SECONDS):
+        field = f"custom.{min(given)}" if given else "queue, retry, priority or reserve_for"
         raise InvalidJobError(f"a workflow must not set {field}; set it on the jobs of its steps")
     return envelope.options
 
@@ -131,12 +145,13 @@ def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
         plan.definitions[other].successors.append(number)
     step = Step("", "", len(predecessors), plan.workflow.created)
     if wire.job is not None:
-        job = build_job(to_json({"jid": new_jid(), **wire.job}), plan.workflow.created)
+        job = read_job(to_json({"jid": new_jid(), **wire.job}), plan.workflow.created)
         options = job.options
         if job.is_workflow or options.then or options.bid:
             raise InvalidJobError("a step's job must not be a workflow, or have custom.then or custom.bid")
         if options.takes_result and not after and wire.on_failure is None:
             raise InvalidJobError("custom.takes_result requires `after` or `on_failure`")
+        definition.takes_result = options.takes_result
         if "jid" in wire.job:
             plan.chosen_ids.append(job.jid)
         step.jid, step.jobtype, definition.job, plan.jobs[number] = job.jid, job.jobtype, to_json(wire.job), job

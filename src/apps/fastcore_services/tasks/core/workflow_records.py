@@ -79,7 +79,7 @@ class Workflow(Struct, array_like=True):
     @property
     def blocks_until(self) -> int:
         """The time until which another workflow with this id is a duplicate, or -1 if it is an error."""
-        if self.is_resumable:
+        if self.is_resumable or (self.is_cancelled and not self.is_finished):
             return -1
         if not self.is_finished:
             return TIME_MAX
@@ -100,6 +100,8 @@ class Definition(Struct, array_like=True):
     successors: list[int] = []
     is_empty_join: bool = False
     """Whether this is the join of an empty group. It only waits for `after`, and collects nothing."""
+    takes_result: bool = False
+    """Caches the job's `custom.takes_result`."""
 
 
 class Step(Struct, array_like=True):

@@ -1,7 +1,7 @@
 """The state transitions of one workflow within one transaction. Shared by both stores."""
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Literal, Protocol
 
 import msgspec
@@ -18,6 +18,8 @@ FAN_OUT_BYTES_MAX = 128 << 20
 """Maximum size of a result, multiplied by the number of steps that follow it."""
 START_COST, CANCEL_COST = 2000, 10_000
 """What starting and cancelling a step take from a transaction's budget, in addition to the bytes that they write."""
+READ_AHEAD_AFTER, READ_AHEAD_STEPS = 8, 250
+"""After this many consecutive records have been read, the next read includes this many further ones."""
 
 
 class StepEvent(Struct):
@@ -190,7 +192,7 @@ class WorkflowRun:
         if step.was_enqueued and (retried := self._jobs.retry_step(step.jid, workflow.id)) is not None:
             self._set_state(number, "active")
             return len(retried.members) + len(retried.custom)
-        if argument is None and definition.after and b"takes_result" in definition.job:
+        if argument is None and definition.takes_result:
             [source], [source_definition] = self._load(definition.after), self._load_definitions(definition.after)
             if (total := source.output_bytes * len(source_definition.successors)) > FAN_OUT_BYTES_MAX:
                 message = f"the copies of a result for a group must have at most {FAN_OUT_BYTES_MAX} bytes, not {total}"
@@ -290,13 +292,21 @@ class WorkflowRun:
 
     # --- cached reads ---
 
+    def _to_read(self, numbers: Sequence[int], cached: Container[int]) -> list[int]:
+        """Return the numbers to read. Reading ahead saves a query for each step when a long chain is blocked."""
+        missing = sorted({number for number in numbers if number not in cached})
+        if missing and all(number in cached for number in range(missing[0] - READ_AHEAD_AFTER, missing[0])):
+            ahead = range(missing[-1] + 1, self.workflow.size)[:READ_AHEAD_STEPS]
+            missing += [number for number in ahead if number not in cached]
+        return missing
+
     def _load(self, numbers: Sequence[int]) -> list[Step]:
-        if missing := list(set(numbers).difference(self._steps)):
+        if missing := self._to_read(numbers, self._steps):
             self._steps.update(zip(missing, self._reader.steps(self.workflow.id, missing), strict=True))
         return [self._steps[number] for number in numbers]
 
     def _load_definitions(self, numbers: Sequence[int]) -> list[Definition]:
-        if missing := list(set(numbers).difference(self._definitions)):
+        if missing := self._to_read(numbers, self._definitions):
             self._definitions.update(zip(missing, self._reader.definitions(self.workflow.id, missing), strict=True))
         return [self._definitions[number] for number in numbers]
 

@@ -78,6 +78,11 @@ class WorkflowChanges:
         if existing.is_resumable:
             message = f"workflow {existing.id} has failed; resume it, or cancel it before you reuse its id"
             return RejectedError(ID_IN_USE, message)
+        if existing.is_cancelled and not existing.is_finished:
+            message = (
+                f"workflow {existing.id} was cancelled; wait for its running steps to stop before you reuse its id"
+            )
+            return RejectedError(ID_IN_USE, message)
         if existing.id in self.runs or self._now < existing.blocks_until:
             return RejectedError(DUPLICATE, "a workflow with this id exists or has recently succeeded")
         return None

@@ -99,7 +99,8 @@ DECLARE
     until bigint := (SELECT blocks_until FROM fastcore.workflows WHERE id = NEW.jid);
 BEGIN
     IF until < 0 THEN
-        RAISE EXCEPTION 'workflow % has failed; resume it, or cancel it before you reuse its id', NEW.jid
+        RAISE EXCEPTION 'workflow % has failed, or its steps are still stopping; resume it, or cancel it and wait',
+            NEW.jid
         USING ERRCODE = 'unique_violation';
     END IF;
     RETURN CASE WHEN until > extract(epoch FROM clock_timestamp()) * 1000 THEN NULL ELSE NEW END;
