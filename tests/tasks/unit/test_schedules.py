@@ -3,9 +3,11 @@
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import msgspec
 import pytest
 
 from fastcore.tasks import App, RejectedError
+from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.task_store.declared_schedules import declared, worker
 from tests.support.tasks.control_plane import ControlPlane
@@ -98,6 +100,29 @@ def test_edit_of_a_periodic_task_is_not_mistaken_for_a_worker_of_the_previous_re
     api.store.declare_schedules(worker(declared("s", former_name="s")), api.now)
     shown = api.get("/schedules/s")
     assert api.request("PUT", "/schedules/s", shown | {"job": shown["job"] | {"retry": 0}}).status_code == 409
+
+
+@pytest.mark.parametrize(("cron", "seconds"), [("* * * * *", 60), ("@daily", 86_400)])
+def test_long_outage_does_not_compute_every_missed_run(
+    cron: str, seconds: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls, compute = list[int](), Schedule.next
+
+    def record(schedule: Schedule, after: int) -> int | None:
+        calls.append(after)
+        return compute(schedule, after)
+
+    monkeypatch.setattr(Schedule, "next", record)
+    now = 20_000 * 86_400_000
+    schedule = Schedule("s", msgspec.Raw(b"{}"), cron, missed=2, last=now - 10_000 * seconds * 1000)
+    assert schedule.due(now) == [now - runs * seconds * 1000 for runs in (2, 1, 0)]
+    assert len(calls) < 100
+
+
+def test_schedule_created_in_a_repeated_hour_does_not_run_for_its_first_occurrence() -> None:
+    created = int(datetime(2027, 10, 31, 1, 10, tzinfo=UTC).timestamp()) * 1000  # The second 02:10 in Berlin.
+    schedule = Schedule("s", msgspec.Raw(b"{}"), "30 2 * * *", "Europe/Berlin", last=created)
+    assert schedule.next(created) == created + (24 * 60 + 20) * 60_000 and schedule.due(created) == []
 
 
 def test_http_api_changes_only_the_pause_of_a_declared_schedule() -> None:

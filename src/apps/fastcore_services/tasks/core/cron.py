@@ -116,12 +116,18 @@ class Schedule(Struct, omit_defaults=True):
 
         The list has the latest due run, preceded by at most `self.missed` earlier runs that were never enqueued.
         """
-        found: deque[int] = deque(maxlen=self.missed + 1)
-        tick = self.next(self.last)
-        while tick is not None and tick <= now:
-            found.append(tick)
-            tick = self.next(tick)
-        return list(found)
+        # Search a growing period before `now`. After the restore of an old backup, millions of runs can be overdue.
+        period = 3_600_000
+        while True:
+            found: deque[int] = deque(maxlen=self.missed + 1)
+            start = max(self.last, now - period)
+            tick = self.next(start)
+            while tick is not None and tick <= now:
+                found.append(tick)
+                tick = self.next(tick)
+            if start == self.last or len(found) > self.missed:
+                return list(found)
+            period *= 4
 
     def job_at(self, tick: int) -> bytes:
         """Return the JSON of the job for the run scheduled at `tick` (Unix time in milliseconds).
@@ -161,7 +167,6 @@ def earliest_run(schedules: Iterable[Schedule]) -> int | None:
 # Cache the results: computing a next run time takes 0.3 ms, and is repeated for all schedules whenever one is due.
 @lru_cache(maxsize=10_000)
 def _tick(cron: str, tz: str, after: int) -> int | None:
-    try:
-        return int(next(run_times(cron, datetime.fromtimestamp(after / 1000, ZoneInfo(tz)))).timestamp()) * 1000
-    except StopIteration:
-        return None
+    runs = run_times(cron, datetime.fromtimestamp(after / 1000, ZoneInfo(tz)))
+    # From within a repeated hour, cronsim also yields the runs of that hour's first occurrence, which are in the past.
+    return next((tick for run in runs if (tick := int(run.timestamp()) * 1000) > after), None)
