@@ -285,6 +285,16 @@ def test_failed_job_is_retried_unless_failure_is_final(client: Client) -> None:
     assert work.end() == "OK"
 
 
+def test_oversized_result_fails_the_job_permanently(client: Client) -> None:
+    client.enqueue("a", retries=5)
+    work = client.work()
+    work.send(done=[{**lease(work.job()), "result": b'"%b"' % (b"x" * (1 << 20))}])
+    assert work.end() == "OK"
+    job = client.call("Queue/GetJob", id="a")
+    assert (job["state"], job["failure"]["error_type"]) == ("JOB_STATE_DEAD", "ResultTooLarge")
+    assert "limits.line_bytes" in job["failure"]["message"]
+
+
 def test_invalid_and_stale_job_outcomes_are_rejected_without_ending_the_grpc_stream(client: Client) -> None:
     client.enqueue("a")
     work = client.work()

@@ -223,11 +223,19 @@ class WorkStream:
         for member, convert in CONVERTERS.items():
             for report in getattr(request, member):
                 try:
-                    text = self._endpoint.check_size(to_json(convert(report)))
+                    yield self._encode_report(member, report.id, convert(report))
                 except CallError as error:
                     refusals.append(error.to_proto(report.id))
-                else:
-                    yield Report(member, report.id, text)
+
+    def _encode_report(self, member: str, jid: str, fields: dict[str, Any]) -> Report:
+        """Encode a job's outcome. An oversized result becomes a permanent failure, as it does for other workers."""
+        try:
+            return Report(member, jid, self._endpoint.check_size(to_json(fields)))
+        except CallError as error:
+            if fields.pop("result", None) is None:
+                raise
+            failure = {"errtype": "ResultTooLarge", "message": f"the task succeeded, but {error}", "final": True}
+            return self._encode_report("failed", jid, fields | failure)
 
     async def _send(self, reports: list[Report]) -> list[Any]:
         """Send job outcomes to the broker in one request. Return a `Refusal` message for each outcome that it
