@@ -114,6 +114,20 @@ def test_every_operation_has_an_async_form(app: App, echo: Task[..., Any], worke
     asyncio.run(main())
 
 
+def test_ids_and_names_that_differ_in_trailing_spaces_are_distinct(
+    app: App, echo: Task[..., Any], worker: Client
+) -> None:
+    names = ["order", "order "]
+    handles = [echo.options(id=name).enqueue(name) for name in names]
+    work(app, worker)
+    assert [handle.get(SECONDS) for handle in handles] == names
+    for name in names:
+        app.schedule(name, echo.job(1), every=timedelta(days=1))
+    app.unschedule("order ")
+    assert [schedule["name"] for schedule in app.broker.schedules()] == ["order"]
+    app.unschedule("order")
+
+
 def test_async_task_reports_progress_without_a_thread(app: App, worker: Client) -> None:
     @app.task(track=True)
     async def report() -> None:

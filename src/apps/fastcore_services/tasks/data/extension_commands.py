@@ -178,7 +178,7 @@ def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, no
 
 def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
     """Handle TRACK: set a job's progress, get its status or the job itself, or wait for it to end."""
-    action, _, argument = rest.strip().partition(b" ")
+    action, _, argument = rest.lstrip().partition(b" ")
     match action.upper():
         case b"SET":
             progress = read_progress(argument)
@@ -260,7 +260,7 @@ def new_group(definition: Batch, now: int) -> Group:
 
 def workflow(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle WORKFLOW: enqueue, describe or resume a workflow."""
-    action, _, argument = rest.strip().partition(b" ")
+    action, _, argument = rest.lstrip().partition(b" ")
     match action.upper():
         case b"PUSH":
             job = read_job(protocol.utf8(argument), now)
@@ -279,7 +279,7 @@ def workflow(context: "Dispatcher", client: "ClientConnection", rest: bytes, now
 
 def cron(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle CRON: set, declare, remove or list schedules."""
-    action, _, argument = rest.strip().partition(b" ")
+    action, _, argument = rest.lstrip().partition(b" ")
     match action.upper():
         case b"SET":
             schedule = read_schedule(argument)
@@ -295,7 +295,7 @@ def cron(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
             context.store.declare_schedules(read_manifest(argument), now)
             return OK
         case b"REMOVE":
-            name = protocol.utf8(argument).decode().strip()
+            name = protocol.utf8(argument).decode()
             if not context.store.remove_schedule(name, now):
                 raise BadRequestError(f"no such schedule: {name}")
             return OK
