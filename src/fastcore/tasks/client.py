@@ -34,8 +34,8 @@ ATTEMPT_SECONDS_MIN = 2.0
 WAIT_CONNECTIONS_MAX = 64
 LARGE_JOB_BYTES = 64 << 10
 POLL_SECONDS = 0.1
-# On each event loop, these commands have a connection of their own, so that waiting for results delays no enqueue.
-SEPARATE_COMMANDS = ("TRACK", "WATCH")
+# On each event loop, these commands have a connection of their own, so that a burst of them delays no enqueue.
+SEPARATE_COMMANDS = ("CANCEL", "TRACK", "WATCH")
 _LINE_FEED = ord("\n")
 
 AsyncConnections = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], AsyncConnection]
@@ -96,7 +96,7 @@ class Client(Commands):
                 reply = error
             if not isinstance(reply, Exception):
                 return reply
-            retries = retries or _Retries(self, command, started)
+            retries = retries or _Retries(self, command, started, connection.was_opened)
             if pause := retries.after(connection, reply):
                 time.sleep(pause)
 
@@ -115,7 +115,7 @@ class Client(Commands):
                 reply = error.with_traceback(None)  # Its traceback would keep the connection alive in a cycle.
             if not isinstance(reply, Exception):
                 return reply
-            retries = retries or _Retries(self, command, started)
+            retries = retries or _Retries(self, command, started, connection.was_opened)
             await asyncio.sleep(retries.after(connection, reply))
 
     def _fail_over(self, connection: BaseConnection) -> None:
@@ -276,9 +276,16 @@ class Client(Commands):
 
 
 class _Retries:
-    """Decides whether and when a failed call is repeated. `started` is the monotonic time of its first attempt."""
+    """Decides whether and when a failed call is repeated.
 
-    def __init__(self, client: Client, command: str, started: float):
+    Args:
+        started: The monotonic time of the first attempt.
+        was_sent: Whether that attempt reached a broker.
+    """
+
+    def __init__(self, client: Client, command: str, started: float, was_sent: bool):
+        if was_sent:  # The time for which a healthy broker may hold the request does not count against the timeout.
+            started = min(time.monotonic(), started + BLOCKING_SECONDS.get(command, 0.0))
         self._client, self._command, self._deadline = client, command, started + client.timeout
         self._failures = 0
         # Retry immediately the first time, because the failure may only mean that the connection was stale.

@@ -593,6 +593,17 @@ def test_call_fails_over_to_the_next_broker_and_stays_there(serve: Callable[...,
         assert str(client.addresses[0]) == healthy
 
 
+@pytest.mark.full
+def test_time_spent_waiting_for_a_job_does_not_count_against_failover(serve: Callable[..., FakeBroker]) -> None:
+    def closes_during_the_wait(connection: ServerConnection) -> None:
+        connection.greet()
+        connection.line()
+        time.sleep(1.1)  # Longer than the client's timeout, but shorter than a broker may hold the request.
+
+    with Client([serve(closes_during_the_wait).url, serve(echo).url], timeout=1) as client:
+        assert client.call("TRACK", b"WAIT a") == b"TRACK WAIT a"
+
+
 def test_call_retries_while_the_database_is_down(serve: Callable[..., FakeBroker]) -> None:
     behaviours = iter([lacks_database, lacks_database, echo])
     with Client(serve(lambda connection: next(behaviours)(connection)).url, timeout=SECONDS) as client:
@@ -636,6 +647,7 @@ def with_asyncio(monkeypatch: pytest.MonkeyPatch) -> None:
         test_tls_supports_concurrent_large_calls_and_verifies_certificate,
         test_call_retries_while_the_database_is_down,
         pytest.param(test_call_times_out_when_broker_does_not_reply, marks=pytest.mark.full),
+        pytest.param(test_time_spent_waiting_for_a_job_does_not_count_against_failover, marks=pytest.mark.full),
         pytest.param(test_non_broker_server_causes_protocol_error, marks=pytest.mark.full),
         pytest.param(test_call_raises_unavailable_if_the_database_stays_down, marks=pytest.mark.full),
     ],
@@ -660,6 +672,24 @@ def test_asyncio_client_connects_and_fails_to_connect_like_the_blocking_one(
 )
 def test_asyncio_client_fails_over(serve: Callable[..., FakeBroker], fault: str) -> None:
     test_call_fails_over_to_the_next_broker_and_stays_there(serve, fault)
+
+
+def test_pending_cancel_does_not_delay_an_async_enqueue(serve: Callable[..., FakeBroker]) -> None:
+    def never_cancels(connection: ServerConnection) -> None:
+        connection.greet()
+        while connection.line().startswith(b"PUSH"):
+            connection.sock.sendall(b"+OK\r\n")
+        while connection.line():
+            pass
+
+    async def main(client: Client) -> None:
+        cancelling = asyncio.create_task(client.acall("CANCEL", b"[]"))
+        await asyncio.sleep(0)  # Let the task start first.
+        assert await client.acall("PUSH", b"a") == b"OK"
+        assert cancelling.cancel()
+
+    with Client(serve(never_cancels).url, timeout=5) as client:
+        asyncio.run(main(client))
 
 
 def test_concurrent_coroutines_receive_their_own_replies_although_others_are_cancelled(
