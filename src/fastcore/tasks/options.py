@@ -14,6 +14,7 @@ from fastcore.tasks._internal.durations import YEAR, Duration, to_seconds, to_ti
 from fastcore.tasks.retry_policies import Backoff, parse_backoff
 
 NAME_MAX = 255
+RATE_JOBS_MAX = 1_000_000
 INTEGER_RANGES = {"priority": (0, 255), "retry": (-1, 1_000_000), "concurrency": (1, 1_000_000)}
 DURATION_RANGES = {"timeout": (0.001, YEAR), "unique_for": (1, YEAR), "dedupe_for": (1, YEAR), "track": (0, YEAR)}
 
@@ -238,4 +239,6 @@ def parse_rate(rate: float | str) -> tuple[int, float]:
             "such as '5/s'"
         )
     count, nanoseconds = quota.as_ratio()
+    if count > RATE_JOBS_MAX or nanoseconds > YEAR * 1e9:
+        raise ValueError(f"rate must allow at most {RATE_JOBS_MAX} jobs in a period of at most 366 days, not {rate!r}")
     return count, nanoseconds / 1e9

@@ -21,6 +21,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from fastcore.tasks import App, RejectedError, Task, TooLargeError, chain
+from fastcore_services.tasks.core.job import read_job
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT
@@ -166,6 +167,19 @@ def test_unsupported_connection_objects_are_rejected(url: str, task: Task[..., A
         ({"at": "tomorrow"}, "at must be an RFC 3339 time"),
         ({"custom": {"unique_key": ""}}, "unique_key must be text of 1 to 255 characters"),
         ({"custom": {"then": [{"jobtype": "t", "args": [], "custom": {"priority": 256}}]}}, "priority must be"),
+        ({"at": "2030-13-45T00:00:00Z"}, "at must be an RFC 3339 time"),
+        ({"created_at": "1969-12-31T23:59:59Z"}, "created_at must be an RFC 3339 time not before 1970"),
+        ({"priority": 50}, "priority must be an integer from 0 to 9"),
+        ({"reserve_for": "5"}, "reserve_for must be a number of seconds"),
+        ({"custom": []}, "custom must be a JSON object"),
+        ({"custom": {"unique_until": "never"}}, "unique_until must be one of"),
+        ({"custom": {"limit": {"rate": 5}}}, "limit.key must be text"),
+        ({"custom": {"limit": {"key": "k", "rate": 1, "per": 0}}}, "limit.per must be a number of seconds"),
+        ({"custom": {"backoff": 5}}, "backoff must be a JSON object"),
+        ({"custom": {"backoff": {"delay": 5}}}, "backoff.kind must be one of"),
+        ({"custom": {"backoff": {"kind": "list", "delays": [1, 1e9]}}}, "backoff must be .* from 0 to 31622400"),
+        ({"custom": {"then": [{"jobtype": "t", "args": []}] * 101}}, "length of then must be .* from 0 to 100"),
+        ({"jobtype": "fastcore.workflow"}, "number of steps must be an integer from 1 to 25000"),
         ({"args": json.loads("[" * 600 + "]" * 600)}, "at most 513 levels"),
     ],
 )
@@ -174,6 +188,29 @@ def test_sql_push_rejects_an_invalid_job(url: str, broker: BrokerProcess, member
         connection.execute(
             "SELECT fastcore.push(%s)", [[json.dumps({"jid": "a", "jobtype": "t", "args": []} | members)]]
         )
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        {"queue": None, "custom": None, "priority": None, "at": None, "reserve_for": None},
+        {"queue": "", "at": "", "priority": 0, "reserve_for": 0},
+        {"at": "2030-01-01"},
+        {"at": "2030-01-01T10:00Z", "custom": {"expires_at": "2031-01-01T00:00:00.123456789+05:30"}},
+        {"custom": {"limit": None, "backoff": None, "then": None}},
+        {"custom": {"limit": {"key": "k", "rate": 1, "per": 0.5}, "backoff": {"kind": "fixed", "max_age": None}}},
+    ],
+)
+def test_sql_push_accepts_what_the_broker_accepts(url: str, broker: BrokerProcess, members: Any) -> None:
+    job = json.dumps({"jid": "a", "jobtype": "t", "args": []} | members)
+    read_job(job.encode(), 0)
+    with psycopg.connect(url) as connection, connection.transaction(force_rollback=True):
+        assert connection.execute("SELECT fastcore.push(%s)", [[job]]).fetchone() == (["created"],)
+
+
+def test_job_that_mentions_the_workflow_type_has_the_size_limit_of_a_job(url: str, task: Task[..., Any]) -> None:
+    with psycopg.connect(url) as connection, pytest.raises(TooLargeError, match=r"limits\.line_bytes"):
+        task.enqueue_with(connection, ["fastcore.workflow", "x" * 70_000])
 
 
 def test_invalid_metadata_raises_rejected_error_in_a_transaction(url: str, task: Task[..., Any]) -> None:

@@ -66,6 +66,8 @@ def test_invalid_duration_is_rejected(task: Task[..., Any], use: str) -> None:
         ({"timeout": timedelta(days=367)}, "timeout must be from 0.001 to 31622400 seconds"),
         ({"priority": 1.5}, "priority must be an integer"),
         ({"id": "x" * 256}, "job id must be printable text of 1 to 255 bytes"),
+        ({"rate": "1/400 days"}, "rate must allow at most 1000000 jobs in a period of at most 366 days"),
+        ({"rate": 2e6}, "rate must allow at most 1000000 jobs"),
         ({"id": 5}, "job id must be a string"),
         ({"queue": "a\nb"}, "queue name must be printable"),
         ({"backoff": []}, "1 to 1000 delays"),
