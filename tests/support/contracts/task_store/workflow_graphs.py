@@ -8,6 +8,7 @@ import pytest
 from msgspec import Raw
 
 from fastcore.tasks.job import WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
+from fastcore_services.tasks.core import workflow_run
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.reports import Done
@@ -329,6 +330,25 @@ class WorkflowGraphs(Contract):
         failure = harness.store.track("w", harness.now).failure or {}
         assert (failure["errtype"], "at most 8388608 bytes" in failure["message"]) == ("ResultTooLarge", True)
         assert (states(harness), describe(harness, "other").state) == (f"failed: {'success ' * 10}blocked", "success")
+
+    @pytest.mark.parametrize("limit", ["FAN_OUT_BYTES_MAX", "WORKFLOW_BYTES_MAX"])
+    def test_result_that_is_too_large_to_pass_on_fails_the_next_steps(
+        self, harness: StoreHarness, monkeypatch: pytest.MonkeyPatch, limit: str
+    ) -> None:
+        monkeypatch.setattr(workflow_run, limit, 1000)
+        submit(harness, job("a"), job("b", 0), job("c", 0), join(1, 2))
+        harness.ack(harness.fetch_jid(), result="x" * 900)
+        assert [step.errtype for step in describe(harness).steps[1:3]] == ["ResultTooLarge"] * 2
+
+    def test_step_that_was_deleted_runs_again_despite_its_enqueue_token(self, harness: StoreHarness) -> None:
+        submit(harness, job("a", enqueue_token="1"))
+        harness.store.discard("a", harness.now)
+        harness.store.resume_workflow("w", harness.now)
+        assert list(run_all(harness)) == ["a"]
+
+    def test_workflow_cannot_take_the_id_of_a_job(self, harness: StoreHarness) -> None:
+        harness.push("w")
+        assert submit(harness, job("a")) == "IDINUSE"
 
     def test_fan_out_that_exceeds_one_transaction_survives_an_interruption(
         self, harness: StoreHarness, monkeypatch: pytest.MonkeyPatch
