@@ -96,7 +96,7 @@ def terminate_connections(database: PostgresServer) -> None:
 def test_jobs_succeed_after_their_connections_are_terminated(
     site: Project, app: App, database: PostgresServer, pool: str
 ) -> None:
-    site = with_database(site, CONN_MAX_AGE=None, CONN_HEALTH_CHECKS=True)
+    site = with_database(site, CONN_MAX_AGE=None)  # Without CONN_HEALTH_CHECKS.
     with site.running(*WORKER, f"--pool={pool}", f"--concurrency={1 if pool == 'processes' else 3}"):
         for name in ("shop.tasks.query", "shop.tasks.query_async", "shop.tasks.query"):
             call(app, name, 10)

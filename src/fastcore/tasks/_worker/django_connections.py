@@ -27,6 +27,7 @@ class ConnectionCleanup:
 
     def install(self, app: App) -> None:
         """Add the middleware outside all others, so that they can use the database too."""
+        _enable_health_checks()
         middleware = RunMiddleware(self._around, self._around_async)
         app.run_middleware.insert(0, middleware)
         app.hooks.middleware.append(middleware)
@@ -53,6 +54,18 @@ class ConnectionCleanup:
                     await sync_to_async(_clean_up)()
         finally:
             self._idle_executors.append(executor)
+
+
+def _enable_health_checks() -> None:
+    """Make each job test a reused connection before its first query, so that no job fails for an earlier restart."""
+    for settings in connections.settings.values():
+        settings["CONN_HEALTH_CHECKS"] = True
+    # A connection or pool reads the setting when it is opened, which may have happened during an import.
+    for connection in connections.all(initialized_only=True):
+        connection.health_check_enabled = True
+        if connection.settings_dict["OPTIONS"].get("pool") and hasattr(connection, "close_pool"):
+            connection.close()
+            connection.close_pool()
 
 
 def _in_transaction() -> bool:

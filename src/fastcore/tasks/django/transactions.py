@@ -1,9 +1,9 @@
 """Ties enqueuing to Django's transactions."""
 
 import contextlib
+import functools
 import logging
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from typing import get_args
@@ -14,14 +14,14 @@ from django.db.transaction import TransactionManagementError
 
 from fastcore.tasks._internal.operation import Operation, run
 from fastcore.tasks.django.settings import EnqueueMode
-from fastcore.tasks.errors import NotUniqueError, RejectedError, UnavailableError
+from fastcore.tasks.errors import BulkEnqueueError, NotUniqueError, RejectedError, UnavailableError
 from fastcore.tasks.job import Job
 
 log = logging.getLogger("fastcore.tasks")
 
 mode_override: ContextVar[EnqueueMode | None] = ContextVar("fastcore.tasks.django.mode", default=None)
-_outage = threading.local()
-"""`noticed` is the time at which this thread last gave up on the broker after a commit."""
+_failures: ContextVar[list[Exception] | None] = ContextVar("fastcore.tasks.django.failures", default=None)
+"""The errors of the deliveries that have failed during the current commit."""
 
 
 @contextlib.contextmanager
@@ -57,6 +57,28 @@ def open_transactions(database: str) -> list[BaseDatabaseWrapper]:
     return found
 
 
+@functools.cache
+def _defer_failures(backend: type[BaseDatabaseWrapper]) -> None:
+    """Make a commit raise the error of its first failed delivery, but only once all of its callbacks have run.
+
+    Django discards the remaining on-commit callbacks when one raises, and it has no hook that runs after the last.
+    """
+    run_callbacks = backend.run_and_clear_commit_hooks
+
+    @functools.wraps(run_callbacks)
+    def run_callbacks_and_raise(self: BaseDatabaseWrapper) -> None:
+        failures: list[Exception] = []
+        token = _failures.set(failures)
+        try:
+            run_callbacks(self)
+        finally:
+            _failures.reset(token)
+        if failures:
+            raise failures[0]
+
+    backend.run_and_clear_commit_hooks = run_callbacks_and_raise  # type: ignore[method-assign]
+
+
 class Uncommitted:
     """Jobs that wait for transactions to commit.
 
@@ -76,9 +98,9 @@ class Uncommitted:
     ):
         self.jobs, self._delivery = jobs, delivery
         self._threads = caller, threading.get_ident()
-        self._created = time.monotonic()
         self._remaining = len(transactions)
         for connection in transactions:
+            _defer_failures(type(connection))
             connection.on_commit(self._on_commit)
 
     def blocks_caller(self) -> bool:
@@ -86,22 +108,33 @@ class Uncommitted:
         return self._remaining > 0 and threading.get_ident() in self._threads
 
     def _on_commit(self) -> None:
-        """Send the jobs. Errors are logged, because raising one would discard the remaining on-commit callbacks."""
+        """Send the jobs if this is the last commit that they wait for."""
         self._remaining -= 1
         if self._remaining or self._delivery is None:
             return
-        if getattr(_outage, "noticed", 0.0) > self._created:
+        failures = _failures.get()
+        if failures and any(isinstance(error, UnavailableError) for error in failures):
             # Otherwise, every job of the transaction would hold up the request for another full timeout.
-            log.error("%s not enqueued after the commit, because the broker is unavailable", self._describe())
+            self._report(failures[0], "the broker is unavailable")
             return
         try:
             run(self._delivery)
-        except NotUniqueError as error:
-            log.info("%s not enqueued after the commit: %s", self._describe(), error)
-        except (RejectedError, UnavailableError) as error:
-            if isinstance(error, UnavailableError):
-                _outage.noticed = time.monotonic()
-            log.exception("%s not enqueued after the commit: %s", self._describe(), error)
+        except Exception as error:  # In eager mode, it may be the task's own.
+            reasons = error.errors.values() if isinstance(error, BulkEnqueueError) else [error]
+            if all(isinstance(reason, NotUniqueError) for reason in reasons):
+                log.info("%s not enqueued after the commit: %s", self._describe(), error)
+                return
+            if isinstance(error, RejectedError | UnavailableError):
+                self._report(failures[0] if failures else error, error)
+            if failures is None:  # A test has called the callback itself.
+                raise
+            failures.append(error)
+
+    def _report(self, raised: Exception, reason: Exception | str) -> None:
+        """Log that the jobs were not enqueued, and name them in the exception that the commit will raise."""
+        cause = reason if isinstance(reason, Exception) else None
+        log.error("%s not enqueued after the commit: %s", self._describe(), reason, exc_info=cause)
+        raised.add_note(f"The transaction has committed, but {self._describe()} not enqueued.")
 
     def _describe(self) -> str:
         others = f"and {len(self.jobs) - 1} more jobs were" if len(self.jobs) > 1 else "was"

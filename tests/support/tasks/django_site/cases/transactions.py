@@ -13,9 +13,9 @@ from django.db import connection, transaction
 from django.test import AsyncClient, TestCase, override_settings
 from django.test import Client as Browser
 from shop.models import Order
-from shop.tasks import echo, query
+from shop.tasks import echo, fail, query
 
-from fastcore.tasks import SerializationError, TooLargeError, chain, chord, group
+from fastcore.tasks import RejectedError, SerializationError, TooLargeError, UnavailableError, chain, chord, group
 from fastcore.tasks.client import Client
 from fastcore.tasks.django import app, enqueue_mode
 from tests.support.ports import free_ports
@@ -127,18 +127,47 @@ def test_immediate_mode_ignores_the_transaction(broker: Client) -> None:
     assert sent(broker) == ["at once"]
 
 
-def test_failed_send_is_logged_and_later_callbacks_run(broker: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_send_is_raised_after_the_other_callbacks(broker: Client, caplog: pytest.LogCaptureFixture) -> None:
     called = []
-    with configured(URL=f"tcp://127.0.0.1:{free_ports(1)[0]}", TIMEOUT=0.01), transaction.atomic():
+    unreachable = configured(URL=f"tcp://127.0.0.1:{free_ports(1)[0]}", TIMEOUT=0.01)
+    with unreachable, pytest.raises(UnavailableError) as raised, transaction.atomic():  # noqa: PT012
         handles = [echo.enqueue(1), echo.enqueue(2)]
+        with rolled_back():
+            echo.enqueue("dropped")
         transaction.on_commit(lambda: called.append(True))
     errors = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert called
+    assert all(handle.id in note for handle, note in zip(handles, raised.value.__notes__, strict=True))
     assert all(handle.id in record.message for handle, record in zip(handles, errors, strict=True))
     assert [bool(record.exc_info) for record in errors] == [True, False]  # Only the first waits for the timeout.
     with transaction.atomic():
         echo.enqueue("next transaction")
     assert sent(broker) == ["next transaction"]
+
+
+def test_rejection_after_the_commit_is_raised_and_the_other_jobs_are_sent(broker: Client) -> None:
+    echo.options(id="taken").enqueue_in(3600, 0)
+    with pytest.raises(RejectedError, match="taken"), transaction.atomic():  # noqa: PT012
+        chain(echo.job(1), echo.options(id="taken").job()).enqueue()
+        echo.enqueue("next")
+    assert sent(broker) == ["next"]
+
+
+def test_job_that_is_not_unique_does_not_fail_the_commit(broker: Client) -> None:
+    unique = echo.options(unique_for=60)
+    with transaction.atomic():
+        unique.enqueue(1)
+        unique.enqueue(1)
+        unique.enqueue_many([(1,), (2,)])
+    assert sent(broker) == [1, 2]
+
+
+def test_failing_eager_job_does_not_discard_the_later_jobs_of_its_transaction() -> None:
+    with configured(EAGER=True):
+        with pytest.raises(KeyError), transaction.atomic():  # noqa: PT012
+            fail.enqueue()
+            handle = echo.enqueue("later")
+        assert handle.get() == "later"
 
 
 def test_manual_transaction_is_rejected() -> None:
