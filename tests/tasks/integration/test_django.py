@@ -122,6 +122,26 @@ def test_connections_are_closed_after_each_job_by_default(
             eventually(lambda: not connections(database), "all connections to close")
 
 
+OLD_ASGIREF = """
+from asgiref.sync import ThreadSensitiveContext
+from mysite.settings import *
+
+initialize = ThreadSensitiveContext.__init__
+ThreadSensitiveContext.__init__ = lambda self: initialize(self)
+"""
+
+
+@pytest.mark.full
+def test_async_tasks_run_if_asgiref_does_not_accept_an_executor(
+    site: Project, app: App, database: PostgresServer, tmp_path: Path
+) -> None:
+    (tmp_path / "old.py").write_text(OLD_ASGIREF)
+    options = ("--settings=old", f"--pythonpath={tmp_path}", "--concurrency=1")
+    with with_database(site, CONN_MAX_AGE=None).running(*WORKER, *options):
+        call(app, "shop.tasks.query_async", 3)
+        eventually(lambda: not connections(database), "the connections of finished threads to close")
+
+
 def test_own_app_gets_setup_autodiscovery_cleanup_and_logs(site: Project, app: App, database: PostgresServer) -> None:
     # This LOGGING disables all existing loggers.
     overrides = json.dumps({"INSTALLED_APPS": ["shop", "crm"], "LOGGING": {"version": 1}})

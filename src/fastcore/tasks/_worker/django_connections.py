@@ -1,6 +1,7 @@
 """Manages Django's database connections around each job, as Django does around each request."""
 
 import contextlib
+import inspect
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,6 +11,9 @@ from django.db import Error, connections, reset_queries
 from fastcore.tasks._internal.middleware import RunMiddleware
 from fastcore.tasks.app import App
 from fastcore.tasks.context import Context
+
+_ACCEPTS_EXECUTOR = "executor" in inspect.signature(ThreadSensitiveContext).parameters
+"""False with asgiref before 3.14, which Django also allows. An async job's database thread then ends with the job."""
 
 
 class ConnectionCleanup:
@@ -44,14 +48,23 @@ class ConnectionCleanup:
 
     async def _around_async(self, _: Context) -> AsyncIterator[None]:
         """Give the job's queries a thread of their own. By default, all coroutines would share one connection."""
+        async with self._database_thread():
+            await sync_to_async(_clean_up)()
+            try:
+                yield
+            finally:
+                await sync_to_async(_clean_up)(keep=_ACCEPTS_EXECUTOR)
+
+    @contextlib.asynccontextmanager
+    async def _database_thread(self) -> AsyncIterator[None]:
+        if not _ACCEPTS_EXECUTOR:
+            async with ThreadSensitiveContext():
+                yield
+            return
         executor = self._idle_executors.pop() if self._idle_executors else ThreadPoolExecutor(1, "database")
         try:
             async with ThreadSensitiveContext(executor=executor):
-                await sync_to_async(_clean_up)()
-                try:
-                    yield
-                finally:
-                    await sync_to_async(_clean_up)()
+                yield
         finally:
             self._idle_executors.append(executor)
 

@@ -130,7 +130,7 @@ def test_immediate_mode_ignores_the_transaction(broker: Client) -> None:
 def test_failed_send_is_raised_after_the_other_callbacks(broker: Client, caplog: pytest.LogCaptureFixture) -> None:
     called = []
     unreachable = configured(URL=f"tcp://127.0.0.1:{free_ports(1)[0]}", TIMEOUT=0.01)
-    with unreachable, pytest.raises(UnavailableError) as raised, transaction.atomic():  # noqa: PT012
+    with unreachable, pytest.raises(UnavailableError) as raised, transaction.atomic():
         handles = [echo.enqueue(1), echo.enqueue(2)]
         with rolled_back():
             echo.enqueue("dropped")
@@ -147,7 +147,7 @@ def test_failed_send_is_raised_after_the_other_callbacks(broker: Client, caplog:
 
 def test_rejection_after_the_commit_is_raised_and_the_other_jobs_are_sent(broker: Client) -> None:
     echo.options(id="taken").enqueue_in(3600, 0)
-    with pytest.raises(RejectedError, match="taken"), transaction.atomic():  # noqa: PT012
+    with pytest.raises(RejectedError, match="taken"), transaction.atomic():
         chain(echo.job(1), echo.options(id="taken").job()).enqueue()
         echo.enqueue("next")
     assert sent(broker) == ["next"]
@@ -164,7 +164,7 @@ def test_job_that_is_not_unique_does_not_fail_the_commit(broker: Client) -> None
 
 def test_failing_eager_job_does_not_discard_the_later_jobs_of_its_transaction() -> None:
     with configured(EAGER=True):
-        with pytest.raises(KeyError), transaction.atomic():  # noqa: PT012
+        with pytest.raises(KeyError), transaction.atomic():
             fail.enqueue()
             handle = echo.enqueue("later")
         assert handle.get() == "later"
