@@ -78,6 +78,7 @@ class WorkflowHandle(Handle[R]):
         return await arun(self._resume_op())
 
     def _steps_op(self) -> Operation[list[StepStatus]]:
+        self._require_committed("list the steps of")
         return self._app.broker.workflow_steps_op(self.id)
 
     def _resume_op(self) -> Operation[int]:

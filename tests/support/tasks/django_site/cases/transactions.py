@@ -93,6 +93,14 @@ def test_every_kind_of_enqueue_follows_the_transaction(broker: Client, kind: str
         assert dropped.state == "unknown"
 
 
+def test_steps_of_a_workflow_are_listed_only_after_the_commit() -> None:
+    with transaction.atomic():
+        handle = chain(echo.job(1), echo.job()).enqueue()
+        with pytest.raises(RuntimeError, match="inside the transaction that enqueues it"):
+            handle.steps()
+    assert len(handle.steps()) == 2
+
+
 def test_transactional_mode_needs_no_broker_at_the_commit(broker: Client) -> None:
     url = f"tcp://127.0.0.1:{free_ports(1)[0]}"
     with configured(ENQUEUE="transactional", SCHEMA="fastcore", URL=url), transaction.atomic():
