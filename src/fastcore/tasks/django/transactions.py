@@ -58,12 +58,12 @@ def open_transactions(database: str) -> list[BaseDatabaseWrapper]:
 
 
 @functools.cache
-def _defer_failures(backend: type[BaseDatabaseWrapper]) -> None:
+def _defer_failures() -> None:
     """Make a commit raise the error of its first failed delivery, but only once all of its callbacks have run.
 
     Django discards the remaining on-commit callbacks when one raises, and it has no hook that runs after the last.
     """
-    run_callbacks = backend.run_and_clear_commit_hooks
+    run_callbacks = BaseDatabaseWrapper.run_and_clear_commit_hooks
 
     @functools.wraps(run_callbacks)
     def run_callbacks_and_raise(self: BaseDatabaseWrapper) -> None:
@@ -76,7 +76,7 @@ def _defer_failures(backend: type[BaseDatabaseWrapper]) -> None:
         if failures:
             raise failures[0]
 
-    backend.run_and_clear_commit_hooks = run_callbacks_and_raise  # type: ignore[method-assign]
+    BaseDatabaseWrapper.run_and_clear_commit_hooks = run_callbacks_and_raise  # type: ignore[method-assign]
 
 
 class Uncommitted:
@@ -99,8 +99,8 @@ class Uncommitted:
         self.jobs, self._delivery = jobs, delivery
         self._threads = caller, threading.get_ident()
         self._remaining = len(transactions)
+        _defer_failures()
         for connection in transactions:
-            _defer_failures(type(connection))
             connection.on_commit(self._on_commit)
 
     def blocks_caller(self) -> bool:
