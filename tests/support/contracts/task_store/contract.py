@@ -15,7 +15,7 @@ from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.task_store.admin import Admin
 from tests.support.contracts.task_store.declared_schedules import DeclaredSchedules
 from tests.support.contracts.task_store.duplicates import Duplicates
-from tests.support.contracts.task_store.fairness import FairnessKeys, QueueRotation
+from tests.support.contracts.task_store.fairness import FairnessKeys, QueueRotation, SharedLimits
 from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore, S, StoreHarness
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
@@ -448,6 +448,7 @@ class StoreContract(
     Duplicates,
     DeclaredSchedules,
     FairnessKeys,
+    SharedLimits,
     QueueRotation,
 ):
     """All store contract tests."""

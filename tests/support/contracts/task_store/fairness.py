@@ -191,3 +191,58 @@ class FairnessKeys(Contract):
         assert harness.counts() == {} and harness.fetch() is None
         push_keyed(harness, "a", 1)
         assert harness.fetch_jids() == ["a0"]
+
+
+class SharedLimits(Contract):
+    @pytest.mark.parametrize("obstacle", ["pause", "no worker", "queue limit"])
+    @pytest.mark.parametrize(
+        ("key", "limit"), [(NO_KEY, {"concurrency": 1}), ("a", {"concurrency": 50}), (NO_KEY, {"rate": 6})]
+    )
+    def test_stalled_queue_does_not_block_other_queues_that_share_a_limit(
+        self, harness: StoreHarness, obstacle: str, key: str, limit: dict[str, int]
+    ) -> None:
+        custom = {"limit": {"key": "task", **limit}}
+        push_keyed(harness, key, 20, custom=custom, queue="stalled")
+        harness.store.pause(["stalled"], obstacle == "pause")
+        if obstacle == "queue limit":
+            harness.store.limit_queue("stalled", Limit("stalled", rate=1, per=3600))
+        push_keyed(harness, "b", 5, custom=custom)
+        queues = ["default"] if obstacle == "no worker" else ["stalled", "default"]
+        assert run_jobs(harness, 100, 3, RoundRobin(harness.store, dict.fromkeys(queues, 1))).count("b") == 5
+        harness.store.pause(["stalled"], False)
+        harness.store.limit_queue("stalled", None)
+        harness.advance(2)
+        assert run_jobs(harness, 5, 3, RoundRobin(harness.store, {"stalled": 1})) == key * 5
+
+    @pytest.mark.parametrize(
+        ("limit", "batch"),
+        [({"concurrency": 1}, 1), ({"concurrency": 3}, 2), ({"concurrency": 3}, 5), ({"rate": 1}, 2)],
+    )
+    def test_queues_and_keys_that_compete_for_a_limit_all_make_progress_in_order(
+        self, harness: StoreHarness, limit: dict[str, int], batch: int
+    ) -> None:
+        for key, queue in {"a": "x", "b": "x", "c": "y", "d": "y", NO_KEY: "y", "z": "z"}.items():
+            custom = {"limit": {"key": "task", **limit}}
+            (push_jobs if key == "z" else push_keyed)(harness, key, 20, custom=custom, queue=queue)
+            harness.advance(0.001)
+        rotation = RoundRobin(harness.store, {"x": 1, "y": 1, "z": 1})
+        jids: list[str] = []
+        for _ in range(36 // limit.get("concurrency", 1)):
+            # The second fetch finds the limit exhausted, so the jobs that were ready have to wait again.
+            found = [
+                json.loads(job)["jid"] for _ in range(2) for job in rotation.claim(harness.worker, batch, harness.now)
+            ]
+            harness.advance(1)
+            harness.report(done=[Done(jid) for jid in found])
+            jids += found
+        counts = Counter(jid[0] for jid in jids)
+        assert len(counts) == 6 and min(counts.values()) >= 2, counts
+        assert [jid for jid in jids if jid[0] == "z"] == [f"z{number}" for number in range(counts["z"])]
+
+    def test_limit_key_of_255_multibyte_characters_is_enforced_after_a_restart(self, harness: StoreHarness) -> None:
+        push_jobs(harness, "a", 3, custom={"limit": {"key": "€" * 255, "rate": 1, "per": 60}})
+        assert run_jobs(harness, 3) == "a"
+        harness.restart()
+        assert run_jobs(harness, 3) == ""
+        harness.advance(61)
+        assert run_jobs(harness, 3) == "a"

@@ -40,6 +40,7 @@ class RoundRobin:
             return store.claim(worker, self._queues, n, now)
         jobs: list[bytes] = []
         while active and len(jobs) < n and sum(map(len, jobs)) <= CLAIM_BYTES_MAX:
+            clock, is_alone = self._clock, len(active) == 1
             turns = self._next_turns(active, n - len(jobs))
             shares = Counter(turns)
             try:
@@ -50,8 +51,10 @@ class RoundRobin:
                 break  # The jobs that are already leased must reach the worker.
             for queue, share in shares.items():
                 if unused := share - len(found[queue]):
-                    self._times[queue] -= unused * self._strides[queue]
+                    self._times[queue] -= (not found[queue] if is_alone else unused) * self._strides[queue]
                     active.remove(queue)
+            if not any(found.values()):
+                self._clock = clock  # A queue that lost a shared limit's capacity to another one must be next.
             remaining = {queue: iter(payloads) for queue, payloads in found.items()}
             jobs += filter(None, [next(remaining[queue], None) for queue in turns])
         return jobs

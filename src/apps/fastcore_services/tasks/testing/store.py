@@ -87,4 +87,4 @@ class MemoryStore(EmbeddedStore):
         for key, limit_state in list(waiting.key_limits.items()):
             if limit_state.usage.starts:
                 limit_state.usage.starts = []
-                waiting._admit(key, now)
+                waiting.recheck(key, now)

@@ -16,9 +16,13 @@ QUEUES_MAX = (1 << 24) - 1
 """The largest capacity of a `JobIndex`, in queues. Indexing a job that is already on disk must never fail."""
 
 
+def short_name(queue: str, key: str) -> str:
+    """Return a name for the pair that is short enough for a `JobIndex`."""
+    return hashlib.blake2b(f"{len(queue)} {queue}{key}".encode(), digest_size=16).hexdigest()
+
+
 def share_name(queue: str, priority: int, key: str) -> str:
-    """Return a name for the share that is short enough for a `JobIndex`."""
-    return hashlib.blake2b(f"{priority} {len(queue)} {queue}{key}".encode(), digest_size=16).hexdigest()
+    return short_name(queue, f"{priority} {key}")
 
 
 class FairIndex:
@@ -52,6 +56,19 @@ class FairIndex:
         if (turn := self._turns.get(share)) is None or turn.run_at > due:
             self._turns.discard(share)
             self._turns.add(share, queue, priority, due)
+
+    def add_first(self, jid: str, queue: str, priority: int, run_at: int, key: str) -> None:
+        """Return a claimed job that could not start. It goes before jobs of its age, and its share regains its turn."""
+        self.add(jid, queue, priority, run_at - 1, key, 0)
+        if self.has_keys(queue):
+            share = share_name(queue, priority, key)
+            self._turns.discard(share)
+            self._turns.add(share, queue, priority, 0)
+
+    def add_unkeyed_turn(self, queue: str, priority: int, now: int) -> None:
+        """Put the jobs without a key in line, unless they already are. Otherwise, the next claim does this."""
+        if (share := share_name(queue, priority, "")) not in self._turns:
+            self._turns.add(share, queue, priority, now)
 
     def discard(self, jid: str) -> bool:
         """Remove a job, and return whether it was in the index."""
@@ -90,9 +107,8 @@ class FairIndex:
     def _take_turn(self, queue: str, now: int) -> IndexEntry | None:
         """Remove and return the next job of the first share in line that has a due job."""
         unkeyed = self._unkeyed_heads(queue, now)
-        for share, head in unkeyed.items():
-            if share not in self._turns:
-                self._turns.add(share, queue, head.priority, now)
+        for head in unkeyed.values():
+            self.add_unkeyed_turn(queue, head.priority, now)
         while turns := self._turns.claim(queue, now):
             share, priority = str(turns[0].id), turns[0].priority
             if (entry := unkeyed.get(share)) is not None:

@@ -1,8 +1,11 @@
 """The in-memory index of waiting jobs, which enforces limits and selects the next job to run.
 
 `ready` holds the jobs that can start once they are due. A job with a `custom.limit` waits in `throttled`, under its
-limit key, and moves to `ready` when the limit has capacity. A claim therefore never scans blocked jobs, and limits cost
-nothing for jobs that have none.
+limit key and queue, and moves to `ready` when the limit has capacity. A claim therefore never scans blocked jobs, and
+limits cost nothing for jobs that have none.
+
+Every queue that shares a limit is offered its whole capacity, because some of them may be paused or have no worker.
+`start` enforces the limit, and sends the surplus jobs back.
 """
 
 from collections import Counter
@@ -16,7 +19,7 @@ from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core import limits
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts, Usage
-from fastcore_services.tasks.store.embedded.fair_index import FairIndex
+from fastcore_services.tasks.store.embedded.fair_index import FairIndex, short_name
 
 QUEUES_MAX = 65_536
 """Maximum number of distinct queues that producers can push to between two restarts of the broker."""
@@ -28,16 +31,23 @@ Otherwise, the first key's backlog would reserve the whole rate before any other
 SINGLE_QUEUE = "all"  # A placeholder queue name for a `JobIndex` that is used only to order entries by time.
 
 
-class LimitState(Struct):
-    """A rate or concurrency limit and its usage.
+class LimitedQueue(Struct):
+    """The waiting jobs of one queue that have the limit `key`. `name` identifies them in a `JobIndex`."""
 
-    `admitted` is the number of jobs that have reserved capacity under the limit but that no worker has fetched yet.
-    """
+    name: str
+    key: str
+    queue: str
+    admitted: int = 0
+    """The number of these jobs that are in `ready`."""
+    has_fairness_keys: bool = False
+
+
+class LimitState(Struct):
+    """A rate or concurrency limit, its usage, and the queues in which jobs wait for it."""
 
     limit: Limit
     usage: Usage
-    admitted: int = 0
-    has_fairness_keys: bool = False
+    queues: dict[str, LimitedQueue] = {}
 
     def available(self, now: int) -> int:
         return limits.available(self.limit, self.usage, now)
@@ -60,7 +70,8 @@ class QueueIndex:
         """A secondary index of the jobs that await a retry, ordered by time."""
         self.key_limits: dict[str, LimitState] = {}
         self._wakes = JobIndex()
-        """The keys of rate and concurrency limits, ordered by when each limit must be rechecked for jobs to unblock."""
+        """The names of the `LimitedQueue`s, ordered by when each must be rechecked for jobs to unblock."""
+        self._limited_queues: dict[str, LimitedQueue] = {}
         self.queue_limits: dict[str, LimitState] = {}
 
     def __len__(self) -> int:
@@ -78,11 +89,15 @@ class QueueIndex:
             limit_state = self.key_limits.get(limit.key)
             if limit_state is None:
                 limit_state = self.key_limits[limit.key] = LimitState(limit, Usage())
-            limit_state.limit = limit
-            limit_state.has_fairness_keys |= bool(job.fairness_key)
-            self.throttled.add(job.jid, limit.key, job.priority, job.run_at, job.fairness_key, now)
+            limited = self._limited_queue(limit.key, job.queue)
+            limited.has_fairness_keys |= bool(job.fairness_key)
+            self.throttled.add(job.jid, limited.name, job.priority, job.run_at, job.fairness_key, now)
             self.held_back[job.queue] += 1
-            self._admit(limit.key, now)
+            if limit_state.limit == limit:
+                self._admit(limited, now)
+            else:
+                limit_state.limit = limit
+                self.recheck(limit.key, now)
         if job.failures and job.run_at > now:
             self.retries.add(job.jid, SINGLE_QUEUE, 0, job.run_at)
 
@@ -93,14 +108,16 @@ class QueueIndex:
             was_throttled = self.throttled.discard(job.jid)
             self.held_back[job.queue] -= was_throttled
         elif job.linked and (limit := job.options.limit) is not None:
-            self.key_limits[limit.key].admitted -= 1
-            self._admit(limit.key, now)
+            limited = self.key_limits[limit.key].queues[job.queue]
+            limited.admitted -= 1
+            self._admit(limited, now)
 
     def clear(self) -> None:
         for index in (self.ready, self.throttled, self.retries, self._wakes):
             index.clear()
         self.held_back.clear()
         self.key_limits.clear()
+        self._limited_queues.clear()
         self.queue_limits.clear()
 
     # --- claiming ---
@@ -135,14 +152,15 @@ class QueueIndex:
         key = ""
         if job.linked and (limit := job.options.limit) is not None:
             key, limit_state = limit.key, self.key_limits[limit.key]
-            limit_state.admitted -= 1
+            limited = limit_state.queues[job.queue]
+            limited.admitted -= 1
             if limit_state.available(now) < 1:
-                self.throttled.add(job.jid, key, job.priority, job.run_at, job.fairness_key, now)
+                self.throttled.add_first(job.jid, limited.name, job.priority, job.run_at, job.fairness_key)
                 self.held_back[job.queue] += 1
-                self._admit(key, now)
+                self._admit(limited, now)
                 return None
             limits.start(limit_state.limit, limit_state.usage, now)
-            self._admit(key, now)
+            self._admit(limited, now)
         if (queue_limit := self.queue_limits.get(job.queue)) is not None:
             limits.start(queue_limit.limit, queue_limit.usage, now)
         return key
@@ -162,7 +180,11 @@ class QueueIndex:
         """
         if key and (limit_state := self.key_limits.get(key)) is not None:
             limit_state.usage.running -= 1
-            self._admit(key, now)
+            limited = self._limited_queue(key, queue)
+            if limit_state.usage.running + 1 == limit_state.limit.concurrency:  # Other queues may be waiting for this.
+                self.recheck(key, now)
+            else:
+                self._admit(limited, now)
         if (queue_limit := self.queue_limits.get(queue)) is not None:
             queue_limit.usage.running -= 1
 
@@ -181,7 +203,7 @@ class QueueIndex:
     def restore_starts(self, limit: Limit, starts: Starts, now: int) -> None:
         """Restore a rate limit's record of recent job start times after the broker restarts."""
         self.key_limits[limit.key] = LimitState(limit, Usage(0, starts))
-        self._admit(limit.key, now)
+        self._admit(self._limited_queue(limit.key, ""), now)  # Sets the timer that forgets the limit.
 
     def recovered(self, limit: Limit) -> None:
         """Count a job that was already running before the broker restarted against its concurrency limit."""
@@ -208,38 +230,57 @@ class QueueIndex:
         allow.
         """
         for entry in self._wakes.claim(SINGLE_QUEUE, now, 1000):
-            self._admit(str(entry.id), now)
+            self._admit(self._limited_queues[str(entry.id)], now)
 
-    def _admit(self, key: str, now: int) -> None:
-        """Unblock as many waiting jobs as the rate or concurrency limit `key` allows, and schedule its next check."""
-        limit_state = self.key_limits[key]
+    def recheck(self, key: str, now: int) -> None:
+        """Unblock the jobs that the limit `key` now allows, in all queues."""
+        for limited in list(self.key_limits[key].queues.values()):
+            self._admit(limited, now)
+
+    def _limited_queue(self, key: str, queue: str) -> LimitedQueue:
+        queues = self.key_limits[key].queues
+        if queue not in queues:
+            name = short_name(queue, key)
+            queues[queue] = self._limited_queues[name] = LimitedQueue(name, key, queue)
+        return queues[queue]
+
+    def _admit(self, limited: LimitedQueue, now: int) -> None:
+        """Unblock as many of a queue's jobs as their rate or concurrency limit allows, and schedule the next check."""
+        limit_state, name = self.key_limits[limited.key], limited.name
         capacity = limit_state.available(now)
-        free = (min(capacity, FAIR_ADMITTED_MAX) if limit_state.has_fairness_keys else capacity) - limit_state.admitted
+        free = (min(capacity, FAIR_ADMITTED_MAX) if limited.has_fairness_keys else capacity) - limited.admitted
         if free > 0:
-            for entry in chain.from_iterable(self.throttled.claim(key, now, free)):
+            for entry in chain.from_iterable(self.throttled.claim(name, now, free)):
                 job = self._load(str(entry.id))
-                self.ready.add(job.jid, job.queue, entry.priority, entry.run_at, job.fairness_key, now)
+                self.ready.add(job.jid, job.queue, job.priority, job.run_at, job.fairness_key, now)
+                if limited.has_fairness_keys and not job.fairness_key:
+                    self.ready.add_unkeyed_turn(job.queue, job.priority, now)
                 self.held_back[job.queue] -= 1
-                limit_state.admitted += 1
+                limited.admitted += 1
                 free -= 1
-        self._wakes.discard(key)
-        due = self.throttled.next_run_at(key)
+        self._wakes.discard(name)
+        due = self.throttled.next_run_at(name)
         if due is None:
-            if not limit_state.admitted and not limit_state.usage.running:
-                self._drop_if_idle(key, limit_state, now)
+            if not limited.admitted:
+                self._drop(limited, now)
         elif free > 0:
-            self._wakes.add(key, SINGLE_QUEUE, 0, due)
+            self._wakes.add(name, SINGLE_QUEUE, 0, due)
         elif (
-            not limit_state.admitted
+            not limited.admitted
             and (available_at := limits.next_available_at(limit_state.limit, limit_state.usage, now)) is not None
         ):
-            self._wakes.add(key, SINGLE_QUEUE, 0, max(due, available_at))
+            self._wakes.add(name, SINGLE_QUEUE, 0, max(due, available_at))
 
-    def _drop_if_idle(self, key: str, limit_state: LimitState, now: int) -> None:
-        """Forget a limit that no job uses. If recent job starts still count against its rate, recheck it later."""
-        until = limits.window_end(limit_state.limit, limit_state.usage)
-        if until > now:
-            self._wakes.add(key, SINGLE_QUEUE, 0, until)
-        else:
-            del self.key_limits[key]
-            self.throttled.drop(key)
+    def _drop(self, limited: LimitedQueue, now: int) -> None:
+        """Forget a queue in which no job waits for a limit, and the limit too if no job uses it.
+
+        If recent job starts still count against the rate of an unused limit, recheck it later.
+        """
+        limit_state = self.key_limits[limited.key]
+        if len(limit_state.queues) == 1 and not limit_state.usage.running:
+            if (until := limits.window_end(limit_state.limit, limit_state.usage)) > now:
+                self._wakes.add(limited.name, SINGLE_QUEUE, 0, until)
+                return
+            del self.key_limits[limited.key]
+        del limit_state.queues[limited.queue], self._limited_queues[limited.name]
+        self.throttled.drop(limited.name)

@@ -310,11 +310,16 @@ BEGIN
     END LOOP;
 END $$;
 
+-- The `run_at` that a job received when it was last unparked. If it is parked again with that `run_at`, another queue or
+-- priority used the limit's capacity first.
+ALTER TABLE fastcore.jobs ADD unparked_at bigint;
+CREATE INDEX jobs_parked_again ON fastcore.jobs (limited, id) WHERE state = 'p' AND run_at = unparked_at;
+
 -- Unpark a limit's jobs until each queue and priority has `room` of them due at the time `at`. Return the affected
 -- lanes.
 CREATE OR REPLACE FUNCTION fastcore.let_in(name text, room integer, at bigint) RETURNS SETOF integer
 LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+SET jit = off SET enable_seqscan = off SET enable_sort = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     a_lane integer := 0;
@@ -344,18 +349,27 @@ BEGIN
         END IF;
         in_turn := is_keyed;
         WHILE wanted > 0 LOOP
-            IF in_turn THEN
+            -- Jobs that were parked again have already had their turn, so no other job may overtake them.
+            chosen := ARRAY(
+                SELECT jid FROM fastcore.jobs
+                WHERE limited = name AND state = 'p' AND run_at = unparked_at AND lane IN (a_lane, paired)
+                ORDER BY id LIMIT wanted FOR UPDATE SKIP LOCKED);
+            IF cardinality(chosen) > 0 THEN
+                in_turn := false;
+            ELSIF in_turn THEN
                 SELECT t.chosen INTO chosen FROM fastcore.take_turns(a_lane, name, wanted, at, 1::bigint << 62) t;
                 in_turn := cardinality(chosen) > 0;
             END IF;
-            IF NOT in_turn THEN
+            IF cardinality(chosen) = 0 THEN
                 chosen := ARRAY(
                     SELECT jid FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane = a_lane
                     ORDER BY run_at, id LIMIT wanted FOR UPDATE SKIP LOCKED);
             END IF;
-            UPDATE fastcore.jobs SET state = 'w', run_at = greatest(run_at, at, fastcore.floor_of(lane))
+            UPDATE fastcore.jobs
+            SET (state, run_at, unparked_at) = (
+                SELECT 'w'::"char", t, t FROM greatest(run_at, at, fastcore.floor_of(lane)) t)
             WHERE jid = ANY (chosen);
-            IF is_keyed THEN
+            IF is_keyed OR paired IS NOT NULL THEN
                 PERFORM fastcore.add_turns(chosen);
             END IF;
             EXIT WHEN NOT in_turn;
