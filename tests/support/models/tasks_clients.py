@@ -5,6 +5,7 @@ The transport and clock are injected, so the same clients run in the simulation 
 
 import contextlib
 import json
+import re
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Protocol
@@ -80,7 +81,7 @@ def _read_reply(stream: Stream) -> Any:
         raise ConnectionLostError
     kind, text = line[:1], line[1:-2].decode()
     if kind == b"-":
-        raise ReplyError(*text.split(" ", 1))
+        raise ReplyError(*re.sub(r"^ERR (?=(FULL|IDINUSE|READONLY|TOOLARGE|UNAVAILABLE) )", "", text).split(" ", 1))
     if kind == b"+":
         return text
     assert kind == b"$", line

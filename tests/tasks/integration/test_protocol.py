@@ -195,7 +195,7 @@ def test_hello_timeout_job_limit_and_line_limit_are_enforced(start: Callable[...
     with broker.connect() as peer:
         peer.push("a")
         peer.push("b")
-        with pytest.raises(OSError, match="FULL"):
+        with pytest.raises(OSError, match=r"^ERR FULL "):  # Faktory's Ruby client raises for no other code.
             peer.push("c")
         peer.sock.sendall(b'PUSH {"jid":"a","jobtype":"t","args":[]}\r\n' + b"x" * 1500 + b"\r\nINFO\r\n")
         assert peer.read_reply() == "OK"  # The request before the oversized line is still executed.

@@ -111,7 +111,7 @@ def test_broker_restarted_on_a_full_disk_delivers_its_jobs_and_later_accepts_new
             with broker.connect() as producer:
                 producer.push(jid, args=["x" * 500_000])
         except OSError as error:
-            assert str(error).startswith("FULL")
+            assert str(error).startswith("ERR FULL")
             return False
         return True
 

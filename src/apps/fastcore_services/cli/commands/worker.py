@@ -31,7 +31,7 @@ EXAMPLES = f"""\
   fastcore worker shop.jobs:app --pool threads --concurrency 16
                                                 for I/O-bound tasks; use greenlets or asyncio for hundreds of jobs
   fastcore worker shop.jobs:app --queue urgent --queue default --queue mail=threads:8
-                                                urgent before default; mail in a dedicated process
+                                                urgent and default in turn; mail in a dedicated process
   fastcore worker shop.jobs:app --autoscale 1:20 --target-wait 10s
                                                 scale so that 95% of jobs start within 10 s
   fastcore worker shop.jobs:app --reload        restart on code changes, for development

@@ -121,6 +121,8 @@ class ClientConnection(Protocol):
         if self.connection is None or self.connection.closed:
             return
         self.pending -= len(replies)
+        if self.authenticated and not self.supports_extensions:
+            replies = [protocol.for_faktory(reply) if reply[:1] == b"-" else reply for reply in replies]
         self._unsent += replies
         if self.connection.write(b"".join(self._unsent)) is WriteState.FULL:
             self._postponed += self.requests

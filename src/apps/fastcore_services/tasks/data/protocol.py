@@ -82,6 +82,14 @@ def error(text: str, code: str = "ERR") -> bytes:
     return b"-%b %b\r\n" % (code.encode(), _CONTROL.sub(" ", text).encode("utf-8", "replace"))
 
 
+def for_faktory(reply: bytes) -> bytes:
+    """Give an error reply the code ERR, unless it is one that a Faktory client may disregard.
+
+    Faktory's Ruby client raises only for ERR. For any other code, a push returns normally although the job is lost.
+    """
+    return reply if reply.startswith((b"-ERR ", b"-NOTUNIQUE ", b"-STALE ")) else b"-ERR " + reply[1:]
+
+
 def bulk(data: bytes | None) -> bytes:
     """Encode a RESP bulk string, or the null reply for None."""
     return b"$-1\r\n" if data is None else b"$%d\r\n%b\r\n" % (len(data), data)
