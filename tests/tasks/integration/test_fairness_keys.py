@@ -87,6 +87,22 @@ def test_tenant_is_not_delayed_by_a_backlog_that_a_shared_limit_has_blocked(open
     assert "b" in run_jobs(harness, 10)
 
 
+def test_jobs_are_delivered_and_keys_take_turns_while_a_backlog_is_being_parked(open_store: OpenStore) -> None:
+    harness = StoreHarness(open_store)
+    custom = {"limit": {"key": "task", "concurrency": 1}}
+    for first in range(0, 3 * CHUNK, CHUNK):
+        push_keyed(harness, "a", CHUNK, first, custom=custom)
+    assert run_jobs(harness, 1) == "a"
+    push_keyed(harness, "b", 1, custom=custom)
+    order = ""
+    for _ in range(4):
+        [jid] = harness.fetch_jids(n=3)
+        assert harness.store.queues(harness.now)[0].ready > 0
+        harness.report(done=[Done(jid)])
+        order += jid[0]
+    assert "b" in order
+
+
 @BOTH_STORES
 def test_keys_use_no_space_once_their_jobs_have_run_or_were_removed(
     open_store: OpenStore, server: PostgresServer, monkeypatch: pytest.MonkeyPatch

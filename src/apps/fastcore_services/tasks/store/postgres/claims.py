@@ -99,10 +99,13 @@ class Claims:
         now = max(request.now for request in requests)
         claimed: list[list[JobRow]] = [[] for _ in requests]
         self._number += 1
-        lost_results = self._db.lost_results
+        lost_results, partial_parks = self._db.lost_results, self._limits.partial_parks
         try:
             for _ in range(ROUNDS_MAX):
                 if not self._claim_more(requests, claimed, now, size):
+                    break
+                # Parking a large backlog is slow, and the jobs that were leased meanwhile would hold their limit idle.
+                if self._limits.partial_parks != partial_parks and any(claimed):
                     break
         except BaseException:
             self._mark_uncertain(set())

@@ -57,6 +57,8 @@ class Limits:
     def __init__(self, db: ConnectionPool, lanes: Lanes):
         self._db, self._lanes = db, lanes
         self._reopen = CallBatcher(self._reopen_all)
+        self.partial_parks = 0
+        """The number of calls of `park` that found too many jobs to set aside at once."""
 
     def load(self, names: Iterable[str]) -> dict[str, LimitState]:
         """Load the named rate or concurrency limits and their usage from the database. Unknown names are omitted."""
@@ -109,7 +111,7 @@ class Limits:
 
         Fetches then no longer scan these jobs. `reopen` returns them to their queues.
         """
-        self._db.run("SELECT fastcore.put_aside(%s, %s)", (name, now))
+        self.partial_parks += self._db.run("SELECT fastcore.put_aside(%s, %s)", (name, now))[0][0]
 
     def reopen(self, names: Iterable[str], now: int) -> list[tuple[int, int]]:
         """Requeue jobs that the named rate or concurrency limits had blocked, as far as capacity now allows.

@@ -310,7 +310,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- The `run_at` that a job received when it was last unparked. If it is parked again with that `run_at`, another queue or
+-- The `run_at` that a job received when it was last unparked. If it is parked again with that value, another queue or
 -- priority used the limit's capacity first.
 ALTER TABLE fastcore.jobs ADD unparked_at bigint;
 CREATE INDEX jobs_parked_again ON fastcore.jobs (limited, id) WHERE state = 'p' AND run_at = unparked_at;
@@ -325,6 +325,7 @@ DECLARE
     a_lane integer := 0;
     paired integer;
     is_keyed boolean;
+    is_parking boolean;
     in_turn boolean;
     wanted integer;
     chosen text[];
@@ -344,7 +345,8 @@ BEGIN
             WHERE limited = name AND state = 'w' AND lane = ANY (ARRAY[a_lane, paired]) AND run_at <= at LIMIT room + 1
         ) w;
         -- A backlog is parked gradually. The other shares must not wait for the part that is still in its queue.
-        IF wanted < 0 AND (is_keyed OR paired IS NOT NULL) THEN
+        is_parking := wanted < 0 AND (is_keyed OR paired IS NOT NULL);
+        IF is_parking THEN
             wanted := room;
         END IF;
         in_turn := is_keyed;
@@ -367,8 +369,14 @@ BEGIN
             END IF;
             UPDATE fastcore.jobs
             SET (state, run_at, unparked_at) = (
-                SELECT 'w'::"char", t, t FROM greatest(run_at, at, fastcore.floor_of(lane)) t)
+                SELECT 'w'::"char", t, CASE WHEN NOT is_parking THEN t END
+                FROM greatest(run_at, at, fastcore.floor_of(lane)) t)
             WHERE jid = ANY (chosen);
+            -- A job that a fetch has already refused goes first. After the backlog's turn, it would be refused again.
+            IF is_parking AND is_keyed THEN
+                PERFORM fastcore.add_turn(a_lane, '', coalesce(fairness_key, ''), 0) FROM fastcore.jobs
+                WHERE jid = ANY (chosen) AND claim_number IS NOT NULL;
+            END IF;
             IF is_keyed OR paired IS NOT NULL THEN
                 PERFORM fastcore.add_turns(chosen);
             END IF;
@@ -382,8 +390,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- Park the due jobs of an exhausted limit, at most 1,000 per call because a worker is waiting.
-CREATE OR REPLACE FUNCTION fastcore.put_aside(name text, now bigint) RETURNS void
+-- Park the due jobs of an exhausted limit, at most 1,000 per call because a worker is waiting. Return whether more may
+-- remain.
+DROP FUNCTION fastcore.put_aside(text, bigint);
+CREATE FUNCTION fastcore.put_aside(name text, now bigint, OUT has_more boolean)
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off
 AS $$
@@ -395,7 +405,7 @@ BEGIN
             SELECT jid FROM fastcore.jobs WHERE limited = name AND state = 'w' AND run_at <= now LIMIT 1000
             FOR UPDATE SKIP LOCKED))
         RETURNING jid, fairness_key
-    ) SELECT array_agg(jid) INTO keyed FROM parked WHERE fairness_key IS NOT NULL;
+    ) SELECT array_agg(jid) FILTER (WHERE fairness_key IS NOT NULL), count(*) = 1000 INTO keyed, has_more FROM parked;
     IF keyed IS NOT NULL THEN
         PERFORM fastcore.add_turns(keyed);
     END IF;
