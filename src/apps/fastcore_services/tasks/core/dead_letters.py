@@ -13,4 +13,4 @@ def notice_for(job: Job, wid: str, now: int) -> Job | None:
     if not wid.endswith(DEAD_LETTER_SUFFIX) or job.jobtype == DEAD_LETTER_TASK:
         return None
     fields = to_json({"jid": new_jid(), "jobtype": DEAD_LETTER_TASK, "queue": job.queue, "custom": {"priority": 255}})
-    return build_job(b'%b,"args":[%b]}' % (fields[:-1], job.to_wire(0)), now)
+    return build_job(b'%b,"args":[%b]}' % (fields[:-1], job.to_wire(0)), now, is_notice=True)

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from fastcore.tasks.job import WORKFLOW_JOBTYPE
+from fastcore.tasks.job import DEAD_LETTER_TASK, WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core import retry_backoff
 from fastcore_services.tasks.core.chains import next_step, step_ids
 from fastcore_services.tasks.core.limits import Limit
@@ -263,15 +263,18 @@ def read_job(text: bytes, now: int) -> Job:
     return job
 
 
-def build_job(text: bytes, now: int) -> Job:
+def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
     """Parse a job's JSON, or raise InvalidJobError.
 
-    Unlike `read_job`, this does not reject deeply nested JSON or numbers that overflow a float.
+    Unlike `read_job`, this does not reject deeply nested JSON or numbers that overflow a float. `is_notice` permits the
+    job type of dead-letter notices, which only the broker may create.
     """
     try:
         wire = _WIRE_JOB.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidJobError(str(error)) from None
+    if wire.jobtype == DEAD_LETTER_TASK and not is_notice:
+        raise InvalidJobError(f"the job type {DEAD_LETTER_TASK} is reserved for the broker; choose another `$.jobtype`")
     if not wire.queue:  # Faktory's Go client sends an empty name for the default queue.
         members = _MEMBERS.decode(text) | {"queue": Raw(b'"default"')}
         return build_job(b"{%b}" % _encode_members(members, ()), now)
