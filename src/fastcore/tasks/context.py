@@ -45,13 +45,15 @@ class Snooze(Exception):
 class Context:
     """Information about one attempt of a job. Tasks obtain it from `current()`."""
 
-    __slots__ = ("_app", "_next_progress", "_reset_token", "cancelled", "job", "started")
+    __slots__ = ("_app", "_next_progress", "_reset_token", "cancelled", "is_fork", "job", "started")
 
     def __init__(self, app: "App | None", job: ReceivedJob):
         self._app, self.job = app, job
         self.started = time.time() if app is None else app.clock()
         self.cancelled = False
         """Whether cancellation was requested. The task should then return or raise as soon as it can."""
+        self.is_fork = False
+        """Whether this process was forked by the task. It exits when the task returns or raises."""
         self._next_progress = 0.0
         self._reset_token: Token[Context | None]
 

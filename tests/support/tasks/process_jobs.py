@@ -14,6 +14,7 @@ from fastcore.tasks import App, current
 from tests.support.tasks.worker_jobs import note
 
 app = App()
+executor: ProcessPoolExecutor
 
 # Prints the ids of a grandchild, of an orphan and of a daemon, and then its own.
 FAMILY = "sleep 600 & echo $!; (sleep 600 & echo $!); (setsid sleep 600 & echo $!); echo $$; exec >&-; wait"
@@ -100,3 +101,45 @@ def use_signals() -> list[str]:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
     os.kill(os.getpid(), signal.SIGUSR2)
     return [*seen, signal.Signals(signal.sigwait([signal.SIGUSR2])).name]
+
+
+@app.on_worker_start
+def create_executor() -> None:
+    global executor
+    executor = ProcessPoolExecutor(
+        1, multiprocessing.get_context("fork")
+    )  # The first job to use it starts its process.
+
+
+@app.task(track=True, retry=0)
+def use_shared_executor(until_cancelled: bool = False) -> int:
+    pid = executor.submit(os.getpid).result()
+    note("executor", current().id, pid)
+    while until_cancelled and not current().cancelled:
+        time.sleep(0.02)
+    return pid
+
+
+@app.task(track=True, retry=0)
+async def exit_in_subtask() -> None:
+    async def leave() -> None:
+        sys.exit(3)
+
+    await asyncio.create_task(leave())
+
+
+@app.task(track=True, retry=0)
+def raise_in_fork() -> int:
+    if not (pid := os.fork()):
+        raise ValueError("raised in a fork")
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+@app.task(track=True, retry=0)
+async def leave_fork_async(status: int | None) -> int:
+    """Fork, and leave the task with SystemExit, or by returning if `status` is None."""
+    if pid := os.fork():
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    if status is not None:
+        sys.exit(status)
+    return -1

@@ -5,6 +5,7 @@ provides its own loop. Otherwise the loop runs on its own thread, which is a gre
 """
 
 import asyncio
+import contextlib
 import contextvars
 import os
 import threading
@@ -38,8 +39,11 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
         return cast(R, replacement(coroutine, context))
     loop = current_loop.get() or _get_loop()
     context = contextvars.copy_context() if context is None else context
-    if _thread is None and not loop.is_running():  # A start or stop hook in the asyncio pool.
-        return loop.run_until_complete(loop.create_task(coroutine, context=context))
+    if _thread is None and not loop.is_running():  # The asyncio pool, or one of its start or stop hooks.
+        task = loop.create_task(_contain_exit(coroutine), context=context)
+        task.add_done_callback(lambda _: loop.stop())
+        _run_until_stopped(loop)
+        return _unwrap(task.result())
     ended = threading.Lock()
     ended.acquire()
     tasks: list[asyncio.Task[R | _Exit]] = []
@@ -59,9 +63,14 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
         loop.call_soon_threadsafe(lambda: tasks[0].cancel())
         wait()
         raise
-    if isinstance(result := tasks[0].result(), _Exit):
-        raise result.error
-    return result
+    return _unwrap(tasks[0].result())
+
+
+def _run_until_stopped(loop: asyncio.AbstractEventLoop) -> None:
+    """Run `loop`, also after an asyncio task has raised SystemExit. The code that awaits that task receives it."""
+    while True:
+        with contextlib.suppress(SystemExit, KeyboardInterrupt):
+            return loop.run_forever()
 
 
 class _Exit:
@@ -69,6 +78,12 @@ class _Exit:
 
     def __init__(self, error: BaseException):
         self.error = error
+
+
+def _unwrap(result: R | _Exit) -> R:
+    if isinstance(result, _Exit):
+        raise result.error
+    return result
 
 
 async def _contain_exit(coroutine: Coroutine[Any, Any, R]) -> R | _Exit:
@@ -90,7 +105,9 @@ def _get_loop() -> asyncio.AbstractEventLoop:
     with _mutex:
         if _loop is None:
             _loop = asyncio.new_event_loop()
-            _thread = threading.Thread(target=_loop.run_forever, name="fastcore.tasks event loop", daemon=True)
+            _thread = threading.Thread(
+                target=_run_until_stopped, args=(_loop,), name="fastcore.tasks event loop", daemon=True
+            )
             _thread.start()
         return _loop
 

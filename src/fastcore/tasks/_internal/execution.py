@@ -2,11 +2,13 @@
 
 import asyncio
 import inspect
+import os
+import sys
 import traceback
 import types
 from collections.abc import Callable
 from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 from greenlet import GreenletExit
@@ -148,7 +150,11 @@ def run(task: Task[..., Any], context: Context) -> Any:
         job_span(context.job) or _NULL_CONTEXT,
         apply_middleware([each.around_sync for each in middleware], [context]) if middleware else _NULL_CONTEXT,
     ):
-        result = task.function(*args, **kwargs)
+        try:
+            result = task.function(*args, **kwargs)
+        finally:
+            if context.is_fork:
+                exit_process(sys.exception())
         if type(result) not in _COMMON_RESULTS and (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
             # A decorator has hidden that the task is async, so the async forms of the middleware have not run yet.
             pending, result = result, None
@@ -160,7 +166,7 @@ async def _run_async(task: Task[..., Any], context: Context) -> Any:
     args, kwargs = task.signature.decode(context.job)
     with job_span(context.job) or _NULL_CONTEXT:
         if not task.app.run_middleware:
-            return await _finish(task.function(*args, **kwargs))
+            return await _finish(task.function(*args, **kwargs), context)
         return await _call_async(lambda: task.function(*args, **kwargs), task.app.run_middleware, context)
 
 
@@ -168,20 +174,33 @@ async def _call_async(call: Callable[[], Any], middleware: list[RunMiddleware[Co
     async with AsyncExitStack() as stack:
         for each in middleware:
             await each.enter_async(stack, context)
-        return await _finish(call())
+        return await _finish(call(), context)
 
 
-async def _finish(result: Any) -> Any:
+async def _finish(result: Any, context: Context) -> Any:
     """Await a task's return value until it is no longer awaitable, and return it. Raise Discard if it is a generator.
 
     The value is inspected instead of the function, because a decorator can hide that a function is async or a
     generator.
     """
-    while inspect.isawaitable(result):
-        result = await result
+    try:
+        while inspect.isawaitable(result):
+            result = await result
+    finally:
+        if context.is_fork:
+            exit_process(sys.exception())
     if isinstance(result, _GENERATORS):
         raise Discard("the task returned a generator, whose body has not run; a task must not be a generator")
     return result
+
+
+def exit_process(error: BaseException | None) -> NoReturn:
+    """Exit as the interpreter does when a program returns or raises `error`, without running the worker's clean-up."""
+    if isinstance(error, SystemExit):
+        os._exit(error.code if isinstance(error.code, int) else int(error.code is not None))
+    if error is not None:
+        traceback.print_exception(error)
+    os._exit(int(error is not None))
 
 
 def find_task(app: "App", job: ReceivedJob) -> Task[..., Any]:

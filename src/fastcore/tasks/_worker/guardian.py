@@ -1,7 +1,11 @@
 """The supervisor's side of the guardian, a process that cleans up after a supervisor that was killed."""
 
+import contextlib
+import fcntl
 import logging
 import os
+import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -14,27 +18,53 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 class Guardian:
     def __init__(self) -> None:
-        self._pipe = _start()
+        self._socket = _start()
+        self._kill_pipes: dict[bytes, tuple[int, int]] = {}
+        """The pipe from `_create_kill_pipe` of each child, by its `pid:start time:tag`."""
 
     def update(self, children: Iterable[tuple[Process, str]]) -> None:
         """Send the current children and their tags to the guardian. Start a new guardian if it has been killed."""
-        line = " ".join(f"{process.pid}:{process.started}:{tag}" for process, tag in children).encode() + b"\n"
+        current = {f"{process.pid}:{process.started}:{tag}".encode(): process for process, tag in children}
+        added, removed = current.keys() - self._kill_pipes.keys(), self._kill_pipes.keys() - current.keys()
+        for entry in removed:
+            for fd in self._kill_pipes.pop(entry):
+                os.close(fd)
+        self._kill_pipes |= {entry: _create_kill_pipe(current[entry].pid) for entry in added}
         try:
-            os.write(self._pipe, line)
-        except BrokenPipeError:
+            self._send([*removed, *added, process_tree.PROBE])
+        except ConnectionError:
             log.warning("the guardian process has exited; starting another")
             self.close()
-            self._pipe = _start()
-            os.write(self._pipe, line)
+            self._socket = _start()
+            with contextlib.suppress(ConnectionError):  # The next update starts yet another.
+                self._send(self._kill_pipes)
+
+    def _send(self, entries: Iterable[bytes]) -> None:
+        for entry in entries:
+            socket.send_fds(self._socket, [entry], self._kill_pipes.get(entry, ()))
 
     def close(self) -> None:
-        os.close(self._pipe)
+        self._socket.close()
 
 
-def _start() -> int:
-    """Start a guardian, and return the pipe to its standard input."""
-    read, write = os.pipe()
+def _create_kill_pipe(group: int) -> tuple[int, int]:
+    """Return a pipe that makes the kernel kill a process group once no process has the pipe open.
+
+    The supervisor and the guardian hold both ends, so this covers the case that both are killed. Whichever end is
+    closed first, the other reports it with its I/O signal. The kernel does not confuse the group with a later one.
+    """
+    pipe = os.pipe()
+    for fd in pipe:
+        fcntl.fcntl(fd, fcntl.F_SETOWN, -group)
+        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_ASYNC)
+    return pipe
+
+
+def _start() -> socket.socket:
+    """Start a guardian, and return the socket that is connected to its standard input."""
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     command = [sys.executable, "-I", "-S", process_tree.__file__]
-    subprocess.run(command, stdin=read, stdout=subprocess.DEVNULL, start_new_session=True, check=True)
-    os.close(read)
-    return write
+    with theirs:
+        subprocess.run(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, start_new_session=True, check=True)
+    return ours

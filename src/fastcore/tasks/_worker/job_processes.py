@@ -4,12 +4,14 @@ The kernel knows only which thread has started a process, and Python has no hook
 functions that start processes are therefore wrapped.
 """
 
+import contextvars
 import functools
 import multiprocessing.process
 import os
 import secrets
 import subprocess
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
 from typing import Any
 
 from fastcore.tasks._worker import process_tree
@@ -34,8 +36,12 @@ class _Started:
             self.since = self.since or process.started
             self.count += 1
             if self.count % PRUNE_INTERVAL == 0:
-                self.processes = [one for one in self.processes if process_tree.find(one.pid) == one]
+                self.prune()
             self.processes.append(process)
+
+    def prune(self) -> None:
+        """Forget the processes that no longer exist. Their ids may have been reused."""
+        self.processes = [one for one in self.processes if process_tree.find(one.pid) == one]
 
 
 class JobProcesses:
@@ -50,11 +56,13 @@ class JobProcesses:
         process: Any = multiprocessing.process.BaseProcess
         popen.__init__, process.start = self._wrap_popen(popen.__init__), self._wrap_start(process.start)
         os.fork = self._wrap_fork(os.fork)
+        _wrap_executor(ProcessPoolExecutor)
 
     def end(self, job: ReceivedJob, timed_out: bool) -> None:
         """Forget a job that has ended. If it timed out or was cancelled, first kill the processes that it started."""
         started = self.by_job.pop(id(job), None)
         if started is not None and started.count and (timed_out or started.context.cancelled):
+            started.prune()
             process_tree.kill_tree(started.processes, started.tag, started.since)
 
     def _current(self) -> _Started | None:
@@ -100,6 +108,25 @@ class JobProcesses:
                     started.add(pid)
                 else:
                     os.environ[TAG_VARIABLE] = started.tag
+                    started.context.is_fork = True
             return pid
 
         return fork
+
+
+def _wrap_executor(kind: Any) -> None:
+    """Keep a shared executor's processes from belonging to the job whose `submit` call happens to start them."""
+    original_init, original_submit = kind.__init__, kind.submit
+
+    @functools.wraps(original_init)
+    def init(executor: Any, *args: Any, **kwargs: Any) -> None:
+        executor._fastcore_creator = running()
+        original_init(executor, *args, **kwargs)
+
+    @functools.wraps(original_submit)
+    def submit(executor: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if getattr(executor, "_fastcore_creator", None) is running():
+            return original_submit(executor, *args, **kwargs)
+        return contextvars.Context().run(original_submit, executor, *args, **kwargs)
+
+    kind.__init__, kind.submit = init, submit

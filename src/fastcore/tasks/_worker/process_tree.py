@@ -9,7 +9,7 @@ Run as a script, this file is the guardian. It imports only the standard library
 import contextlib
 import os
 import signal
-import sys
+import socket
 import time
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
@@ -17,6 +17,8 @@ from typing import NamedTuple
 TAG_VARIABLE = "FASTCORE_PROCESS_TAG"
 """The environment variable with the tag of a child process. The tag of a job begins with that of its process."""
 KILL_SECONDS = 2.0  # Maximum wait for killed processes. One in uninterruptible sleep may take longer.
+PROBE = b"probe"  # A message that the guardian ignores. Sending it fails if the guardian has exited.
+MESSAGE_MAX = 256
 
 
 class Process(NamedTuple):
@@ -56,7 +58,8 @@ def _members(roots: Collection[Process], tag: str, since: int) -> Iterator[Proce
     """Yield the live `roots`, the processes in their sessions or with `tag`, and the descendants of all of these."""
     statuses = (_status(int(name)) for name in os.listdir("/proc") if name.isdigit())  # noqa: PTH208
     candidates = {status.process.pid: status for status in statuses if status and status.process.started >= since}
-    # A session keeps the id of its leader in use, so that id is either the root's or belongs to no process.
+    # A session keeps the id of its leader in use. The roots existed a moment ago, so a session with the id of one that
+    # is gone is still that root's.
     sessions = {root.pid for root in roots if root.pid not in candidates or candidates[root.pid].process == root}
     marker = f"\0{TAG_VARIABLE}={tag}".encode()
     children: dict[int, list[_Status]] = {}
@@ -77,6 +80,7 @@ def kill_tree(roots: Collection[Process], tag: str, since: int, spare: int = 0) 
     """Kill `roots` and everything that they have started, and wait until those processes have exited.
 
     Args:
+        roots: Processes that exist, or that exited a moment ago. An older id may name an unrelated session by now.
         tag: Also kill the processes whose tag begins with this.
         since: Ignore processes that started before this time, in clock ticks since boot.
         spare: The id of a process that is not killed.
@@ -100,18 +104,26 @@ def kill_tree(roots: Collection[Process], tag: str, since: int, spare: int = 0) 
 def _guard() -> None:
     """Track the supervisor's children, and kill those that are left when standard input ends, with their subprocesses.
 
-    Each line lists all children as `pid:start time:tag`. When the supervisor dies, the kernel only stops its children.
-    Their connections stay open, so the broker requeues their jobs only after the subprocesses are gone.
+    The message `pid:start time:tag` adds a child if it comes with the child's kill pipe (see `guardian.py`), and
+    removes it otherwise. When the supervisor dies, the kernel only stops its children. Their connections stay open, so
+    the broker requeues their jobs only after the subprocesses are gone.
     """
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # systemd sends these to all processes.
         signal.signal(number, signal.SIG_IGN)
     if os.fork():  # The supervisor's only children are those that run jobs.
         os._exit(0)
-    latest = ""
-    for line in sys.stdin:
-        latest = line if line.endswith("\n") else latest
-    for entry in latest.split():
-        pid, started, tag = entry.split(":")
+    supervisor = socket.socket(fileno=0)
+    children: dict[bytes, list[int]] = {}
+    while True:
+        entry, pipe, _, _ = socket.recv_fds(supervisor, MESSAGE_MAX, 2)
+        if not entry:
+            break
+        for fd in children.pop(entry, ()):
+            os.close(fd)
+        if pipe:
+            children[entry] = pipe
+    for entry in children:
+        pid, started, tag = entry.decode().split(":")
         child = Process(int(pid), int(started))
         _signal(child, signal.SIGSTOP)  # The kernel closes the supervisor's files before it stops the children.
         kill_tree([child], tag, child.started, spare=child.pid)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 # File descriptors reserved for the supervisor, including those for one extra child while a child is being replaced.
 SUPERVISOR_FILES = 32
-FILES_PER_CHILD = 8
+FILES_PER_CHILD = 10
 
 log = logging.getLogger("fastcore.tasks.worker")
 

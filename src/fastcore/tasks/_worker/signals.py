@@ -5,9 +5,9 @@ import faulthandler
 import os
 import signal
 import threading
-import traceback
 from collections.abc import Iterable
 
+from fastcore.tasks._internal.execution import exit_process
 from fastcore.tasks._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -53,14 +53,9 @@ def close_in_forks(descriptors: Iterable[int]) -> None:
 
 
 def exit_if_fork(error: BaseException | None = None) -> None:
-    """Exit like the interpreter if a forked process has left its task, instead of going on as a second worker."""
-    if not is_fork:
-        return
-    if isinstance(error, SystemExit):
-        os._exit(error.code if isinstance(error.code, int) else int(error.code is not None))
-    if error is not None:
-        traceback.print_exception(error)
-    os._exit(int(error is not None))
+    """Exit if a process that was forked by middleware or a hook is about to go on as a second worker."""
+    if is_fork:
+        exit_process(error)
 
 
 def _ignore(*_: object) -> None:

@@ -142,10 +142,10 @@ def test_worker_raises_its_file_limit_for_itself_and_its_jobs(start: Start) -> N
 
 @pytest.mark.full
 def test_worker_starts_only_as_many_processes_as_its_file_limit_allows(broker: BrokerProcess, start: Start) -> None:
-    refused = start("--concurrency", "4", before=SET_FILE_LIMIT.format((64, 64)))
-    refused.wait_for_log("the limit of 64 open files allows only 3 worker processes, not 4")
+    refused = start("--concurrency", "4", before=SET_FILE_LIMIT.format((70, 70)))
+    refused.wait_for_log("the limit of 70 open files allows only 3 worker processes, not 4")
     assert refused.process.wait(SECONDS) != 0
-    start("--concurrency", "3", "--max-jobs", "1", before=SET_FILE_LIMIT.format((64, 64)))
+    start("--concurrency", "3", "--max-jobs", "1", before=SET_FILE_LIMIT.format((70, 70)))
     jobs.quick.enqueue_many([(n,) for n in range(5)])  # The last two need replacement processes.
     wait_until_empty(broker)
 

@@ -1,12 +1,15 @@
 """A job's subprocesses end with it, and signals and multiprocessing work in a task as they do elsewhere."""
 
+import contextlib
 import os
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from fastcore.tasks.client import Client
+from fastcore.tasks.errors import JobFailedError
 from tests.support.tasks import process_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, run_broker, wait_for_failure, worker_factory
@@ -105,3 +108,51 @@ def test_multiprocessing_and_signals_behave_normally_in_a_task(pool: str, start:
         assert jobs.use_signals.enqueue().get(30) == ["SIGALRM", "SIGUSR2"]
     assert worker.stop(signal.SIGINT) == 0
     assert "Traceback" not in worker.text, worker.text
+
+
+def guardian_of(worker: WorkerProcess) -> int | None:
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if b"process_tree.py" in (process / "cmdline").read_bytes() and worker.ran.parent.samefile(process / "cwd"):
+                return int(process.name)
+    return None
+
+
+@pytest.mark.parametrize("kills_child", [False, pytest.param(True, marks=pytest.mark.full)])
+def test_process_group_of_a_child_ends_if_the_guardian_is_killed_with_the_supervisor(
+    kills_child: bool, start: Start
+) -> None:
+    worker = start(*SINGLE_PROCESS, app=APP)
+    pids = [*family(worker, jobs.keep_family.enqueue().id), child := worker.processes()[0]]
+    group = [pid for pid in pids if os.getpgid(pid) == child]
+    try:
+        guardian = eventually(lambda: guardian_of(worker))
+        worker.process.send_signal(signal.SIGSTOP)  # It must not replace the guardian.
+        for pid in (guardian, *([child] if kills_child else []), worker.process.pid):
+            os.kill(pid, signal.SIGKILL)
+        eventually(lambda: not survivors(group), "the process group to end")
+    finally:
+        for pid in survivors(pids):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+    worker.wait()
+
+
+def test_cancellation_spares_the_processes_of_an_executor_from_a_start_hook(start: Start) -> None:
+    worker = start(*SINGLE_PROCESS, app=APP)
+    job = jobs.use_shared_executor.enqueue(until_cancelled=True)
+    (pid,) = family(worker, job.id)
+    job.cancel()
+    assert jobs.use_shared_executor.enqueue().get(30) == pid
+
+
+@pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
+def test_exit_in_an_asyncio_subtask_or_a_fork_does_not_stop_the_event_loop(pool: str, start: Start) -> None:
+    worker = start("--pool", pool, "--concurrency", "2", app=APP)
+    with pytest.raises(JobFailedError, match="SystemExit: 3"):
+        jobs.exit_in_subtask.enqueue().get(30)
+    assert jobs.leave_fork_async.enqueue(7).get(30) == 7
+    assert jobs.leave_fork_async.enqueue(None).get(30) == 0
+    assert jobs.raise_in_fork.enqueue().get(30) == 1
+    assert worker.stop() == 0
+    assert worker.text.count("failed on attempt") == 1, worker.text
