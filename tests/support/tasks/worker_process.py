@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.support.processes import children
+from tests.support.processes import children, command_line
 from tests.support.waiting import SECONDS, eventually
 
 APP = "tests.support.tasks.worker_jobs:app"
@@ -57,7 +57,8 @@ class WorkerProcess:
         return [line for line in self.log if "worker limits:" not in line]
 
     def children(self) -> set[int]:
-        return children(self.process.pid)
+        """Return the processes that run jobs. The one that starts the guardian is briefly a child too."""
+        return {pid for pid in children(self.process.pid) if "_worker.child" in command_line(pid)}
 
     def lines(self) -> list[str]:
         """Return the lines that tasks have written, without their process ids."""
