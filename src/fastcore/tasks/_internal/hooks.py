@@ -22,7 +22,10 @@ class Hooks:
         self.failure: list[Callable[[ReceivedJob, BaseException], object]] = []
         self.dead_letter: list[Callable[[ReceivedJob], object]] = []
         self.middleware: list[RunMiddleware[Context]] = []
-        """Encloses the failure and dead-letter hooks, which the application's own middleware does not."""
+        """Encloses the hooks, which the application's own middleware does not.
+
+        Start hooks are exempt, because their connections and asyncio tasks may be meant to outlive them.
+        """
 
     def worker_id(self, name: str) -> str:
         """Return the id with which a worker called `name` must connect, so that the broker serves these hooks."""
@@ -30,11 +33,11 @@ class Hooks:
 
     def run_start(self) -> bool:
         """Call the start hooks until one fails, and return whether all succeeded."""
-        return all(_call("on_worker_start", hook) for hook in self.start)
+        return all(_call("on_worker_start", hook, (), ()) for hook in self.start)
 
     def run_stop(self) -> None:
         for hook in reversed(self.stop):
-            _call("on_worker_stop", hook)
+            _call("on_worker_stop", hook, (), self.middleware)
 
     def run_failure(self, job: ReceivedJob, error: BaseException) -> None:
         for hook in self.failure:
@@ -48,8 +51,8 @@ class Hooks:
 def _call(
     event: str,
     hook: Callable[..., object],
-    args: tuple[object, ...] = (),
-    middleware: Sequence[RunMiddleware[Context]] = (),
+    args: tuple[object, ...],
+    middleware: Sequence[RunMiddleware[Context]],
 ) -> bool:
     """Call a hook and wait for it if it is async. Log its exception, and return whether it succeeded."""
     try:

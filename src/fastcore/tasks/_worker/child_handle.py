@@ -227,6 +227,7 @@ class ChildHandle:
         """Request a graceful stop: the child exits after its running jobs finish."""
         if not self.stop_requested:
             self.stop_requested = True
+            self._busy_at = time.monotonic()  # The time for the stop hooks starts now, however long the child was idle.
             if self.is_active:
                 messages.send(self.control, Stop())
             else:

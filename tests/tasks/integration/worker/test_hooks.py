@@ -83,6 +83,24 @@ def test_process_takes_no_job_until_its_start_hooks_succeed(start: Start, tmp_pa
     assert handle.get(30) == "rows"
 
 
+@pytest.mark.full
+def test_stop_hook_gets_its_time_after_a_long_broker_outage(start: Start, tmp_path: Path) -> None:
+    # The hook takes longer than the interval between the supervisor's checks.
+    (tmp_path / "slow.py").write_text(
+        "import time; from tests.support.tasks.worker_jobs import app, note\n"
+        "app.on_worker_stop(lambda: (time.sleep(1.5), note('stopped')))"
+    )
+    own_broker = BrokerProcess(tmp_path / "data")
+    with own_broker.connect() as producer:
+        producer.push("a", jobtype="quick", args=[1])
+    worker = start(*SINGLE_PROCESS, "--heartbeat-timeout", "13s", app="slow:app", port=own_broker.port)
+    eventually(lambda: not own_broker.counts(), "the job to be reported")
+    own_broker.kill()
+    worker.wait_for_log("reported later")
+    assert worker.stop() == 0
+    assert worker.lines() == ["quick 1", "stopped"], worker.text
+
+
 @pytest.mark.parametrize(
     "pool", ["threads", *(pytest.param(p, marks=pytest.mark.full) for p in ("greenlets", "asyncio"))]
 )
