@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from fastcore.tasks import App, RejectedError
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import Schedule, _tick
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.task_store.declared_schedules import declared, worker
 from tests.support.tasks.control_plane import ControlPlane
@@ -117,6 +117,15 @@ def test_long_outage_does_not_compute_every_missed_run(
     schedule = Schedule("s", msgspec.Raw(b"{}"), cron, missed=2, last=now - 10_000 * seconds * 1000)
     assert schedule.due(now) == [now - runs * seconds * 1000 for runs in (2, 1, 0)]
     assert len(calls) < 100
+
+
+def test_checking_a_schedule_that_is_not_due_reuses_its_cached_next_run() -> None:
+    first_of_month = int(datetime(2030, 6, 1, tzinfo=UTC).timestamp()) * 1000
+    schedule = Schedule("s", msgspec.Raw(b"{}"), "@monthly", last=first_of_month)
+    schedule.next(schedule.last)
+    misses = _tick.cache_info().misses
+    assert schedule.due(first_of_month + 20 * 86_400_000) == []
+    assert _tick.cache_info().misses == misses
 
 
 def test_schedule_created_in_a_repeated_hour_does_not_run_for_its_first_occurrence() -> None:

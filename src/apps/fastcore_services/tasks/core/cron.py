@@ -116,6 +116,9 @@ class Schedule(Struct, omit_defaults=True):
 
         The list has the latest due run, preceded by at most `self.missed` earlier runs that were never enqueued.
         """
+        # All schedules are checked whenever one is due, and only this lookup is a cache hit each time.
+        if (first := self.next(self.last)) is None or first > now:
+            return []
         # Search a growing period before `now`. After the restore of an old backup, millions of runs can be overdue.
         period = 3_600_000
         while True:
