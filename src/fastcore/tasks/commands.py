@@ -267,6 +267,10 @@ class Commands:
                 break
         return [step for step in steps if step.id]
 
+    def cancel_workflow_op(self, id: str) -> Operation[str]:
+        """Cancel a workflow, and return the outcome as `cancel` does."""
+        return ((yield from self.call_op("WORKFLOW", b"CANCEL " + id.encode())) or b"unknown").decode()
+
     def resume_op(self, id: str) -> Operation[int]:
         """Run a workflow's failed steps again, and return their number."""
         return int((yield from self.call_op("WORKFLOW", b"RESUME " + id.encode())) or 0)

@@ -44,7 +44,7 @@ class IdInUseError(RejectedError):
     """A job cannot be enqueued because another job has the same id.
 
     This is raised if the other job has failed permanently and is still stored, if a running job enqueues its own id, or
-    if a job passed to `chord` reuses the id of a job outside that chord.
+    if a workflow or one of its steps reuses the id of a job. A workflow's handle raises it if a job has taken its id.
     """
 
     code = "IDINUSE"

@@ -127,7 +127,7 @@ class Handle(Generic[R]):
             remaining = deadline - app.timer()
             if remaining <= 0:
                 raise TimeoutError(f"timed out waiting for the result: {self._subject} is still {status.state}")
-            status = yield from app.broker.wait_op(self.id, remaining)
+            status = yield from self._wait_op(remaining)
         if status.state == "success":
             result: R = self._decode(status.result)
             return result
@@ -142,6 +142,9 @@ class Handle(Generic[R]):
     @property
     def _subject(self) -> str:
         return f"job {self.id} of {self._task.name}"
+
+    def _wait_op(self, seconds: float) -> Operation[JobStatus]:
+        return self._app.broker.wait_op(self.id, seconds)
 
     def _check_tracked(self, status: JobStatus) -> None:
         """Raise ValueError if the job's result is not stored, because there would be nothing to wait for."""

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks._internal.signature import Signature
 from fastcore.tasks.commands import JobStatus, StepStatus
+from fastcore.tasks.errors import IdInUseError
 from fastcore.tasks.handle import Handle
 
 if TYPE_CHECKING:
@@ -76,6 +77,29 @@ class WorkflowHandle(Handle[R]):
     async def aresume(self) -> int:
         """Resume the workflow like `resume`, without blocking the event loop."""
         return await arun(self._resume_op())
+
+    def _status_op(self) -> Operation[JobStatus]:
+        return self._own_status_op(super()._status_op())
+
+    def _wait_op(self, seconds: float) -> Operation[JobStatus]:
+        return self._own_status_op(super()._wait_op(seconds))
+
+    def _own_status_op(self, request: Operation[JobStatus]) -> Operation[JobStatus]:
+        """Return the status from `request`, unless it is that of a job with the same id."""
+        status = yield from request
+        # A workflow that was enqueued in a transaction is "pending" before the broker has read it.
+        if status.workflow == self.id or status.state in ("pending", "unknown"):
+            return status
+        if (yield from self._steps_op()):
+            raise IdInUseError(
+                f"a job was enqueued with the id of {self._subject}, and hides its state and result; use steps(), "
+                "and give jobs and workflows distinct ids"
+            )
+        return JobStatus("unknown")
+
+    def _cancel_op(self) -> Operation[str]:
+        self._require_committed("cancel")
+        return self._app.broker.cancel_workflow_op(self.id)
 
     def _steps_op(self) -> Operation[list[StepStatus]]:
         self._require_committed("list the steps of")

@@ -174,6 +174,14 @@ def test_workflow_changes_are_audited_and_its_secrets_are_masked(tmp_path: Path)
     ]
 
 
+def test_cancelling_a_workflow_spares_a_job_that_took_its_id() -> None:
+    api = ControlPlane()
+    api.request("POST", "/workflows", {"id": "w", "steps": [{"job": {"jobtype": "t", "args": []}}]})
+    api.push("w")
+    api.request("POST", "/workflows/w/cancel", {})
+    assert (api.get("/workflows/w")["state"], api.get("/jobs/w")["state"]) == ("cancelled", "ready")
+
+
 def test_audit_log_records_admin_changes_and_never_contains_the_bearer_token(tmp_path: Path) -> None:
     trail = tmp_path / "audit"
     api = ControlPlane(f"audit_log: {trail}\ncontrol_token: tops3cret\n")

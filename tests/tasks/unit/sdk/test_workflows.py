@@ -13,6 +13,7 @@ import pytest
 from fastcore.tasks import (
     App,
     Context,
+    IdInUseError,
     Job,
     JobFailedError,
     NotUniqueError,
@@ -122,6 +123,33 @@ def test_resume_does_not_rerun_successful_steps(app: App, step: Any, ran: list[s
 
     broken.add("c")
     asyncio.run(scenario())
+
+
+def test_failed_workflow_does_not_report_the_result_of_a_job_that_took_its_id(
+    step: Any, broker: Broker, broken: set[str]
+) -> None:
+    broken.add("b")
+    workflow = (step.job("a") | step.job("b")).options(id="w").enqueue()
+    with pytest.raises(JobFailedError):
+        workflow.get()
+    broker.clock.forward(seconds=1)
+    assert step.options(id="w", track=True).enqueue("other").get() == "other"
+    for read in (workflow.get, lambda: workflow.state):
+        with pytest.raises(IdInUseError, match="a job was enqueued with the id of workflow w"):
+            read()
+
+
+def test_cancelling_a_workflow_spares_a_job_that_took_its_id(step: Any, broker: Broker, ran: list[str]) -> None:
+    workflow = (step.job("a") | step.job("b")).options(id="w").enqueue(in_=1)
+    step.options(id="w").enqueue_in(1, "other")
+    assert workflow.cancel() == "cancelled"
+    broker.clock.forward(seconds=10)
+    assert ran == ["other"]
+
+
+def test_id_of_a_job_is_unknown_as_a_workflow(app: App, step: Any) -> None:
+    job = step.options(track=True).enqueue_in(1, "a")
+    assert (app.workflow(job.id).state, app.workflow(job.id).cancel(), job.get()) == ("unknown", "unknown", "a")
 
 
 def test_cancelled_delayed_chain_never_runs(step: Any, broker: Broker, ran: list[str]) -> None:

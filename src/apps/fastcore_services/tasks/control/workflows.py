@@ -205,7 +205,7 @@ class WorkflowViews:
     def cancel(self, req: falcon.Request, resp: falcon.Response, id: str) -> None:
         def update(store: JobStore, now: int) -> WorkflowInfo:
             if _summarize(store, now, id).state != "success":
-                store.cancel([id], now)
+                store.cancel_workflow(id, now)
             return _summarize(store, now, id)
 
         workflow = self._access.change(update)

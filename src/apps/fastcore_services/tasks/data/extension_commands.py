@@ -259,7 +259,7 @@ def new_group(definition: Batch, now: int) -> Group:
 
 
 def workflow(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle WORKFLOW: enqueue, describe or resume a workflow."""
+    """Handle WORKFLOW: enqueue, describe, cancel or resume a workflow."""
     action, _, argument = rest.lstrip().partition(b" ")
     match action.upper():
         case b"PUSH":
@@ -272,9 +272,11 @@ def workflow(context: "Dispatcher", client: "ClientConnection", rest: bytes, now
             query = read_workflow_query(argument)
             info = context.store.workflow(query.id, now, query.start, query.limit)
             return protocol.bulk(None if info is None else to_json(info))
+        case b"CANCEL":
+            return protocol.bulk(context.store.cancel_workflow(protocol.utf8(argument).decode(), now).encode())
         case b"RESUME":
             return protocol.bulk(b"%d" % context.store.resume_workflow(protocol.utf8(argument).decode(), now))
-    raise BadRequestError("WORKFLOW subcommand must be PUSH, GET or RESUME")
+    raise BadRequestError("WORKFLOW subcommand must be PUSH, GET, CANCEL or RESUME")
 
 
 def cron(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:

@@ -421,6 +421,9 @@ class JobStore(Protocol):
         Raises ValueError if `after` is malformed.
         """
 
+    def cancel_workflow(self, id: str, now: int) -> str:
+        """Cancel a workflow, but not a job that has the same id, and return the outcome as `cancel` does."""
+
     def resume_workflow(self, id: str, now: int) -> int:
         """Run a workflow's failed and cancelled steps again, and return their number.
 

@@ -70,10 +70,15 @@ class WorkflowMixin:
                 # If the step is no longer pending, its job has just been enqueued.
                 is_cancelled = self._change_workflow(workflow_id, now, cancel_step)
                 outcomes |= {id: "cancelled"} if is_cancelled else self.cancel([id], now)
-            elif self._change_workflow(id, now, partial(WorkflowChanges.cancel, id=id)):
-                info = self.workflow(id, now, limit=0)
-                outcomes[id] = "told" if info is not None and info.active else "cancelled"
+            else:
+                outcomes[id] = self.cancel_workflow(id, now)
         return outcomes
+
+    def cancel_workflow(self, id: str, now: int) -> str:
+        if not self._change_workflow(id, now, partial(WorkflowChanges.cancel, id=id)):
+            return "unknown"
+        info = self.workflow(id, now, limit=0)
+        return "told" if info is not None and info.active else "cancelled"
 
     def resume_workflow(self, id: str, now: int) -> int:
         return self._change_workflow(id, now, lambda changes: changes.resume(id))

@@ -201,6 +201,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._inbox.import_jobs([id], now)
         return super().workflow(id, now, start, limit)
 
+    def cancel_workflow(self, id: str, now: int) -> str:
+        self._inbox.import_jobs([id], now)
+        return super().cancel_workflow(id, now)
+
     def resume_workflow(self, id: str, now: int) -> int:
         self._inbox.import_jobs([id], now)
         return super().resume_workflow(id, now)
