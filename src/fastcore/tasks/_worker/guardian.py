@@ -64,7 +64,7 @@ def _create_kill_pipe(group: int) -> tuple[int, int]:
 def _start() -> socket.socket:
     """Start a guardian, and return the socket that is connected to its standard input."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    command = [sys.executable, "-I", "-S", process_tree.__file__]
+    command = [sys.executable, "-P", "-I", "-S", process_tree.__file__]
     with theirs:
         subprocess.run(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, start_new_session=True, check=True)
     return ours

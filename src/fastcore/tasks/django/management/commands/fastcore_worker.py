@@ -57,7 +57,7 @@ class Command(BaseCommand):
         sys.stdout.flush()
         sys.stderr.flush()
         environment = {**os.environ, PATH_VARIABLE: json.dumps([str(entry) for entry in sys.path])}
-        os.execve(sys.executable, [*command, *options["worker_options"]], environment)  # noqa: S606
+        os.execve(command[0], [*command, *options["worker_options"]], environment)  # noqa: S606
 
 
 def _project_directories() -> list[Path]:
