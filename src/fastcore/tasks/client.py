@@ -1,6 +1,7 @@
 """Network client for the broker, with automatic reconnection and failover."""
 
 import asyncio
+import math
 import os
 import random
 import socket
@@ -9,13 +10,19 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Mapping
-from typing import Any
+from contextvars import ContextVar
+from typing import Any, TypeVar
 
 from fastcore.tasks._internal.address import Address, Brokers, describe, read_addresses
 from fastcore.tasks._internal.async_connection import AsyncConnection
 from fastcore.tasks._internal.connection import Connection
-from fastcore.tasks._internal.handshake import BaseConnection, ConnectionLostError, check_long_request
-from fastcore.tasks._internal.operation import arun
+from fastcore.tasks._internal.handshake import (
+    RESPONSIVE_SECONDS,
+    BaseConnection,
+    ConnectionLostError,
+    check_long_request,
+)
+from fastcore.tasks._internal.operation import Operation, arun, run, step
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks._internal.watcher import Watcher
 from fastcore.tasks.commands import WAIT_SECONDS, Commands, JobStatus, from_json
@@ -30,6 +37,10 @@ NON_RETRYABLE = ("FETCHB", "FETCH")
 RETRY_DELAYS = 0.05, 1.0  # Initial and maximum delay between connection attempts, in seconds.
 # Minimum seconds allowed for each broker when the client's timeout is divided among several broker addresses.
 ATTEMPT_SECONDS_MIN = 2.0
+# A cancelled caller that has been connecting for this many seconds makes later calls try the next broker. Otherwise,
+# callers whose own timeouts are shorter than the client's would never fail over.
+STALLED_SECONDS = 0.5
+LATE_SECONDS = 0.25  # A timer that runs this many seconds late shows that its event loop is busy.
 # Maximum connections that block while waiting for job results. Beyond that, callers poll the job's status instead.
 WAIT_CONNECTIONS_MAX = 64
 LARGE_JOB_BYTES = 64 << 10
@@ -39,6 +50,10 @@ SEPARATE_COMMANDS = ("CANCEL", "TRACK", "WATCH")
 _LINE_FEED = ord("\n")
 
 AsyncConnections = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], AsyncConnection]
+T = TypeVar("T")
+
+_deadline: ContextVar[float | None] = ContextVar("fastcore.tasks.deadline", default=None)
+"""The monotonic time at which blocking calls raise TimeoutError, inside `Client.within_op`."""
 
 
 class Client(Commands):
@@ -88,16 +103,24 @@ class Client(Commands):
             UnavailableError: No broker executed the command within the timeout, or the reply to a fetch was lost.
         """
         request, started, retries = _encode_request(command, argument), time.monotonic(), None
+        wait, deadline = BLOCKING_SECONDS.get(command, 0.0), _deadline.get()
         while True:
             connection = self._get_connection()
             try:
-                reply: bytes | Exception | None = connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
+                reply: bytes | Exception | None = connection.request(request, wait, deadline)
             except (ConnectionLostError, UnavailableError) as error:
                 reply = error
+            except TimeoutError:
+                self._fail_over(connection)
+                raise
             if not isinstance(reply, Exception):
                 return reply
             retries = retries or _Retries(self, command, started, connection.was_opened)
-            if pause := retries.after(connection, reply):
+            pause = retries.after(connection, reply)
+            if deadline is not None and (remaining := deadline - time.monotonic()) <= pause:
+                time.sleep(max(remaining, 0))
+                raise TimeoutError(str(reply))
+            if pause:
                 time.sleep(pause)
 
     async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
@@ -113,10 +136,39 @@ class Client(Commands):
                 reply: bytes | Exception | None = await connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
             except (ConnectionLostError, UnavailableError) as error:
                 reply = error.with_traceback(None)  # Its traceback would keep the connection alive in a cycle.
+            except asyncio.CancelledError:
+                if not connection.was_opened and time.monotonic() - started >= STALLED_SECONDS:
+                    self._fail_over(connection)
+                raise
             if not isinstance(reply, Exception):
                 return reply
             retries = retries or _Retries(self, command, started, connection.was_opened)
             await asyncio.sleep(retries.after(connection, reply))
+
+    def within_op(self, seconds: float, operation: Operation[T]) -> Operation[T]:
+        """Execute an operation, and raise TimeoutError if it still waits for a silent broker after `seconds`."""
+        return operation if seconds == math.inf else step(_run_within, self._arun_within, seconds, operation)
+
+    async def _arun_within(self, seconds: float, operation: Operation[T]) -> T:
+        loop = asyncio.get_running_loop()
+
+        def expire(due: float) -> None:
+            nonlocal timer
+            connection = self._async_connections.get((loop, "TRACK"))
+            extra = 0.0 if connection is None else connection.responsive_until - time.monotonic()
+            if loop.time() - due > LATE_SECONDS:  # The loop is busy, so the broker may not be at fault.
+                extra = RESPONSIVE_SECONDS
+            if extra > 0:
+                timer = loop.call_later(extra, expire, loop.time() + extra)
+            else:
+                timeout.reschedule(loop.time())
+
+        async with asyncio.timeout(None) as timeout:
+            timer = loop.call_later(seconds, expire, loop.time() + seconds)
+            try:
+                return await arun(operation)
+            finally:
+                timer.cancel()
 
     def _fail_over(self, connection: BaseConnection) -> None:
         """Switch to the next broker after `connection` has failed, unless another caller has already switched.
@@ -314,6 +366,14 @@ class _Retries:
         self._pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
         # Random jitter keeps clients from reconnecting at the same time. It need not be cryptographically secure.
         return pause * random.uniform(0.5, 1.0)  # noqa: S311
+
+
+def _run_within(seconds: float, operation: Operation[T]) -> T:
+    token = _deadline.set(time.monotonic() + seconds)
+    try:
+        return run(operation)
+    finally:
+        _deadline.reset(token)
 
 
 def _encode_request(command: str, argument: bytes) -> bytes:

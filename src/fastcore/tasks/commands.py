@@ -6,7 +6,7 @@ src/apps/fastcore_services/tasks/PROTOCOL.md specifies the commands.
 import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -18,6 +18,8 @@ from fastcore.tasks.errors import RejectedError, TooLargeError
 from fastcore.tasks.job import WORKFLOW_JOBTYPE, Job
 from fastcore.tasks.outcome import Done, Failed, Released
 from fastcore.tasks.received_job import ReceivedJob
+
+T = TypeVar("T")
 
 from_json = msgspec.json.decode
 
@@ -108,6 +110,10 @@ class Commands:
     def call_op(self, command: str, argument: bytes = b"") -> Operation[bytes | None]:
         """Execute a broker command with `call` or `acall`, depending on how the operation is run."""
         return step(self.call, self.acall, command, argument)
+
+    def within_op(self, seconds: float, operation: Operation[T]) -> Operation[T]:
+        """Execute an operation. A network client raises TimeoutError if its broker is silent after `seconds`."""
+        return operation
 
     # --- producers ---
 

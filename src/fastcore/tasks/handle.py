@@ -14,6 +14,10 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
+# Minimum seconds that the broker has for the first status of a job, so that `get(timeout=0)` can return a result.
+FIRST_STATUS_SECONDS = 1.0
+LAST_STATUS_SECONDS = 0.25  # Seconds that the broker has for the status that is requested when the timeout expires.
+
 
 class Progress(NamedTuple):
     """The progress that a task last reported with `Context.progress`."""
@@ -67,12 +71,13 @@ class Handle(Generic[R]):
         """Wait for the job to succeed and return its result.
 
         Args:
-            timeout: Maximum time to wait, in seconds or as a timedelta. None waits indefinitely.
+            timeout: Maximum time to wait, in seconds or as a timedelta. None waits indefinitely. However short the
+                timeout is, the broker has one second to report whether the job has already ended.
 
         Raises:
             JobFailedError: The job failed permanently, was cancelled, or is unknown to the broker.
-            TimeoutError: The job did not end within `timeout`.
-            UnavailableError: No broker responded within the App's timeout.
+            TimeoutError: The job did not end, or no broker responded, within `timeout`.
+            UnavailableError: No broker responded within the App's timeout, which expired first.
             ValueError: The task does not store its results, because its `track` option is off and the job is
                 not part of a workflow.
         """
@@ -121,13 +126,22 @@ class Handle(Generic[R]):
     def _get_op(self, deadline: float) -> Operation[R]:
         self._require_committed("wait for")
         app = self._app
-        status = yield from self._status_op()
+        try:
+            seconds = max(deadline - app.timer(), FIRST_STATUS_SECONDS)
+            status = yield from app.broker.within_op(seconds, self._status_op())
+        except TimeoutError as error:
+            raise TimeoutError(f"timed out waiting for the result of {self._subject}: no broker responded") from error
         self._check_tracked(status)
         while not status.is_final:
             remaining = deadline - app.timer()
             if remaining <= 0:
                 raise TimeoutError(f"timed out waiting for the result: {self._subject} is still {status.state}")
-            status = yield from self._wait_op(remaining)
+            waiting = self._wait_op(remaining)
+            try:
+                status = yield from app.broker.within_op(remaining + LAST_STATUS_SECONDS, waiting)
+            except TimeoutError:
+                if app.timer() < deadline:  # In eager mode, it may be the task's own.
+                    raise
         if status.state == "success":
             result: R = self._decode(status.result)
             return result

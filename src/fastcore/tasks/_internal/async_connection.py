@@ -15,13 +15,21 @@ import contextvars
 import copy
 import socket
 import ssl
+import time
 from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
 from fastcore.resp import ProtocolError
 from fastcore.tasks._internal.address import Address
-from fastcore.tasks._internal.handshake import CHUNK, PENDING, BaseConnection, ConnectionLostError, describe_error
+from fastcore.tasks._internal.handshake import (
+    CHUNK,
+    PENDING,
+    RESPONSIVE_SECONDS,
+    BaseConnection,
+    ConnectionLostError,
+    describe_error,
+)
 from fastcore.tasks._internal.operation import arun
 
 
@@ -184,6 +192,7 @@ class AsyncConnection(BaseConnection):
             if not (data := self._sock.recv(CHUNK)):
                 raise ConnectionError("the broker closed the connection")
             self._progress_at = self._loop.time()
+            self.responsive_until = time.monotonic() + RESPONSIVE_SECONDS
             self._feed(data)
             while self._calls and (reply := self._reader.gets()) is not PENDING:
                 self._deliver(reply)

@@ -15,6 +15,7 @@ No caller blocks while holding the mutex, so greenlets never contend for it and 
 
 import contextlib
 import math
+import select
 import socket
 import ssl
 import threading
@@ -25,7 +26,14 @@ from typing import Any
 
 from fastcore.resp import ProtocolError
 from fastcore.tasks._internal.address import Address
-from fastcore.tasks._internal.handshake import CHUNK, PENDING, BaseConnection, ConnectionLostError, describe_error
+from fastcore.tasks._internal.handshake import (
+    CHUNK,
+    PENDING,
+    RESPONSIVE_SECONDS,
+    BaseConnection,
+    ConnectionLostError,
+    describe_error,
+)
 from fastcore.tasks._internal.operation import run
 
 
@@ -60,19 +68,21 @@ class Connection(BaseConnection):
         timeout.
         """
 
-    def request(self, request: bytes, wait: float = 0.0) -> Any:
+    def request(self, request: bytes, wait: float = 0.0, deadline: float | None = None) -> Any:
         """Send a request and return its reply: bytes, None, or a RejectedError, which is returned and not raised.
 
         Args:
             wait: Additional seconds to allow for a blocking command.
+            deadline: The monotonic time at which this caller stops waiting, unless replies are still arriving.
 
         Raises:
             ConnectionLostError: The connection failed.
             AuthenticationError: The password is missing or wrong.
             TooLargeError: The request exceeds the broker's size limit, and was not sent.
+            TimeoutError: The deadline has passed.
         """
         if self._sock is None:
-            self._open()
+            self._open(deadline)
         if len(request) > self._line_bytes + 1:  # The broker does not count the line feed.
             self._check_long_request(request)
         call = _Call()
@@ -87,8 +97,10 @@ class Connection(BaseConnection):
             if is_writer:
                 self._write(alone)
             if (wakeup := self._lead_or_follow(call)) is not None:
-                wakeup.acquire()
+                self._acquire(wakeup, deadline)
             while call.reply is PENDING:
+                if deadline is not None:
+                    self._wait_readable(deadline)
                 wait = self._read(call, wait)
         except BaseException:  # The caller was interrupted, for example by gevent.Timeout.
             self._abandon(call)
@@ -111,22 +123,27 @@ class Connection(BaseConnection):
 
     # --- opening ---
 
-    def _open(self) -> None:
+    def _open(self, deadline: float | None) -> None:
         """Connect and authenticate once. Concurrent callers wait and get the same result."""
-        with self._opening:
+        self._acquire(self._opening, deadline)
+        try:
             if self._sock is None and self.error is None:
+                timeout = self._timeout if deadline is None else min(self._timeout, _seconds_until(deadline))
                 with self._recording_open_error():
-                    run(self._handshake_op(self._connect()))
+                    run(self._handshake_op(sock := self._connect(timeout)))
+                    sock.settimeout(self._timeout)
             if self.error is not None:
                 raise self.error
+        finally:
+            self._opening.release()
 
-    def _connect(self) -> socket.socket:
+    def _connect(self, timeout: float) -> socket.socket:
         address = self.address
         if not address.path:
-            return socket.create_connection((address.host, address.port), self._timeout)
+            return socket.create_connection((address.host, address.port), timeout)
         sock = socket.socket(socket.AF_UNIX)
         try:
-            sock.settimeout(self._timeout)
+            sock.settimeout(timeout)
             sock.connect(address.path)
         except BaseException:
             sock.close()
@@ -188,6 +205,21 @@ class Connection(BaseConnection):
             call.wakeup.acquire()
             return call.wakeup
 
+    def _acquire(self, lock: "threading.Lock", deadline: float | None) -> None:
+        """Acquire `lock`, or raise TimeoutError once `deadline` has passed and no replies are arriving."""
+        while not lock.acquire(timeout=-1 if deadline is None else _seconds_until(deadline)):
+            if (deadline := self.responsive_until) <= time.monotonic():
+                raise TimeoutError
+
+    def _wait_readable(self, deadline: float) -> None:
+        """Raise TimeoutError if `deadline` passes before data arrives and before a read would time out."""
+        assert self._sock is not None
+        if (seconds := _seconds_until(max(deadline, self.responsive_until))) < self._timeout:
+            poller = select.poll()
+            poller.register(self._sock, select.POLLIN)
+            if not poller.poll(seconds * 1000):
+                raise TimeoutError
+
     def _read(self, call: _Call, wait: float) -> float:
         """Read from the socket once, and hand each complete reply to its caller.
 
@@ -207,6 +239,7 @@ class Connection(BaseConnection):
         with self._mutex:
             try:
                 if data:
+                    self.responsive_until = time.monotonic() + RESPONSIVE_SECONDS
                     self._feed(data)
                 else:
                     self._fail(ConnectionLostError("the broker closed the connection"))
@@ -249,3 +282,8 @@ class Connection(BaseConnection):
             self.error = reason
         while self._calls:
             self._deliver(self._calls.popleft(), self.error)
+
+
+def _seconds_until(deadline: float) -> float:
+    """Return the time until `deadline` as a timeout that locks and sockets accept."""
+    return min(max(deadline - time.monotonic(), 0.001), threading.TIMEOUT_MAX)

@@ -28,6 +28,7 @@ REPLY_MAX = 1 << 30
 ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
 KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
 WORKFLOW_PUSH = b"WORKFLOW PUSH "
+RESPONSIVE_SECONDS = 1.0  # A broker counts as responsive for this long after it has sent data.
 
 PENDING: Any = object()
 """Stands for a reply that has not arrived yet."""
@@ -71,6 +72,8 @@ class BaseConnection:
         self.error: Exception | None = None
         self.greeting: dict[str, Any] = {}
         """The fields of HI, the greeting that the broker sends when a client connects."""
+        self.responsive_until = -math.inf
+        """The monotonic time before which no caller's deadline interrupts a request, because replies are arriving."""
         self._hello, self._timeout = hello, timeout
         self._line_bytes = math.inf
         self._sock: socket.socket | None = None
