@@ -165,6 +165,25 @@ def test_waiters_use_no_threads_share_connections_and_do_not_block_an_enqueue(
     asyncio.run(main())
 
 
+def test_concurrent_lookups_return_each_status_although_they_exceed_one_reply(app: App, worker: Client) -> None:
+    make = app.task(name="make", track=True)(lambda number, size: [number, "x" * size])
+    calls = [(number, 600_000 if number % 10 == 3 else 0) for number in range(50)]
+
+    async def main() -> None:
+        handles = await make.aenqueue_many(calls)
+        others = [make.handle(jid) for jid in ("é", "nul\0", "none")]
+        states = await asyncio.gather(*(handle.astate() for handle in [*handles[:2], *others, *handles[:2]]))
+        assert states == ["enqueued"] * 2 + ["unknown"] * 3 + ["enqueued"] * 2
+        waiting = asyncio.gather(*(handle.aget(SECONDS) for handle in handles))
+        await until_waiting(app, len(handles))
+        work(app, worker)
+        expected = [[number, "x" * size] for number, size in calls]
+        assert await waiting == expected
+        assert await asyncio.gather(*(handle.aget(SECONDS) for handle in handles)) == expected
+
+    asyncio.run(main())
+
+
 def test_cancellation_at_any_await_does_not_mix_up_replies(app: App, echo: Task[..., Any], worker: Client) -> None:
     handles = echo.enqueue_many([(number,) for number in range(20)])
     work(app, worker)

@@ -45,6 +45,8 @@ class ClientConnection(Protocol):
         """The reconnect counter that the worker sent in this connection's HELLO handshake, or 0 if it sent none."""
         self.last_reply = b""
         """The last reply sent, until the next request arrives. After a disconnect, it shows which jobs may be lost."""
+        self.statuses: deque[tuple[str, bytes]] = deque()
+        """The job ids and replies of the next requests, if they are TRACK GET and were looked up in advance."""
         self.busy = False
         """Whether a request is executing or blocked. Later requests must wait for it."""
         self.ended = False

@@ -1,5 +1,6 @@
 """Commands beyond open-source Faktory: bulk fetch and report, cancellation, tracking, batches, cron and scaling."""
 
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
@@ -18,6 +19,7 @@ from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
 from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, fetching_worker, require_worker
+from fastcore_services.tasks.data.watches import LOOKUPS_MAX, REPLY_BYTES
 from fastcore_services.tasks.store.interface import JobStore, RejectedError
 from fastcore_services.tasks.store.round_robin import WEIGHT_MAX
 
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
 
 FETCH_JOBS_MAX = 10_000
 TRACK_SECONDS = 2.0
+TRACK_GET = b"TRACK GET "
 
 
 class Fetch(Struct):
@@ -189,13 +192,32 @@ def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
             context.store.progress(progress.jid, progress.percent, progress.desc, now, until)
             return OK
         case b"GET":
-            return protocol.bulk(to_json(context.store.track(protocol.utf8(argument).decode(), now)))
+            return _get_status(context.store, client, protocol.utf8(argument).decode(), now)
         case b"JOB":
             job = context.store.job(protocol.utf8(argument).decode())
             return protocol.bulk(None if job is None else job.to_wire(0))
         case b"WAIT":
             return _wait(context, protocol.utf8(argument).decode(), now)
     raise BadRequestError("TRACK subcommand must be GET, JOB, SET or WAIT")
+
+
+def _is_status_request(request: bytes) -> bool:
+    return request.startswith(TRACK_GET) and request.isascii()  # Other bytes may be invalid UTF-8.
+
+
+def _get_status(store: JobStore, client: "ClientConnection", jid: str, now: int) -> bytes:
+    """Return the reply to TRACK GET. One lookup also serves the TRACK GET requests that are queued directly next."""
+    if not client.statuses or client.statuses[0][0] != jid:
+        client.statuses.clear()
+        queued = takewhile(_is_status_request, islice(client.requests, LOOKUPS_MAX - 1))
+        jids = [jid, *(request.removeprefix(TRACK_GET).decode() for request in queued)]
+        statuses, size = [], 0
+        for each, status in zip(jids, store.track_many(jids, now), strict=True):
+            statuses.append((each, reply := protocol.bulk(to_json(status))))
+            if (size := size + len(reply)) > REPLY_BYTES:
+                break
+        client.statuses += statuses
+    return client.statuses.popleft()[1]
 
 
 def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:

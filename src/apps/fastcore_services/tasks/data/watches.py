@@ -98,16 +98,16 @@ class Watches:
         ended: dict[str, Raw] = {}
         size = 0
         jids = list(islice(watch.changed, LOOKUPS_MAX))
+        for jid in jids:  # A lookup can yield. Clear the marks first, so that an end during it sets them again.
+            del watch.changed[jid]
         try:
-            for jid in jids:
-                # A lookup can yield. Clear the mark first, so that an end during the lookup sets it again.
-                watch.changed.pop(jid, None)
-                status = store.track(jid, now)
+            for count, (jid, status) in enumerate(zip(jids, store.track_many(jids, now), strict=True), 1):
                 if jid not in watch.jobs:  # The connection has closed.
                     return None
                 if status.is_final:
                     ended[jid] = Raw(to_json(status))
                     if (size := size + len(ended[jid])) > REPLY_BYTES:
+                        watch.changed |= dict.fromkeys(jids[count:])
                         break
                 elif (parent := status.waits_for or jid) != watch.jobs[jid]:
                     self._unlink(watch, jid)

@@ -373,6 +373,9 @@ class JobStore(Protocol):
     def track(self, jid: str, now: int) -> Track:
         """Return a job's status. The state is "unknown" if the store has no record of it."""
 
+    def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
+        """Yield the status of each job, in order. A caller that stops early saves the lookup of large statuses."""
+
     def open_group(self, group: Group, now: int) -> None:
         """Create a batch of jobs, or reopen one to add more.
 

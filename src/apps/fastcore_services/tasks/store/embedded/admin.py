@@ -1,7 +1,7 @@
 """Administrative queries and operations of the embedded store."""
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, TypeVar
 
@@ -250,6 +250,9 @@ class AdminMixin(WorkflowMixin):
         job = self._memory.find(jid)
         status = self._track_job(jid, job, now)
         return self._track_in_workflows(status) if job is None else status
+
+    def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
+        return (self.track(jid, now) for jid in jids)
 
     def _track_job(self, jid: str, job: Job | None, now: int) -> Track:
         packed = self._db.tracks.get(jid.encode())

@@ -1,7 +1,7 @@
 """Administrative queries and operations of the PostgreSQL store."""
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -55,6 +55,28 @@ EMPTY_COUNT = LaneCount(0, 0, None)
 T = TypeVar("T")
 
 _decode_track = msgspec.json.Decoder(Track).decode
+
+TRACK_BYTES = 1 << 20  # A query for several statuses ends with the one that makes its result larger than this.
+_TRACK_SELECT = (
+    "SELECT (track_row).told, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow, parent_job,"
+    " j.*, g.* FROM "
+)
+_TRACK_JOINS = (
+    " wanted, fastcore.track(wanted.jid, %s), fastcore.locate_in_workflows(wanted.jid),"  # noqa: S608
+    " LATERAL (SELECT " + COLUMNS + " FROM (SELECT (job_row).*) r) j,"
+    " LATERAL (SELECT " + GROUP_COLUMNS + " FROM (SELECT (parent_group).*) r) g"
+)
+TRACK_ONE = _TRACK_SELECT + "(SELECT %s::text AS jid)" + _TRACK_JOINS
+TRACK_MANY = (
+    _TRACK_SELECT + "(SELECT * FROM (SELECT jid, position, sum("  # noqa: S608
+    "coalesce((SELECT octet_length(told) FROM fastcore.tracks WHERE jid = ids.jid), 0)"
+    " + coalesce((SELECT octet_length(job) FROM fastcore.jobs WHERE jid = ids.jid), 0)"
+    " + coalesce((SELECT octet_length(job) FROM fastcore.jobs"
+    " WHERE jid = (SELECT parent FROM fastcore.workflow_steps WHERE jid = ids.jid LIMIT 1)), 0)"
+    ") OVER (ORDER BY position ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS earlier_bytes"
+    " FROM unnest(%s::text[]) WITH ORDINALITY AS ids (jid, position)) sized"
+    " WHERE coalesce(earlier_bytes, 0) <= %s)" + _TRACK_JOINS + " ORDER BY wanted.position"
+)
 
 
 class AdminMixin(WorkflowMixin):
@@ -248,16 +270,21 @@ class AdminMixin(WorkflowMixin):
     # --- job status ---
 
     def track(self, jid: str, now: int) -> Track:
-        if "\0" in jid:
-            return Track(jid, "unknown")
-        [(text, ended, until, in_inbox, in_workflow, parent_job, *columns)] = self._db.run(
-            "SELECT (track_row).told, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow,"  # noqa: S608
-            " parent_job, j.*, g.*"
-            " FROM fastcore.track(%s, %s), fastcore.locate_in_workflows(%s),"
-            " LATERAL (SELECT " + COLUMNS + " FROM (SELECT (job_row).*) r) j,"
-            " LATERAL (SELECT " + GROUP_COLUMNS + " FROM (SELECT (parent_group).*) r) g",
-            (jid, now, jid),
-        )
+        return next(self.track_many([jid], now))
+
+    def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
+        while jids:
+            names = ["" if "\0" in jid else jid for jid in jids]  # No job has an empty id.
+            if len(names) == 1:
+                rows = self._db.run(TRACK_ONE, (names[0], now))
+            else:
+                rows = self._db.run(TRACK_MANY, (names, TRACK_BYTES, now))
+            for jid, row in zip(jids, rows, strict=False):
+                yield self._track_from_row(jid, row, now)
+            jids = jids[len(rows) :]
+
+    def _track_from_row(self, jid: str, found: tuple[Any, ...], now: int) -> Track:
+        text, ended, until, in_inbox, in_workflow, parent_job, *columns = found
         job_columns, group_columns = tuple(columns[:COLUMN_COUNT]), tuple(columns[COLUMN_COUNT:])
         if job_columns[0] is None:
             if in_inbox:

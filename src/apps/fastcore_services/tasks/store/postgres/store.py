@@ -9,7 +9,7 @@ Invariants:
 import contextlib
 import random
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
@@ -209,13 +209,13 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._inbox.import_jobs([id], now)
         return super().resume_workflow(id, now)
 
-    def track(self, jid: str, now: int) -> Track:
-        track = super().track(jid, now)
-        if not track.is_final and not self._wakeups.listens:
-            if not self._watched:
-                self._poll_at = min(self._poll_at, now + FAST_POLL_MS)
-            self._watched[jid] = now
-        return track
+    def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
+        for jid, track in zip(jids, super().track_many(jids, now), strict=True):
+            if not track.is_final and not self._wakeups.listens:
+                if not self._watched:
+                    self._poll_at = min(self._poll_at, now + FAST_POLL_MS)
+                self._watched[jid] = now
+            yield track
 
     # --- workers ---
 
