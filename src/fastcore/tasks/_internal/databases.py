@@ -68,8 +68,8 @@ class Database:
             return _query_sqlalchemy(connection.connection(), statement, parameters)
         if self._is(_CONNECTION):
             return _query_sqlalchemy(connection, statement, parameters)
-        with connection.cursor() as cursor:
-            cursor.execute(statement, parameters)
+        with self._cursor() as cursor:
+            cursor.execute(_with_placeholder_of(cursor, statement), parameters)
             return _only_column(cursor.fetchone())
 
     async def _aquery(self, statement: str, parameters: tuple[Any, ...]) -> str:
@@ -78,19 +78,33 @@ class Database:
         if self._is("asyncpg.Connection"):
             return str(await connection.fetchval(statement.replace("%s", "$1"), *parameters))
         if self._is("psycopg.AsyncConnection"):
-            async with connection.cursor() as cursor:
-                await cursor.execute(statement, parameters)
+            async with self._cursor() as cursor:
+                await cursor.execute(_with_placeholder_of(cursor, statement), parameters)
                 return _only_column(await cursor.fetchone())
         if self._is(*_ASYNC_SESSION):
             connection = await connection.connection()
         return str(await connection.run_sync(_query_sqlalchemy, statement, parameters))
 
+    def _cursor(self) -> Any:
+        if self._is("psycopg.Connection", "psycopg.AsyncConnection"):  # Its row factory may build any class.
+            return self._connection.cursor(row_factory=sys.modules["psycopg.rows"].tuple_row)
+        return self._connection.cursor()
+
     def _is(self, *classes: str) -> bool:
-        for path in classes:
-            module, _, name = path.rpartition(".")
-            if isinstance(self._connection, getattr(sys.modules.get(module), name, ())):
-                return True
-        return False
+        return _is_instance(self._connection, *classes)
+
+
+def _is_instance(value: Any, *classes: str) -> bool:
+    for path in classes:
+        module, _, name = path.rpartition(".")
+        if isinstance(value, getattr(sys.modules.get(module), name, ())):
+            return True
+    return False
+
+
+def _with_placeholder_of(cursor: Any, statement: str) -> str:
+    is_raw = _is_instance(cursor, "psycopg.RawCursor", "psycopg.AsyncRawCursor")
+    return statement.replace("%s", "$1") if is_raw else statement
 
 
 def _query_sqlalchemy(connection: Any, statement: str, parameters: tuple[Any, ...]) -> str:

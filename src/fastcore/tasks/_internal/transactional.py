@@ -72,7 +72,10 @@ def _find_schema_op(broker: "Commands", database: Database) -> Operation[str]:
         log.warning("cannot get the schema from the broker (%s); set App(schema=...) to skip this step", error)
     else:
         if not server.get("store_schema"):
-            raise TasksError("enqueue_with requires a broker that stores its jobs in PostgreSQL; use enqueue instead")
+            raise TasksError(
+                "cannot enqueue in a database transaction, because the broker does not store its jobs in PostgreSQL; "
+                "enqueue after the commit instead, which in Django is the enqueue mode 'on_commit'"
+            )
         return check_schema(server["store_schema"])
     schemas = (yield from database.query_op(FIND_SCHEMAS)).split()
     if len(schemas) != 1:

@@ -16,7 +16,7 @@ import asyncpg
 import psycopg
 import pytest
 import sqlalchemy
-from psycopg.rows import dict_row
+from psycopg.rows import class_row
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -58,7 +58,12 @@ async def connect(kind: str, url: str) -> AsyncIterator[tuple[Any, Callable[[str
     async with contextlib.AsyncExitStack() as stack:
         connection: Any
         if kind == "psycopg":
-            connection = stack.enter_context(psycopg.connect(url, row_factory=dict_row))
+            connection = stack.enter_context(psycopg.connect(url, row_factory=class_row(object)))
+        elif kind == "psycopg-raw":
+            connection = stack.enter_context(psycopg.connect(url, cursor_factory=psycopg.RawCursor))
+        elif kind == "psycopg-async-raw":
+            opening = psycopg.AsyncConnection.connect(url, cursor_factory=psycopg.AsyncRawCursor)
+            connection = await stack.enter_async_context(await opening)
         elif kind == "psycopg-async":
             connection = await stack.enter_async_context(await psycopg.AsyncConnection.connect(url))
         elif library == "asyncpg":
@@ -90,9 +95,10 @@ async def finish(result: Any) -> Any:
     return await result if isinstance(result, Awaitable) else result
 
 
-BLOCKING = ["psycopg", "sqlalchemy-session", "sqlalchemy-scoped", "sqlalchemy-connection"]
+BLOCKING = ["psycopg", "psycopg-raw", "sqlalchemy-session", "sqlalchemy-scoped", "sqlalchemy-connection"]
 ASYNC = [
     "psycopg-async",
+    "psycopg-async-raw",
     "asyncpg",
     "asyncpg-pooled",
     *(
