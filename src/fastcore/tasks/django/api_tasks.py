@@ -11,6 +11,7 @@ import json
 import os
 import re
 import socket
+import sys
 from datetime import UTC, datetime
 from typing import Any
 
@@ -37,6 +38,9 @@ DEFAULT_RETRIES = 25  # The broker's default, for a job that was enqueued withou
 # The broker keeps only the traceback of a failed attempt, so this note at its end holds the other facts.
 _NOTE = "Attempt started at {} on worker {}; first attempt started at {}"
 _NOTE_PATTERN = re.compile(_NOTE.format(*[r"([\w.:+-]+)"] * 3))
+# Another note proves that one of the project's workers named the exception's class, so its module may be imported.
+_CLASS_NOTE = "Signed exception class: "
+_CLASS_SALT = f"{__name__}.exception"
 
 _definitions: dict[str, Any] = {}
 """The API's Task objects by module path. Jobs can run nothing else."""
@@ -147,8 +151,19 @@ def _task_error(api: Api, failure: Failure) -> Any:
     if "." not in path:  # The name of a built-in or SDK exception, or the cause of a worker's crash.
         module = builtins if hasattr(builtins, path) else fastcore.tasks
         path = f"{module.__name__}.{path if hasattr(module, path) else 'JobFailedError'}"
+    elif not _may_import(failure):
+        path = "fastcore.tasks.JobFailedError"
     lines = failure.backtrace or [f"{failure.errtype}: {failure.message}"]
     return api.base.TaskError(exception_class_path=path, traceback="\n".join(lines) + "\n")
+
+
+def _may_import(failure: Failure) -> bool:
+    """Return whether the exception's class is loaded already, or was signed. Any broker client can record a failure."""
+    module, _, name = failure.errtype.rpartition(".")
+    if name in getattr(sys.modules.get(module), "__dict__", ()):
+        return True
+    signed = re.findall(f"{_CLASS_NOTE}(\\S+)", "\n".join(failure.backtrace))
+    return any(_unsign(text, _CLASS_SALT) == failure.errtype for text in signed)
 
 
 # --- registration ---
@@ -173,9 +188,20 @@ def sign(path: str) -> str:
     return signing.Signer(salt=__name__).sign(path)
 
 
+def _unsign(text: str, salt: str) -> str | None:
+    try:
+        return signing.Signer(salt=salt).unsign(text)
+    except signing.BadSignature:
+        return None
+
+
 def load_for_job(job: ReceivedJob) -> bool:
     """Return whether the job is for a task of the API, importing the task like `load`."""
-    return load(job.jobtype, msgspec.convert(job.custom.get(TASK_MEMBER, {}), Call))
+    try:
+        call = msgspec.convert(job.custom.get(TASK_MEMBER, {}), Call)
+    except msgspec.ValidationError:
+        return False
+    return load(job.jobtype, call)
 
 
 def load(path: str, call: Call) -> bool:
@@ -185,10 +211,7 @@ def load(path: str, call: Call) -> bool:
     """
     if path in _definitions:
         return True
-    try:
-        if signing.Signer(salt=__name__).unsign(call.signed_path) != path:
-            return False
-    except signing.BadSignature:
+    if _unsign(call.signed_path, __name__) != path:
         return False
     module, _, name = path.rpartition(".")
     found = getattr(importlib.import_module(module), name, None)
@@ -232,6 +255,9 @@ class _Attempt:
             return False
         job, record = self._context.job, self.record
         recorded = (error.__cause__ or error) if isinstance(error, Retry) else error
+        if (module := type(recorded).__module__) != "builtins":
+            path = f"{module}.{type(recorded).__qualname__}"
+            recorded.add_note(_CLASS_NOTE + signing.Signer(salt=_CLASS_SALT).sign(path))
         recorded.add_note(_NOTE.format(record.last_attempted_at, record.worker_ids[-1], record.started_at))
         failed = outcome_from_error(job, error)
         assert isinstance(failed, Failed)

@@ -150,7 +150,10 @@ class FastcoreBackend:
         if found is None:
             raise self._api.exceptions.TaskResultDoesNotExist(jid)
         record, status = found
-        return record.to_result(jid, status)
+        try:
+            return record.to_result(jid, status)
+        except (ValueError, OverflowError) as error:  # Another client has written an invalid time.
+            raise self._api.exceptions.TaskResultDoesNotExist(jid) from error
 
 
 def _find_op(jid: str) -> Operation[tuple[Record, str] | None]:

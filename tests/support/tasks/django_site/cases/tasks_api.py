@@ -18,6 +18,7 @@ from shop.reports import api
 from fastcore.tasks import JobFailedError
 from fastcore.tasks.client import Client
 from fastcore.tasks.django import api_tasks, app
+from fastcore.tasks.outcome import Failed
 from tests.support.waiting import eventually
 
 exceptions = importlib.import_module(f"{api.__name__}.exceptions")
@@ -122,6 +123,26 @@ def test_job_cannot_call_other_functions_or_import_modules(path: str, is_signed:
     with pytest.raises(JobFailedError, match="unknown task"):
         handle.get()
     assert "shop.script" not in sys.modules
+
+
+@pytest.mark.parametrize("call", [5, {"priority": "high"}, {"run_after": "soon"}])
+def test_job_with_invalid_metadata_has_no_result(call: Any) -> None:
+    handle = app.tasks["shop.reports.echo"].options(custom={"django_task": call}).enqueue_in(3600)
+    with pytest.raises(exceptions.TaskResultDoesNotExist):
+        reports.echo.get_result(handle.id)
+
+
+def test_exception_class_is_imported_only_if_a_worker_has_signed_it() -> None:
+    handle = app.tasks["shop.reports.echo"].options(queue="forged").enqueue()
+    assert isinstance(app.broker, Client)
+    with Client(app.broker.addresses, wid="forger") as forger:
+        [job] = forger.fetch(["forged"], wait=20)
+        assert not forger.report(failed=[Failed(jid=job.jid, errtype="shop.script.Error", message="", final=True)])
+    assert reports.echo.get_result(handle.id).errors[0].exception_class is JobFailedError
+
+    [error] = finished(reports.fail_with_lazy_import.enqueue()).errors
+    assert "shop.errors" not in sys.modules
+    assert error.exception_class.__name__ == "OutOfStockError"
 
 
 def test_signals_are_sent() -> None:

@@ -50,3 +50,8 @@ def not_a_task() -> None:
 @task
 def ignore(text: str) -> None:
     pass
+
+
+@task
+def fail_with_lazy_import() -> None:
+    raise importlib.import_module("shop.errors").OutOfStockError
