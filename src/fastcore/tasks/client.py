@@ -151,6 +151,7 @@ class Client(Commands):
 
     async def _arun_within(self, seconds: float, operation: Operation[T]) -> T:
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         def expire(due: float) -> None:
             nonlocal timer

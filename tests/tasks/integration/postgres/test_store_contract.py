@@ -1,12 +1,17 @@
 """Runs the store contract against PostgreSQL, directly and through a connection pooler."""
 
+import json
+from collections import deque
 from collections.abc import Callable, Iterator
+from unittest import mock
 
 import pytest
 
+from fastcore_services.tasks.data.dispatch import Dispatcher
 from fastcore_services.tasks.store.interface import JobStore, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from tests.support.contracts.task_store.contract import StoreContract
 from tests.support.contracts.task_store.harness import OpenStore, StoreHarness
 from tests.support.postgres_server import Pooler, PostgresServer
@@ -45,6 +50,19 @@ class TestPostgresStore(StoreContract):
 
         yield open_store
         opened[-1].close()
+
+    @pytest.mark.parametrize("command", ["TRACK", "WATCH"])
+    def test_statuses_of_many_jobs_are_read_with_one_query(self, harness: StoreHarness, command: str) -> None:
+        jids = list("abcde")
+        for jid in jids:
+            harness.push(jid)
+        lines = [f"TRACK GET {jid}" for jid in jids] if command == "TRACK" else [f"WATCH {json.dumps({'jids': jids})}"]
+        client = mock.Mock(requests=deque(line.encode() for line in lines), statuses=deque())
+        dispatcher = Dispatcher(harness.store, mock.Mock())
+        with mock.patch.object(ConnectionPool, "run", autospec=True, side_effect=ConnectionPool.run) as run:
+            while client.requests:
+                dispatcher.execute(client, client.requests.popleft(), harness.now)
+        assert sum("fastcore.track(" in call.args[1] for call in run.call_args_list) == 1
 
 
 class TestBehindAPooler(TestPostgresStore):
