@@ -70,10 +70,20 @@ class _Enqueueable(Generic[H]):
         """Enqueue the job or workflow like `enqueue`, without blocking the event loop."""
         return await arun(self._enqueue_op(in_, at, connection))
 
+    def _find_app(self) -> "App | None":
+        """Return the App of the tasks, or None if there are no tasks. Raises ValueError if they have several."""
+        tasks = [call.task for call in self.calls()]
+        for task in tasks:
+            if task.app is not tasks[0].app:
+                raise ValueError(
+                    f"the tasks of a workflow must belong to the same App, but {tasks[0].name} and {task.name} do not"
+                )
+        return tasks[0].app if tasks else None
+
     def _enqueue_op(self, in_: Duration | None, at: datetime | None, connection: Any) -> Operation[H]:
         if in_ is not None and at is not None:
             raise ValueError("pass either `in_` (a delay) or `at` (a start time), not both")
-        app = next((call.task.app for call in self.calls()), None)
+        app = self._find_app()
         if app is None:
             return self.build()[1]
         start = time_after(app.clock(), in_) if in_ is not None else None if at is None else to_timestamp(at)
@@ -183,7 +193,8 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
     def build(self, at: float | None = None, app: "App | None" = None) -> tuple[Job, WorkflowHandle[R]]:
         steps: list[dict[str, Any]] = []
         result, options = self._compile(steps, {}, at), self.workflow_options or Options()
-        app = app or next((call.task.app for call in self.calls()), None)
+        own_app = self._find_app()
+        app = app or own_app
         custom = {"name": self._name or repr(self)[:200], "result": result, **options.static_custom("")}
         # The token lets the broker recognize a resent request, which would otherwise start the workflow again.
         custom |= new_enqueue_token(app.timeout) if app else {}

@@ -263,6 +263,17 @@ class WorkflowGraphs(Contract):
         harness.ack("a")
         assert submit(harness, job("b")) == "OK"
 
+    def test_retried_callback_of_an_earlier_workflow_does_not_affect_a_new_one_with_the_same_id(
+        self, harness: StoreHarness
+    ) -> None:
+        submit(harness, job("a"), job("old", on_end=0), result=0)
+        harness.ack(harness.fetch_jid())
+        harness.fail(harness.fetch_jid())
+        assert submit(harness, job("c", queue="other"), job("d", queue="other"), join(0, 1)) == "OK"
+        assert harness.store.requeue("old", harness.now)
+        assert list(run_all(harness)) == ["old"]
+        assert list(run_all(harness, "other")) == ["c", "d"] and result(harness) == ["c", "d"]
+
     def test_later_step_whose_id_was_taken_is_dead_until_it_is_resumed(self, harness: StoreHarness) -> None:
         submit(harness, job("a"), job("b", 0))
         harness.push("b", queue="other")

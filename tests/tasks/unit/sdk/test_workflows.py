@@ -266,6 +266,16 @@ def test_workflow_with_an_id_is_created_once(step: Any, broker: Broker, ran: lis
         chain(workflow, step.job("b"))
 
 
+def test_workflow_with_tasks_of_different_apps_is_rejected(app: App, step: Any, broker: Broker) -> None:
+    foreign = App().task(name="foreign")(lambda *_: None)
+    for workflow in (step.job() | group(step.job(), foreign.job()), step.job().on_error(foreign.job())):
+        with pytest.raises(ValueError, match=f"same App, but {step.name} and foreign do not"):
+            workflow.enqueue()
+        with pytest.raises(ValueError, match="same App"):
+            app.enqueue_many([step.job(), workflow])
+    assert not broker.jobs()
+
+
 def test_chain_of_a_thousand_steps_runs(app: App) -> None:
     add = app.task(name="add")(lambda a, b: a + b)
     assert functools.reduce(operator.or_, [add.job(1)] * 999, add.job(0, 1)).enqueue().get() == 1000
