@@ -239,6 +239,22 @@ class SharedLimits(Contract):
         assert len(counts) == 6 and min(counts.values()) >= 2, counts
         assert [jid for jid in jids if jid[0] == "z"] == [f"z{number}" for number in range(counts["z"])]
 
+    @pytest.mark.parametrize("event", ["retry", "release", "restart"])
+    def test_older_job_does_not_undo_the_lowering_of_a_limit(self, harness: StoreHarness, event: str) -> None:
+        push_jobs(harness, "z", 5, custom={"limit": {"key": "task", "concurrency": 5}})
+        harness.advance(1)
+        push_jobs(harness, "a", 1, custom={"limit": {"key": "task", "concurrency": 1}}, queue="other")
+        if event == "restart":
+            assert harness.fetch_jid("other") == "a0"
+            harness.restart()
+            assert harness.fetch() is None
+            harness.ack("a0")
+        elif event == "retry":
+            harness.fail(harness.fetch_jid(), retry_in=0)
+        else:
+            harness.release(harness.fetch_jid())
+        assert len(harness.fetch_jids()) == 1
+
     def test_limit_key_of_255_multibyte_characters_is_enforced_after_a_restart(self, harness: StoreHarness) -> None:
         push_jobs(harness, "a", 3, custom={"limit": {"key": "€" * 255, "rate": 1, "per": 60}})
         assert run_jobs(harness, 3) == "a"

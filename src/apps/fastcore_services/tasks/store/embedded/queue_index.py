@@ -48,6 +48,8 @@ class LimitState(Struct):
     limit: Limit
     usage: Usage
     queues: dict[str, LimitedQueue] = {}
+    defined: int = 0
+    """When the job that supplied `limit` was enqueued."""
 
     def available(self, now: int) -> int:
         return limits.available(self.limit, self.usage, now)
@@ -86,20 +88,27 @@ class QueueIndex:
         if limit is None:
             self.ready.add(job.jid, job.queue, job.priority, job.run_at, job.fairness_key, now)
         else:
-            limit_state = self.key_limits.get(limit.key)
-            if limit_state is None:
-                limit_state = self.key_limits[limit.key] = LimitState(limit, Usage())
+            has_changed = self._define(limit, job.enqueued, now)
             limited = self._limited_queue(limit.key, job.queue)
             limited.has_fairness_keys |= bool(job.fairness_key)
             self.throttled.add(job.jid, limited.name, job.priority, job.run_at, job.fairness_key, now)
             self.held_back[job.queue] += 1
-            if limit_state.limit == limit:
-                self._admit(limited, now)
-            else:
-                limit_state.limit = limit
+            if has_changed:
                 self.recheck(limit.key, now)
+            else:
+                self._admit(limited, now)
         if job.failures and job.run_at > now:
             self.retries.add(job.jid, SINGLE_QUEUE, 0, job.run_at)
+
+    def _define(self, limit: Limit, enqueued: int, now: int) -> bool:
+        """Apply a job's values for a limit, unless a newer job has set them. Return whether they have changed."""
+        limit_state = self.key_limits.get(limit.key)
+        if limit_state is None:
+            limit_state = self.key_limits[limit.key] = LimitState(limit, Usage())
+        if enqueued < min(limit_state.defined, now):  # `now` is lower if the clock was set back.
+            return False
+        previous, limit_state.limit, limit_state.defined = limit_state.limit, limit, enqueued
+        return previous != limit
 
     def discard(self, job: Job, now: int) -> None:
         """Remove a job from the index, if it is there."""
@@ -205,10 +214,10 @@ class QueueIndex:
         self.key_limits[limit.key] = LimitState(limit, Usage(0, starts))
         self._admit(self._limited_queue(limit.key, ""), now)  # Sets the timer that forgets the limit.
 
-    def recovered(self, limit: Limit) -> None:
+    def recovered(self, limit: Limit, enqueued: int, now: int) -> None:
         """Count a job that was already running before the broker restarted against its concurrency limit."""
-        limit_state = self.key_limits.setdefault(limit.key, LimitState(limit, Usage()))
-        limit_state.usage.running += 1
+        self._define(limit, enqueued, now)
+        self.key_limits[limit.key].usage.running += 1
 
     # --- timers ---
 

@@ -90,9 +90,9 @@ class MemoryState:
                 if lease.cancelled:
                     worker.cancelled.add(lease.jid)
             if lease.limit:
-                limit = self.job(lease.jid).options.limit
-                if limit is not None:
-                    self.waiting.recovered(limit)
+                job = self.job(lease.jid)
+                if (limit := job.options.limit) is not None:
+                    self.waiting.recovered(limit, job.enqueued, now)
         clean_shutdown = db.meta.get(CLOSED) is not None
         newest = max((lease.claimed for lease in self.leases.values()), default=0)
         for lease in self.leases.values():
