@@ -43,18 +43,19 @@ class Tutorial:
         blocks = re.findall(r"^```console\n(.*?)^```", self._text, re.DOTALL | re.MULTILINE)
         return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", "".join(blocks), re.MULTILINE)
 
-    def run(self, background: Mapping[str, Callable[[], object]]) -> None:
+    def run(self, background: Mapping[str, Callable[[], object]], expected_error: str | None = None) -> None:
         """Run all commands in order.
 
         Args:
             background: Maps the prefix of each long-running command to a check that it is ready.
+            expected_error: The last line of the only traceback that those commands may log.
         """
         checker = doctest.OutputChecker()
         with contextlib.ExitStack() as stack:
             for command, expected in self.commands():
                 ready = next((ready for start, ready in background.items() if command.startswith(start)), None)
                 if ready is not None:
-                    stack.enter_context(self._run_in_background(command, expected))
+                    stack.enter_context(self._run_in_background(command, expected, expected_error))
                     eventually(ready, command, 3 * SECONDS)
                     continue
                 result = subprocess.run(
@@ -64,7 +65,7 @@ class Tutorial:
                 assert checker.check_output(expected, output, doctest.ELLIPSIS), (command, output, result.stderr)
 
     @contextlib.contextmanager
-    def _run_in_background(self, command: str, expected: str) -> Iterator[None]:
+    def _run_in_background(self, command: str, expected: str, expected_error: str | None) -> Iterator[None]:
         """Run `command` in the background during the block. Then wait for its expected output and stop it."""
         log = self._directory / f"{command.split()[1]}.log"
         with log.open("w") as out:
@@ -80,4 +81,5 @@ class Tutorial:
                 assert process.wait(SECONDS) in (0, -signal.SIGTERM), log.read_text()
             finally:
                 process.kill()
-        assert "Traceback" not in log.read_text()
+        text = log.read_text()
+        assert text.count("Traceback") == text.splitlines().count(expected_error), text

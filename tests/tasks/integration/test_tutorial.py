@@ -20,4 +20,6 @@ def test_tutorial_commands_produce_documented_output(tmp_path: Path) -> None:
         return subprocess.run(["curl", "-sf", f"{control}/readyz"], capture_output=True).stdout
 
     assert len(tutorial.commands()) == 6
-    tutorial.run({"fastcore tasks": ready, "fastcore worker": ready})
+    error = "ConnectionError: the courier is unreachable"
+    tutorial.run({"fastcore tasks": ready, "fastcore worker": ready}, expected_error=error)
+    assert error in (tmp_path / "worker.log").read_text().splitlines()

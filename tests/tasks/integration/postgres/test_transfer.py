@@ -87,7 +87,7 @@ def test_every_column_of_the_postgres_store_is_filled_or_known_to_need_no_data(s
     )
     filled = {f"{table.name}.{column}" for table in TABLES for column in table.columns.split(", ")}
     assert {column for (column,) in columns} - filled == {
-        *("jobs.broker", "jobs.claim_number", "limits.since", "limits.version"),
+        *("jobs.broker", "jobs.claim_number", "jobs.unparked_at", "limits.since", "limits.version"),
         *("sessions.extended", "sessions.process", "workflows.version"),
     }, "handle the column in store/transfer/tables.py"
 
