@@ -5,6 +5,8 @@ import signal
 from collections import deque
 from pathlib import Path
 
+from fastcore.tasks._worker.process_tree import has_own_proc
+
 LINES = 50  # Lines of standard error to keep. Matches the broker's backtrace limit.
 LINE_MAX = 1000
 PAGE = resource.getpagesize()
@@ -42,7 +44,9 @@ def describe_exit(status: int, peak_kb: int, oom_kills: int) -> tuple[str, str]:
 
 
 def resident_bytes(pid: int) -> int:
-    """Return a process's resident memory in bytes, or 0 if it has exited."""
+    """Return a process's resident memory in bytes, or 0 if it has exited or /proc does not describe it."""
+    if not has_own_proc():
+        return 0
     try:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE
     except (OSError, IndexError):

@@ -7,6 +7,7 @@ Run as a script, this file is the guardian. It imports only the standard library
 """
 
 import contextlib
+import functools
 import os
 import signal
 import socket
@@ -34,7 +35,16 @@ class _Status(NamedTuple):
     is_alive: bool
 
 
-def _read(pid: int, name: str) -> bytes:
+@functools.cache
+def has_own_proc() -> bool:
+    """Return whether /proc belongs to this process's PID namespace. If not, its ids name other processes."""
+    rows = (line.split() for line in _read("self", "status").splitlines())
+    ids = {row[0]: row[1:] for row in rows if row}
+    # NSpid has one id for each namespace from that of /proc to that of the process. Some sandboxes omit it.
+    return ids.get(b"NSpid:", ids.get(b"Pid:")) == [b"%d" % os.getpid()]
+
+
+def _read(pid: int | str, name: str) -> bytes:
     try:
         with open(f"/proc/{pid}/{name}", "rb") as file:  # noqa: PTH123
             return file.read()
@@ -43,7 +53,7 @@ def _read(pid: int, name: str) -> bytes:
 
 
 def _status(pid: int) -> _Status | None:
-    if not (fields := _read(pid, "stat").rpartition(b")")[2].split()):
+    if not has_own_proc() or not (fields := _read(pid, "stat").rpartition(b")")[2].split()):
         return None
     is_alive = fields[0] not in b"ZX" or int(fields[17]) > 1  # Other threads may outlive the main thread.
     return _Status(Process(pid, int(fields[19])), int(fields[1]), int(fields[3]), is_alive)
@@ -56,6 +66,8 @@ def find(pid: int) -> Process | None:
 
 def _members(roots: Collection[Process], tag: str, since: int) -> Iterator[Process]:
     """Yield the live `roots`, the processes in their sessions or with `tag`, and the descendants of all of these."""
+    if not has_own_proc():
+        return
     statuses = (_status(int(name)) for name in os.listdir("/proc") if name.isdigit())  # noqa: PTH208
     candidates = {status.process.pid: status for status in statuses if status and status.process.started >= since}
     # A session keeps the id of its leader in use. The roots existed a moment ago, so a session with the id of one that

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from fastcore import logformat, logstream
 from fastcore._internal.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
 from fastcore.cpus import available_cpus
-from fastcore.tasks._worker import messages
+from fastcore.tasks._worker import messages, process_tree
 from fastcore.tasks._worker.autoscaler import Autoscaler
 from fastcore.tasks._worker.settings import Settings
 from fastcore.tasks._worker.supervisor import Supervisor
@@ -66,6 +66,11 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
     logstream.install(burst_wait=messages.LOG_BURST_WAIT)
     logformat.configure(settings.log_level, settings.log_format)
     threading.excepthook = _log_thread_failure
+    if not process_tree.has_own_proc():
+        log.warning(
+            "/proc is missing or belongs to another PID namespace, so the worker cannot find the subprocesses of jobs "
+            "or apply memory limits; mount /proc in the worker's namespace"
+        )
     supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:
         # Imported only when needed, because it loads gevent and the HTTP server.
