@@ -143,3 +143,38 @@ async def leave_fork_async(status: int | None) -> int:
     if status is not None:
         sys.exit(status)
     return -1
+
+
+@app.task(track=True, retry=0)
+async def stop_loop() -> None:
+    asyncio.get_running_loop().stop()
+
+
+@app.task(track=True, retry=0)
+async def exit_in_fork_of_subtask() -> int:
+    """Fork in an asyncio task whose exception is never passed on to this one."""
+    pids = []
+
+    async def fork() -> None:
+        pids.append(os.fork())
+        if not pids[0]:
+            sys.exit(4)
+
+    await asyncio.wait([asyncio.create_task(fork())])
+    return os.waitstatus_to_exitcode(os.waitpid(pids[0], 0)[1]) if pids[0] else -1
+
+
+@app.task(track=True, retry=0)
+def print_in_fork(path: str) -> int:
+    if not (pid := os.fork()):
+        sys.stdout = sys.stderr = Path(path).open("w")  # noqa: SIM115
+        print("output")
+        sys.exit("message")
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+@app.on_worker_stop
+def exit_in_fork_of_hook() -> None:
+    if not (pid := os.fork()):
+        sys.exit(5)
+    note("fork of hook", os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))

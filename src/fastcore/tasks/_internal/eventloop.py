@@ -12,6 +12,8 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
 
+from fastcore.tasks._internal.forks import ForkBoundary
+
 R = TypeVar("R")
 
 # A thread that waits for a lock cannot receive SoftTimeLimitError, so it wakes up at this interval, in seconds.
@@ -42,7 +44,7 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
     if _thread is None and not loop.is_running():  # The asyncio pool, or one of its start or stop hooks.
         task = loop.create_task(_contain_exit(coroutine), context=context)
         task.add_done_callback(lambda _: loop.stop())
-        _run_until_stopped(loop)
+        _run_until(loop, task.done)
         return _unwrap(task.result())
     ended = threading.Lock()
     ended.acquire()
@@ -66,11 +68,15 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
     return _unwrap(tasks[0].result())
 
 
-def _run_until_stopped(loop: asyncio.AbstractEventLoop) -> None:
-    """Run `loop`, also after an asyncio task has raised SystemExit. The code that awaits that task receives it."""
-    while True:
-        with contextlib.suppress(SystemExit, KeyboardInterrupt):
-            return loop.run_forever()
+def _run_until(loop: asyncio.AbstractEventLoop, is_done: Callable[[], bool]) -> None:
+    """Run `loop` until it stops and `is_done()` is true.
+
+    Jobs share the loop, so it resumes if one of them stops it, or raises SystemExit in an asyncio task. The code that
+    awaits that task receives the exception.
+    """
+    while not is_done():
+        with contextlib.suppress(SystemExit, KeyboardInterrupt), ForkBoundary():
+            loop.run_forever()
 
 
 class _Exit:
@@ -104,9 +110,9 @@ def _get_loop() -> asyncio.AbstractEventLoop:
     global _loop, _thread
     with _mutex:
         if _loop is None:
-            _loop = asyncio.new_event_loop()
+            loop = _loop = asyncio.new_event_loop()
             _thread = threading.Thread(
-                target=_run_until_stopped, args=(_loop,), name="fastcore.tasks event loop", daemon=True
+                target=_run_until, args=(loop, lambda: _loop is not loop), name="fastcore.tasks event loop", daemon=True
             )
             _thread.start()
         return _loop

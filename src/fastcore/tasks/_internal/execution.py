@@ -2,13 +2,12 @@
 
 import asyncio
 import inspect
-import os
 import sys
 import traceback
 import types
 from collections.abc import Callable
 from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from greenlet import GreenletExit
@@ -16,6 +15,7 @@ from msgspec import Raw
 
 from fastcore.tasks._internal import django_project, eventloop, sentry
 from fastcore.tasks._internal.failures import log_failure
+from fastcore.tasks._internal.forks import exit_process
 from fastcore.tasks._internal.masking import mask_secrets
 from fastcore.tasks._internal.middleware import RunMiddleware, apply_middleware
 from fastcore.tasks._internal.tracing import job_span
@@ -91,7 +91,13 @@ def attempt(app: "App", context: Context) -> Outcome:
     """Run the job of an entered context, and return its outcome if it succeeds. Exceptions propagate."""
     job = context.job
     if job.jobtype == DEAD_LETTER_TASK:
-        app.hooks.run_dead_letter(msgspec.convert(job.args[0], ReceivedJob))
+        dead = msgspec.convert(job.args[0], ReceivedJob)
+        if not app.hooks.dead_letter:  # The notice is retried, so that a worker with the hook can receive it.
+            raise UnknownTaskError(
+                f"{dead.jobtype} job {dead.jid} is dead, but this worker's app has no on_dead_letter hook; "
+                f"register one in every app that serves the queue {job.queue!r}"
+            )
+        app.hooks.run_dead_letter(dead)
         return Done(job.jid, job.token)
     task = find_task(app, job)
     return outcome_from_result(task, job, run(task, context))
@@ -192,15 +198,6 @@ async def _finish(result: Any, context: Context) -> Any:
     if isinstance(result, _GENERATORS):
         raise Discard("the task returned a generator, whose body has not run; a task must not be a generator")
     return result
-
-
-def exit_process(error: BaseException | None) -> NoReturn:
-    """Exit as the interpreter does when a program returns or raises `error`, without running the worker's clean-up."""
-    if isinstance(error, SystemExit):
-        os._exit(error.code if isinstance(error.code, int) else int(error.code is not None))
-    if error is not None:
-        traceback.print_exception(error)
-    os._exit(int(error is not None))
 
 
 def find_task(app: "App", job: ReceivedJob) -> Task[..., Any]:

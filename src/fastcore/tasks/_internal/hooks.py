@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from fastcore.tasks._internal import eventloop, sentry
+from fastcore.tasks._internal.forks import ForkBoundary
 from fastcore.tasks._internal.middleware import RunMiddleware, apply_middleware
 from fastcore.tasks.context import Context, current
 from fastcore.tasks.job import DEAD_LETTER_SUFFIX
@@ -56,7 +57,7 @@ def _call(
 ) -> bool:
     """Call a hook and wait for it if it is async. Log its exception, and return whether it succeeded."""
     try:
-        with apply_middleware([each.around_sync for each in middleware], [current()]):
+        with apply_middleware([each.around_sync for each in middleware], [current()]), ForkBoundary():
             result = hook(*args)
         if inspect.isawaitable(result):
             eventloop.run(_await(result, middleware))
@@ -73,4 +74,5 @@ async def _await(result: Awaitable[Any], middleware: Sequence[RunMiddleware[Cont
     async with AsyncExitStack() as stack:
         for each in middleware:
             await each.enter_async(stack, current())
-        await result
+        with ForkBoundary():
+            await result

@@ -7,7 +7,7 @@ import signal
 import threading
 from collections.abc import Iterable
 
-from fastcore.tasks._internal.execution import exit_process
+from fastcore.tasks._internal.forks import exit_process
 from fastcore.tasks._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -53,7 +53,7 @@ def close_in_forks(descriptors: Iterable[int]) -> None:
 
 
 def exit_if_fork(error: BaseException | None = None) -> None:
-    """Exit if a process that was forked by middleware or a hook is about to go on as a second worker."""
+    """Exit if a process that was forked by middleware is about to go on as a second worker."""
     if is_fork:
         exit_process(error)
 

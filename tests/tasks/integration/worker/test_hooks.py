@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from fastcore.tasks.client import Client
+from fastcore.tasks.job import DEAD_LETTER_SUFFIX
 from tests.support.tasks import hooked_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, wait_for_failure, worker_factory
@@ -124,6 +125,21 @@ def test_crashing_job_dies_alone_and_is_passed_to_the_dead_letter_hook(
         handle.get(30)
     assert worker.lines().count("bystander") == 4, "only the first crash may interrupt the healthy jobs"
     assert worker.stop() == 0
+
+
+def test_worker_without_the_dead_letter_hook_leaves_the_notice_to_one_that_has_it(
+    broker: BrokerProcess, start: Start
+) -> None:
+    job = jobs.broken.options(retry=-1).enqueue()
+    with broker.connect("lost" + DEAD_LETTER_SUFFIX) as client:
+        client.fetch()
+        client.call("FAIL", {"jid": job.id, "errtype": "KeyError", "message": ""})
+    without_hook = start(*SINGLE_PROCESS)
+    without_hook.wait_for_log(f"job {job.id} is dead, but this worker's app has no on_dead_letter hook")
+    assert without_hook.stop() == 0
+    (notice,) = broker.get("/jobs?state=retries")
+    broker.post(f"/jobs/{notice['jid']}/retry", None)
+    start(*SINGLE_PROCESS, app=APP).wait_for_line(f"dead {job.id} KeyError")
 
 
 @pytest.mark.full

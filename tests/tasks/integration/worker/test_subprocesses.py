@@ -156,3 +156,24 @@ def test_exit_in_an_asyncio_subtask_or_a_fork_does_not_stop_the_event_loop(pool:
     assert jobs.raise_in_fork.enqueue().get(30) == 1
     assert worker.stop() == 0
     assert worker.text.count("failed on attempt") == 1, worker.text
+
+
+@pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
+def test_task_cannot_stop_the_shared_event_loop(pool: str, start: Start) -> None:
+    worker = start("--pool", pool, "--concurrency", "2", app=APP)
+    for _ in range(2):
+        jobs.stop_loop.enqueue().get(30)
+    assert worker.stop() == 0
+    assert "Traceback" not in worker.text, worker.text
+
+
+@pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
+def test_forks_exit_as_in_the_interpreter(pool: str, start: Start, tmp_path: Path) -> None:
+    worker = start("--pool", pool, "--concurrency", "2", app=APP)
+    statuses = [jobs.exit_in_fork_of_subtask.enqueue().get(30), jobs.print_in_fork.enqueue("output").get(30)]
+    assert worker.stop() == 0
+    assert (statuses, (tmp_path / "output").read_text(), worker.lines()) == (
+        [4, 1],
+        "output\nmessage\n",
+        ["fork of hook 5"],
+    )
