@@ -615,7 +615,7 @@ def test_get_ends_at_its_own_timeout_if_the_broker_does_not_respond(
         if stage != "handshake":
             connection.greet()
         if stage == "wait":
-            connection.reply(b'+{"state":"working"}\r\n')
+            connection.reply(b'+{"state":"working","workflow":"a"}\r\n')
         while connection.line():
             pass
 

@@ -110,7 +110,7 @@ def test_transactional_enqueue_fails_if_broker_does_not_use_postgresql(harness: 
     with (
         Broker(app) as broker,
         app.using(TransportAdapter(broker)),
-        pytest.raises(TasksError, match="use enqueue instead"),
+        pytest.raises(TasksError, match=r"does not store its jobs in PostgreSQL.*'on_commit'"),
     ):
         make_task(app).enqueue_with(connection)
 
