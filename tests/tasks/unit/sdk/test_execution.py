@@ -87,7 +87,10 @@ def test_failure_has_truncated_traceback_without_sdk_frames(app: App) -> None:
     assert len(outcome.backtrace) == 50 and outcome.backtrace[-1] == "TimeoutError: at the bottom"
 
 
-def test_exception_with_broken_message_is_still_reported(app: App) -> None:
+def test_exception_with_broken_message_is_still_reported(app: App, caplog: pytest.LogCaptureFixture) -> None:
+    # pytest-xdist cannot transfer a captured traceback that contains an unpaired surrogate.
+    caplog.set_level("CRITICAL", "fastcore.tasks.worker")
+
     class UnprintableError(Exception):
         def __str__(self) -> str:
             raise RuntimeError("no text")
