@@ -1,5 +1,6 @@
 """Unit tests of the worker's flags, prefetching, job table, crash reports and file watcher."""
 
+import contextlib
 import os
 import signal
 import threading
@@ -228,7 +229,7 @@ def test_file_watcher_detects_file_deleted_during_a_scan(tmp_path: Path, monkeyp
 
 def test_sighup_during_shutdown_does_not_shorten_the_grace_period() -> None:
     supervisor = Supervisor(read(), children_max=1)
-    with supervisor._selector:
+    with supervisor._selector, contextlib.closing(supervisor._guardian):
         supervisor._stop(60.0)
         deadline = supervisor._kill_at
         supervisor._signals.append(signal.SIGHUP)
