@@ -45,6 +45,8 @@ class Source:
             key.decode(): database.decode_lease(value) for key, value in db.leases.scan() if key in db.jobs
         }
         self._lanes: dict[tuple[str, int], int] = {}
+        self._key_limits: dict[str, tuple[int, Limit]] = {}
+        """For each limit key, when its newest job was enqueued, and that job's values."""
 
     # --- jobs ---
 
@@ -57,8 +59,14 @@ class Source:
             held: Row = 0, None, None
             if (lease := self._leases.get(job.jid)) is not None:
                 state, held = CANCELLED if lease.cancelled else LEASED, (lease.token, lease.worker, lease.claimed)
+            self._note_limit(job)
             position = record.version, job.died or job.run_at, self._lane(job), storable(job.fairness_key) or None
             yield job.jid, *position, state, job.failures > 0, limit_name(job), encode(job), *held
+
+    def _note_limit(self, job: Job) -> None:
+        limit = job.options.limit if job.linked and not job.died else None
+        if limit is not None and job.enqueued >= self._key_limits.get(limit.key, (0, limit))[0]:
+            self._key_limits[limit.key] = job.enqueued, limit
 
     def _lane(self, job: Job) -> int:
         priority = job.priority + (KEYED if job.fairness_key else 0)
@@ -108,9 +116,13 @@ class Source:
         return ((name.decode(), True) for name, packed in self._db.queues if database.decode_settings(packed).paused)
 
     def limits(self) -> Iterator[Row]:
-        """Yield the limits of queues, and those of jobs that have recent starts. Jobs restore the others on demand."""
-        for key, packed in self._db.starts.scan(prefix=b"key:"):
-            yield _limit_row(key, *database.decode_starts(packed))
+        """Yield the limits of queues, those that `jobs` has seen, and those that have recent starts."""
+        newest = {b"key:" + key.encode(): limit for key, (_, limit) in self._key_limits.items()}
+        for name, packed in self._db.starts.scan(prefix=b"key:"):
+            started_limit, starts = database.decode_starts(packed)
+            yield _limit_row(name, newest.pop(name, started_limit), starts)
+        for name, key_limit in newest.items():
+            yield _limit_row(name, key_limit, [])
         for name, packed in self._db.queues:
             if (limit := database.decode_settings(packed).limit) is not None:
                 started = self._db.starts.get(b"queue:" + name)
