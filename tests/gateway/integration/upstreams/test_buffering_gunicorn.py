@@ -167,8 +167,7 @@ def test_few_large_unread_responses_do_not_block_the_workers(
 def test_few_large_unread_responses_of_unknown_length_do_not_block_the_workers(
     start_gateway: Callable[..., Gateway], site: str, method: str
 ) -> None:
-    # Responses may use half of the quota. With 40 MB, the tenth would fill that half exactly whenever it is admitted.
-    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 41MB}}")
+    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 40MB}}")
     with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
         leave_responses_unread(gateway, greedy, method, 15, f"/{2 * MB}")
         assert gateway.request(get(f"/{2 * MB}")).status == 200

@@ -205,6 +205,7 @@ class DataPlane:
         return self._sharing.flush(feature) if self._sharing else None
 
     def status(self) -> dict[str, Any]:
+        self._publish()
         return {
             "workers": [self._engine_metrics.worker()],
             "connections": self._engine_metrics.gauges["connections"].value,
@@ -215,6 +216,7 @@ class DataPlane:
         return describe_routes(self.settings)
 
     def upstreams(self) -> list[dict[str, Any]]:
+        self._publish()  # Otherwise a connection that has just become busy would still be reported as idle.
         return [
             {
                 "name": member.engine.name,
