@@ -361,6 +361,29 @@ class WorkflowGraphs(Contract):
         harness.push("w")
         assert submit(harness, job("a")) == "IDINUSE"
 
+    def test_job_cannot_take_the_id_of_a_workflow_that_can_still_run(self, harness: StoreHarness) -> None:
+        submit(harness, job("b", queue="b"))
+        plain = {"jid": "w", "jobtype": "t", "args": []}
+        for end in (lambda: fail_b(harness), lambda: harness.store.cancel(["w"], harness.now)):
+            for options in ({}, {"custom": {"enqueue_token": "1"}}, {"custom": {"unique_for": 60}}):
+                jobs = [plain | options, plain | {"jid": "other"}]
+                errors = harness.store.push_array(json.dumps(jobs).encode(), harness.now)
+                assert errors == {
+                    "w": "IDINUSE the id w belongs to a workflow that runs or can be resumed; use another id"
+                }
+                assert list(run_all(harness)) == ["other"]
+            end()
+        harness.push("w", custom={"unique_for": 60})
+        assert list(run_all(harness)) == ["w"]
+
+    def test_step_cannot_take_the_id_of_another_workflow(self, harness: StoreHarness) -> None:
+        submit(harness, job("b", queue="b"))
+        assert submit(harness, job("a"), job("w", 0), id="other") == "IDINUSE"
+        harness.push("a", custom={"then": [{"jid": "w", "jobtype": "t", "args": []}]})
+        assert list(run_all(harness)) == ["a"]
+        assert [dead.failure and dead.failure.errtype for dead in harness.jobs("dead")] == ["IdInUse"]
+        assert harness.store.track("w", harness.now).workflow == "w"
+
     def test_fan_out_that_exceeds_one_transaction_survives_an_interruption(
         self, harness: StoreHarness, monkeypatch: pytest.MonkeyPatch
     ) -> None:

@@ -156,3 +156,46 @@ def test_chord_of_ten_thousand_members_collects_every_result(brokers: list[Store
     workflow, _ = chord([task.options(id=str(n)).job() for n in range(10_000)], task.options(id="last").job()).build()
     brokers[0].store.push_text(to_json(workflow), brokers[0].now)
     assert run_all(brokers[0])["last"] == [[str(n) for n in range(10_000)]]
+
+
+def test_job_in_a_transaction_cannot_take_the_id_of_a_workflow(
+    server: PostgresServer, schema: str, brokers: list[StoreHarness]
+) -> None:
+    harness, plain = brokers[0], {"jid": "w", "jobtype": "t", "args": []}
+    submit(harness, job("a"), dedupe_for=60)
+    with pytest.raises(psycopg.errors.UniqueViolation, match="the id w belongs to a workflow"):
+        push_in_transaction(server, schema, plain)
+    run_all(harness)
+    with psycopg.connect(server.dsn) as connection:
+        pushed = connection.execute(f"SELECT {schema}.push(%s)".encode(), [[json.dumps(plain)]])
+        assert pushed.fetchall() == [(["created"],)]
+        assert submit(harness, job("b", queue="b"), enqueue_token="1") == "DUPLICATE"
+        harness.now += 60_000
+        assert submit(harness, job("b", queue="b")) == "OK"
+    harness.store._inbox.import_jobs(["w"], harness.now)  # type: ignore[attr-defined]
+    assert [dead.failure and dead.failure.errtype for dead in harness.jobs("dead")] == ["IdInUse"]
+    assert harness.store.track("w", harness.now).workflow == "w"
+
+
+@pytest.mark.parametrize("first", ["job", "workflow"])
+def test_job_and_workflow_that_are_pushed_concurrently_do_not_share_an_id(
+    server: PostgresServer, schema: str, brokers: list[StoreHarness], first: str
+) -> None:
+    pushes = [{"jid": "w"}, envelope(job("a"))][:: 1 if first == "job" else -1]
+    brokers[0].push("creates-the-lane")
+    # Each commit waits for a lock that this test holds.
+    server.run(
+        f"CREATE FUNCTION {schema}.pause() RETURNS trigger LANGUAGE plpgsql"
+        " AS $$ BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END $$"
+    )
+    server.run(
+        f"CREATE CONSTRAINT TRIGGER pause AFTER INSERT ON {schema}.jobs INITIALLY DEFERRED"
+        f" FOR EACH ROW EXECUTE FUNCTION {schema}.pause()"
+    )
+    replies = []
+    with ThreadPoolExecutor() as pool, psycopg.connect(server.dsn) as connection:
+        connection.execute("SELECT pg_advisory_xact_lock(1)")
+        for harness, push in zip(brokers, pushes, strict=True):
+            replies.append(pool.submit(harness.push_all, push))
+            eventually(lambda: len(server.run("SELECT 1 FROM pg_locks WHERE NOT granted")) == len(replies), "a push")
+    assert [error and error.code for reply in replies for error in reply.result()] == [None, "IDINUSE"]

@@ -125,13 +125,16 @@ def test_resume_does_not_rerun_successful_steps(app: App, step: Any, ran: list[s
     asyncio.run(scenario())
 
 
-def test_failed_workflow_does_not_report_the_result_of_a_job_that_took_its_id(
+def test_cancelled_workflow_does_not_report_the_result_of_a_job_that_took_its_id(
     step: Any, broker: Broker, broken: set[str]
 ) -> None:
     broken.add("b")
     workflow = (step.job("a") | step.job("b")).options(id="w").enqueue()
     with pytest.raises(JobFailedError):
         workflow.get()
+    with pytest.raises(IdInUseError, match="the id w belongs to a workflow"):
+        step.options(id="w").enqueue("other")
+    workflow.cancel()
     broker.clock.forward(seconds=1)
     assert step.options(id="w", track=True).enqueue("other").get() == "other"
     for read in (workflow.get, lambda: workflow.state):
@@ -141,6 +144,7 @@ def test_failed_workflow_does_not_report_the_result_of_a_job_that_took_its_id(
 
 def test_cancelling_a_workflow_spares_a_job_that_took_its_id(step: Any, broker: Broker, ran: list[str]) -> None:
     workflow = (step.job("a") | step.job("b")).options(id="w").enqueue(in_=1)
+    workflow.cancel()
     step.options(id="w").enqueue_in(1, "other")
     assert workflow.cancel() == "cancelled"
     broker.clock.forward(seconds=10)

@@ -77,6 +77,11 @@ class Workflow(Struct, array_like=True):
         return bool(self.failed or self.removed) and not self.is_cancelled
 
     @property
+    def holds_id(self) -> bool:
+        """Whether a job with this id must be refused, because the workflow runs or can be resumed."""
+        return self.is_resumable or not self.is_finished
+
+    @property
     def blocks_until(self) -> int:
         """The time until which another workflow with this id is a duplicate, or -1 if it is an error."""
         if self.is_resumable or (self.is_cancelled and not self.is_finished):

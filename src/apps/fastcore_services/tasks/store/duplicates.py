@@ -11,6 +11,7 @@ from msgspec import Raw, Struct
 
 from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core.job import Custom, Failure, Job, to_json
+from fastcore_services.tasks.core.workflow_records import Workflow
 from fastcore_services.tasks.store.interface import RejectedError
 
 log = logging.getLogger("fastcore.tasks")
@@ -38,6 +39,10 @@ class Receipt(Struct, array_like=True):
         return now < self.blocks_until or (now < self.until and self.token == options.enqueue_token)
 
 
+IdHolder = Job | Receipt | Workflow
+"""A record that keeps a new job from using its id."""
+
+
 def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
     """Return the deduplication record to keep for a job that ends now, or None if its options require none."""
     blocks_for = (options.dedupe_for or 0) if succeeded else 0
@@ -57,12 +62,16 @@ def too_many_receipts(maximum: int) -> RejectedError:
     return RejectedError("FULL", f"the limit of {maximum} deduplication records has been reached (limits.receipts)")
 
 
-def resolve_id_conflict(job: Job, existing: Job | Receipt | None, is_running: bool = False) -> RejectedError | None:
+def resolve_id_conflict(job: Job, existing: IdHolder | None, is_running: bool = False) -> RejectedError | None:
     """Return the error for enqueueing `job` under an ID that is already in use.
 
     Returns None if the client has only resent its original request, which a matching `enqueue_token` proves. `existing`
-    is the job or deduplication record that has the ID, if available, and `is_running` is whether that job is running.
+    is the record that has the ID, if available, and `is_running` is whether that is a running job.
     """
+    if isinstance(existing, Workflow):
+        return RejectedError(
+            ID_IN_USE, f"the id {job.jid} belongs to a workflow that runs or can be resumed; use another id"
+        )
     options = job.options
     stored = existing.options if isinstance(existing, Job) else None
     token = existing.token if isinstance(existing, Receipt) else stored and stored.enqueue_token
@@ -88,7 +97,7 @@ def is_harmless(reply: str) -> bool:
     return reply.startswith(DUPLICATE + " ") and not reply.endswith(DIFFERENT_JOB_RUNNING)
 
 
-def is_repeated_step(job: Job, existing: Job | Receipt) -> bool:
+def is_repeated_step(job: Job, existing: IdHolder) -> bool:
     """Return whether `job`, a step of a workflow, is a copy of the stored job `existing` and need not be enqueued.
 
     Such a copy is created when the preceding step runs twice. Jobs of batches and workflows are never copies.

@@ -51,7 +51,7 @@ class MemoryStore(EmbeddedStore):
             self._db.store.close()
             del self._db.write
             Database.__init__(self._db, self._disk, lambda: self._now / 1000, REAL_SEGMENT_BYTES, **ENGINE_OPTIONS)
-            self._intake = Intake(self._db.jobs, self._memory.waiting.ready.unkeyed)
+            self._intake = Intake(self._db.jobs, self._memory.waiting.ready.unkeyed, self._db.workflows)
             raise StoreResizedError("the in-memory store has grown; repeat the operation") from None
 
     def tick(self, now: int) -> None:

@@ -13,9 +13,10 @@ from fastcore.lsm import Keyspace
 class Intake:
     """Parses, stores and indexes pushed jobs in C, if they use only the basic options in fc/proto/jobtext.h.
 
-    Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8.
+    Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8. An id
+    may be in use if it is a key of `jobs` or of the keyspace `workflows`.
     """
-    def __init__(self, jobs: Keyspace, ready: JobIndex) -> None: ...
+    def __init__(self, jobs: Keyspace, ready: JobIndex, workflows: Keyspace | None = None) -> None: ...
     def push(self, texts: list[bytes], now: int) -> tuple[dict[str, int], list[int]] | None:
         """Enqueue those JSON jobs in `texts` that use only basic options, which the fast C parser supports.
 

@@ -49,19 +49,21 @@ cdef extern from "fc/proto/jobtext.h" nogil:
 cdef class Intake:
     """Parses, stores and indexes pushed jobs in C, if they use only the basic options in fc/proto/jobtext.h.
 
-    Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8.
+    Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8. An id
+    may be in use if it is a key of `jobs` or of the keyspace `workflows`.
     """
 
-    cdef Writer jobs
+    cdef Writer jobs, workflows
     cdef JobIndex ready
     cdef fc_jobtext *found
     cdef size_t capacity, n
     cdef char *packed
     cdef size_t packed_capacity
 
-    def __init__(self, Writer jobs not None, JobIndex ready not None):
+    def __init__(self, Writer jobs not None, JobIndex ready not None, Writer workflows=None):
         self.jobs = jobs
         self.ready = ready
+        self.workflows = workflows
 
     def __dealloc__(self):
         free(self.found)
@@ -150,31 +152,37 @@ cdef class Intake:
 
         Returns None, without storing anything, if one of the job ids may already be in use.
         """
-        cdef fc_read r
-        cdef fc_value v
         cdef size_t i
-        cdef int status = 0
         cdef WriteBatch batch
         if self.n == 0:
             return {}
         if self.n > 1 and has_repeated_id(self.found, self.n):
             return None
+        if self.may_have_id(self.jobs) or (self.workflows is not None and self.may_have_id(self.workflows)):
+            return None
         # Buffering in memory is safe, because the broker syncs the store to disk before it acknowledges the jobs.
         batch = self.jobs.write_batch(durability="memory")
-        if fc_read_begin(self.jobs.core.use(), self.jobs.id, NULL, &r) < 0:
-            return None
-        try:
-            for i in range(self.n):
-                status = fc_read_get(&r, self.found[i].jid, True, &v)
-                if status > 0:
-                    fc_value_release(&v)
-                if status != 0:
-                    return None
-                self.put(batch, &self.found[i], now)
-        finally:
-            fc_read_end(&r)
+        for i in range(self.n):
+            self.put(batch, &self.found[i], now)
         batch.write()
         return self.add_to_index(self.n, now)
+
+    cdef bint may_have_id(self, Writer keyspace) except -1:
+        """Return whether the id of a parsed job is a key of `keyspace`, or the keyspace cannot be read."""
+        cdef fc_read r
+        cdef fc_value v
+        cdef size_t i
+        cdef int status = 0
+        if fc_read_begin(keyspace.core.use(), keyspace.id, NULL, &r) < 0:
+            return True
+        for i in range(self.n):
+            status = fc_read_get(&r, self.found[i].jid, True, &v)
+            if status > 0:
+                fc_value_release(&v)
+            if status != 0:
+                break
+        fc_read_end(&r)
+        return status != 0
 
     cdef int put(self, WriteBatch batch, const fc_jobtext *job, uint64_t now) except -1:
         cdef size_t max_size = fc_jobtext_packed_max(job)

@@ -91,7 +91,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise StoreUnavailableError(moved.describe())
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
-        self._intake = Intake(db.jobs, self._memory.waiting.ready.unkeyed)
+        self._intake = Intake(db.jobs, self._memory.waiting.ready.unkeyed, db.workflows)
         self.workers, self.ended = self._memory.workers, self._memory.ended
         self._purge_at = now + PURGE_INTERVAL_MS
         self._next_tick = earliest_run(self._memory.schedules.values())

@@ -29,7 +29,7 @@ from fastcore_services.tasks.store.embedded.database import (
 )
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, LimitState
 from fastcore_services.tasks.store.embedded.state import MemoryState
-from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
+from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords, decode_workflow
 from fastcore_services.tasks.store.interface import RejectedError, too_many_jobs
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
@@ -110,11 +110,14 @@ class Transaction:
                 self._batch.put(schedule.name.encode(), encode_schedule(ticked), keyspace=self._db.schedules)
                 self._ticked[schedule.name] = ticked
 
-    def _holder_of_id(self, job: Job) -> Job | duplicates.Receipt | None:
+    def _holder_of_id(self, job: Job) -> duplicates.IdHolder | None:
         existing = self._added.get(job.jid) or self._dead_lettered.get(job.jid) or self._memory.find(job.jid)
         if existing is None and job.linked and (packed := self._db.receipts.get(job.jid.encode())) is not None:
             receipt, options = decode_receipt(packed), job.options
-            return receipt if options.uses_receipts and receipt.applies_to(options, self._now) else None
+            if options.uses_receipts and receipt.applies_to(options, self._now):
+                return receipt
+        if existing is None and (packed := self._db.workflows.get(job.jid.encode())) is not None:
+            return workflow if (workflow := decode_workflow(packed)).holds_id else None
         return existing
 
     def unique_holder(self, job: Job) -> str:

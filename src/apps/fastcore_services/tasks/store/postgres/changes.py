@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from fastcore_services.tasks.core.timestamps import TIME_MAX
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
@@ -95,6 +96,8 @@ class Change(Struct):
     workflows: list[dict[str, Any]] = []
     step_records: list[dict[str, Any]] = []
     """The parameters of `fastcore.change_workflows`."""
+    reserved_ids: list[str] = []
+    """The ids of new workflows, which must still belong to no job."""
 
     def names(self) -> tuple[set[str], set[str]]:
         """Return identifiers of the database rows that this change uses, as two sets: (exclusive, shared).
@@ -109,6 +112,7 @@ class Change(Struct):
         for jobs in (self.ends, self.moves, self.pushes):
             for job in jobs:
                 own.add(job.jid)
+        own.update(self.reserved_ids)
         for jid in self.steps:
             own.add(f"id {jid}")
         for tick in self.ticks:
@@ -176,7 +180,7 @@ class ChangeWriter:
                     included.append(number)
                     size += change.size
             try:
-                outcome = self._send(merged)
+                outcome = self._send_guarded(merged)
             except ConflictError as conflict:
                 conflicting = [
                     number
@@ -192,8 +196,21 @@ class ChangeWriter:
                     del remaining[number]
         return [results[number] for number in range(len(changes))]
 
+    def _send_guarded(self, change: Change) -> Outcome:
+        """Send `change`, and again with guards for the pushes whose ids workflows hold, so that those are refused.
+
+        Guarding every push from the start would slow down all of them.
+        """
+        while True:
+            try:
+                return self._send(change)
+            except ConflictError as conflict:
+                if not (held := [jid for jid in _unguarded(change) if f"guard {jid}" in conflict.names]):
+                    raise
+                change.guards += [{"jid": jid, "now": TIME_MAX} for jid in held]  # No receipt applies at that time.
+
     def _send(self, change: Change) -> Outcome:
-        sections = [(name, section) for name in SECTIONS[:-5] if (section := getattr(change, name))]
+        sections = [(name, section) for name in SECTIONS[:-6] if (section := getattr(change, name))]
         if not sections and not change.workflows:
             return Outcome({}, [])
         parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
@@ -205,11 +222,23 @@ class ChangeWriter:
         if change.workflows:
             statement += ", fastcore.change_workflows(%s, %s, c.refused)"
             values += [change.workflows, change.step_records]
+        if unguarded := _unguarded(change):
+            statement += ", fastcore.check_unguarded(%s, c.refused)"
+            values.append(unguarded)
+        # A workflow cannot reserve its id against a job of the same change, which would fail on every attempt.
+        if change.reserved_ids and (ids := set(change.reserved_ids).difference(push.jid for push in change.pushes)):
+            statement += ", fastcore.reserve_ids(%s, c.refused)"
+            values.append(ids)
         if change.fairness_keys:
             statement += ", fastcore.index_shares(%s, c.refused)"
             values.append(change.fairness_keys)
         [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
         return Outcome({entry["jid"]: _refusal(**entry) for entry in refused or ()}, limits or [])
+
+
+def _unguarded(change: Change) -> list[str]:
+    guarded = {guard["jid"] for guard in change.guards}
+    return [push.jid for push in change.pushes if push.jid not in guarded]
 
 
 def _refusal(jid: str, code: str, by: str) -> RejectedError:

@@ -3,14 +3,19 @@
 import time
 from collections.abc import Sequence
 
+import msgspec
+
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.store.duplicates import Receipt, resolve_id_conflict
+from fastcore_services.tasks.core.workflow_records import Workflow
+from fastcore_services.tasks.store.duplicates import IdHolder, Receipt, resolve_id_conflict
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.job_counts import TIME_FRACTION_MAX
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow
 
 PRUNE_MAX = 10_000  # Maximum number of expired records that one cleanup statement deletes.
+
+Holder = JobRow | Receipt | Workflow
 
 
 class JobIds:
@@ -40,19 +45,22 @@ class JobIds:
             [(self.receipts,)] = self._db.run(_COUNT, {"now": now})
             self._count_at = now + round((time.monotonic() - started) * 1000 / TIME_FRACTION_MAX)
 
-    def holders(self, jobs: Sequence[Job], now: int) -> dict[str, JobRow | Receipt]:
+    def holders(self, jobs: Sequence[Job], now: int) -> dict[str, Holder]:
         """Return a dict that maps each id of `jobs` that is already in use to the record that uses it.
 
-        That record is a `JobRow` for an existing job, or a `Receipt`, which reserves an id after its job has ended. Job
-        rows are read before receipts, so that a job that ends between the two queries is not missed.
+        That record is a `JobRow` for an existing job, a `Receipt`, which reserves an id after its job has ended, or a
+        `Workflow`. Job rows are read before receipts, so that a job that ends between the queries is not missed.
         """
-        found: dict[str, JobRow | Receipt] = {**self.lookup([job.jid for job in jobs])}
+        found: dict[str, Holder] = {**self.lookup([job.jid for job in jobs])}
         others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
         if others:
             query = "SELECT jid, token, blocks_until, until FROM fastcore.receipts WHERE jid = ANY (%s)"
             for jid, *columns in self._db.run(query, (list(others),)):
                 if (receipt := Receipt(*columns)).applies_to(others[jid].options, now):
                     found[jid] = receipt
+        if free := [job.jid for job in jobs if job.jid not in found]:
+            query = "SELECT id, record FROM fastcore.workflows JOIN fastcore.held_ids USING (id) WHERE id = ANY (%s)"
+            found |= {id: msgspec.msgpack.decode(record, type=Workflow) for id, record in self._db.run(query, (free,))}
         return found
 
     def reject_new(self, jobs: Sequence[Job], error: RejectedError, now: int) -> dict[str, RejectedError | None]:
@@ -63,11 +71,11 @@ class JobIds:
         holders = self.holders(jobs, now)
         return {job.jid: self.resolve_conflict(job, holders[job.jid]) if job.jid in holders else error for job in jobs}
 
-    def holder_of_step(self, job: Job, now: int) -> Job | Receipt | None:
+    def holder_of_step(self, job: Job, now: int) -> IdHolder | None:
         """Check whether the id of `job`, the next job of a workflow, is already in use.
 
-        Returns the job that has the id, the `Receipt` that reserves it for a finished job, or None. Duplicates are
-        rare, so this returns None without a query unless the database rejected the id in an earlier commit.
+        Returns the record that has the id, or None. Duplicates are rare, so this returns None without a query unless
+        the database rejected the id in an earlier commit.
         """
         if job.jid not in self.suspected:
             return None
@@ -76,11 +84,11 @@ class JobIds:
         return holder.job if isinstance(holder, JobRow) else holder
 
     @staticmethod
-    def resolve_conflict(job: Job, holder: JobRow | Receipt | None, was_resent: bool = False) -> RejectedError | None:
+    def resolve_conflict(job: Job, holder: Holder | None, was_resent: bool = False) -> RejectedError | None:
         """Choose the reply to a client that enqueues `job` with an id that is already in use.
 
         Args:
-            holder: The existing job row or deduplication record with that id.
+            holder: The existing record with that id.
             was_resent: Whether this broker may have sent the INSERT twice, after a connection failure.
 
         Returns:

@@ -9,12 +9,12 @@ from msgspec import Raw
 from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
-from fastcore_services.tasks.store.duplicates import DUPLICATE, Receipt, dead_letter_under_new_id
+from fastcore_services.tasks.store.duplicates import DUPLICATE, dead_letter_under_new_id
 from fastcore_services.tasks.store.postgres.committer import Committer
-from fastcore_services.tasks.store.postgres.ids import JobIds
+from fastcore_services.tasks.store.postgres.ids import Holder, JobIds
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool, Row
-from fastcore_services.tasks.store.postgres.rows import JobRow, storable
+from fastcore_services.tasks.store.postgres.rows import storable
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 # Number of jobs imported per transaction. It is small to bound memory use, because a job can be a megabyte.
@@ -130,14 +130,14 @@ class Inbox:
                 return True
 
 
-def _dead_letter(job: Job, holder: JobRow | Receipt | None, now: int) -> bool:
+def _dead_letter(job: Job, holder: Holder | None, now: int) -> bool:
     """Decide whether to keep a job that was enqueued through SQL but could not be inserted into its queue.
 
     A duplicate is dropped, and False is returned. Any other job is marked as permanently failed, so that an operator
     can inspect it, and True is returned.
 
     Args:
-        holder: The existing job or deduplication record with the same id, if there is one.
+        holder: The existing record with the same id, if there is one.
     """
     if holder is None and not job.died and (bid := job.options.bid):
         _mark_dead(job, f"there is no open batch {bid}", now)

@@ -29,6 +29,8 @@ class WorkflowRecords:
         self._db = db
         self._stored: dict[str, tuple[int, bytes] | None] = {}
         """The version and record of each workflow that was read."""
+        self._missing_jobs: set[str] = set()
+        """The ids for which `job_states` has found no job."""
 
     def workflow(self, id: str) -> Workflow | None:
         if id not in self._stored:
@@ -73,7 +75,9 @@ class WorkflowRecords:
             " FROM fastcore.jobs WHERE jid = ANY (%s)",
             (now, list(jids)),
         )
-        return dict(rows)
+        states: dict[str, str] = dict(rows)
+        self._missing_jobs.update(set(jids) - states.keys())
+        return states
 
     def page(self, before: tuple[int, str] | None, limit: int) -> list[Workflow]:
         created, id = before or (1 << 62, "")
@@ -90,6 +94,8 @@ class WorkflowRecords:
             change.workflows.append({"id": id, "was": self._version(id), "clears": True})
         for id, run in changes.runs.items():
             workflow = run.workflow
+            if run.plan is not None and id in self._missing_jobs:
+                change.reserved_ids.append(id)
             times = {"created": workflow.created, "wake_at": workflow.wake_at, "blocks_until": workflow.blocks_until}
             # Versions are random, so that they also differ between successive workflows with the same id.
             versions = {"was": self._version(id), "version": secrets.randbits(62)}

@@ -1,0 +1,80 @@
+-- Keep jobs from taking the id of a workflow.
+
+-- `Workflow.holds_id`: the workflow has failed (-1), or it is unfinished (TIME_MAX).
+CREATE VIEW fastcore.held_ids AS SELECT id FROM fastcore.workflows WHERE blocks_until IN (-1, 253402300799999);
+
+-- Return the jids to which a receipt applies, or that a workflow holds.
+CREATE OR REPLACE FUNCTION fastcore.with_receipts(guards json) RETURNS text[]
+LANGUAGE sql
+SET jit = off SET enable_seqscan = off
+AS $$
+    SELECT ARRAY(SELECT g.jid FROM json_to_recordset(guards) AS g (jid text, token text, now bigint) WHERE (
+        SELECT g.now < r.blocks_until OR (g.now < r.until AND r.token = g.token)
+        FROM fastcore.receipts r WHERE r.jid = g.jid) OR (SELECT true FROM fastcore.held_ids WHERE id = g.jid))
+$$;
+
+-- Called in the same statement as `change`. It runs afterwards, because it takes that function's `refused`. If a
+-- workflow holds the id of a push without a guard, the call fails with FC001 and the detail "guard JID".
+CREATE FUNCTION fastcore.check_unguarded(jids json, refused json) RETURNS void
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    missed json;
+BEGIN
+    SELECT json_agg('guard ' || id) INTO missed FROM fastcore.held_ids
+    WHERE id = ANY (ARRAY(SELECT json_array_elements_text(jids)));
+    IF missed IS NOT NULL THEN
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = missed;
+    END IF;
+END $$;
+
+-- Called in the same statement as `change`, like `check_unguarded`. It fails if a job has the id of a new workflow. The
+-- temporary row makes a concurrent push of that id wait for the commit, so that its own check sees the workflow.
+CREATE FUNCTION fastcore.reserve_ids(ids json, refused json) RETURNS void
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    one text;
+BEGIN
+    FOR one IN SELECT * FROM json_array_elements_text(ids) ORDER BY 1 LOOP
+        INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job) VALUES (0, 0, 0, 'd', one, '')
+        ON CONFLICT (jid) DO NOTHING;
+        IF NOT FOUND THEN
+            RAISE EXCEPTION 'a precondition no longer holds'
+            USING ERRCODE = 'FC001', DETAIL = json_build_array('workflow ' || one);
+        END IF;
+        DELETE FROM fastcore.jobs WHERE jid = one;
+    END LOOP;
+END $$;
+
+-- Make `push` treat a workflow whose id is in use like such a job, and refuse a job whose id a workflow holds.
+CREATE FUNCTION fastcore.check_workflow_id() RETURNS trigger
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    until bigint := (SELECT blocks_until FROM fastcore.workflows WHERE id = NEW.jid);
+BEGIN
+    IF until IS NULL THEN
+        RETURN NEW;
+    END IF;
+    -- The schema's name is substituted in this file, so the job type is written in two parts.
+    IF replace(NEW.job, '\u0000', '\u0001')::json ->> 'jobtype' <> 'fast' || 'core.workflow' THEN
+        IF EXISTS (SELECT FROM fastcore.held_ids WHERE id = NEW.jid) THEN
+            RAISE EXCEPTION 'the id % belongs to a workflow that runs or can be resumed; use another id', NEW.jid
+            USING ERRCODE = 'unique_violation';
+        END IF;
+        RETURN NEW;
+    END IF;
+    IF until < 0 THEN
+        RAISE EXCEPTION 'workflow % has failed, or its steps are still stopping; resume it, or cancel it and wait',
+            NEW.jid
+        USING ERRCODE = 'unique_violation';
+    END IF;
+    RETURN CASE WHEN until > extract(epoch FROM clock_timestamp()) * 1000 THEN NULL ELSE NEW END;
+END $$;
+
+DROP FUNCTION fastcore.skip_duplicate_workflow CASCADE;
+CREATE TRIGGER check_workflow_id BEFORE INSERT ON fastcore.inbox
+FOR EACH ROW EXECUTE FUNCTION fastcore.check_workflow_id();
