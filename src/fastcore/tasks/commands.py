@@ -4,6 +4,7 @@ src/apps/fastcore_services/tasks/PROTOCOL.md specifies the commands.
 """
 
 import asyncio
+import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
@@ -16,6 +17,7 @@ from fastcore.tasks._internal.operation import Operation, run, step
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.errors import RejectedError, TooLargeError
 from fastcore.tasks.job import WORKFLOW_JOBTYPE, Job
+from fastcore.tasks.options import NAME_MAX
 from fastcore.tasks.outcome import Done, Failed, Released
 from fastcore.tasks.received_job import ReceivedJob
 
@@ -85,6 +87,15 @@ _STEPS = msgspec.json.Decoder(_StepPage)
 _STATUS = msgspec.json.Decoder(JobStatus)
 _JOBS = msgspec.json.Decoder(list[ReceivedJob])
 _ERRORS = msgspec.json.Decoder(dict[str, str])
+_UNSENDABLE = re.compile(r"[\0\r\n\ud800-\udfff]")
+
+
+def _sendable(name: str) -> str:
+    """Return an id or name to look up. One that cannot exist and would break the request becomes "", which is unknown.
+
+    Ids often come from URLs, so these must get the same reply as any other unknown id.
+    """
+    return "" if len(name) > NAME_MAX or _UNSENDABLE.search(name) else name
 
 
 class Commands:
@@ -189,7 +200,9 @@ class Commands:
 
     def cancel_op(self, *jids: str) -> Operation[dict[str, str]]:
         """Cancel jobs like `cancel`."""
-        return _ERRORS.decode((yield from self.call_op("CANCEL", to_json(jids))) or b"{}")
+        sent = {jid: _sendable(jid) for jid in jids}
+        outcomes = _ERRORS.decode((yield from self.call_op("CANCEL", to_json([*sent.values()]))) or b"{}")
+        return {jid: outcomes[name] for jid, name in sent.items()}
 
     # --- workers ---
 
@@ -230,11 +243,11 @@ class Commands:
 
     def track_op(self, jid: str) -> Operation[JobStatus]:
         """Return a job's current status like `track`."""
-        return _STATUS.decode((yield from self.call_op("TRACK", b"GET " + jid.encode())) or b"{}")
+        return _STATUS.decode((yield from self.call_op("TRACK", b"GET " + _sendable(jid).encode())) or b"{}")
 
     def job_op(self, jid: str) -> Operation[ReceivedJob | None]:
         """Return a job that is waiting, running or dead, or None if the broker stores no such job."""
-        reply = yield from self.call_op("TRACK", b"JOB " + jid.encode())
+        reply = yield from self.call_op("TRACK", b"JOB " + _sendable(jid).encode())
         return None if reply is None else from_json(reply, type=ReceivedJob)
 
     def wait(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
@@ -245,7 +258,7 @@ class Commands:
         if timeout < WAIT_SECONDS:
             time.sleep(min(POLL_SECONDS, timeout))
             return self.track(jid)
-        return _STATUS.decode(self.call("TRACK", b"WAIT " + jid.encode()) or b"{}")
+        return _STATUS.decode(self.call("TRACK", b"WAIT " + _sendable(jid).encode()) or b"{}")
 
     async def await_job(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
         """Wait for a job to end like `wait`, from a coroutine."""
@@ -266,6 +279,7 @@ class Commands:
     def workflow_steps_op(self, id: str) -> Operation[list[StepStatus]]:
         """Return the status of each job of a workflow, or an empty list if the workflow is unknown."""
         steps: list[StepStatus] = []
+        id = _sendable(id)
         while reply := (yield from self.call_op("WORKFLOW", b"GET " + to_json({"id": id, "start": len(steps)}))):
             page = _STEPS.decode(reply)
             steps += page.steps
@@ -275,11 +289,11 @@ class Commands:
 
     def cancel_workflow_op(self, id: str) -> Operation[str]:
         """Cancel a workflow, and return the outcome as `cancel` does."""
-        return ((yield from self.call_op("WORKFLOW", b"CANCEL " + id.encode())) or b"unknown").decode()
+        return ((yield from self.call_op("WORKFLOW", b"CANCEL " + _sendable(id).encode())) or b"unknown").decode()
 
     def resume_op(self, id: str) -> Operation[int]:
         """Run a workflow's failed steps again, and return their number."""
-        return int((yield from self.call_op("WORKFLOW", b"RESUME " + id.encode())) or 0)
+        return int((yield from self.call_op("WORKFLOW", b"RESUME " + _sendable(id).encode())) or 0)
 
     def set_schedule(self, schedule: Mapping[str, Any]) -> None:
         """Create or replace a schedule on which the broker enqueues a job periodically.
@@ -302,7 +316,7 @@ class Commands:
 
     def remove_schedule_op(self, name: str) -> Operation[bytes | None]:
         """Remove a schedule like `remove_schedule`."""
-        return self.call_op("CRON", b"REMOVE " + name.encode())
+        return self.call_op("CRON", b"REMOVE " + _sendable(name).encode())
 
     def schedules(self) -> list[dict[str, Any]]:
         """Return all schedules on which the broker enqueues periodic jobs."""

@@ -128,6 +128,21 @@ def test_ids_and_names_that_differ_in_trailing_spaces_are_distinct(
     app.unschedule("order")
 
 
+def test_id_that_cannot_be_sent_is_unknown_and_injects_no_command(app: App, echo: Task[..., Any]) -> None:
+    existing = echo.options(id="a").enqueue(1)
+    for id in ("\r\nFLUSH", "a\nFLUSH", "a\r", "a\0", "a\ud800", "a" * 2_000_000):
+        for handle in (app.handle(id), app.workflow(id)):
+            assert (handle.state, handle.cancel()) == ("unknown", "unknown")
+            with pytest.raises(JobFailedError, match="is unknown"):
+                asyncio.run(handle.aget())
+        assert app.workflow(id).steps() == []
+        with pytest.raises(RejectedError, match="no such workflow"):
+            app.workflow(id).resume()
+        with pytest.raises(RejectedError, match="no such schedule"):
+            app.unschedule(id)
+    assert existing.state == "enqueued"
+
+
 def test_async_task_reports_progress_without_a_thread(app: App, worker: Client) -> None:
     @app.task(track=True)
     async def report() -> None:
@@ -324,7 +339,7 @@ def test_oversized_job_is_rejected_on_every_path_without_closing_the_connection(
     with pytest.raises(BulkEnqueueError, match=f"1 of 3 jobs.*{limit}"):
         echo.enqueue_many([(1,), (large,), (2,)])
     with pytest.raises(RejectedError, match="line break"):
-        _ = echo.handle("a\nFLUSH").state
+        app.broker.call("TRACK", b"GET a\nFLUSH")
     assert app.broker._connection is connection and connection.error is None
     with pytest.raises(urllib.error.HTTPError) as caught:
         broker.request("POST", "/jobs", {"jobtype": "t", "args": [large]})
