@@ -90,12 +90,15 @@ def test_broker_rejects_a_time_zone_with_an_interval() -> None:
 def test_edit_of_a_periodic_task_is_not_mistaken_for_a_worker_of_the_previous_release() -> None:
     app = App(name="shop")
     task = app.task(name="s", every=3600)(lambda: None)
-    edits: list[dict[str, Any]] = [{}, {"paused": True}, {"paused": False, "missed": 5}]
+    edits: list[dict[str, Any]] = [{}, {"paused": True}, {"paused": False}, {"paused": False, "missed": 5}]
     with Broker(app):
         for edit in edits:
             with pytest.raises(RejectedError, match="declared in the code"):
                 app.schedule("s", task.options(retry=0), every=3600, **edit)
-        app.broker.set_schedule({"name": "s", "job": {"jobtype": "s", "args": []}, "every": 3600, "paused": False})
+        fields = {"name": "s", "job": {"jobtype": "s", "args": []}, "every": 3600, "paused": False}
+        with pytest.raises(RejectedError, match="declared in the code"):
+            app.broker.set_schedule(fields)
+        app.broker.set_schedule(fields | {"tz": "UTC", "missed": 1})
     api = ControlPlane()
     api.store.declare_schedules(worker(declared("s", former_name="s")), api.now)
     shown = api.get("/schedules/s")
