@@ -12,7 +12,7 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.store.interface import StoreUnavailableError, Track
-from fastcore_services.tasks.store.postgres import PostgresStore, lanes
+from fastcore_services.tasks.store.postgres import PostgresStore, inbox, lanes
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from tests.support.contracts.task_store.harness import StoreHarness
@@ -108,6 +108,55 @@ def test_thousands_of_jobs_enqueued_in_one_transaction_reach_their_queue_in_orde
         at = harness.store.next_at()
     assert harness.fetch_jids(n=3000) == jids
     assert server.run(f"SELECT count(*) FROM {application.schema}.inbox") == [(0,)]  # noqa: S608
+
+
+@pytest.mark.parametrize(
+    "other", [{"custom": {"fairness_key": "small"}}, {}, {"queue": "urgent"}, {"priority": 9}], ids=str
+)
+def test_backlog_does_not_delay_the_import_of_another_key_queue_or_priority(
+    harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch, other: dict[str, Any]
+) -> None:
+    monkeypatch.setattr(inbox, "BATCH_JOBS", 4)
+    connection = application.connect()
+    backlog = [f"large{number}" for number in range(20)]
+    application.push(connection, *backlog, custom={"fairness_key": "large"})
+    connection.commit()
+    harness.advance(1)
+    application.push(connection, "small", **other)
+    connection.commit()
+    harness.advance(1)
+    jids = harness.fetch_jids("urgent", "default", n=2)
+    assert "small" in jids
+    for _ in range(8):
+        harness.advance(1)
+    assert [jid for jid in jids + harness.fetch_jids() if jid != "small"] == backlog
+
+
+def test_every_key_is_imported_in_turn_when_a_batch_cannot_hold_them_all(
+    harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inbox, "BATCH_JOBS", 3)
+    connection = application.connect()
+    for key in "abcdef":
+        application.push(connection, f"{key}0", f"{key}1", custom={"fairness_key": key})
+    connection.commit()
+    for number in range(2):
+        harness.advance(1)
+        harness.advance(1)
+        assert sorted(harness.fetch_jids()) == [f"{key}{number}" for key in "abcdef"]
+
+
+def test_backlog_keeps_the_order_of_a_batch_that_collects_results(
+    harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inbox, "BATCH_JOBS", 2)
+    harness.store.open_group(Group("batch", harness.now, collects_results=True), harness.now)
+    connection = application.connect()
+    for jid in ("a0", "a1", "b0", "b1"):
+        application.push(connection, jid, custom={"fairness_key": jid[0], "bid": "batch"})
+    connection.commit()
+    harness.advance(1)
+    assert harness.fetch_jids() == ["a0", "a1"]
 
 
 def test_sql_push_rejects_malformed_job(harness: StoreHarness, application: Application) -> None:

@@ -23,14 +23,16 @@ BYTES_MAX = 16 << 20
 """Maximum size of one imported job in bytes, and the approximate maximum for all jobs of one import."""
 _COLUMNS = (
     "xid::text, id, jid,"
-    " CASE WHEN sum(octet_length(job)) OVER (ORDER BY id) - octet_length(job) >= 16 << 20 THEN NULL"
+    " CASE WHEN sum(octet_length(job)) OVER imported - octet_length(job) >= 16 << 20 THEN NULL"
     " WHEN octet_length(job) > 16 << 20 THEN left(job, 1000) ELSE job END, octet_length(job)"
 )
 """The SQL columns to select from `inbox`, the staging table for jobs that are enqueued through SQL.
 
 To bound memory use, a job's JSON is returned as NULL once the preceding rows total BYTES_MAX, and is truncated if that
-job alone is larger.
+job alone is larger. The query must define the window `imported` with the order of its rows.
 """
+_IN_ORDER = " WINDOW imported AS (ORDER BY id) ORDER BY id"
+_BEFORE_ALL_SHARES = -(1 << 32)
 _ARGUMENT_OPTIONS = ("kwargs", "typed", "codec")
 """The fields of `custom` that determine a task's arguments. They are kept when an invalid job is dead-lettered."""
 
@@ -43,6 +45,7 @@ class Inbox:
 
     def __init__(self, db: ConnectionPool, committer: Committer, membership: Membership):
         self._db, self._committer, self._membership = db, committer, membership
+        self._last_share = _BEFORE_ALL_SHARES
 
     def import_pending(self, now: int) -> bool:
         """Move a batch of jobs from the `inbox` table to their queues, and return whether any were moved.
@@ -51,22 +54,41 @@ class Inbox:
         """
         # The `inbox` table is usually empty, so check for new jobs with a cheap query first. PostgreSQL takes several
         # times as long to plan the query below, which reads the jobs.
-        if not self._db.run("SELECT 1 FROM fastcore.come_in(1)"):
-            return False
-        rows = self._db.run(
-            "SELECT " + _COLUMNS + ", snapshot FROM fastcore.come_in(%s) c,"  # noqa: S608
-            " LATERAL (SELECT jid FROM fastcore.inbox i WHERE i.xid = c.xid::xid8 AND i.id = c.id LIMIT 1) j"
-            " ORDER BY id",
-            (BATCH_JOBS,),
-        )
-        if not rows:
+        [(pending,)] = self._db.run("SELECT count(*) FROM fastcore.come_in(%s)", (BATCH_JOBS,))
+        if not pending:
             return False
         txn = self._committer.begin(now)
         txn.change.terms.append(self._membership.condition())
-        *_, last_text, _, snapshot = rows[-1]
-        if snapshot is not None and last_text is not None:
-            txn.change.seen.append(snapshot)
-        return self._move(rows, txn, now)
+        rows = self._read_in_order(txn) if pending < BATCH_JOBS else self._read_in_turns()
+        return bool(rows) and self._move(rows, txn, now)
+
+    def _read_in_order(self, txn: Transaction) -> list[Row]:
+        """Return the new rows. If that is all of them, `txn` records that later polls can skip their transactions."""
+        rows = self._db.run(
+            "SELECT " + _COLUMNS + ", snapshot FROM fastcore.come_in(%s) c,"  # noqa: S608
+            " LATERAL (SELECT jid FROM fastcore.inbox i WHERE i.xid = c.xid::xid8 AND i.id = c.id LIMIT 1) j"
+            + _IN_ORDER,
+            (BATCH_JOBS,),
+        )
+        if rows:
+            *_, last_text, _, snapshot = rows[-1]
+            if snapshot is not None and last_text is not None:
+                txn.change.seen.append(snapshot)
+        return rows
+
+    def _read_in_turns(self) -> list[Row]:
+        """Return the oldest rows of the next shares. A share is the jobs of one queue, priority and fairness key."""
+        for after in (self._last_share, _BEFORE_ALL_SHARES):
+            if (
+                rows := self._db.run(
+                    "SELECT " + _COLUMNS + ", share FROM fastcore.inbox_turns(%s, %s)"  # noqa: S608
+                    " WINDOW imported AS (ORDER BY turn, share) ORDER BY turn, share",
+                    (after, BATCH_JOBS),
+                )
+            ):
+                self._last_share = max(share for *_, text, _, share in rows if text is not None)
+                break
+        return rows
 
     def import_jobs(self, jids: list[str], now: int) -> None:
         """Move these jobs, or their workflows, from the `inbox` table to their queues now, so that they can be changed.
@@ -85,7 +107,7 @@ class Inbox:
         self._move_matching("strpos(job, %s) > 0", storable(f'"{bid}"'), now)
 
     def _move_matching(self, condition: LiteralString, value: object, now: int) -> None:
-        query = "SELECT " + _COLUMNS + " FROM fastcore.inbox WHERE " + condition + " ORDER BY id LIMIT %s"  # noqa: S608
+        query = "SELECT " + _COLUMNS + " FROM fastcore.inbox WHERE " + condition + _IN_ORDER + " LIMIT %s"  # noqa: S608
         while rows := self._db.run(query, (value, BATCH_JOBS)):
             self._move(rows, self._committer.begin(now), now)
 
