@@ -27,7 +27,7 @@ def open_harness(disk: SimDisk, dead_days: float = 180) -> StoreHarness:
 def is_empty(harness: StoreHarness) -> bool:
     """Return whether the database has no job records."""
     db = harness.store._db  # type: ignore[attr-defined]
-    return all(list(space.scan()) == [] for space in (db.jobs, db.leases, db.dead, db.unique))
+    return all(list(space.scan()) == [] for space in (db.jobs, db.leases, db.dead, db.unique, db.limits))
 
 
 def test_completed_job_leaves_no_records(disk: SimDisk) -> None:
@@ -35,6 +35,22 @@ def test_completed_job_leaves_no_records(disk: SimDisk) -> None:
     harness.push("a", custom={"unique_for": 60})
     assert not is_empty(harness)
     harness.ack(harness.fetch_jid())
+    assert is_empty(harness)
+
+
+@pytest.mark.parametrize("jids", ["abc", "cba"])
+def test_newest_job_decides_a_limit_that_an_earlier_release_did_not_save(disk: SimDisk, jids: str) -> None:
+    harness = open_harness(disk)
+    for jid, concurrency in zip(jids, (5, 5, 1), strict=True):
+        harness.push(jid, custom={"limit": {"key": "task", "concurrency": concurrency}})
+        harness.advance(1)
+    harness.store._db.limits.delete(b"task")  # type: ignore[attr-defined]
+    harness.restart()
+    assert harness.store.discard(jids[2], harness.now)
+    harness.restart()
+    for jid in jids[:2]:
+        assert harness.fetch_jids() == [jid]
+        harness.ack(jid)
     assert is_empty(harness)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.limits import Limit
-from fastcore_services.tasks.core.reports import Done
+from fastcore_services.tasks.core.reports import Done, Released
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.round_robin import RoundRobin
 from tests.support.contracts.task_store.harness import Contract, S, StoreHarness
@@ -253,6 +253,38 @@ class SharedLimits(Contract):
             harness.fail(harness.fetch_jid(), retry_in=0)
         else:
             harness.release(harness.fetch_jid())
+        assert len(harness.fetch_jids()) == 1
+
+    @pytest.mark.parametrize(("old", "new"), [(5, 1), (1, 3)])
+    @pytest.mark.parametrize("field", ["concurrency", "rate"])
+    def test_changed_limit_outlives_a_restart_after_its_job_is_gone(
+        self, harness: StoreHarness, field: str, old: int, new: int
+    ) -> None:
+        push_jobs(harness, "z", 5, custom={"limit": {"key": "task", field: old}})
+        push_jobs(harness, "a", 1, custom={"limit": {"key": "task", field: new}}, queue="other")
+        assert harness.store.discard("a0", harness.now)
+        harness.restart()
+        assert len(harness.fetch_jids()) == new
+
+    def test_changed_limit_does_not_apply_to_jobs_that_follow_an_idle_period(self, harness: StoreHarness) -> None:
+        for letter, concurrency in (("a", 5), ("b", 1)):
+            push_jobs(harness, letter, 1, custom={"limit": {"key": "task", "concurrency": concurrency}})
+        assert run_jobs(harness, 2) == "ab"
+        push_jobs(harness, "c", 5, custom={"limit": {"key": "task", "concurrency": 3}})
+        harness.restart()
+        assert len(harness.fetch_jids()) == 3
+
+    @pytest.mark.parametrize("event", ["worker stops", "operator retries"])
+    def test_requeued_jobs_do_not_undo_the_lowering_of_a_limit(self, harness: StoreHarness, event: str) -> None:
+        push_jobs(harness, "z", 3, custom={"limit": {"key": "task", "concurrency": 5}})
+        running = harness.fetch_jids(n=3 if event == "worker stops" else 0)
+        push_jobs(harness, "a", 1, custom={"limit": {"key": "task", "concurrency": 1}}, queue="other")
+        assert harness.store.discard("a0", harness.now)
+        harness.advance(1)
+        if event == "worker stops":
+            harness.report(released=[Released(jid) for jid in running])
+        else:
+            assert harness.store.kill("z0", harness.now) and harness.store.requeue("z0", harness.now)
         assert len(harness.fetch_jids()) == 1
 
     def test_limit_key_of_255_multibyte_characters_is_enforced_after_a_restart(self, harness: StoreHarness) -> None:

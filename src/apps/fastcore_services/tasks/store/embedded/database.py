@@ -21,6 +21,7 @@
 | step_ids | jid | the step's key in step_states |
 | schedules | name | Schedule |
 | queues | name | QueueSettings |
+| limits | key of a limit whose values have changed while it was in use | Limit |
 | starts | "key:" and key of a limit, or "queue:" and a queue's name | its Limit and Starts |
 | meta | "token" | the highest reserved fencing token |
 | meta | "restored" | |
@@ -115,6 +116,7 @@ decode_tracked = msgspec.msgpack.Decoder(Tracked).decode
 decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_settings = msgspec.msgpack.Decoder(QueueSettings).decode
+decode_limit = msgspec.msgpack.Decoder(Limit).decode
 decode_starts = msgspec.msgpack.Decoder(tuple[Limit, Starts]).decode
 encode_schedule = msgspec.json.encode
 decode_schedule = msgspec.json.Decoder(Schedule).decode  # Schedules use JSON because they embed a job's raw JSON.
@@ -137,7 +139,7 @@ class Database:
         self.step_states, self.step_definitions = space("step_states"), space("step_definitions")
         self.step_outputs = space("step_outputs")
         self.schedules, self.queues = space("schedules"), space("queues")
-        self.starts, self.meta = space("starts"), space("meta")
+        self.limits, self.starts, self.meta = space("limits"), space("starts"), space("meta")
 
     def moved(self) -> Moved | None:
         packed = self.meta.get(MOVED)

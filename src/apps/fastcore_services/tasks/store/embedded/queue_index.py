@@ -48,8 +48,8 @@ class LimitState(Struct):
     limit: Limit
     usage: Usage
     queues: dict[str, LimitedQueue] = {}
-    defined: int = 0
-    """When the job that supplied `limit` was enqueued."""
+    is_saved: bool = False
+    """Whether `limit` is saved on disk, because some jobs may carry other values."""
 
     def available(self, now: int) -> int:
         return limits.available(self.limit, self.usage, now)
@@ -61,9 +61,14 @@ class QueueIndex:
     It holds back jobs that would exceed a rate or concurrency limit.
     """
 
-    def __init__(self, load: Callable[[str], Job]):
-        """Create an empty index. `load` reads a waiting job by its jid."""
-        self._load = load
+    def __init__(self, load: Callable[[str], Job], save_limit: Callable[[str, Limit | None], None]):
+        """Create an empty index.
+
+        Args:
+            load: Reads a waiting job by its jid.
+            save_limit: Stores the changed values of the limit with a key, or deletes them if it is given None.
+        """
+        self._load, self._save_limit = load, save_limit
         self.ready = FairIndex()
         self.throttled = FairIndex()
         self.held_back: Counter[str] = Counter()
@@ -82,33 +87,40 @@ class QueueIndex:
     def __contains__(self, jid: str) -> bool:
         return jid in self.ready or jid in self.throttled
 
-    def add(self, job: Job, now: int) -> None:
-        """Add a waiting job to the index. It cannot be claimed while its rate or concurrency limit is exhausted."""
+    def add(self, job: Job, now: int, is_new: bool = False) -> None:
+        """Add a waiting job to the index. It cannot be claimed while its rate or concurrency limit is exhausted.
+
+        Only a job that `is_new` changes the values of a limit that is in use, not one that is retried or recovered.
+        """
         limit = job.options.limit if job.linked else None
         if limit is None:
             self.ready.add(job.jid, job.queue, job.priority, job.run_at, job.fairness_key, now)
         else:
-            has_changed = self._define(limit, job.enqueued, now)
+            limit_state = self._limit_state(limit)
             limited = self._limited_queue(limit.key, job.queue)
             limited.has_fairness_keys |= bool(job.fairness_key)
             self.throttled.add(job.jid, limited.name, job.priority, job.run_at, job.fairness_key, now)
             self.held_back[job.queue] += 1
-            if has_changed:
-                self.recheck(limit.key, now)
+            if is_new and limit != limit_state.limit:
+                self.redefine(limit, now)
             else:
                 self._admit(limited, now)
         if job.failures and job.run_at > now:
             self.retries.add(job.jid, SINGLE_QUEUE, 0, job.run_at)
 
-    def _define(self, limit: Limit, enqueued: int, now: int) -> bool:
-        """Apply a job's values for a limit, unless a newer job has set them. Return whether they have changed."""
-        limit_state = self.key_limits.get(limit.key)
-        if limit_state is None:
-            limit_state = self.key_limits[limit.key] = LimitState(limit, Usage())
-        if enqueued < min(limit_state.defined, now):  # `now` is lower if the clock was set back.
-            return False
-        previous, limit_state.limit, limit_state.defined = limit_state.limit, limit, enqueued
-        return previous != limit
+    def _limit_state(self, limit: Limit) -> LimitState:
+        if limit.key not in self.key_limits:
+            self.key_limits[limit.key] = LimitState(limit, Usage())
+        return self.key_limits[limit.key]
+
+    def redefine(self, limit: Limit, now: int) -> None:
+        """Change the values of a limit, and save them until no job uses it."""
+        if (limit_state := self.key_limits.get(limit.key)) is None:
+            self._save_limit(limit.key, None)
+            return
+        limit_state.limit, limit_state.is_saved = limit, True
+        self._save_limit(limit.key, limit)
+        self.recheck(limit.key, now)
 
     def discard(self, job: Job, now: int) -> None:
         """Remove a job from the index, if it is there."""
@@ -214,10 +226,9 @@ class QueueIndex:
         self.key_limits[limit.key] = LimitState(limit, Usage(0, starts))
         self._admit(self._limited_queue(limit.key, ""), now)  # Sets the timer that forgets the limit.
 
-    def recovered(self, limit: Limit, enqueued: int, now: int) -> None:
+    def recovered(self, limit: Limit) -> None:
         """Count a job that was already running before the broker restarted against its concurrency limit."""
-        self._define(limit, enqueued, now)
-        self.key_limits[limit.key].usage.running += 1
+        self._limit_state(limit).usage.running += 1
 
     # --- timers ---
 
@@ -291,5 +302,7 @@ class QueueIndex:
                 self._wakes.add(limited.name, SINGLE_QUEUE, 0, until)
                 return
             del self.key_limits[limited.key]
+            if limit_state.is_saved:
+                self._save_limit(limited.key, None)
         del limit_state.queues[limited.queue], self._limited_queues[limited.name]
         self.throttled.drop(limited.name)

@@ -7,9 +7,10 @@ from fastcore import lsm
 from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.core.limits import Usage
+from fastcore_services.tasks.core.limits import Limit, Usage
 from fastcore_services.tasks.core.workers import ANONYMOUS, WorkerRegistry
 from fastcore_services.tasks.store.counters import QueueCounters
+from fastcore_services.tasks.store.embedded.changed_limits import ChangedLimits
 from fastcore_services.tasks.store.embedded.database import (
     RESTORED,
     TOKEN,
@@ -45,7 +46,7 @@ class MemoryState:
     def __init__(self, db: Database, rules: StoreRules, now: int):
         self.db, self.rules = db, rules
         self.workers = WorkerRegistry()
-        self.waiting = QueueIndex(self.job)
+        self.waiting = QueueIndex(self.job, self._save_limit)
         self.leases: dict[str, Lease] = {}
         self.lease_expiries = JobIndex()
         """Leases by expiry time. Unlike a heap, the index can remove leases that end early."""
@@ -89,10 +90,8 @@ class MemoryState:
                 worker.jobs.add(lease.jid)
                 if lease.cancelled:
                     worker.cancelled.add(lease.jid)
-            if lease.limit:
-                job = self.job(lease.jid)
-                if (limit := job.options.limit) is not None:
-                    self.waiting.recovered(limit, job.enqueued, now)
+            if lease.limit and (limit := self.job(lease.jid).options.limit) is not None:
+                self.waiting.recovered(limit)
         clean_shutdown = db.meta.get(CLOSED) is not None
         newest = max((lease.claimed for lease in self.leases.values()), default=0)
         for lease in self.leases.values():
@@ -103,13 +102,17 @@ class MemoryState:
             # Ignore the error if the disk is full, because no new leases can be written then either.
             with contextlib.suppress(RejectedError):
                 db.delete(db.meta, CLOSED)
-        leases, add = self.leases, self.waiting.add
+        leases, add, changed_limits = self.leases, self.waiting.add, ChangedLimits(db)
         for _, value in db.jobs.scan(fill_cache=False):
             job = decode_job(value)
             if job.died:
                 self.dead += 1
             elif job.jid not in leases:
                 add(job, now)
+            if job.linked:
+                changed_limits.note(job)
+        for limit in changed_limits.current():
+            self.waiting.redefine(limit, now)
         for key in db.dead.scan(include_value=False, fill_cache=False):
             if key[8:] not in db.jobs:
                 self._remove_orphan(db.dead, key, key[8:].decode())
@@ -121,6 +124,16 @@ class MemoryState:
         log.warning("job %s is missing from the store, probably after a repair; removing the reference to it", jid)
         with contextlib.suppress(RejectedError):
             self.db.delete(space, key)
+
+    def _save_limit(self, key: str, limit: Limit | None) -> None:
+        batch = self.db.limits.write_batch()
+        if limit is None:
+            batch.delete(key.encode())
+        else:
+            batch.put(key.encode(), encode(limit))
+        # Ignore the error if even the disk's reserve is full, because the jobs have already been committed.
+        with contextlib.suppress(RejectedError):
+            self.db.write(batch, urgent=True)
 
     def apply_queue_settings(self, queue: str, settings: QueueSettings) -> None:
         """Put a queue's settings into effect in memory: pause or resume it, and set its rate and concurrency limit."""

@@ -290,8 +290,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             txn.commit()
         except BaseException:
             for lease, job, _ in leases:
-                waiting.ended(lease.queue, lease.limit, now)
                 waiting.add(job, now)
+                waiting.ended(lease.queue, lease.limit, now)
             raise
         for lease, job, worker in leases:
             memory.add_lease(lease)

@@ -48,6 +48,8 @@ class Transaction:
         self._batch = memory.db.store.write_batch()
         self._added: dict[str, Job] = {}
         """Jobs to add to the index of waiting jobs."""
+        self._requeued: set[str] = set()
+        """The ids of the jobs in `_added` that are not new."""
         self._removed: list[Job] = []
         """Jobs to remove from the index of waiting jobs."""
         self._dead_lettered: dict[str, Job] = {}
@@ -279,6 +281,7 @@ class Transaction:
     def _save_waiting(self, job: Job) -> None:
         self._batch.put(job.jid.encode(), encode(job), keyspace=self._db.jobs)
         self._added[job.jid] = job
+        self._requeued.add(job.jid)
 
     def _remove(self, job: Job, state: str) -> None:
         self._batch.delete(job.jid.encode(), keyspace=self._db.jobs)
@@ -466,15 +469,16 @@ class Transaction:
             if (worker := memory.workers.by_wid.get(lease.worker)) is not None:
                 worker.cancelled.add(lease.jid)
                 memory.ended.add(cancellation_topic(worker.wid))
-        for lease in self._ended_leases.values():
-            memory.remove_lease(lease, now)
         # Remove jobs that are blocked by a rate or concurrency limit before jobs that are ready to run. Removing a
         # ready job can unblock another job and load it from disk, which would fail if this transaction had deleted that
         # job.
         for job in sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
             memory.waiting.discard(job, now)
         for job in self._added.values():
-            memory.waiting.add(job, now)
+            memory.waiting.add(job, now, job.jid not in self._requeued)
+        # End leases last. A limit is forgotten when no job uses it, and requeued jobs would bring back older values.
+        for lease in self._ended_leases.values():
+            memory.remove_lease(lease, now)
         memory.schedules.update(self._ticked)
         memory.dead += self._dead
         memory.ended.update(self._ended)

@@ -11,6 +11,7 @@ from fastcore_services.tasks.core.limits import Limit, Starts, Usage, window_end
 from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
 from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.embedded import database
+from fastcore_services.tasks.store.embedded.changed_limits import ChangedLimits
 from fastcore_services.tasks.store.embedded.database import BATCH_PARENT, Database, Lease, encode
 from fastcore_services.tasks.store.embedded.workflows import decode_step, decode_workflow
 from fastcore_services.tasks.store.interface import Track
@@ -45,8 +46,7 @@ class Source:
             key.decode(): database.decode_lease(value) for key, value in db.leases.scan() if key in db.jobs
         }
         self._lanes: dict[tuple[str, int], int] = {}
-        self._key_limits: dict[str, tuple[int, Limit]] = {}
-        """For each limit key, when its newest job was enqueued, and that job's values."""
+        self._changed_limits = ChangedLimits(db)
 
     # --- jobs ---
 
@@ -59,14 +59,9 @@ class Source:
             held: Row = 0, None, None
             if (lease := self._leases.get(job.jid)) is not None:
                 state, held = CANCELLED if lease.cancelled else LEASED, (lease.token, lease.worker, lease.claimed)
-            self._note_limit(job)
+            self._changed_limits.note(job)
             position = record.version, job.died or job.run_at, self._lane(job), storable(job.fairness_key) or None
             yield job.jid, *position, state, job.failures > 0, limit_name(job), encode(job), *held
-
-    def _note_limit(self, job: Job) -> None:
-        limit = job.options.limit if job.linked and not job.died else None
-        if limit is not None and job.enqueued >= self._key_limits.get(limit.key, (0, limit))[0]:
-            self._key_limits[limit.key] = job.enqueued, limit
 
     def _lane(self, job: Job) -> int:
         priority = job.priority + (KEYED if job.fairness_key else 0)
@@ -116,12 +111,15 @@ class Source:
         return ((name.decode(), True) for name, packed in self._db.queues if database.decode_settings(packed).paused)
 
     def limits(self) -> Iterator[Row]:
-        """Yield the limits of queues, those that `jobs` has seen, and those that have recent starts."""
-        newest = {b"key:" + key.encode(): limit for key, (_, limit) in self._key_limits.items()}
+        """Yield the limits of queues, and those of jobs that have changed or have recent starts.
+
+        Jobs restore the others on demand. `jobs` must be called first.
+        """
+        changed = {b"key:" + limit.key.encode(): limit for limit in self._changed_limits.current()}
         for name, packed in self._db.starts.scan(prefix=b"key:"):
             started_limit, starts = database.decode_starts(packed)
-            yield _limit_row(name, newest.pop(name, started_limit), starts)
-        for name, key_limit in newest.items():
+            yield _limit_row(name, changed.pop(name, started_limit), starts)
+        for name, key_limit in changed.items():
             yield _limit_row(name, key_limit, [])
         for name, packed in self._db.queues:
             if (limit := database.decode_settings(packed).limit) is not None:
@@ -203,7 +201,7 @@ TABLES = (
     Table(Source.receipts, "jid, token, blocks_until, until", ("receipts",)),
     Table(Source.idempotency_keys, "key, until, record", ("idempotency",)),
     Table(Source.queues, "name, paused", ("queues",)),
-    Table(Source.limits, "name, rule, starts, until", ("starts",)),
+    Table(Source.limits, "name, rule, starts, until", ("limits", "starts")),
     Table(Source.schedules, "name, last, schedule", ("schedules",)),
     Table(
         Source.groups,
