@@ -127,8 +127,8 @@ def until_cancelled() -> None:
 
 
 @app.task(track=True, retry=0)
-def bystander(gate: str) -> None:
-    note("bystander")
+def healthy(gate: str) -> None:
+    note("healthy")
     while not Path(gate).exists():
         time.sleep(0.01)
 

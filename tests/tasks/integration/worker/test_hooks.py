@@ -109,21 +109,21 @@ def test_crashing_job_dies_alone_and_is_passed_to_the_dead_letter_hook(
     pool: str, broker: BrokerProcess, start: Start, tmp_path: Path
 ) -> None:
     gate = tmp_path / "gate"
-    bystanders = [jobs.bystander.enqueue(str(gate)) for _ in range(2)]
+    healthy = [jobs.healthy.enqueue(str(gate)) for _ in range(2)]
     worker = start("--pool", pool, "--concurrency", "4", app=APP)
-    eventually(lambda: worker.lines().count("bystander") == 2, "the healthy jobs to start")
+    eventually(lambda: worker.lines().count("healthy") == 2, "the healthy jobs to start")
     crash = jobs.crash.enqueue()
     eventually(lambda: f"dead {crash.id} SIGSEGV" in worker.lines(), "the dead-letter hook", 60)
     assert wait_for_failure(broker, crash.id, "dead")["crashes"] == 2
     worker.wait_for_log(f"job {crash.id} failed and is dead: SIGSEGV")
-    assert [job["crashes"] for job in broker.get("/jobs?state=leased") if job["jobtype"] == jobs.bystander.name] == [
+    assert [job["crashes"] for job in broker.get("/jobs?state=leased") if job["jobtype"] == jobs.healthy.name] == [
         0,
         0,
     ]
     gate.touch()
-    for handle in bystanders:
+    for handle in healthy:
         handle.get(30)
-    assert worker.lines().count("bystander") == 4, "only the first crash may interrupt the healthy jobs"
+    assert worker.lines().count("healthy") == 4, "only the first crash may interrupt the healthy jobs"
     assert worker.stop() == 0
 
 

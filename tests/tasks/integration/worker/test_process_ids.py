@@ -28,16 +28,16 @@ processes.end(job, timed_out=True)
 assert os.waitpid(daemon, os.WNOHANG) == (0, 0), "the daemon was killed"
 """
 
-# In /proc, this process has the id of the job's subprocess, and one of its children has that of the bystander.
+# In /proc, this process has the id of the job's subprocess, and one of its children has that of an unrelated one.
 FOREIGN_PROC = """
 with Context(None, job):
     own = subprocess.Popen(["sleep", "600"])
-bystander = subprocess.Popen(["sleep", "600"])
+unrelated = subprocess.Popen(["sleep", "600"])
 assert int(os.readlink("/proc/self")) == own.pid
 processes.end(job, timed_out=True)
 process_tree.kill_tree([process_tree.Process(own.pid, 0)], "tag", 0)
-bystander.terminate()
-assert bystander.wait() == -15, "the bystander was killed"
+unrelated.terminate()
+assert unrelated.wait() == -15, "the unrelated process was killed"
 assert crash_report.resident_bytes(own.pid) == 0, "the memory is that of another process"
 """
 
