@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from fastcore.cpus import available_cpus
+from fastcore.tasks._worker import guardian, process_tree
 from fastcore.tasks._worker.autoscaler import ScaleReply
 from fastcore.tasks._worker.crash_report import Tail, describe_exit
 from fastcore.tasks._worker.file_watcher import FileWatcher
@@ -23,6 +24,7 @@ from fastcore.tasks.outcome import Released
 from fastcore_services.cli.commands.worker import settings
 from fastcore_services.cli.main import main, parser
 from fastcore_services.common.runtime.exits import CommandError
+from tests.support.waiting import eventually
 
 
 def read(*args: str) -> Settings:
@@ -235,6 +237,19 @@ def test_sighup_during_shutdown_does_not_shorten_the_grace_period() -> None:
         supervisor._signals.append(signal.SIGHUP)
         supervisor._handle_signals()
         assert supervisor._kill_at == deadline
+
+
+def test_stopped_guardian_is_killed_and_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(guardian, "SEND_SECONDS", 0.01)
+    with contextlib.closing(guardian.Guardian()) as instance:
+        stopped = instance._group
+        os.killpg(stopped, signal.SIGSTOP)
+        for _ in range(100_000):  # More probes than the socket's buffer holds.
+            instance.update([])
+            if instance._group != stopped:
+                break
+        assert instance._group != stopped
+        eventually(lambda: not list(process_tree._members([process_tree.Process(stopped, 0)], "unused", 0)))
 
 
 def test_heartbeat_indicates_pending_job_updates_until_the_broker_has_acknowledged_them(
