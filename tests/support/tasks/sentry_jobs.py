@@ -1,5 +1,8 @@
 """An App that initializes Sentry with its defaults. $SENTRY_DSN names the server."""
 
+import os
+import time
+
 import sentry_sdk
 
 from fastcore.tasks import App, Fixed, Retry, current
@@ -19,3 +22,14 @@ def broken() -> None:
 @app.task(retry=0)
 async def broken_async() -> None:
     raise ValueError("price")
+
+
+@app.task(retry=0)
+def crash() -> None:
+    if current().job.failure is None:
+        os._exit(3)
+
+
+@app.task(retry=0)
+async def block() -> None:
+    time.sleep(600)

@@ -39,6 +39,19 @@ def capture(error: BaseException) -> None:
         sdk.capture_exception(error)
 
 
+def capture_crash(errtype: str, message: str, jid: str | None, jobtype: str | None, stderr: str) -> None:
+    """Send the death of another process to Sentry in the background. `jid` and `jobtype` name the job at fault."""
+    sdk: Any = sys.modules.get("sentry_sdk")
+    if sdk is not None:
+        event = {
+            "level": "error",
+            "exception": {"values": [{"type": errtype, "value": message}]},
+            "fingerprint": [errtype, jobtype or ""],  # The message differs each time.
+            "extra": {"stderr": stderr},
+        }
+        sdk.capture_event(event | ({"tags": {"task": jobtype}, "contexts": {"job": {"id": jid}}} if jid else {}))
+
+
 def flush() -> None:
     """Wait for at most FLUSH_SECONDS until the captured events have been sent."""
     sdk: Any = sys.modules.get("sentry_sdk")

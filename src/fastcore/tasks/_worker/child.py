@@ -29,6 +29,7 @@ from fastcore.tasks._worker.messages import (
     PART_CHARACTERS,
     Cancelled,
     ChildConfig,
+    Crash,
     ManifestPart,
     MaxJobsReached,
     Ready,
@@ -203,14 +204,20 @@ class Child:
         self._inflight.finish()
 
     def _listen(self) -> None:
+        has_crash_events = False
         while packet := self._control.recv(messages.PACKET_MAX):
             match messages.to_child(packet):
+                case Crash(errtype, message, jid, jobtype, stderr):
+                    sentry.capture_crash(errtype, message, jid, jobtype, stderr)
+                    has_crash_events = True
                 case Start():
+                    if has_crash_events:  # The retried job may kill this process too.
+                        sentry.flush()
                     self._start()
                 case Stop():
                     self._stop()
-                case Cancelled(jid):
-                    mark_cancelled(jid)
+                case Cancelled(cancelled):
+                    mark_cancelled(cancelled)
 
     def _start(self) -> None:
         critical_thread(lambda: watch_cancellations(self._cancellations, self._inflight), "cancellations").start()

@@ -18,6 +18,7 @@ from msgspec import Struct
 from fastcore import logformat
 from fastcore.logstream import LineWriter
 from fastcore.tasks._internal.address import Brokers
+from fastcore.tasks._internal.masking import mask_secrets
 from fastcore.tasks._worker import crash_report, messages, process_tree
 from fastcore.tasks._worker.heartbeat import Heartbeat, Report
 from fastcore.tasks._worker.isolation import REQUEUE_SECONDS
@@ -33,13 +34,14 @@ from fastcore.tasks._worker.job_table import (
     JobPipe,
     JobTable,
 )
-from fastcore.tasks._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL, ChildConfig, Start, Stop
+from fastcore.tasks._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL, ChildConfig, Crash, Start, Stop
 from fastcore.tasks._worker.settings import GroupConfig, Settings
 from fastcore.tasks.outcome import Done, Failed, Released
 
 log = logging.getLogger("fastcore.tasks.worker")
 
 CHUNK = 1 << 16
+CRASH_CHARACTERS = 4096  # Limit of the standard error in a Crash message, which must fit into one packet.
 STUCK_SECONDS = 60.0  # A child is stuck if it neither runs nor fetches a job for this long.
 MODULE = "fastcore.tasks._worker.child"
 STACK_SECONDS = 0.2  # Time for a child to dump its stacks before it is killed.
@@ -74,6 +76,12 @@ class ExitInfo(Struct, frozen=True):
         jobs = ", ".join(f"{job.jobtype} {job.jid}" for job in culprit_first[:3])
         more = f" and {len(self.running) - 3} more" if len(self.running) > 3 else ""
         return self.cause.reason + (f"; running jobs: {jobs}{more}" if jobs else "")
+
+    def describe_crash(self, stderr: list[str]) -> Crash:
+        """Return the message that reports this exit. `stderr` has the last lines of the child's standard error."""
+        suspects = [job for job in self.running if self.cause.culprit in (None, job.table_index)]
+        jid, jobtype = (suspects[0].jid, suspects[0].jobtype) if len(suspects) == 1 else (None, None)
+        return Crash(self.cause.errtype, str(self), jid, jobtype, mask_secrets("\n".join(stderr))[-CRASH_CHARACTERS:])
 
 
 class Isolation(Struct, frozen=True):

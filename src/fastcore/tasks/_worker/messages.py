@@ -68,8 +68,19 @@ class Cancelled(Struct, tag=True):
     jid: str
 
 
+class Crash(Struct, tag=True):
+    """Another child has died while it ran jobs. The recipient reports this to the application's error tracker."""
+
+    errtype: str
+    message: str
+    jid: str | None
+    jobtype: str | None
+    """Like `jid`, None if any of several jobs may be at fault."""
+    stderr: str
+
+
 FromChild = Ready | ManifestPart | MaxJobsReached | Suspect
-ToChild = Start | Stop | Cancelled
+ToChild = Start | Stop | Cancelled | Crash
 
 _encode = msgspec.json.Encoder().encode
 from_child = msgspec.json.Decoder(FromChild).decode

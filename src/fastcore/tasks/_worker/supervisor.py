@@ -8,17 +8,17 @@ import selectors
 import signal
 import ssl
 import time
-from collections import Counter
+from collections import Counter, deque
 
 from fastcore.tasks._internal.address import Address, describe
-from fastcore.tasks._worker import crash_report
+from fastcore.tasks._worker import crash_report, messages
 from fastcore.tasks._worker.child_handle import STOPPED, ChildHandle, ExitCause, ExitInfo, Isolation
 from fastcore.tasks._worker.file_watcher import FileWatcher
 from fastcore.tasks._worker.guardian import Guardian
 from fastcore.tasks._worker.heartbeat import Heartbeat
 from fastcore.tasks._worker.isolation import REQUEUE_SECONDS
 from fastcore.tasks._worker.job_table import CAPACITY, FREE
-from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, ManifestPart, MaxJobsReached, Ready, Suspect
+from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, Crash, ManifestPart, MaxJobsReached, Ready, Suspect
 from fastcore.tasks._worker.schedule_announcer import ScheduleAnnouncer
 from fastcore.tasks._worker.settings import GroupConfig, Settings
 
@@ -34,6 +34,7 @@ FINAL_READS_MAX = 100
 PARTIAL_LINE_SECONDS = 0.1  # How long an incomplete line, such as a progress bar, waits for its newline.
 # Maximum seconds that shutdown waits while the last job outcomes of exited child processes are sent to the broker.
 FINAL_REPORT_SECONDS = 5.0
+CRASHES_MAX = 100  # Maximum number of crashes that wait for a child to report them to Sentry.
 
 
 class ProcessGroup:
@@ -83,6 +84,7 @@ class Supervisor:
         self.broker_unreachable = False
         """Whether the heartbeats of all children are failing."""
         self._logged_errors: set[str] = set()
+        self._crashes: deque[Crash] = deque(maxlen=CRASHES_MAX)
         self._guardian = Guardian()
 
     def run(self) -> int:
@@ -101,6 +103,7 @@ class Supervisor:
             if self._kill_at is None:
                 for process_group in self.process_groups:
                     self._resize(process_group, now)
+                self._forward_crashes()
             elif now >= self._kill_at:
                 for child in self.children:
                     child.kill(STOPPED)
@@ -172,6 +175,7 @@ class Supervisor:
             ]
             process_group.queues, process_group.failures = message.queues, 0
             self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
+            self._forward_crashes()
             queues = (queue for group in self.process_groups for queue in group.queues)
             self._announcer.update(process_group.brokers, child.manifest, queues)
         elif isinstance(message, ManifestPart):
@@ -227,7 +231,19 @@ class Supervisor:
             self.exit_counts[exit_info.cause.errtype] += 1
             job_id = exit_info.running[0].jid if len(exit_info.running) == 1 else None
             log.warning("child %d: %s", child.pid, exit_info, extra={"fields": {"job_id": job_id}})
+            if exit_info.running and exit_info.cause.fails_jobs:
+                self._crashes.append(exit_info.describe_crash(child.tail.lines()))
         return True
+
+    def _forward_crashes(self) -> None:
+        """Pass crashes to the newest child once it has loaded the App, which may have configured Sentry.
+
+        That is usually the replacement of the child that crashed, which reports them before it runs a job.
+        """
+        if self._crashes:
+            child = next((child for child in reversed(self.children) if not child.stop_requested), None)
+            while self._crashes and child is not None and child.heartbeat is not None:
+                messages.send(child.control, self._crashes.popleft())
 
     def _handle_load_failure(self, process_group: ProcessGroup, exit_info: ExitInfo) -> None:
         process_group.failures += 1

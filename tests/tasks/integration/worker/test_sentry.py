@@ -17,6 +17,7 @@ import pytest
 from tests.support.processes import ROOT
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import Start, run_broker, wait_for_failure, worker_factory
+from tests.support.waiting import eventually
 
 MODULE = "tests.support.tasks.sentry_jobs"
 VERSION_2 = "sentry-sdk==2.78.0"
@@ -85,3 +86,34 @@ def test_each_failure_reaches_sentry_once(
         ("KeyError", {"task": f"{MODULE}.broken", "attempt 3": version}),
         ("ValueError", {"task": f"{MODULE}.broken_async"}),
     ]
+
+
+@pytest.mark.parametrize(
+    ("version", "pool", "name", "errtype"),
+    [
+        ("3", "processes", "crash", "ProcessExited"),
+        pytest.param("2", "asyncio", "block", "HardTimeLimit", marks=pytest.mark.full),
+        pytest.param("3", "greenlets", "crash", "ProcessExited", marks=pytest.mark.full),
+    ],
+)
+def test_crash_or_hard_time_limit_reaches_sentry_once(
+    version: str,
+    pool: str,
+    name: str,
+    errtype: str,
+    broker: BrokerProcess,
+    start: Start,
+    events: list[dict[str, Any]],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    if version == "2":
+        monkeypatch.setenv("PYTHONPATH", str(install_version_2()), prepend=os.pathsep)
+    with broker.connect() as producer:
+        producer.call("FLUSH")
+        producer.push(pool, jobtype=f"{MODULE}.{name}", args=[], retry=0, reserve_for=1)
+    worker = start("--pool", pool, "--concurrency", "1", "--cleanup-timeout", "0.1s", app=f"{MODULE}:app")
+    event = eventually(lambda: events, "an event")[0]
+    assert (event["exception"]["values"][0]["type"], event["tags"]) == (errtype, {"task": f"{MODULE}.{name}"})
+    assert event["contexts"]["job"] == {"id": pool}
+    assert worker.stop() == 0
+    assert len(events) == 1
