@@ -1,6 +1,7 @@
 """Tasks that start processes and use signals, for worker tests. They note their events in the file named by $RAN."""
 
 import asyncio
+import contextlib
 import multiprocessing
 import os
 import signal
@@ -20,19 +21,19 @@ executor: ProcessPoolExecutor
 FAMILY = "sleep 600 & echo $!; (sleep 600 & echo $!); (setsid sleep 600 & echo $!); echo $$; exec >&-; wait"
 
 
-def start_family() -> None:
+def start_family(jid: str) -> None:
     shell = subprocess.Popen(["sh", "-c", FAMILY], stdout=subprocess.PIPE)
     assert shell.stdout is not None
     pids = [int(shell.stdout.readline()) for _ in range(4)]
     pids.append(subprocess.Popen(["sleep", "600"], start_new_session=True).pid)
     forked = multiprocessing.get_context("fork").Process(target=time.sleep, args=(600,))
     forked.start()
-    note("family", current().id, *pids, forked.pid)
+    note("family", jid, *pids, forked.pid)
 
 
 @app.task(retry=0)
 def keep_family(ignores_limit: bool = False) -> None:
-    start_family()
+    start_family(current().id)
     while not current().cancelled:
         try:
             time.sleep(0.02)
@@ -148,6 +149,47 @@ async def leave_fork_async(status: int | None) -> int:
 @app.task(track=True, retry=0)
 async def stop_loop() -> None:
     asyncio.get_running_loop().stop()
+
+
+@app.task(track=True, retry=0)
+async def cancel_other_tasks() -> None:
+    """Clean up as a program does that has the event loop to itself."""
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
+        task.cancel()
+
+
+@app.task(track=True, retry=0)
+async def sleep_async() -> None:
+    note("sleeps")
+    await asyncio.sleep(600)
+
+
+@app.task(track=True, retry=0)
+def wait_for_file(path: str) -> int:
+    note("waits")
+    while not Path(path).exists():
+        time.sleep(0.01)
+    return os.getpid()
+
+
+@app.task(track=True, retry=0, timeout=0.1)
+async def sleep_after_cancelling_itself() -> None:
+    """Implement a timeout as libraries do that predate `Task.uncancel`."""
+    task = asyncio.current_task()
+    assert task is not None
+    task.cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.sleep(600)
+    await asyncio.sleep(600)
+
+
+@app.task(track=True, retry=0)
+async def keep_family_in_executor() -> None:
+    await asyncio.get_running_loop().run_in_executor(None, start_family, current().id)
+    pid = await asyncio.get_running_loop().run_in_executor(None, lambda: executor.submit(os.getpid).result())
+    note("executor", pid)
+    while not current().cancelled:
+        await asyncio.sleep(0.02)
 
 
 @app.task(track=True, retry=0)

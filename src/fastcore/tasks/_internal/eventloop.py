@@ -39,12 +39,12 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
     """
     if (replacement := delegate.get()) is not None:
         return cast(R, replacement(coroutine, context))
-    loop = current_loop.get() or _get_loop()
+    loop = current_loop.get() or get_loop()
     context = contextvars.copy_context() if context is None else context
     if _thread is None and not loop.is_running():  # The asyncio pool, or one of its start or stop hooks.
         task = loop.create_task(_contain_exit(coroutine), context=context)
         task.add_done_callback(lambda _: loop.stop())
-        _run_until(loop, task.done)
+        run_until(loop, task.done)
         return _unwrap(task.result())
     ended = threading.Lock()
     ended.acquire()
@@ -68,7 +68,7 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
     return _unwrap(tasks[0].result())
 
 
-def _run_until(loop: asyncio.AbstractEventLoop, is_done: Callable[[], bool]) -> None:
+def run_until(loop: asyncio.AbstractEventLoop, is_done: Callable[[], bool]) -> None:
     """Run `loop` until it stops and `is_done()` is true.
 
     Jobs share the loop, so it resumes if one of them stops it, or raises SystemExit in an asyncio task. The code that
@@ -106,13 +106,14 @@ def adopt(loop: asyncio.AbstractEventLoop) -> None:
     _loop, _thread = loop, None
 
 
-def _get_loop() -> asyncio.AbstractEventLoop:
+def get_loop() -> asyncio.AbstractEventLoop:
+    """Return the shared loop. If there is none, start one on a new thread."""
     global _loop, _thread
     with _mutex:
         if _loop is None:
             loop = _loop = asyncio.new_event_loop()
             _thread = threading.Thread(
-                target=_run_until, args=(loop, lambda: _loop is not loop), name="fastcore.tasks event loop", daemon=True
+                target=run_until, args=(loop, lambda: _loop is not loop), name="fastcore.tasks event loop", daemon=True
             )
             _thread.start()
         return _loop

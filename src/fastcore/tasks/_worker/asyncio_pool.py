@@ -20,11 +20,17 @@ from fastcore.tasks.received_job import ReceivedJob
 
 
 class AsyncioPool(Pool):
+    """Dispatches jobs with callbacks. A job could cancel or await a dispatching task through `asyncio.all_tasks`."""
+
     def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
         super().__init__(app, inflight, on_outcome)
         self._running: dict[int, asyncio.Task[None]] = {}
         self._in_threads: dict[int, ThreadSlot] = {}
         self._executor = ThreadPoolExecutor(inflight.slots, thread_name_prefix="slot")
+        self._loop = eventloop.get_loop()
+        self._interrupted: set[int] = set()
+        """Table indexes of the `async def` jobs that have been cancelled because they timed out."""
+        self._is_waiting = self._is_stopping = False
 
     @staticmethod
     @contextlib.contextmanager
@@ -35,36 +41,45 @@ class AsyncioPool(Pool):
             yield
 
     def run(self) -> None:
+        self._loop.add_signal_handler(TIMEOUT_SIGNAL, self._interrupt)
+        self._loop.call_soon(self._dispatch)
         with self._executor:
-            eventloop.run(self._serve())
+            eventloop.run_until(self._loop, lambda: self._is_stopping and not self._running)
 
     def _interrupt(self) -> None:
         for index, task in self._running.items():
             if index in self._in_threads:
                 self._in_threads[index].interrupt()
-            elif not task.cancelling() and self._inflight.has_timed_out(index):
+            elif index not in self._interrupted and self._inflight.has_timed_out(index):
+                self._interrupted.add(index)
                 task.cancel()
 
-    async def _serve(self) -> None:
-        loop = asyncio.get_running_loop()
-        loop.add_signal_handler(TIMEOUT_SIGNAL, self._interrupt)
-        free = asyncio.Semaphore(self._inflight.slots)
-        while (index := await self._next(free)) != END:
-            task = self._running[index] = loop.create_task(self._run(index))
-            task.add_done_callback(lambda _: free.release())
-        if self._running:
-            await asyncio.wait(self._running.values())
+    def _dispatch(self) -> None:
+        """Start queued jobs in the free slots. At shutdown, stop the loop once all jobs have ended."""
+        while not self._is_stopping and not self._is_waiting and len(self._running) < self._inflight.slots:
+            if (index := self._inflight.next_nowait()) is None:
+                self._is_waiting = True
+                self._loop.add_reader(self._inflight.pipe.fd, self._on_readable)
+            elif index == END:
+                self._is_stopping = True
+            else:
+                self._start(index)
+        if self._is_stopping and not self._running:
+            self._loop.stop()
 
-    async def _next(self, free: asyncio.Semaphore) -> int:
-        """Wait until another job may start, and return its job table index, or END at shutdown."""
-        await free.acquire()
-        loop, pipe = asyncio.get_running_loop(), self._inflight.pipe.fd
-        while (index := self._inflight.next_nowait()) is None:
-            readable = loop.create_future()
-            loop.add_reader(pipe, readable.set_result, None)
-            await readable
-            loop.remove_reader(pipe)
-        return index
+    def _on_readable(self) -> None:
+        self._is_waiting = False
+        self._loop.remove_reader(self._inflight.pipe.fd)
+        self._dispatch()
+
+    def _start(self, index: int) -> None:
+        def on_done(task: asyncio.Task[None]) -> None:
+            if task.cancelled() and self._running.get(index) is task:  # It was cancelled before its first step.
+                self._start(index)
+            self._dispatch()
+
+        self._running[index] = self._loop.create_task(self._run(index))
+        self._running[index].add_done_callback(on_done)
 
     async def _run(self, index: int) -> None:
         started = time.monotonic()
@@ -72,16 +87,21 @@ class AsyncioPool(Pool):
         try:
             outcome = await (execute_async(self._app, job) if is_async(self._app, job) else self._in_thread(index, job))
         except BaseException as error:
-            if isinstance(error, asyncio.CancelledError):
+            if isinstance(error, asyncio.CancelledError) and self._inflight.has_timed_out(index):
                 error = SoftTimeLimitError().with_traceback(error.__traceback__)
             with Context(self._app, job) as context:
                 outcome = await fail_async(self._app, context, error)
         del self._running[index]
+        self._interrupted.discard(index)
         self._on_outcome(index, outcome, time.monotonic() - started)
 
     async def _in_thread(self, index: int, job: ReceivedJob) -> Outcome:
         slot = self._in_threads[index] = ThreadSlot(self._app, self._inflight, self._on_outcome)
         try:
-            return await asyncio.wrap_future(self._executor.submit(slot.run_job, index, job))
+            future = asyncio.wrap_future(self._executor.submit(slot.run_job, index, job))
+            while not future.done():
+                with contextlib.suppress(asyncio.CancelledError):  # Cancellation cannot stop the thread.
+                    await asyncio.shield(future)
+            return future.result()
         finally:
             del self._in_threads[index]

@@ -80,8 +80,8 @@ class InFlightJobs:
         return job
 
     def has_timed_out(self, index: int) -> bool:
-        """Return whether the running job at `index` has passed its deadline."""
-        return self.table.deadlines[index] <= time.monotonic()
+        """Return whether the job at `index` is running and has passed its deadline."""
+        return self.table.states[index] == RUNNING and self.table.deadlines[index] <= time.monotonic()
 
     def counts(self) -> tuple[int, int, int]:
         """Return the numbers of queued or isolated jobs, running jobs and free table entries."""

@@ -11,7 +11,7 @@ import os
 import secrets
 import subprocess
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any
 
 from fastcore.tasks._worker import process_tree
@@ -21,6 +21,14 @@ from fastcore.tasks.received_job import ReceivedJob
 
 ENV_POSITION = 10  # The index of `env` among the arguments of `Popen`.
 PRUNE_INTERVAL = 1024  # Exited processes are forgotten each time that a job has started this many more.
+
+_submitter: contextvars.ContextVar[Context | None] = contextvars.ContextVar("submitter", default=None)
+"""The job for which a thread of a ThreadPoolExecutor is working."""
+
+
+def _owner() -> Context | None:
+    """Return the job on whose behalf the caller runs."""
+    return running() or _submitter.get()
 
 
 class _Started:
@@ -56,7 +64,8 @@ class JobProcesses:
         process: Any = multiprocessing.process.BaseProcess
         popen.__init__, process.start = self._wrap_popen(popen.__init__), self._wrap_start(process.start)
         os.fork = self._wrap_fork(os.fork)
-        _wrap_executor(ProcessPoolExecutor)
+        _wrap_process_executor(ProcessPoolExecutor)
+        _wrap_thread_executor(ThreadPoolExecutor)
 
     def end(self, job: ReceivedJob, timed_out: bool) -> None:
         """Forget a job that has ended. If it timed out or was cancelled, first kill the processes that it started."""
@@ -66,7 +75,7 @@ class JobProcesses:
             process_tree.kill_tree(started.processes, started.tag, started.since)
 
     def _current(self) -> _Started | None:
-        context = running()
+        context = _owner()
         if context is None or active_contexts.get(context.id) is not context or os.getpid() != self._pid:
             return None
         return self.by_job.setdefault(id(context.job), _Started(context, f"{self._tag}.{secrets.token_hex(8)}"))
@@ -114,18 +123,38 @@ class JobProcesses:
         return fork
 
 
-def _wrap_executor(kind: Any) -> None:
+def _wrap_thread_executor(kind: Any) -> None:
+    """Make the processes that a submitted function starts belong to the job that has submitted it."""
+    original = kind.submit
+
+    def call_for(owner: Context, call: Callable[[], Any]) -> Any:
+        token = _submitter.set(owner)
+        try:
+            return call()
+        finally:
+            _submitter.reset(token)
+
+    @functools.wraps(original)
+    def submit(executor: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if type(executor) is not kind or (owner := _owner()) is None:  # A subclass may pickle the function.
+            return original(executor, function, *args, **kwargs)
+        return original(executor, call_for, owner, lambda: function(*args, **kwargs))
+
+    kind.submit = submit
+
+
+def _wrap_process_executor(kind: Any) -> None:
     """Keep a shared executor's processes from belonging to the job whose `submit` call happens to start them."""
     original_init, original_submit = kind.__init__, kind.submit
 
     @functools.wraps(original_init)
     def init(executor: Any, *args: Any, **kwargs: Any) -> None:
-        executor._fastcore_creator = running()
+        executor._fastcore_creator = _owner()
         original_init(executor, *args, **kwargs)
 
     @functools.wraps(original_submit)
     def submit(executor: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if getattr(executor, "_fastcore_creator", None) is running():
+        if getattr(executor, "_fastcore_creator", None) is _owner():
             return original_submit(executor, *args, **kwargs)
         return contextvars.Context().run(original_submit, executor, *args, **kwargs)
 

@@ -1,6 +1,7 @@
 """Worker startup: configures logging and limits, then runs the supervisor, health server and autoscalers."""
 
 import logging
+import signal
 import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -66,6 +67,7 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
     logstream.install(burst_wait=messages.LOG_BURST_WAIT)
     logformat.configure(settings.log_level, settings.log_format)
     threading.excepthook = _log_thread_failure
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # An inherited SIG_IGN would discard the exit statuses of children.
     if not process_tree.has_own_proc():
         log.warning(
             "/proc is missing or belongs to another PID namespace, so the worker cannot find the subprocesses of jobs "

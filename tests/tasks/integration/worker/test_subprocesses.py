@@ -110,6 +110,13 @@ def test_multiprocessing_and_signals_behave_normally_in_a_task(pool: str, start:
     assert "Traceback" not in worker.text, worker.text
 
 
+@pytest.mark.full
+def test_worker_that_inherits_an_ignored_sigchld_can_wait_for_processes(start: Start) -> None:
+    worker = start(*SINGLE_PROCESS, app=APP, before="import signal; signal.signal(signal.SIGCHLD, signal.SIG_IGN)")
+    assert jobs.raise_in_fork.enqueue().get(30) == 1
+    assert worker.stop() == 0
+
+
 def guardian_of(worker: WorkerProcess) -> int | None:
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
@@ -147,6 +154,18 @@ def test_cancellation_spares_the_processes_of_an_executor_from_a_start_hook(star
 
 
 @pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
+def test_cancellation_ends_the_subprocesses_that_a_job_started_in_a_thread_pool(pool: str, start: Start) -> None:
+    worker = start("--pool", pool, "--concurrency", "2", app=APP)
+    job = jobs.keep_family_in_executor.enqueue()
+    pids = family(worker, job.id)
+    eventually(lambda: len(worker.lines()) == 2, "the shared executor to start its process")
+    job.cancel()
+    eventually(lambda: job.state == "cancelled", "the job to end")
+    assert not survivors(pids)
+    assert worker.lines()[1] == f"executor {jobs.use_shared_executor.enqueue().get(30)}"
+
+
+@pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
 def test_exit_in_an_asyncio_subtask_or_a_fork_does_not_stop_the_event_loop(pool: str, start: Start) -> None:
     worker = start("--pool", pool, "--concurrency", "2", app=APP)
     with pytest.raises(JobFailedError, match="SystemExit: 3"):
@@ -165,6 +184,20 @@ def test_task_cannot_stop_the_shared_event_loop(pool: str, start: Start) -> None
         jobs.stop_loop.enqueue().get(30)
     assert worker.stop() == 0
     assert "Traceback" not in worker.text, worker.text
+
+
+def test_cancelling_asyncio_tasks_disturbs_neither_the_pool_nor_time_limits(start: Start, tmp_path: Path) -> None:
+    gate = tmp_path / "gate"
+    in_thread, in_loop = jobs.wait_for_file.enqueue(str(gate)), jobs.sleep_async.enqueue()
+    worker = start("--pool", "asyncio", "--concurrency", "3", app=APP)
+    eventually(lambda: len(worker.lines()) == 2, "both jobs to start")
+    jobs.cancel_other_tasks.enqueue().get(30)
+    with pytest.raises(JobFailedError, match="CancelledError"):
+        in_loop.get(30)
+    with pytest.raises(JobFailedError, match="SoftTimeLimitError"):
+        jobs.sleep_after_cancelling_itself.enqueue().get(30)
+    gate.touch()
+    assert {in_thread.get(30)} == worker.children()
 
 
 @pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
