@@ -213,12 +213,16 @@ class Connection(BaseConnection):
 
     def _wait_readable(self, deadline: float) -> None:
         """Raise TimeoutError if `deadline` passes before data arrives and before a read would time out."""
-        assert self._sock is not None
         if (seconds := _seconds_until(max(deadline, self.responsive_until))) < self._timeout:
-            poller = select.poll()
-            poller.register(self._sock, select.POLLIN)
-            if not poller.poll(seconds * 1000):
-                raise TimeoutError
+            self._poll(seconds)
+
+    def _poll(self, seconds: float) -> None:
+        """Raise TimeoutError unless data arrives within `seconds`."""
+        assert self._sock is not None
+        poller = select.poll()
+        poller.register(self._sock, select.POLLIN)
+        if not poller.poll(seconds * 1000):
+            raise TimeoutError
 
     def _read(self, call: _Call, wait: float) -> float:
         """Read from the socket once, and hand each complete reply to its caller.
@@ -228,6 +232,9 @@ class Connection(BaseConnection):
         """
         assert self._sock is not None
         try:
+            if -self._timeout < wait < 0:  # Less than a whole timeout is left.
+                self._poll(self._timeout + wait)
+                wait = 0.0
             data = self._sock.recv(CHUNK)
         except TimeoutError:
             if wait <= 0 and time.monotonic() - self._uploaded_at >= self._timeout:

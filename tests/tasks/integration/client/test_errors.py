@@ -10,6 +10,7 @@ from collections.abc import Callable
 import pytest
 
 from fastcore.tasks import AuthenticationError, RejectedError, UnavailableError
+from fastcore.tasks._internal.handshake import ConnectionLostError
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import NotUniqueError
 from tests.support.ports import free_ports
@@ -192,3 +193,26 @@ def test_invalid_url_is_rejected_without_showing_password(url: str) -> None:
     with pytest.raises(ValueError, match="tcp://:password@host:7419") as caught:
         Client(url)
     assert "secret" not in str(caught.value)
+
+
+def test_blocking_command_does_not_wait_twice_the_timeout_for_a_silent_broker(
+    serve: Callable[..., FakeBroker], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    recv, timeouts = socket.socket.recv, []
+
+    def counting_recv(sock: socket.socket, size: int) -> bytes:
+        try:
+            return recv(sock, size)
+        except TimeoutError:
+            timeouts.append(sock.gettimeout())
+            raise
+
+    with Client(serve(lambda connection: (connection.greet(), connection.reply(), *connection.reader)).url) as client:
+        client.call("PUSH")
+        connection = client._get_connection()
+        connection._timeout = 0.1  # The handshake needs a longer one on a busy machine.
+        connection._sock.settimeout(0.1)
+        monkeypatch.setattr(socket.socket, "recv", counting_recv)
+        with pytest.raises(ConnectionLostError, match="no response within"):
+            connection.request(b"TRACK WAIT a\r\n", wait=0.01)
+    assert timeouts == [0.1]
