@@ -85,6 +85,7 @@ class _StepPage(Struct):
 
 _STEPS = msgspec.json.Decoder(_StepPage)
 _STATUS = msgspec.json.Decoder(JobStatus)
+_STATUSES = msgspec.json.Decoder(list[JobStatus])
 _JOBS = msgspec.json.Decoder(list[ReceivedJob])
 _ERRORS = msgspec.json.Decoder(dict[str, str])
 _UNSENDABLE = re.compile(r"[\0\r\n\ud800-\udfff]")
@@ -244,6 +245,11 @@ class Commands:
     def track_op(self, jid: str) -> Operation[JobStatus]:
         """Return a job's current status like `track`."""
         return _STATUS.decode((yield from self.call_op("TRACK", b"GET " + _sendable(jid).encode())) or b"{}")
+
+    def track_many_op(self, jids: Sequence[str]) -> Operation[list[JobStatus]]:
+        """Return the statuses of the first jobs, as many as fit into one reply."""
+        request = b"MANY " + to_json([_sendable(jid) for jid in jids])
+        return _STATUSES.decode((yield from self.call_op("TRACK", request)) or b"[]")
 
     def job_op(self, jid: str) -> Operation[ReceivedJob | None]:
         """Return a job that is waiting, running or dead, or None if the broker stores no such job."""

@@ -1,22 +1,27 @@
 """Handles for querying the state, progress and result of enqueued jobs."""
 
+import contextlib
 import math
+from collections import deque
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from fastcore.tasks._internal.durations import Duration, to_seconds
 from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks.commands import JobStatus
-from fastcore.tasks.errors import JobFailedError
+from fastcore.tasks.errors import JobFailedError, RejectedError
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
     from fastcore.tasks.task import Task
 
 R = TypeVar("R")
+T = TypeVar("T")
 
 # Minimum seconds that the broker has for the first status of a job, so that `get(timeout=0)` can return a result.
 FIRST_STATUS_SECONDS = 1.0
 LAST_STATUS_SECONDS = 0.25  # Seconds that the broker has for the status that is requested when the timeout expires.
+LOOKUP_JOBS = 200  # Maximum number of jobs in one bulk status request.
 
 
 class Progress(NamedTuple):
@@ -52,11 +57,11 @@ class Handle(Generic[R]):
         - "success", "dead", "cancelled": The job has ended. A dead job has failed permanently.
         - "unknown": The job never existed, or it has ended and its status is not kept.
         """
-        return run(self._status_op()).state
+        return self._state_name(run(self._status_op()))
 
     async def astate(self) -> str:
         """Return the job's `state` without blocking the event loop."""
-        return (await arun(self._status_op())).state
+        return self._state_name(await arun(self._status_op()))
 
     @property
     def progress(self) -> Progress:
@@ -123,19 +128,25 @@ class Handle(Generic[R]):
             return math.inf
         return self._app.timer() + to_seconds(timeout, "timeout")
 
-    def _get_op(self, deadline: float) -> Operation[R]:
-        self._require_committed("wait for")
-        app = self._app
+    def _first_request_op(self, deadline: float, request: Operation[T]) -> Operation[T]:
         try:
-            seconds = max(deadline - app.timer(), FIRST_STATUS_SECONDS)
-            status = yield from app.broker.within_op(seconds, self._status_op())
+            seconds = max(deadline - self._app.timer(), FIRST_STATUS_SECONDS)
+            return (yield from self._app.broker.within_op(seconds, request))
         except TimeoutError as error:
             raise TimeoutError(f"timed out waiting for the result of {self._subject}: no broker responded") from error
+
+    def _get_op(self, deadline: float, status: JobStatus | None = None) -> Operation[R]:
+        """Wait for the result. `status` is from an earlier lookup, and only a success cannot have changed since."""
+        self._require_committed("wait for")
+        app = self._app
+        if status is None or status.state != "success":
+            status = yield from self._first_request_op(deadline, self._status_op())
         self._check_tracked(status)
         while not status.is_final:
             remaining = deadline - app.timer()
             if remaining <= 0:
-                raise TimeoutError(f"timed out waiting for the result: {self._subject} is still {status.state}")
+                state = self._state_name(status)
+                raise TimeoutError(f"timed out waiting for the result: {self._subject} is still {state}")
             waiting = self._wait_op(remaining)
             try:
                 status = yield from app.broker.within_op(remaining + LAST_STATUS_SECONDS, waiting)
@@ -156,6 +167,9 @@ class Handle(Generic[R]):
     @property
     def _subject(self) -> str:
         return f"job {self.id} of {self._task.name}"
+
+    def _state_name(self, status: JobStatus) -> str:
+        return status.state
 
     def _wait_op(self, seconds: float) -> Operation[JobStatus]:
         return self._app.broker.wait_op(self.id, seconds)
@@ -186,10 +200,23 @@ class Handles(list[Handle[R]]):
 
     def _get_op(self, timeout: Duration | None) -> Operation[list[R]]:
         deadlines = [handle._deadline(timeout) for handle in self]
-        results = []
+        results: list[R] = []
+        statuses = deque[JobStatus | None]()
         for handle, deadline in zip(self, deadlines, strict=True):
-            results.append((yield from handle._get_op(deadline)))
+            if not statuses:
+                statuses += yield from self._look_up_op(len(results), deadline)
+            results.append((yield from handle._get_op(deadline, statuses.popleft())))
         return results
+
+    def _look_up_op(self, start: int, deadline: float) -> Operation[list[JobStatus | None]]:
+        """Return the statuses of one or more handles from `start` on. None means that a handle must request its own."""
+        first, following = self[start], self[start : start + LOOKUP_JOBS]
+        jobs = list(takewhile(lambda handle: type(handle) is Handle and handle._app is first._app, following))
+        if len(jobs) > 1:
+            request = first._app.broker.track_many_op([job.id for job in jobs])
+            with contextlib.suppress(RejectedError):  # The broker is too old to support TRACK MANY.
+                return [*(yield from first._first_request_op(deadline, request))]
+        return [None] * max(len(jobs), 1)
 
 
 def _progress(status: JobStatus) -> Progress:

@@ -48,13 +48,7 @@ class WorkflowHandle(Handle[R]):
         - "cancelled": The workflow or one of its steps was cancelled, or a step has expired or was deleted.
         - "unknown": The workflow never existed, or its retention period has passed.
         """
-        state = super().state
-        return _STATES.get(state, state)
-
-    async def astate(self) -> str:
-        """Return the workflow's `state` without blocking the event loop."""
-        state = await super().astate()
-        return _STATES.get(state, state)
+        return super().state
 
     def steps(self) -> list[StepStatus]:
         """Return the status of each of the workflow's jobs, in the order of definition. It is empty if unknown."""
@@ -116,6 +110,9 @@ class WorkflowHandle(Handle[R]):
     def _subject(self) -> str:
         return f"workflow {self.id}"
 
+    def _state_name(self, status: JobStatus) -> str:
+        return _STATES.get(status.state, status.state)
+
     def _check_tracked(self, status: JobStatus) -> None:
         """Do nothing, because a workflow always keeps its result."""
 
@@ -132,7 +129,7 @@ class _EmptyWorkflowHandle(WorkflowHandle[Any]):
     def _status_op(self) -> Operation[JobStatus]:
         return _constant(JobStatus("success", 100))
 
-    def _get_op(self, deadline: float) -> Operation[Any]:
+    def _get_op(self, deadline: float, status: JobStatus | None = None) -> Operation[Any]:
         return _constant(self._result)
 
     def _deadline(self, timeout: object) -> float:

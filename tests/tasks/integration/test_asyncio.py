@@ -199,6 +199,22 @@ def test_concurrent_lookups_return_each_status_although_they_exceed_one_reply(ap
     asyncio.run(main())
 
 
+def test_results_of_many_jobs_are_fetched_in_bulk(
+    app: App, echo: Task[..., Any], worker: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    values = ["x" * 600_000] * 3 + list(range(210))  # They exceed the bytes and the jobs of one reply.
+    handles = echo.enqueue_many([(value,) for value in values])
+    handles += [chain(echo.job(1), echo.job()).enqueue(), echo.enqueue(2)]
+    work(app, worker)
+    assert asyncio.run(handles.aget(SECONDS)) == [*values, 1, 2]
+    call, commands = app.broker.call, []
+    monkeypatch.setattr(app.broker, "call", lambda *request: commands.append(request[0]) or call(*request))
+    assert handles.get(SECONDS) == [*values, 1, 2]
+    assert len(commands) < 10
+    with pytest.raises(TimeoutError, match=r"workflow \w+ is still running"):
+        chain(echo.job(1), echo.job()).enqueue().get(0)
+
+
 def test_cancellation_at_any_await_does_not_mix_up_replies(app: App, echo: Task[..., Any], worker: Client) -> None:
     handles = echo.enqueue_many([(number,) for number in range(20)])
     work(app, worker)

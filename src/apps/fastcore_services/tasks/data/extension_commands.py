@@ -180,7 +180,7 @@ def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, no
 
 
 def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
-    """Handle TRACK: set a job's progress, get its status or the job itself, or wait for it to end."""
+    """Handle TRACK: set a job's progress, get statuses or the job itself, or wait for it to end."""
     action, _, argument = rest.lstrip().partition(b" ")
     match action.upper():
         case b"SET":
@@ -193,12 +193,15 @@ def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
             return OK
         case b"GET":
             return _get_status(context.store, client, protocol.utf8(argument).decode(), now)
+        case b"MANY":
+            statuses = _encode_statuses(context.store, read_jids(argument)[:LOOKUPS_MAX], now)
+            return protocol.bulk(b"[%b]" % b",".join(statuses))
         case b"JOB":
             job = context.store.job(protocol.utf8(argument).decode())
             return protocol.bulk(None if job is None else job.to_wire(0))
         case b"WAIT":
             return _wait(context, protocol.utf8(argument).decode(), now)
-    raise BadRequestError("TRACK subcommand must be GET, JOB, SET or WAIT")
+    raise BadRequestError("TRACK subcommand must be GET, JOB, MANY, SET or WAIT")
 
 
 def _is_status_request(request: bytes) -> bool:
@@ -211,13 +214,18 @@ def _get_status(store: JobStore, client: "ClientConnection", jid: str, now: int)
         client.statuses.clear()
         queued = takewhile(_is_status_request, islice(client.requests, LOOKUPS_MAX - 1))
         jids = [jid, *(request.removeprefix(TRACK_GET).decode() for request in queued)]
-        statuses, size = [], 0
-        for each, status in zip(jids, store.track_many(jids, now), strict=True):
-            statuses.append((each, reply := protocol.bulk(to_json(status))))
-            if (size := size + len(reply)) > REPLY_BYTES:
-                break
-        client.statuses += statuses
+        client.statuses += zip(jids, map(protocol.bulk, _encode_statuses(store, jids, now)), strict=False)
     return client.statuses.popleft()[1]
+
+
+def _encode_statuses(store: JobStore, jids: list[str], now: int) -> list[bytes]:
+    """Return the JSON of the jobs' statuses, up to the one that makes their total size exceed REPLY_BYTES."""
+    statuses, size = [], 0
+    for status in store.track_many(jids, now):
+        statuses.append(text := to_json(status))
+        if (size := size + len(text)) > REPLY_BYTES:
+            break
+    return statuses
 
 
 def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:
