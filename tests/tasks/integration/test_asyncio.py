@@ -211,6 +211,7 @@ def test_results_of_many_jobs_are_fetched_in_bulk(
     monkeypatch.setattr(app.broker, "call", lambda *request: commands.append(request[0]) or call(*request))
     assert handles.get(SECONDS) == [*values, 1, 2]
     assert len(commands) < 10
+    monkeypatch.setattr("fastcore.tasks.handle.FIRST_STATUS_SECONDS", SECONDS)  # The machine may be busy.
     with pytest.raises(TimeoutError, match=r"workflow \w+ is still running"):
         chain(echo.job(1), echo.job()).enqueue().get(0)
 

@@ -1,8 +1,10 @@
 """Unit tests of the worker's flags, prefetching, job table, crash reports and file watcher."""
 
+import asyncio
 import contextlib
 import os
 import signal
+import socket
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,7 +13,10 @@ from unittest.mock import Mock
 import pytest
 
 from fastcore.cpus import available_cpus
-from fastcore.tasks._worker import guardian, process_tree
+from fastcore.tasks import App
+from fastcore.tasks._internal import eventloop
+from fastcore.tasks._worker import guardian, messages, process_tree
+from fastcore.tasks._worker.asyncio_pool import AsyncioPool
 from fastcore.tasks._worker.autoscaler import ScaleReply
 from fastcore.tasks._worker.crash_report import Tail, describe_exit
 from fastcore.tasks._worker.file_watcher import FileWatcher
@@ -20,7 +25,8 @@ from fastcore.tasks._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNIN
 from fastcore.tasks._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch
 from fastcore.tasks._worker.settings import GroupConfig, Settings
 from fastcore.tasks._worker.supervisor import Supervisor
-from fastcore.tasks.outcome import Released
+from fastcore.tasks.outcome import Done, Released
+from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.cli.commands.worker import settings
 from fastcore_services.cli.main import main, parser
 from fastcore_services.common.runtime.exits import CommandError
@@ -237,6 +243,42 @@ def test_sighup_during_shutdown_does_not_shorten_the_grace_period() -> None:
         supervisor._signals.append(signal.SIGHUP)
         supervisor._handle_signals()
         assert supervisor._kill_at == deadline
+
+
+def test_many_crash_reports_neither_get_lost_nor_displace_the_start_message() -> None:
+    supervisor = Supervisor(read(), children_max=1)
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+    with supervisor._selector, contextlib.closing(supervisor._guardian), ours, theirs:
+        supervisor.children.append(Mock(control=ours, stop_requested=False))
+        crash = messages.Crash("SIGKILL", "killed", None, None, "x" * 4096)
+        supervisor._crashes += [crash] * 100
+        supervisor._forward_crashes()
+        messages.send(ours, messages.Start())
+        received = []
+        for _ in range(101):
+            received.append(messages.to_child(theirs.recv(messages.PACKET_MAX)))
+            supervisor._forward_crashes()
+    assert (received.count(crash), received.count(messages.Start())) == (100, 1)
+
+
+def test_asyncio_pool_closes_its_loop_after_jobs_that_end_in_consecutive_iterations() -> None:
+    app, background, outcomes = App(), [], []
+
+    @app.task(name="pause")
+    async def pause(iterations: int) -> None:
+        background.append(asyncio.create_task(asyncio.sleep(600)))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+
+    jobs = [ReceivedJob(jid=str(number), jobtype="pause", args=[number]) for number in range(2)]
+    inflight = Mock(slots=3, next_nowait=iter([1, 0, END]).__next__, begin=lambda index, _: jobs[index])
+    try:
+        with AsyncioPool.prepare_process():
+            AsyncioPool(app, inflight, lambda _, outcome, __: outcomes.append(outcome)).run()
+    finally:
+        eventloop.stop()
+    assert outcomes == [Done("0", None), Done("1", None)]
+    assert all(task.cancelled() for task in background)
 
 
 def test_stopped_guardian_is_killed_and_replaced(monkeypatch: pytest.MonkeyPatch) -> None:

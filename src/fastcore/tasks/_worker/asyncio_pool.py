@@ -30,6 +30,8 @@ class AsyncioPool(Pool):
         self._loop = eventloop.get_loop()
         self._interrupted: set[int] = set()
         """Table indexes of the `async def` jobs that have been cancelled because they timed out."""
+        self._busy_slots = 0
+        """Jobs whose done callback has yet to run. A late callback would stop the loop again, during its cleanup."""
         self._is_waiting = self._is_stopping = False
 
     @staticmethod
@@ -44,7 +46,7 @@ class AsyncioPool(Pool):
         self._loop.add_signal_handler(TIMEOUT_SIGNAL, self._interrupt)
         self._loop.call_soon(self._dispatch)
         with self._executor:
-            eventloop.run_until(self._loop, lambda: self._is_stopping and not self._running)
+            eventloop.run_until(self._loop, lambda: self._is_stopping and not self._busy_slots)
 
     def _interrupt(self) -> None:
         for index, task in self._running.items():
@@ -56,7 +58,7 @@ class AsyncioPool(Pool):
 
     def _dispatch(self) -> None:
         """Start queued jobs in the free slots. At shutdown, stop the loop once all jobs have ended."""
-        while not self._is_stopping and not self._is_waiting and len(self._running) < self._inflight.slots:
+        while not self._is_stopping and not self._is_waiting and self._busy_slots < self._inflight.slots:
             if (index := self._inflight.next_nowait()) is None:
                 self._is_waiting = True
                 self._loop.add_reader(self._inflight.pipe.fd, self._on_readable)
@@ -64,7 +66,7 @@ class AsyncioPool(Pool):
                 self._is_stopping = True
             else:
                 self._start(index)
-        if self._is_stopping and not self._running:
+        if self._is_stopping and not self._busy_slots:
             self._loop.stop()
 
     def _on_readable(self) -> None:
@@ -74,10 +76,12 @@ class AsyncioPool(Pool):
 
     def _start(self, index: int) -> None:
         def on_done(task: asyncio.Task[None]) -> None:
+            self._busy_slots -= 1
             if task.cancelled() and self._running.get(index) is task:  # It was cancelled before its first step.
                 self._start(index)
             self._dispatch()
 
+        self._busy_slots += 1
         self._running[index] = self._loop.create_task(self._run(index))
         self._running[index].add_done_callback(on_done)
 

@@ -1,6 +1,7 @@
 """The control protocol between the supervisor and a child. Each message is one packet."""
 
 import contextlib
+import select
 import signal
 import socket
 
@@ -115,6 +116,13 @@ class ChildConfig(Struct, kw_only=True):
     """The id of the process that has fetched that job. Both processes are one worker to the broker."""
     log_level: LogLevel = "info"
     log_format: LogFormat = "auto"
+
+
+def has_capacity(sock: socket.socket) -> bool:
+    """Return whether a Unix socket is writable, which means that at most a quarter of its send buffer is in use."""
+    poller = select.poll()
+    poller.register(sock, select.POLLOUT)
+    return bool(poller.poll(0))
 
 
 def send(sock: socket.socket, message: FromChild | ToChild) -> None:

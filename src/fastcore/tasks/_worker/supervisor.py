@@ -243,6 +243,8 @@ class Supervisor:
         if self._crashes:
             child = next((child for child in reversed(self.children) if not child.stop_requested), None)
             while self._crashes and child is not None and child.heartbeat is not None:
+                if not messages.has_capacity(child.control):  # A full socket would drop Start or Stop.
+                    return
                 messages.send(child.control, self._crashes.popleft())
 
     def _handle_load_failure(self, process_group: ProcessGroup, exit_info: ExitInfo) -> None:

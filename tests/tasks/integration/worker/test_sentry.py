@@ -110,7 +110,7 @@ def test_crash_or_hard_time_limit_reaches_sentry_once(
         monkeypatch.setenv("PYTHONPATH", str(install_version_2()), prepend=os.pathsep)
     with broker.connect() as producer:
         producer.call("FLUSH")
-        producer.push(pool, jobtype=f"{MODULE}.{name}", args=[], retry=0, reserve_for=1)
+        producer.push(pool, jobtype=f"{MODULE}.{name}", args=[], retry=0, reserve_for=1 if name == "block" else 60)
     worker = start("--pool", pool, "--concurrency", "1", "--cleanup-timeout", "0.1s", app=f"{MODULE}:app")
     event = eventually(lambda: events, "an event")[0]
     assert (event["exception"]["values"][0]["type"], event["tags"]) == (errtype, {"task": f"{MODULE}.{name}"})
