@@ -82,7 +82,8 @@ class AsyncioPool(Pool):
             self._dispatch()
 
         self._busy_slots += 1
-        self._running[index] = self._loop.create_task(self._run(index))
+        # An application's eager task factory (Python 3.12) would run the job before it is in `_running`.
+        self._running[index] = asyncio.Task(self._run(index), loop=self._loop)
         self._running[index].add_done_callback(on_done)
 
     async def _run(self, index: int) -> None:
