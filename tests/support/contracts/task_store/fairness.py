@@ -287,6 +287,15 @@ class SharedLimits(Contract):
             assert harness.store.kill("z0", harness.now) and harness.store.requeue("z0", harness.now)
         assert len(harness.fetch_jids()) == 1
 
+    def test_retried_dead_job_does_not_restore_its_limit_after_a_restart(self, harness: StoreHarness) -> None:
+        push_jobs(harness, "z", 1, custom={"limit": {"key": "task", "concurrency": 5}})
+        assert harness.store.kill("z0", harness.now)
+        push_jobs(harness, "a", 3, custom={"limit": {"key": "task", "concurrency": 1}})
+        harness.advance(1)
+        assert harness.store.requeue("z0", harness.now)
+        harness.restart()
+        assert len(harness.fetch_jids()) == 1
+
     def test_limit_key_of_255_multibyte_characters_is_enforced_after_a_restart(self, harness: StoreHarness) -> None:
         push_jobs(harness, "a", 3, custom={"limit": {"key": "€" * 255, "rate": 1, "per": 60}})
         assert run_jobs(harness, 3) == "a"

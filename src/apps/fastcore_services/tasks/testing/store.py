@@ -36,8 +36,8 @@ class MemoryStore(EmbeddedStore):
         self._db.write = self._write_or_resize  # type: ignore[method-assign]
         add = self._memory.waiting.add
 
-        def add_and_notify(job: Job, now: int, is_new: bool = False) -> None:
-            add(job, now, is_new)
+        def add_and_notify(job: Job, now: int) -> None:
+            add(job, now)
             on_waiting(job)
 
         self._memory.waiting.add = add_and_notify  # type: ignore[method-assign]

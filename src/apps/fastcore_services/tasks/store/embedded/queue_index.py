@@ -87,24 +87,18 @@ class QueueIndex:
     def __contains__(self, jid: str) -> bool:
         return jid in self.ready or jid in self.throttled
 
-    def add(self, job: Job, now: int, is_new: bool = False) -> None:
-        """Add a waiting job to the index. It cannot be claimed while its rate or concurrency limit is exhausted.
-
-        Only a job that `is_new` changes the values of a limit that is in use, not one that is retried or recovered.
-        """
+    def add(self, job: Job, now: int) -> None:
+        """Add a waiting job to the index. It cannot be claimed while its rate or concurrency limit is exhausted."""
         limit = job.options.limit if job.linked else None
         if limit is None:
             self.ready.add(job.jid, job.queue, job.priority, job.run_at, job.fairness_key, now)
         else:
-            limit_state = self._limit_state(limit)
+            self._limit_state(limit)
             limited = self._limited_queue(limit.key, job.queue)
             limited.has_fairness_keys |= bool(job.fairness_key)
             self.throttled.add(job.jid, limited.name, job.priority, job.run_at, job.fairness_key, now)
             self.held_back[job.queue] += 1
-            if is_new and limit != limit_state.limit:
-                self.redefine(limit, now)
-            else:
-                self._admit(limited, now)
+            self._admit(limited, now)
         if job.failures and job.run_at > now:
             self.retries.add(job.jid, SINGLE_QUEUE, 0, job.run_at)
 
@@ -112,6 +106,12 @@ class QueueIndex:
         if limit.key not in self.key_limits:
             self.key_limits[limit.key] = LimitState(limit, Usage())
         return self.key_limits[limit.key]
+
+    def reconcile(self, limit: Limit, is_new: bool, now: int) -> None:
+        """Decide between a limit's current values and those of a job that was just added. Only a new job's prevail."""
+        limit_state = self.key_limits[limit.key]
+        if limit != limit_state.limit and (is_new or not limit_state.is_saved):
+            self.redefine(limit if is_new else limit_state.limit, now)
 
     def redefine(self, limit: Limit, now: int) -> None:
         """Change the values of a limit, and save them until no job uses it."""

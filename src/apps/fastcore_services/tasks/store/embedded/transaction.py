@@ -475,7 +475,9 @@ class Transaction:
         for job in sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
             memory.waiting.discard(job, now)
         for job in self._added.values():
-            memory.waiting.add(job, now, job.jid not in self._requeued)
+            memory.waiting.add(job, now)
+            if job.linked and (limit := job.options.limit) is not None:
+                memory.waiting.reconcile(limit, job.jid not in self._requeued, now)
         # End leases last. A limit is forgotten when no job uses it, and requeued jobs would bring back older values.
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
