@@ -8,7 +8,6 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from fastcore_services.tasks.core.timestamps import TIME_MAX
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
@@ -207,7 +206,7 @@ class ChangeWriter:
             except ConflictError as conflict:
                 if not (held := [jid for jid in _unguarded(change) if f"guard {jid}" in conflict.names]):
                     raise
-                change.guards += [{"jid": jid, "now": TIME_MAX} for jid in held]  # No receipt applies at that time.
+                change.guards += [{"jid": jid, "is_held": True} for jid in held]
 
     def _send(self, change: Change) -> Outcome:
         sections = [(name, section) for name in SECTIONS[:-6] if (section := getattr(change, name))]
@@ -237,7 +236,7 @@ class ChangeWriter:
 
 
 def _unguarded(change: Change) -> list[str]:
-    guarded = {guard["jid"] for guard in change.guards}
+    guarded = {guard["jid"] for guard in change.guards if "is_held" in guard}
     return [push.jid for push in change.pushes if push.jid not in guarded]
 
 

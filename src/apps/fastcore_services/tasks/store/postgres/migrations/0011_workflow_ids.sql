@@ -3,18 +3,21 @@
 -- `Workflow.holds_id`: the workflow has failed (-1), or it is unfinished (TIME_MAX).
 CREATE VIEW fastcore.held_ids AS SELECT id FROM fastcore.workflows WHERE blocks_until IN (-1, 253402300799999);
 
--- Return the jids to which a receipt applies, or that a workflow holds.
+-- Return the jids to which a receipt applies, or that a workflow holds if the guard has `is_held`. Brokers of schema
+-- version 10 never set it, because they could not explain the refusal.
 CREATE OR REPLACE FUNCTION fastcore.with_receipts(guards json) RETURNS text[]
 LANGUAGE sql
 SET jit = off SET enable_seqscan = off
 AS $$
-    SELECT ARRAY(SELECT g.jid FROM json_to_recordset(guards) AS g (jid text, token text, now bigint) WHERE (
-        SELECT g.now < r.blocks_until OR (g.now < r.until AND r.token = g.token)
-        FROM fastcore.receipts r WHERE r.jid = g.jid) OR (SELECT true FROM fastcore.held_ids WHERE id = g.jid))
+    SELECT ARRAY(
+        SELECT DISTINCT g.jid FROM json_to_recordset(guards) AS g (jid text, token text, now bigint, is_held boolean)
+        WHERE CASE WHEN g.is_held THEN (SELECT true FROM fastcore.held_ids WHERE id = g.jid) ELSE (
+            SELECT g.now < r.blocks_until OR (g.now < r.until AND r.token = g.token)
+            FROM fastcore.receipts r WHERE r.jid = g.jid) END)
 $$;
 
 -- Called in the same statement as `change`. It runs afterwards, because it takes that function's `refused`. If a
--- workflow holds the id of a push without a guard, the call fails with FC001 and the detail "guard JID".
+-- workflow holds the id of a push without such a guard, the call fails with FC001 and the detail "guard JID".
 CREATE FUNCTION fastcore.check_unguarded(jids json, refused json) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
