@@ -159,6 +159,28 @@ def test_backlog_keeps_the_order_of_a_batch_that_collects_results(
     assert harness.fetch_jids() == ["a0", "a1"]
 
 
+def test_backlog_is_read_without_the_imported_rows_that_a_long_transaction_retains(
+    server: PostgresServer, schema: str, harness: StoreHarness, application: Application
+) -> None:
+    long, connection = application.connect(), application.connect()
+    application.push(long, "late")
+    application.push(connection, *map(str, range(400)), args=["x" * 1500])  # They fill 100 pages.
+    connection.commit()
+    server.run(f"DELETE FROM {schema}.inbox")  # noqa: S608
+    application.push(connection, "imported")
+    connection.commit()
+    harness.advance(1)
+    application.push(connection, "new")
+    connection.commit()
+    query = f"SELECT jid FROM {schema}.inbox_turns(-4294967296, 200) ORDER BY turn"  # noqa: S608
+    with psycopg.connect(server.dsn) as broker:
+        assert broker.execute(query.encode()).fetchall() == [("new",)]
+        [(pages,)] = broker.execute("SELECT pg_stat_get_xact_blocks_fetched(%s::regclass)", [f"{schema}.inbox"])
+    assert pages < 20
+    long.commit()
+    assert server.run(query) == [("late",), ("new",)]
+
+
 def test_sql_push_rejects_malformed_job(harness: StoreHarness, application: Application) -> None:
     connection = application.connect()
     for text in ("{", "[]", '{"jid":"a","jobtype":"t"}', '{"jid":"","jobtype":"t","args":[]}', '{"jid":"a","args":[]}'):

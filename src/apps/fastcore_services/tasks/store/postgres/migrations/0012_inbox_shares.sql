@@ -3,7 +3,7 @@
 
 -- Rows with the same share are imported in order.
 ALTER TABLE fastcore.inbox ADD share integer NOT NULL DEFAULT 0;
-CREATE INDEX ON fastcore.inbox (share, id);
+CREATE INDEX ON fastcore.inbox (share, id, xid);
 
 CREATE FUNCTION fastcore.set_share() RETURNS trigger
 LANGUAGE plpgsql
@@ -30,17 +30,30 @@ CREATE TRIGGER set_share BEFORE INSERT ON fastcore.inbox FOR EACH ROW EXECUTE FU
 CREATE FUNCTION fastcore.inbox_turns(after bigint, most integer)
 RETURNS TABLE (xid xid8, id bigint, jid text, job text, share integer, turn bigint)
 LANGUAGE sql STABLE
-SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 AS $$
-    WITH RECURSIVE shares (share, number) AS (
-        SELECT min(i.share), 1 FROM fastcore.inbox i WHERE i.share > after
+    -- While a long transaction is open, imported rows cannot be vacuumed. `oldest_xid` excludes them in the index.
+    WITH RECURSIVE bound (oldest_xid) AS MATERIALIZED (
+        SELECT coalesce((
+            SELECT least(pg_snapshot_xmax(snapshot), (
+                SELECT x FROM pg_snapshot_xip(snapshot) x
+                WHERE (SELECT true FROM fastcore.inbox i WHERE i.xid = x LIMIT 1) ORDER BY x LIMIT 1))
+            FROM fastcore.inbox_seen WHERE pg_snapshot_xmax(snapshot) <= pg_snapshot_xmax(pg_current_snapshot())
+        ), '0')  -- First run, or a restored dump.
+    ), shares (share, number) AS (
+        SELECT after, 0
         UNION ALL
-        SELECT (SELECT min(i.share) FROM fastcore.inbox i WHERE i.share > s.share), s.number + 1
+        SELECT (
+            SELECT i.share FROM fastcore.inbox i WHERE i.share > s.share AND i.xid >= (SELECT oldest_xid FROM bound)
+            ORDER BY i.share LIMIT 1
+        ), s.number + 1
         FROM shares s WHERE s.share IS NOT NULL AND s.number < most
     )
     SELECT oldest.*, row_number() OVER (PARTITION BY oldest.share ORDER BY oldest.id)
     FROM shares s, LATERAL (
-        SELECT i.xid, i.id, i.jid, i.job, i.share FROM fastcore.inbox i WHERE i.share = s.share
-        ORDER BY i.id LIMIT (SELECT most / greatest(count(c.share), 1) FROM shares c)
+        SELECT i.xid, i.id, i.jid, i.job, i.share FROM fastcore.inbox i
+        WHERE i.share = s.share AND i.xid >= (SELECT oldest_xid FROM bound)
+        ORDER BY i.id LIMIT (SELECT most / greatest(count(c.share) - 1, 1) FROM shares c)
     ) oldest
+    WHERE s.number > 0
 $$;
