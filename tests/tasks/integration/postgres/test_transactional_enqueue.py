@@ -193,3 +193,21 @@ def test_schema_upgrade_keeps_grants_on_the_push_function(
         job = json.dumps({"jid": "a", "jobtype": "t", "args": []})
         assert shop.execute("SELECT granted.push(%s)", [[job, job]]).fetchone() == (["created", "duplicate"],)
     server.reset_schema("granted")
+
+
+def test_schema_upgrade_that_waits_for_a_transaction_does_not_block_other_pushes(
+    server: PostgresServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    db, known = ConnectionPool(server.dsn, "busy"), migrations.known_migrations()
+    with monkeypatch.context() as patched:
+        patched.setattr(migrations, "known_migrations", lambda: known[:10])
+        migrations.migrate(db)
+    monkeypatch.setattr(migrations, "LOCK_WAIT_MS", 100)
+    push = "SELECT busy.push(ARRAY[json_build_object('jid', %s::text, 'jobtype', 't', 'args', '[]'::json)::text])"
+    with ThreadPoolExecutor() as pool, psycopg.connect(server.dsn) as long:
+        long.execute(push, ["a"])
+        upgrade = pool.submit(migrations.migrate, db)
+        eventually(lambda: "waiting to migrate schema 'busy'" in caplog.text, "the upgrade to give way")
+        assert server.run(push, "b") == [(["created"],)]
+    assert upgrade.result() == len(known)
+    server.reset_schema("busy")

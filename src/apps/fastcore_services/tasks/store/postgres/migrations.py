@@ -1,6 +1,7 @@
 """Schema migrations: numbered SQL files that the first broker to start applies in order."""
 
 import logging
+import time
 from importlib import resources
 
 import psycopg
@@ -10,6 +11,8 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
 SERVER_MIN = 140_000  # The oldest supported server version, PostgreSQL 14.
 LOCK = 0x66632D74  # Key of the PostgreSQL advisory lock that serializes migrations. The value is arbitrary.
+LOCK_WAIT_MS = 1500
+"""How long a migration waits for a table. After one second, PostgreSQL cancels an autovacuum that is in the way."""
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -30,22 +33,33 @@ def migrate(db: ConnectionPool) -> int:
     try:
         with db.connect() as connection:
             _check_server(connection)
-            with connection.transaction():
-                # Let only one broker migrate the schema at a time. The lock is scoped to the transaction, because
-                # session locks do not work through a connection pooler such as PgBouncer.
-                connection.execute("SELECT pg_advisory_xact_lock(%s, hashtext(%s))", (LOCK, db.schema))
-                version = _version(connection, db)
-                if version > len(known):
-                    raise StoreUnavailableError(
-                        f"schema {db.schema!r} has version {version}, but this release supports up to {len(known)}; "
-                        "install a newer release or use another schema"
-                    )
-                for number, statements in enumerate(known[version:], version + 1):
-                    connection.execute(db.in_schema(statements))
-                    connection.execute(db.in_schema("INSERT INTO fastcore.migrations (version) VALUES (%s)"), (number,))
+            while True:
+                try:
+                    _apply(known, connection, db)
+                    return len(known)
+                except psycopg.errors.LockNotAvailable:
+                    # Running brokers and applications queue behind a migration that waits for a lock. Let them pass.
+                    log.warning("waiting to migrate schema %r, because an open transaction uses its tables", db.schema)
+                    time.sleep(2 * LOCK_WAIT_MS / 1000)
     except psycopg.Error as error:
         raise StoreUnavailableError(f"cannot migrate schema {db.schema!r}: {error}") from error
-    return len(known)
+
+
+def _apply(known: list[str], connection: psycopg.Connection[Row], db: ConnectionPool) -> None:
+    with connection.transaction():
+        # Let only one broker migrate the schema at a time. The lock is scoped to the transaction, because
+        # session locks do not work through a connection pooler such as PgBouncer.
+        connection.execute("SELECT pg_advisory_xact_lock(%s, hashtext(%s))", (LOCK, db.schema))
+        version = _version(connection, db)
+        if version > len(known):
+            raise StoreUnavailableError(
+                f"schema {db.schema!r} has version {version}, but this release supports up to {len(known)}; "
+                "install a newer release or use another schema"
+            )
+        connection.execute("SELECT set_config('lock_timeout', %s, true)", (str(LOCK_WAIT_MS),))
+        for number, statements in enumerate(known[version:], version + 1):
+            connection.execute(db.in_schema(statements))
+            connection.execute(db.in_schema("INSERT INTO fastcore.migrations (version) VALUES (%s)"), (number,))
 
 
 def _check_server(connection: psycopg.Connection[Row]) -> None:
