@@ -3,6 +3,7 @@
 import asyncio
 import json
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
@@ -121,6 +122,7 @@ def test_duplicates_are_reported_inside_the_transaction(harness: StoreHarness, c
     def created(*jids: str) -> list[bool]:
         return [task.options(id=jid).enqueue_with(connection).created for jid in jids]
 
+    harness.now = max(harness.now, round(time.time() * 1000))  # PostgreSQL checks `dedupe_for` by the real clock.
     for jid in ("dead", "done", "waiting"):
         harness.push(jid, custom={"dedupe_for": 10**7})
     harness.fail(harness.fetch_jid(), final=True)
