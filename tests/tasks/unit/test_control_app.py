@@ -174,9 +174,10 @@ def test_workflow_changes_are_audited_and_its_secrets_are_masked(tmp_path: Path)
     ]
 
 
-def test_cancelling_a_workflow_spares_a_job_that_took_its_id() -> None:
+def test_cancelling_a_workflow_again_spares_a_job_that_has_reused_its_id() -> None:
     api = ControlPlane()
     api.request("POST", "/workflows", {"id": "w", "steps": [{"job": {"jobtype": "t", "args": []}}]})
+    api.request("POST", "/workflows/w/cancel", {})
     api.push("w")
     api.request("POST", "/workflows/w/cancel", {})
     assert (api.get("/workflows/w")["state"], api.get("/jobs/w")["state"]) == ("cancelled", "ready")
