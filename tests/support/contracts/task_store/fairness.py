@@ -58,6 +58,11 @@ class QueueRotation(Contract):
         assert Counter(run_jobs(harness, 28, batch, weighted)) == {"a": 21, "b": 7}
         assert harness.worker.queues == {"a", "b", "c", "empty"}
 
+    def test_priority_in_one_queue_does_not_take_the_turn_of_another(self, harness: StoreHarness) -> None:
+        push_jobs(harness, "a", 200, queue="a")
+        push_jobs(harness, "b", 3, queue="b", custom={"priority": 255})
+        assert run_jobs(harness, 8, 1, RoundRobin(harness.store, {"a": 1, "b": 1})) == "ababab" + "aa"
+
     def test_idle_or_paused_queue_is_served_at_once_but_saves_up_no_turns(self, harness: StoreHarness) -> None:
         rotation = RoundRobin(harness.store, {"a": 1, "b": 1})
         push_jobs(harness, "a", 40, queue="a")

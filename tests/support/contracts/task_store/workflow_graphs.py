@@ -121,6 +121,17 @@ class WorkflowGraphs(Contract):
         harness.advance(5)
         assert run_all(harness) == {"a": [[]], "b": []}
 
+    def test_delayed_chain_that_is_cancelled_runs_no_step(self, harness: StoreHarness) -> None:
+        harness.push_all(envelope(job("a"), job("b", 0)) | {"at": format_time(NOW + S)})
+        assert list(harness.store.cancel(["w"], harness.now).values()) == ["cancelled"]
+        harness.advance(2)
+        assert (run_all(harness), states(harness)) == ({}, "cancelled: cancelled cancelled")
+
+    def test_long_chain_runs_to_its_end(self, harness: StoreHarness) -> None:
+        assert submit(harness, job("s0"), *(job(f"s{number + 1}", number) for number in range(149))) == "OK"
+        assert list(run_all(harness)) == [f"s{number}" for number in range(150)]
+        assert result(harness) == "s149"
+
     @pytest.mark.parametrize(
         ("state", "interrupt"),
         [

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,7 @@ def test_hooks_middleware_and_both_kinds_of_task_run_in_every_pool(
         ("ERROR", "on attempt 2 and is dead: KeyError: 'customer'"),
     ]
     assert all('raise KeyError("customer")' in record["exception"] for record in records)
+    assert all(datetime.fromisoformat(record["time"]).tzinfo for record in records)
     assert "the on_worker_stop hook fail_to_stop failed" in worker.text
 
 
@@ -155,6 +157,18 @@ def test_isolated_job_outlives_the_process_that_fetched_it_and_sees_cancellation
     assert job.cancel() == "told"
     eventually(lambda: job.state == "cancelled", "the job to end")
     assert worker.lines().count("begins") == 2
+
+
+def test_cancellation_reaches_a_running_job_without_a_heartbeat(start: Start) -> None:
+    job = jobs.until_cancelled.enqueue()
+    worker = start(*SINGLE_PROCESS, "--heartbeat-timeout", "10m", app=APP)
+    worker.wait_for_line("begins")
+    worker.process.send_signal(signal.SIGSTOP)  # The supervisor sends the heartbeats.
+    try:
+        assert job.cancel() == "told"
+        eventually(lambda: job.state == "cancelled", "the job to end")
+    finally:
+        worker.process.send_signal(signal.SIGCONT)
 
 
 def test_cancellation_wakes_a_waiting_worker(broker: BrokerProcess) -> None:
