@@ -19,14 +19,16 @@ shard *kvs_shard_of_slot(const server *s, uint32_t slot)
 {
     if (s->standalone)
         return s->standalone;
+    if (s->settings.replicated)
+        return s->shards[FC_KV_REPLICATED_GROUP];
     uint32_t number = s->group_of[slot];
     return number ? s->shards[number] : NULL;
 }
 
 shard *kvs_shard_any(const server *s)
 {
-    if (s->standalone)
-        return s->standalone;
+    if (!is_sharded(s))
+        return kvs_shard_of_slot(s, NO_SLOT);
     for (shard *sh = shard_next(s, 1); sh; sh = shard_next(s, sh->number + 1))
         if (sh->replica.is_leader)
             return sh;
@@ -59,6 +61,8 @@ route kvs_route_command(client *c, const fc_command *command, const fc_slice *ar
 {
     server *s = c->s;
     route r = {0};
+    if (s->settings.replicated)
+        return (route){.slot = NO_SLOT, .shard = s->shards[FC_KV_REPLICATED_GROUP]};
     if (!kvs_slot_of_keys(command, args, argc, &r.slot) ||
         (c->transaction && c->slot != NO_SLOT && r.slot != NO_SLOT && r.slot != c->slot))
         return (route){.slot = r.slot, .error = CROSS_SLOT};

@@ -119,7 +119,7 @@ void kvs_script_publish(scripts *x, const fc_slice *args)
 
 static script_result begin_result(scripts *x, const item *it)
 {
-    return (script_result){.slot = x->s->host ? kvs_slot_of_batch(x->s, x->input, it) : NO_SLOT,
+    return (script_result){.slot = is_sharded(x->s) ? kvs_slot_of_batch(x->s, x->input, it) : NO_SLOT,
                            .effects = (uint32_t)x->output->entry.len,
                            .messages = (uint32_t)x->output->unlogged.len};
 }

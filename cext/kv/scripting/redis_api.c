@@ -37,7 +37,7 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
     }
     /* Scripts may call only INFO REPLICATION, where a changed replication ID tells them that writes may have been lost.
      * A cluster rejects that too, because its ID stays the same after a restore from a backup. */
-    if (!strcmp(c->name, "info") && (x->s->host || argc != 2 || !arg_is(args[1], "replication"))) {
+    if (!strcmp(c->name, "info") && (is_sharded(x->s) || argc != 2 || !arg_is(args[1], "replication"))) {
         PUT_ERROR(&x->reply,
                   "ERR The only form of INFO that scripts can call is INFO REPLICATION, and only on a standalone node");
         return;
@@ -73,7 +73,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         fc_resp_put_error(out, refusal, strlen(refusal));
     } else if (x->s->leaderless && kvs_has_leaderless_key(x->s, c, args, argc)) {
         PUT_ERROR(out, "ERR Leaderless keys cannot be used in scripts");
-    } else if (x->s->host && !is_within_slot(x, c, args, argc)) {
+    } else if (is_sharded(x->s) && !is_within_slot(x, c, args, argc)) {
         PUT_ERROR(out, "ERR Script attempted to access a key outside the slot of its declared keys");
     } else {
         kvs_script_execute(x, c, args, argc, out);

@@ -363,7 +363,7 @@ static shard *find_shard(client *c, const fc_command *command, const fc_slice *a
         *done = reject(c, command, WRONG_CLUSTER, args, argc);
         return NULL;
     }
-    if (command->flags & FC_COMMAND_ALL) {
+    if ((command->flags & FC_COMMAND_ALL) && is_sharded(s)) {
         *done = c->transaction ? reject(c, command,
                                         "ERR Commands on the whole keyspace are not allowed in a cluster transaction, "
                                         "which must use one slot",

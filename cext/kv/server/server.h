@@ -131,6 +131,9 @@ static inline shard *shard_next(const server *s, uint32_t number)
 }
 #define FOR_SHARDS(s, sh) for (shard *sh = shard_next(s, 0); sh; sh = shard_next(s, sh->number + 1))
 
+/* Returns whether the node follows the rules of Redis Cluster: hash slots and redirects. */
+static inline bool is_sharded(const server *s) { return s->host && !s->settings.replicated; }
+
 /* Return whether the log has recently refused an entry for lack of space. */
 static inline bool is_disk_full(const server *s)
 {

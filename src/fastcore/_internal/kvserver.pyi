@@ -109,6 +109,7 @@ class Node:
         alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
         outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
         incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
+        replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
         election: The Raft election timeout in seconds.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.
         on_message: Called with the sender's ID and the payload of each `send_message` from another node.
@@ -147,6 +148,7 @@ class Node:
         linger: float = 0.002,
         stall: float = 0.25,
         election: float = 0.75,
+        replicated: bool = False,
         read: Literal["linearizable", "lease", "session", "any"] = "linearizable",
         rules: Iterable[tuple[str | bytes, str | None, str | None]] = (),
         on_message: Callable[[int, bytes], object] | None = None,

@@ -214,6 +214,7 @@ cdef class Node:
         alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
         outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
         incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
+        replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
         election: The Raft election timeout in seconds.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.
         on_message: Called with the sender's ID and the payload of each `send_message` from another node.
@@ -236,7 +237,7 @@ cdef class Node:
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
                  double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
-                 uint64_t[::1] progress=None, alternate_secret=None):
+                 uint64_t[::1] progress=None, alternate_secret=None, bint replicated=False):
         cdef fc_kv_settings settings
         cdef fc_kv_diagnostic open_error
         cdef fc_disk *disk
@@ -289,6 +290,7 @@ cdef class Node:
         settings.linger_ms = <uint32_t>round(linger * 1000)
         settings.stall_ms = <uint32_t>round(stall * 1000)
         settings.election_ms = <uint32_t>(election * 1000)
+        settings.replicated = replicated
         settings.read = READS[read]
         self.store_rules(rules)
         settings.rules = self.rules

@@ -30,6 +30,7 @@ class KvCluster:
         via: Given a node's peer port, returns the port at which the other nodes reach it.
         start: False only writes the settings files; the cluster is neither bootstrapped nor started.
         environments: Additional environment variables by node number.
+        replicated: Whether to use replicated mode, in which `groups` does not apply.
     """
 
     def __init__(
@@ -41,6 +42,7 @@ class KvCluster:
         via: Callable[[int], int] = int,
         start: bool = True,
         environments: dict[int, dict[str, str]] | None = None,
+        replicated: bool = False,
     ):
         ports = free_ports(count)
         peers = ", ".join(f"{i}=127.0.0.1:{via(port)}" for i, port in enumerate(ports, 1))
@@ -48,9 +50,10 @@ class KvCluster:
         def node(number: int) -> KvProcess:
             own = f"node: {number}\npeer_listen: 127.0.0.1:{ports[number - 1]}\n"
             own += "timeouts: {stall: 10s}\n"  # A busy disk must not make the leader step down.
+            own += "mode: replicated\n" if replicated else f"groups: {groups}\n"
             return KvProcess(
                 directory,
-                f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\ngroups: {groups}\n{settings}",
+                f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\n{settings}",
                 start=False,
                 environment=(environments or {}).get(number),
             )

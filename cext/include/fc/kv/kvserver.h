@@ -74,6 +74,7 @@ typedef struct fc_kv_rule {
 
 #define FC_KV_PASSWORD_MAX 512u
 #define FC_KV_GROUPS_MAX 1024u
+#define FC_KV_REPLICATED_GROUP 1u
 #define FC_KV_REPLICAS_MAX FC_RAFT_MEMBERS
 #define FC_KV_METADATA_KEY "cluster"
 #define FC_KV_HOST_MAX 256u
@@ -131,6 +132,9 @@ typedef struct fc_kv_settings {
     uint32_t linger_ms;              /* Group commit delay of the log (fc/storage/wal.h). */
     uint32_t stall_ms;               /* A leader whose disk stalls for this long transfers leadership. */
     uint32_t election_ms;            /* Raft election timeout. */
+    /* Replicated mode: every node has a replica of the only data group, FC_KV_REPLICATED_GROUP, and behaves like a
+     * standalone server towards its clients. Hash slots do not apply. */
+    bool replicated;
     fc_kv_read read;
     /* Per-prefix consistency levels; the first match applies. The array must outlive the server. */
     const fc_kv_rule *rules;

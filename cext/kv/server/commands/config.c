@@ -91,7 +91,7 @@ static const option options[] = {
 
 static bool is_on(const server *s, const char *name)
 {
-    return !strcmp(name, "appendonly") ? s->host || s->standalone->log : strcmp(name, "cluster-enabled") || s->host;
+    return !strcmp(name, "appendonly") ? s->host || s->standalone->log : strcmp(name, "cluster-enabled") || is_sharded(s);
 }
 
 static const char *text_of(const server *s, const option *o, char buffer[32])

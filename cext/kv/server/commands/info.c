@@ -41,7 +41,7 @@ static void append_server(server *s, info_buffer *t)
     kvs_info_append(t,
                     "redis_version:" REDIS_VERSION
                     "\r\nredis_mode:%s\r\nserver_name:fastcore\r\nos:%s %s %s\r\narch_bits:%zu\r\n",
-                    s->host ? "cluster" : "standalone", os.sysname, os.release, os.machine, 8 * sizeof(void *));
+                    is_sharded(s) ? "cluster" : "standalone", os.sysname, os.release, os.machine, 8 * sizeof(void *));
     kvs_info_append(t,
                     "process_id:%d\r\nrun_id:%s\r\ntcp_port:%u\r\nserver_time_usec:%llu\r\nuptime_in_seconds:%llu\r\n"
                     "uptime_in_days:%llu\r\nhz:%u\r\nconfigured_hz:%u\r\nmultiplexing_api:epoll\r\nexecutable:%.*s\r\n"
@@ -169,7 +169,7 @@ static void append_cpu(server *s, info_buffer *t)
                     (long)used.ru_stime.tv_usec, (long)used.ru_utime.tv_sec, (long)used.ru_utime.tv_usec);
 }
 
-static void append_cluster(server *s, info_buffer *t) { kvs_info_append(t, "cluster_enabled:%d\r\n", s->host != NULL); }
+static void append_cluster(server *s, info_buffer *t) { kvs_info_append(t, "cluster_enabled:%d\r\n", is_sharded(s)); }
 
 static void append_modules(server *s, info_buffer *t) { (void)s, (void)t; }
 

@@ -186,7 +186,7 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&s->out, "ERR WATCH inside MULTI is not allowed");
         return;
     }
-    for (uint32_t i = 1; s->host && i < argc; i++) {
+    for (uint32_t i = 1; is_sharded(s) && i < argc; i++) {
         uint32_t slot = fc_crc16_slot(args[i].p, args[i].n);
         if (c->slot != NO_SLOT && c->slot != slot) {
             PUT_ERROR(&s->out, "CROSSSLOT Keys that are watched don't hash to the same slot");

@@ -209,6 +209,7 @@ def open_node(
         port=announced.port,
         password=settings.password.get_secret_value() if settings.password else None,
         id=load_identity(settings).node if settings.is_clustered else 0,
+        replicated=settings.is_replicated,
         on_message=on_message,
         progress=progress,
         outgoing=tls.outgoing if tls else None,

@@ -154,10 +154,12 @@ class Agent:
         return "waiting for a cluster: no member has responded at the addresses in `join`"
 
     def explain_mismatch(self) -> str:
-        """Return an error message if this node reaches only nodes with a different cluster ID, or "" otherwise.
+        """Return an error message if the cluster has another mode or all reachable nodes have another ID, or "".
 
         Clusters that this node has left with `--force-new-cluster` are ignored.
         """
+        if self.cluster and (mismatch := self.cluster.explain_mode_mismatch(self.me.replicated)):
+            return mismatch
         foreign = [node for node in self.foreign.list_recent() if node.cluster_id not in self.record.supersedes]
         if self.cluster is None or not foreign or self.status_table.statuses(self._now).keys() - {self.me.id}:
             return ""

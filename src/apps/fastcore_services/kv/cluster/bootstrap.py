@@ -52,7 +52,7 @@ class BootstrapPlan:
 
         Raises:
             PeersMissingError: A node in `peers` has not reported that it is ready to form a cluster.
-            BootstrapError: A node's `peers`, `groups` or `replicas` setting differs from this node's.
+            BootstrapError: A node's `peers`, `mode`, `groups` or `replicas` setting differs from this node's.
         """
         waiting = {number: status for number, status in statuses.items() if status.candidate}
         if missing := [str(number) for number in self.nodes if number not in waiting]:
@@ -67,7 +67,10 @@ class BootstrapPlan:
                     f"has {waiting[number].plan}, but this node has {self.settings}"
                 )
         nodes = [node for number in self.nodes if (node := waiting[number].candidate)]
-        return initial_metadata(nodes, groups=self._groups, replicas=self._replicas)
+        try:
+            return initial_metadata(nodes, groups=self._groups, replicas=self._replicas)
+        except ValueError as error:
+            raise BootstrapError(str(error)) from None
 
 
 def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int) -> str:

@@ -25,7 +25,7 @@ def load_identity(settings: Kv) -> Record:
     """Return the data directory's node record, and create it if the directory is new. Blocks on disk I/O.
 
     Raises:
-        OSError: The directory is unusable or belongs to another node.
+        OSError: The directory is unusable, or belongs to another node or to a cluster in another mode.
     """
     directory = Path(settings.data)
     record = node_record.load(directory) or node_record.create(directory, settings.node)
@@ -35,6 +35,8 @@ def load_identity(settings: Kv) -> Record:
             errno.EINVAL,
             f"this is the directory of node {number}, not {settings.node}; correct the `node` or `data` setting",
         )
+    if record.joined and record.cluster and (mismatch := record.cluster.explain_mode_mismatch(settings.is_replicated)):
+        raise OSError(errno.EINVAL, mismatch)
     return record
 
 
@@ -65,6 +67,7 @@ def describe_node(settings: Kv) -> NodeEntry:
         zone=settings.zone,
         weight=settings.weight,
         leaderless=leaderless,
+        replicated=settings.is_replicated,
     )
 
 

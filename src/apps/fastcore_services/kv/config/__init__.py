@@ -166,10 +166,15 @@ class Kv(ProcessSettings):
     under a new ID."""
     join: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
     """Peer addresses of nodes in a running cluster. This node joins that cluster and receives a share of its keys."""
+    mode: Literal["sharded", "replicated"] = "sharded"
+    """With `peers` or `join`: how the cluster stores keys. `replicated`: every node has all keys, and ordinary Redis
+    clients can use any node. `sharded`: the keys are divided among the nodes, which requires Redis Cluster clients. It
+    must be the same on all nodes, and cannot be changed later."""
     groups: Annotated[int, Field(ge=1, lt=GROUPS_MAX), Whole] = 64
-    """With `peers`: the number of Raft groups (shards) into which the keys are divided. It cannot be changed later."""
+    """With `peers`, in sharded mode: the number of Raft groups (shards) into which the keys are divided. It cannot be
+    changed later."""
     replicas: Annotated[int, Field(ge=1, le=REPLICAS_MAX), Whole] = 3
-    """With `peers`: the initial number of replicas of each key."""
+    """With `peers`, in sharded mode: the initial number of replicas of each key."""
     zone: Annotated[str, Field(max_length=64)] = ""
     """This node's failure domain, such as a rack or a data centre. Replicas are spread across zones as far as
     possible.
@@ -227,6 +232,10 @@ class Kv(ProcessSettings):
     def is_clustered(self) -> bool:
         return bool(self.peers or self.join)
 
+    @property
+    def is_replicated(self) -> bool:
+        return self.is_clustered and self.mode == "replicated"
+
     def addresses(self) -> tuple[Address, ...]:
         """Return every address that the workers listen on."""
         return (*self.listen, self.control, *([self.peer_listen] if self.is_clustered else []))
@@ -247,6 +256,8 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
         yield from check_peer_tls(settings.peer_tls)
     if settings.peers or settings.join or settings.node:
         yield from _check_cluster(settings)
+    if settings.mode == "replicated":
+        yield from _check_replicated(settings)
     yield from check_prefixes(settings.leaderless)
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():
         yield ("data",), f"{settings.data} is not a directory"
@@ -283,6 +294,16 @@ def _check_cluster(settings: Kv) -> Iterator[Finding]:
         yield ("announce",), f"must be a specific host and port to redirect clients to, not {settings.announce}"
     if settings.announce is None and all(address.path for address in settings.listen):
         yield ("listen",), "must include a TCP address, so that clients can be redirected to this node"
+
+
+def _check_replicated(settings: Kv) -> Iterator[Finding]:
+    if not settings.is_clustered:
+        yield ("mode",), "replicated mode requires `peers` or `join`"
+    if len(settings.peers) > REPLICAS_MAX:
+        yield ("peers",), f"must have at most {REPLICAS_MAX} nodes in replicated mode, but has {len(settings.peers)}"
+    for name in ("groups", "replicas"):
+        if getattr(settings, name) != Kv.model_fields[name].default:
+            yield (name,), "must not be set in replicated mode, in which every node stores all keys"
 
 
 def _check_peers(settings: Kv) -> Iterator[Finding]:

@@ -310,7 +310,7 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
         )
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
     groups = {number: Group((node,), (node,), group.slots) for number, group in old.groups.items()}
-    cluster = Cluster(old.epoch + 1, old.replicas, {node: me}, groups)
+    cluster = Cluster(old.epoch + 1, 1 if old.replicated else old.replicas, {node: me}, groups, old.replicated)
     survivors = [diagnosis, *others]
     old_ids = {name for one in survivors if one.record for name in (one.record.cluster_id, *one.record.supersedes)}
     identity = Record(

@@ -9,7 +9,7 @@ from typing import assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
-from fastcore_services.kv.cluster.metadata.state import NODES_MAX, Cluster, Group, Node, NodeId, Replicas
+from fastcore_services.kv.cluster.metadata.state import NODES_MAX, REPLICAS_MAX, Cluster, Group, Node, NodeId, Replicas
 
 
 class CommandRejectedError(ValueError):
@@ -103,7 +103,17 @@ def apply(cluster: Cluster, command: Command) -> Cluster:
         CommandRejectedError: The command is invalid for this metadata.
     """
     changed = _execute(cluster, command)
+    if changed.replicated:
+        changed = replace(changed, replicas=_count_full_replicas(changed))
     return cluster if changed == cluster else replace(changed, epoch=cluster.epoch + 1)
+
+
+def _count_full_replicas(cluster: Cluster) -> int:
+    """Return the number of replicas in replicated mode. A failed node keeps its replica, because it may return."""
+    count = sum(not (node.draining or node.replaced) for node in cluster.nodes.values())
+    if not 1 <= count <= REPLICAS_MAX:
+        raise CommandRejectedError(f"a cluster in replicated mode must have 1 to {REPLICAS_MAX} nodes, not {count}")
+    return count
 
 
 def _execute(cluster: Cluster, command: Command) -> Cluster:
@@ -112,7 +122,7 @@ def _execute(cluster: Cluster, command: Command) -> Cluster:
             return _join(cluster, node)
         case Drain(number):
             node = _node(cluster, number)
-            if node.usable and len(cluster.usable()) <= cluster.replicas:
+            if node.usable and not cluster.replicated and len(cluster.usable()) <= cluster.replicas:
                 raise CommandRejectedError(
                     f"cannot drain node {number}: too few nodes would remain to hold {cluster.replicas} replicas of "
                     "each key; add a node or lower the number of replicas first"
@@ -129,6 +139,8 @@ def _execute(cluster: Cluster, command: Command) -> Cluster:
                 )
             return _without_node(cluster, number)
         case Replicate(count):
+            if cluster.replicated:
+                raise CommandRejectedError("every node has a replica in replicated mode; add or remove nodes instead")
             return replace(cluster, replicas=count)
         case Assign(epoch, goals):
             return _assign(cluster, epoch, goals)
@@ -142,6 +154,8 @@ def _execute(cluster: Cluster, command: Command) -> Cluster:
 
 def _join(cluster: Cluster, node: Node) -> Cluster:
     known = cluster.nodes.get(node.id)
+    if mismatch := cluster.explain_mode_mismatch(node.replicated):
+        raise CommandRejectedError(mismatch)
     if not known and len(cluster.nodes) >= NODES_MAX:
         raise CommandRejectedError(f"a cluster must have at most {NODES_MAX} nodes")
     if known and known.directory_id != node.directory_id:

@@ -77,6 +77,8 @@ class Node(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "hom
     """
     leaderless: tuple[Leaderless, ...] | None = None
     """The node's `leaderless` setting; see prefixes.py. None if an older fastcore version wrote this entry."""
+    replicated: bool = False
+    """Whether the node's `mode` setting is `replicated`."""
 
     @property
     def usable(self) -> bool:
@@ -105,13 +107,25 @@ class Group(Struct, frozen=True, omit_defaults=True):
         return self.voters + self.learners
 
 
-class Cluster(Struct, frozen=True):
+class Cluster(Struct, frozen=True, omit_defaults=True):
     """One version of the cluster metadata."""
 
     epoch: int
     replicas: Replicas
     nodes: dict[int, Node]
     groups: dict[int, Group]
+    replicated: bool = False
+    """Whether the cluster is in replicated mode: it has one data group, and `replicas` follows the number of nodes."""
+
+    def explain_mode_mismatch(self, replicated: bool) -> str:
+        """Return why a node with the given mode cannot be a member, or "" if it can."""
+        if replicated == self.replicated:
+            return ""
+        ours, theirs = ("replicated", "sharded") if self.replicated else ("sharded", "replicated")
+        return (
+            f"the cluster is in {ours} mode, but this node has `mode: {theirs}`; set `mode: {ours}`. To change the "
+            "mode of a cluster, use `fastcore kv backup` and `fastcore kv restore`"
+        )
 
     def usable(self) -> list[Node]:
         """Return the nodes that are neither draining nor failed."""

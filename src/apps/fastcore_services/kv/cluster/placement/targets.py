@@ -23,14 +23,21 @@ T = TypeVar("T")
 def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int = 3) -> Cluster:
     """Return the metadata of a new cluster, in which every group starts with all of its voters.
 
+    Nodes in replicated mode form one data group with a replica on each, regardless of `groups` and `replicas`.
+
     Args:
         groups: The number of data groups; 64 to 256 suits most clusters. Each has its own Raft log and is the unit of
             rebalancing.
         replicas: The replication factor. With fewer nodes, each stores everything until more nodes join.
 
     Raises:
-        ValueError: An argument is out of range, or the node IDs are not unique.
+        ValueError: An argument is out of range, the node IDs are not unique, or the nodes' modes differ.
     """
+    replicated = any(node.replicated for node in nodes)
+    if replicated:
+        groups, replicas = 1, len(nodes)
+    if any(node.replicated != replicated for node in nodes):
+        raise ValueError("the setting `mode` must be the same on all nodes")
     if not 1 <= groups < GROUPS_MAX:
         raise ValueError(f"groups must be between 1 and {GROUPS_MAX - 1}, not {groups}")
     if not 1 <= replicas <= REPLICAS_MAX:
@@ -39,7 +46,7 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
         raise ValueError("a cluster must have at least one node and no duplicate node IDs")
     ranges = [(i * SLOTS // groups, (i + 1) * SLOTS // groups - 1) for i in range(groups)]
     empty = {META: Group((), ()), **{i: Group((), (), slots) for i, slots in enumerate(ranges, 1)}}
-    cluster = Cluster(1, replicas, {node.id: node for node in nodes}, empty)
+    cluster = Cluster(1, replicas, {node.id: node for node in nodes}, empty, replicated)
     assignment = compute_goals(cluster)
     return replace(cluster, groups={i: replace(g, voters=assignment[i], goal=assignment[i]) for i, g in empty.items()})
 
