@@ -517,6 +517,8 @@ void fc_kvserver_free(fc_kvserver *s)
     if (s->host)
         fc_raft_host_free(s->host);
     kvs_slowlog_clear(s);
+    for (uint32_t i = 0; i < PARAMETERS_MAX; i++)
+        free(s->remembered[i]);
     kvs_scripts_free(s->scripts);
     kvs_leaderless_free(s);
     free(s->refused);

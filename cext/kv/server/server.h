@@ -26,6 +26,7 @@
 
 #define HOUSEKEEPING_MS 100u   /* Interval of periodic maintenance. */
 #define REDIS_VERSION "7.0.15" /* The emulated Redis version. Clients use it to detect features. */
+#define PARAMETERS_MAX 256u    /* Capacity for the parameters of CONFIG. */
 
 typedef struct listener {
     struct listener *next;
@@ -117,6 +118,8 @@ struct fc_kvserver {
     struct slowlog_entry *slowlog; /* Ring buffer of SLOWLOG entries. */
     uint32_t slowlog_next, slowlog_count;
     uint64_t slowlog_id;
+
+    char *remembered[PARAMETERS_MAX]; /* Values of the tuning options that CONFIG SET has changed. */
 };
 
 /* Returns a server without shards or a log, or NULL if memory is exhausted. */
