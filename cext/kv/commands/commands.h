@@ -28,6 +28,8 @@ command_run ks_cmd_sinter, ks_cmd_sunion, ks_cmd_sdiff, ks_cmd_sinterstore, ks_c
 /* Sorted set intersection, union and difference, defined in zset_algebra.c. */
 command_run ks_cmd_zinter, ks_cmd_zunion, ks_cmd_zdiff, ks_cmd_zinterstore, ks_cmd_zunionstore, ks_cmd_zdiffstore,
     ks_cmd_zintercard;
+/* ZADD, on which GEOADD is built. */
+command_run ks_cmd_zadd;
 /* Sorted set range commands, defined in zset_range.c. */
 command_run ks_cmd_zrange, ks_cmd_zrevrange, ks_cmd_zrangebyscore, ks_cmd_zrevrangebyscore, ks_cmd_zrangebylex,
     ks_cmd_zrevrangebylex, ks_cmd_zrangestore, ks_cmd_zcount, ks_cmd_zlexcount, ks_cmd_zremrangebyrank,

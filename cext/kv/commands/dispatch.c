@@ -6,8 +6,8 @@
 #include "kv/keyspace/internal.h"
 
 #define SLOTS 1024u /* Hash table size: a power of two, several times the number of commands. */
-/* Maximum length of a command name, because lookup compares only its first and last 8 bytes. */
-#define NAME_MAX_BYTES 16u
+/* The hash table compares only the length and the first and last 8 bytes of a name. Longer names need another check. */
+#define HASHED_BYTES 16u
 
 typedef struct name {
     uint64_t first, last; /* Leading and trailing bytes of the name; they may overlap. */
@@ -20,9 +20,10 @@ typedef struct slot {
 } slot;
 
 static const fc_command *const TABLES[] = {
-    ks_string_commands, ks_string_range_commands, ks_number_commands,   ks_lcs_commands,    ks_key_commands,
-    ks_expire_commands, ks_scan_commands,         ks_keyrange_commands, ks_sort_commands,   ks_hash_commands,
-    ks_list_commands,   ks_set_commands,          ks_zset_commands,     ks_stream_commands,
+    ks_string_commands,      ks_string_range_commands, ks_number_commands,   ks_lcs_commands,    ks_key_commands,
+    ks_expire_commands,      ks_scan_commands,         ks_keyrange_commands, ks_sort_commands,   ks_hash_commands,
+    ks_list_commands,        ks_set_commands,          ks_zset_commands,     ks_stream_commands, ks_bitmap_commands,
+    ks_hyperloglog_commands, ks_geo_commands,
 };
 static slot by_name[SLOTS];
 static const fc_command *sorted_commands[SLOTS];
@@ -74,7 +75,7 @@ __attribute__((constructor)) static void register_commands(void)
         for (const fc_command *c = TABLES[t]; c->name != NULL; c++) {
             name name = read_name((fc_slice){c->name, strlen(c->name)});
             uint32_t i = find_slot(name);
-            if (name.n > NAME_MAX_BYTES || by_name[i].command != NULL || command_count == SLOTS / 2)
+            if (by_name[i].command != NULL || command_count == SLOTS / 2)
                 abort();
             by_name[i] = (slot){name, c};
             sorted_commands[command_count++] = c;
@@ -89,7 +90,8 @@ __attribute__((constructor)) static void register_commands(void)
 
 const fc_command *fc_command_find(fc_slice name)
 {
-    return name.n <= NAME_MAX_BYTES ? by_name[find_slot(read_name(name))].command : NULL;
+    const fc_command *c = by_name[find_slot(read_name(name))].command;
+    return FC_LIKELY(name.n <= HASHED_BYTES) || (c != NULL && fc_arg_is(name, c->name)) ? c : NULL;
 }
 
 const fc_command *const *fc_commands(uint32_t *count)
@@ -121,8 +123,9 @@ int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, ui
         for (uint32_t i = 0; i < numkeys && n < capacity; i++)
             at[n++] = first + i;
     }
-    for (uint32_t i = 2; c->key_keyword != NULL && i + 1 < argc && n < capacity; i++)
-        if (fc_arg_is(args[i], c->key_keyword))
+    /* Options follow the required arguments, which may look like keywords. */
+    for (uint32_t i = (uint32_t)-c->arity; c->key_keyword != NULL && i + 1 < argc && n < capacity; i++)
+        if (fc_arg_is(args[i], c->key_keyword) || (c->other_key_keyword && fc_arg_is(args[i], c->other_key_keyword)))
             at[n++] = ++i;
     for (uint32_t i = 1; c->keys_keyword != NULL && i < argc; i++)
         if (fc_arg_is(args[i], c->keys_keyword)) {

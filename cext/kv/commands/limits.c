@@ -4,6 +4,7 @@
  * replica and at every start. Each check depends only on the unexpired keys and the fc_call, so all replicas agree. */
 #include <stdlib.h>
 
+#include "bitmap.h"
 #include "kv/keyspace/entry.h"
 
 /* Maximum bytes that a command may rescan because it names the same key several times. */
@@ -30,8 +31,24 @@ bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_r
 
 static int by_address(const void *a, const void *b)
 {
-    uintptr_t x = *(const uintptr_t *)a, y = *(const uintptr_t *)b;
+    uintptr_t x = (uintptr_t)((const source_key *)a)->e, y = (uintptr_t)((const source_key *)b)->e;
     return (x > y) - (x < y);
+}
+
+source_key *ks_distinct_sources(const fc_keyspace *k, const fc_slice *keys, uint32_t *n, const fc_call *call)
+{
+    source_key *sources = ks_malloc(*n * sizeof *sources);
+    uint32_t distinct = 0;
+    for (uint32_t i = 0; i < *n; i++)
+        sources[i] = (source_key){ks_peek(k, keys[i], call->now_ms), 1};
+    qsort(sources, *n, sizeof *sources, by_address);
+    for (uint32_t i = 0; i < *n; i++)
+        if (distinct > 0 && sources[distinct - 1].e == sources[i].e)
+            sources[distinct - 1].repeats++;
+        else
+            sources[distinct++] = sources[i];
+    *n = distinct;
+    return sources;
 }
 
 static uint64_t size_of(const entry *e) { return e != NULL ? ks_ops_of(e->type)->bytes(e->value) : 0; }
@@ -39,35 +56,46 @@ static uint64_t size_of(const entry *e) { return e != NULL ? ks_ops_of(e->type)-
 bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
                         fc_resp_out *out)
 {
-    uintptr_t *entries = ks_malloc(n * sizeof *entries);
+    source_key *sources = ks_distinct_sources(k, keys, &n, call);
     uint64_t repeated = 0;
-    for (uint32_t i = 0; i < n; i++)
-        entries[i] = (uintptr_t)ks_peek(k, keys[i], call->now_ms);
-    *sizes = (source_sizes){.first = size_of((const entry *)entries[0]), .smallest = UINT64_MAX};
-    qsort(entries, n, sizeof *entries, by_address);
+    *sizes = (source_sizes){.first = size_of(ks_peek(k, keys[0], call->now_ms)), .smallest = UINT64_MAX};
     for (uint32_t i = 0; i < n; i++) {
-        uint64_t size = size_of((const entry *)entries[i]);
-        *(i > 0 && entries[i] == entries[i - 1] ? &repeated : &sizes->distinct) += size;
+        uint64_t size = size_of(sources[i].e);
+        sizes->distinct += size;
+        repeated += size * (sources[i].repeats - 1);
         sizes->smallest = size < sizes->smallest ? size : sizes->smallest;
     }
-    free(entries);
+    free(sources);
     if (repeated <= REPEATED_BYTES_MAX + sizes->distinct)
         return true;
     return ks_reply_error(out, "ERR the command lists the same large keys too many times; list each key only once");
 }
 
+/* Returns true if `c` pads a string with zeros, and stores the length that it pads to, roughly, in *length. */
+static bool pads_string(const fc_command *c, const fc_slice *args, uint32_t argc, uint64_t *length)
+{
+    int64_t offset;
+    if (c->run == ks_cmd_bitfield) {
+        *length = ks_bitfield_length(args, argc);
+        return true;
+    }
+    bool in_bits = strcmp(c->name, "setbit") == 0;
+    if (!in_bits && strcmp(c->name, "setrange") != 0)
+        return false;
+    *length = ks_read_integer(args[2], &offset) ? (uint64_t)offset / (in_bits ? 8 : 1) : 0;
+    return true;
+}
+
 uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     uint32_t *at = ks_malloc(argc * sizeof *at);
-    uint64_t bytes = 0;
-    int64_t offset;
+    uint64_t bytes = 0, length;
     for (int i = 0, n = fc_command_keys(c, args, argc, at, argc); i < n; i++) {
         const entry *e = ks_peek(k, args[at[i]], 0);
         bytes += e != NULL ? entry_bytes(e) : 0;
     }
     free(at);
-    if (strcmp(c->name, "setrange") != 0)
+    if (!pads_string(c, args, argc, &length))
         return bytes;
-    bool grows = ks_read_integer(args[2], &offset) && offset > (int64_t)bytes && offset <= FC_STRING_MAX;
-    return grows ? (uint64_t)offset - bytes : 0;
+    return length > bytes && length <= FC_STRING_MAX ? length - bytes : 0;
 }

@@ -54,7 +54,8 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     uint64_t end = (uint64_t)offset + args[3].n; /* The sum cannot overflow: both terms are below 2**63. */
     if (!fits(end, out) || (end > old_len && !ks_reserve_memory(k, end - old_len, call, out)))
         return 0;
-    fc_resp_put_integer(out, (int64_t)ks_overwrite_string(k, args[1], e, (size_t)offset, args[3], call));
+    e = ks_overwrite_string(k, args[1], e, (size_t)offset, args[3], call);
+    fc_resp_put_integer(out, (int64_t)string_of(e).n);
     return 0;
 }
 

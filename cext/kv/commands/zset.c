@@ -102,7 +102,7 @@ static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t
     return 0;
 }
 
-static int zadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     zadd_options r;
     uint32_t at = read_zadd_options(args, argc, &r, out);
@@ -187,7 +187,7 @@ static KS_VARIANT(zrevrank, reply_rank, true);
 #define BLOCKS .flags = FC_COMMAND_WRITES | FC_COMMAND_BLOCKS
 
 const fc_command ks_zset_commands[] = {
-    KS_COMMAND("zadd", -4, zadd, "1.2.0", "key [NX|XX] [GT|LT] [CH] [INCR] (score member)...",
+    KS_COMMAND("zadd", -4, ks_cmd_zadd, "1.2.0", "key [NX|XX] [GT|LT] [CH] [INCR] (score member)...",
                "Add members to a sorted set, or update their scores", GROWS, ONE_KEY, SORTED),
     KS_COMMAND("zincrby", 4, zincrby, "1.2.0", "key increment member", "Add to a member's score", GROWS, ONE_KEY,
                SORTED),

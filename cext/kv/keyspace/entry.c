@@ -288,7 +288,7 @@ entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, boo
     return e->flags & EXPIRES && !keep ? ks_set_expiry(k, e, 0) : e;
 }
 
-size_t ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call)
+entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call)
 {
     char *p;
     size_t old_len = e != NULL ? string_of(e).n : 0, n = offset + text.n > old_len ? offset + text.n : old_len;
@@ -301,7 +301,7 @@ size_t ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset
     e->flags |= EDITED;
     e->version = call->index;
     k->t.bytes += entry_bytes(e);
-    return n;
+    return e;
 }
 
 /* --- COPY and RENAME ---------------------------------------------------------------------------------------------- */

@@ -131,8 +131,9 @@ static inline fc_slice string_of(const entry *e)
 /* Sets `key` to a string. `e` is its current entry or NULL; `keep` preserves the TTL. Returns the entry, which may have
  * moved. */
 entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool keep, const fc_call *call);
-/* Overwrites part of a string, which is created or padded with zero bytes if necessary. Returns its new length. */
-size_t ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call);
+/* Overwrites part of a string, which is created or padded with zero bytes if necessary. Returns the entry, which may
+ * have moved. */
+entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call);
 
 /* Sets the expiry time; 0 removes it. Returns the entry, which may have moved. The caller must call ks_before_change
  * and ks_after_change. */

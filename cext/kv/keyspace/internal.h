@@ -51,6 +51,15 @@ const fc_hash_key *ks_hash_key(const fc_keyspace *k);
  * false. It may free expired keys, but pointers to other entries stay valid. */
 bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out);
 
+/* A key that a command reads, and how often the command names it. */
+typedef struct source_key {
+    const entry *e; /* NULL stands for all missing keys. */
+    uint32_t repeats;
+} source_key;
+/* Looks up *n keys, and returns the distinct ones in an order that differs between replicas. Sets *n to their number.
+ * The caller frees the array. */
+source_key *ks_distinct_sources(const fc_keyspace *k, const fc_slice *keys, uint32_t *n, const fc_call *call);
+
 /* The sizes of the collections that a command combines. Missing keys count as empty. */
 typedef struct source_sizes {
     uint64_t distinct; /* Total size in bytes, counting a repeated key once. */
@@ -148,7 +157,8 @@ void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items);
 #define ALL_KEYS .first_key = 1, .last_key = -1, .key_step = 1
 extern const fc_command ks_string_commands[], ks_string_range_commands[], ks_number_commands[], ks_lcs_commands[],
     ks_key_commands[], ks_expire_commands[], ks_scan_commands[], ks_keyrange_commands[], ks_sort_commands[],
-    ks_hash_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[], ks_stream_commands[];
+    ks_hash_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[], ks_stream_commands[],
+    ks_bitmap_commands[], ks_hyperloglog_commands[], ks_geo_commands[];
 
 /* One row of a command table. The remaining arguments initialize other fields of fc_command, such as the flags. */
 #define KS_COMMAND(name_, arity_, run_, since_, syntax_, summary_, ...) \

@@ -30,7 +30,7 @@ RANDOM = {"spop", "srandmember", "hrandfield", "zrandmember"}
 IMPLEMENTATION_DEFINED = {"scan", "sscan", "hscan", "zscan", "randomkey", "dbsize", "object", "memory"}
 TIME_TOLERANCE = {"ttl": 600, "expiretime": 600, "pttl": 600_000, "pexpiretime": 600_000}
 RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3}
-FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd"}
+FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd", "geoadd"}
 
 
 @dataclass
@@ -85,6 +85,10 @@ def _has_random_result(command: Command) -> bool:
         return command.has_token(b"BY", b"STORE")
     if name in ("xadd", "xtrim"):  # "~" allows any number of entries to stay.
         return b"*" in command.words or command.has_token(b"~")
+    if name == "pfcount":  # Redis caches the count in the value.
+        return True
+    if name.startswith(("georadius", "geosearch")):  # Ties are in any order; see test_bitmaps_and_geo.py.
+        return command.has_token(b"COUNT", b"STOREDIST")
     return name in RANDOM
 
 
@@ -188,7 +192,7 @@ def normalize(name: str, reply: Reply) -> Any:
         return kind, sorted(item for item in value if not item[1].startswith(PRIVATE_KEYS))
     if name == "hgetall" and kind == "*":
         return kind, sorted(zip(value[::2], value[1::2], strict=True))
-    if name in UNORDERED or name == "hgetall":
+    if name in UNORDERED or name == "hgetall" or name.startswith(("georadius", "geosearch")):
         return kind, sorted(value)
     return _with_floats(reply) if name.lstrip("b").startswith("z") else reply
 

@@ -34,6 +34,7 @@ COUNTS: list[Word] = [0, 1, 1, 2, 3, 5, 200, -1, -3]
 SCORES: list[Word] = [*range(-4, 5), 0.5, -2.25, 0.1]
 SCORE_BOUNDS: list[Word] = [*SCORES, "-inf", "+inf", "-inf", "+inf", "(0", "(2", "(-3"]
 LEX_BOUNDS: list[Word] = ["-", "+", "-", "+", "[1", "(1", "[5", "(a", "[c", "[", "("]
+LENGTHS: list[Word] = [0, 1, 7.5, 300, 5000, 100_000]
 PATTERNS: list[Word] = ["*", "1*", "?", "*[a-c]", "[^1]*", "{a}s*", "*\\", "[b", "[c-a]", "*a*1*", "{a}string*", "#"]
 PATTERNS += ["{a}hash*->1", "nosort"]
 VALUES: dict[str, list[Word]] = {
@@ -51,6 +52,12 @@ VALUES: dict[str, list[Word]] = {
     "cursor": [0, 0, 0, 5],
     "pattern": PATTERNS,
     "type": ["string", "LIST", "zset", "none"],
+    "bit": [0, 1],
+    "encoding": ["u1", "u8", "i5", "i8", "u17", "u63", "i63", "i64", "u64"],
+    "overflow": ["WRAP", "SAT", "FAIL"],
+    "longitude": [-179.99, -0.01, 0, 0.02, 2.3522, 13.361389, 179.99],
+    "latitude": [-33.8688, -0.01, 0, 0.03, 38.115556, 48.8566],
+    **dict.fromkeys(["radius", "width", "height"], LENGTHS),
     "destination-db": [0],
 }
 SHORT_TIMEOUTS: list[Word] = [0.001, 0.001, 0.001, -1, "x", ""]
@@ -155,6 +162,10 @@ class CommandGenerator:
 
     def _key(self) -> Word:
         group, roll = self._command.spec.group, self.random.random()
+        # These values stay apart, because other commands would turn them into values for which Redis defines no result.
+        if group in ("hyperloglog", "geo"):
+            return f"{{a}}{group}{self.random.randrange(4)}"
+        group = "string" if group == "bitmap" else group
         if group not in KEY_GROUPS or roll < 0.05:
             group = self.random.choice(KEY_GROUPS)
         return b"{a}\x00\r\n" if roll > 0.99 else f"{{a}}{group}{self.random.randrange(4)}"
@@ -168,6 +179,8 @@ class CommandGenerator:
             return choice([0, -1, 1, "x", 2**31, 2**32 + 1, 2**63 - 1, 2**63]) if is_boundary else self._repeats
         if spec.group == "stream" and name in ("id", "start", "end", "threshold"):
             return choice(choice([STREAM_IDS, BOUNDARIES])) if is_boundary else self._stream_id(name)
+        if spec.group == "bitmap" and name == "offset":  # Large offsets would create strings of up to 512 MB.
+            return choice([-1, 2**32, 2**63, "x", "#", "#-1"] if is_boundary else [*range(70), "#0", "#3", 40_000])
         if is_boundary or name not in VALUES:
             return choice(BOUNDARIES)
         if name in ("start", "stop") and spec.name in ("zrange", "zrangestore") and self._range_kind:

@@ -85,10 +85,11 @@ typedef struct fc_command {
     const char *summary; /* Description for COMMAND DOCS. */
     /* Argument syntax, parsed by cext/kv/server/commands/syntax.c; NULL if there are no arguments. */
     const char *syntax;
-    const char *group;       /* Category: string, hash, list, set, sorted-set, stream or generic. */
-    const char *since;       /* Redis version that added the command, or "fastcore". */
-    int16_t count_at;        /* Index of the numkeys argument (ZUNION: 1), or 0. */
-    const char *key_keyword; /* Keyword that precedes an extra key (SORT: "store"), or NULL. */
+    const char *group;             /* Category as in COMMAND DOCS, such as string, sorted-set or generic. */
+    const char *since;             /* Redis version that added the command, or "fastcore". */
+    int16_t count_at;              /* Index of the numkeys argument (ZUNION: 1), or 0. */
+    const char *key_keyword;       /* Keyword that precedes an extra key (SORT: "store"), or NULL. */
+    const char *other_key_keyword; /* An alternative to key_keyword (GEORADIUS: "storedist"), or NULL. */
     /* Keyword that is followed by n keys and then n other arguments (XREAD: "streams"), or NULL. */
     const char *keys_keyword;
 } fc_command;

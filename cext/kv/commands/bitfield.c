@@ -1,0 +1,204 @@
+/* Integers of any width at any bit offset of a string, and the BITFIELD command. */
+#include "bitmap.h"
+#include "kv/keyspace/entry.h"
+
+/* Wide enough for a 64-bit field that starts in the middle of a byte, and for the sum of two 64-bit integers. */
+typedef __int128 wide;
+
+static wide mask_of(uint32_t width) { return ((wide)1 << width) - 1; }
+static uint64_t bytes_for(uint64_t bits) { return (bits + 7) / 8; }
+
+bool bitmap_parse_offset(fc_slice text, uint32_t width, uint64_t *offset)
+{
+    bool scaled = width > 0 && text.n > 0 && text.p[0] == '#';
+    int64_t n;
+    return ks_read_integer((fc_slice){text.p + scaled, text.n - scaled}, &n) &&
+           !__builtin_mul_overflow(n, scaled ? width : 1, offset) && *offset / 8 < FC_STRING_MAX;
+}
+
+/* Returns the bytes from `from` up to `to` as a big-endian integer. */
+static wide read_bytes(fc_slice s, uint64_t from, uint64_t to)
+{
+    wide bytes = 0;
+    for (uint64_t i = from; i < to; i++)
+        bytes = bytes << 8 | (i < s.n ? (uint8_t)s.p[i] : 0);
+    return bytes;
+}
+
+uint64_t bitmap_read(fc_slice s, uint64_t offset, uint32_t width)
+{
+    uint64_t end = bytes_for(offset + width);
+    return (uint64_t)(read_bytes(s, offset / 8, end) >> (end * 8 - offset - width) & mask_of(width));
+}
+
+static void overwrite(bitmap_edit *x, uint64_t at, fc_slice bytes)
+{
+    x->e = ks_overwrite_string(x->k, x->key, x->e, at, bytes, x->call);
+    x->changed = true;
+}
+
+bool bitmap_edit_begin(bitmap_edit *x, fc_keyspace *k, fc_slice key, uint64_t bits, const fc_call *call,
+                       fc_resp_out *out)
+{
+    *x = (bitmap_edit){.k = k, .call = call, .key = key, .e = ks_find(k, key, call)};
+    if (!ks_check_type(x->e, KV_STRING, out))
+        return false;
+    uint64_t length = x->e != NULL ? string_of(x->e).n : 0, needed = bytes_for(bits);
+    if (needed <= length)
+        return true;
+    if (needed > FC_STRING_MAX)
+        return ks_reply_error(out, BAD_BIT_OFFSET);
+    if (!ks_reserve_memory(k, needed - length, call, out))
+        return false;
+    overwrite(x, needed - 1, (fc_slice){"", 1});
+    return true;
+}
+
+void bitmap_write(bitmap_edit *x, uint64_t offset, uint32_t width, uint64_t value)
+{
+    uint64_t from = offset / 8, end = bytes_for(offset + width), shift = end * 8 - offset - width;
+    wide old = read_bytes(string_of(x->e), from, end);
+    wide new = (old & ~(mask_of(width) << shift)) | (value & mask_of(width)) << shift;
+    if (new == old)
+        return;
+    char bytes[9];
+    for (uint64_t i = end - from; i-- > 0; new >>= 8)
+        bytes[i] = (char)new;
+    overwrite(x, from, (fc_slice){bytes, end - from});
+}
+
+void bitmap_edit_end(const bitmap_edit *x) { (void)x; }
+
+/* --- BITFIELD ----------------------------------------------------------------------------------------------------- */
+
+typedef enum field_action { FIELD_GET, FIELD_SET, FIELD_INCRBY } field_action;
+typedef enum overflow_mode { OVERFLOW_WRAP, OVERFLOW_SATURATE, OVERFLOW_FAIL } overflow_mode;
+
+/* An iterator over the operations of a BITFIELD command. */
+typedef struct field_operation {
+    const fc_slice *next, *end; /* The arguments that have not been parsed yet. */
+    const char *error;
+    field_action action;
+    overflow_mode overflow;
+    bool is_signed;
+    uint32_t width;
+    uint64_t offset;
+    int64_t operand;
+} field_operation;
+
+static bool fail(field_operation *o, const char *error)
+{
+    o->error = error;
+    return false;
+}
+
+static bool parse_encoding(field_operation *o, fc_slice text)
+{
+    int64_t width;
+    if (text.n < 2 || (text.p[0] != 'i' && text.p[0] != 'u') ||
+        !ks_read_integer((fc_slice){text.p + 1, text.n - 1}, &width))
+        return false;
+    o->is_signed = text.p[0] == 'i';
+    o->width = (uint32_t)width;
+    return width >= 1 && width <= 63 + o->is_signed;
+}
+
+/* Advances to the next operation. Returns false after the last one, or after setting o->error. */
+static bool next_operation(field_operation *o)
+{
+    for (; o->end - o->next >= 2 && fc_arg_is(o->next[0], "overflow"); o->next += 2)
+        if (fc_arg_is(o->next[1], "wrap"))
+            o->overflow = OVERFLOW_WRAP;
+        else if (fc_arg_is(o->next[1], "sat"))
+            o->overflow = OVERFLOW_SATURATE;
+        else if (fc_arg_is(o->next[1], "fail"))
+            o->overflow = OVERFLOW_FAIL;
+        else
+            return fail(o, "ERR Invalid OVERFLOW type specified");
+    if (o->next == o->end)
+        return false;
+    const fc_slice *args = o->next;
+    o->action = fc_arg_is(args[0], "set") ? FIELD_SET : fc_arg_is(args[0], "incrby") ? FIELD_INCRBY : FIELD_GET;
+    int count = o->action == FIELD_GET ? 3 : 4;
+    if (o->end - args < count || (o->action == FIELD_GET && !fc_arg_is(args[0], "get")))
+        return fail(o, "ERR syntax error");
+    o->next += count;
+    if (!parse_encoding(o, args[1]))
+        return fail(o, "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 "
+                       "is.");
+    if (!bitmap_parse_offset(args[2], o->width, &o->offset))
+        return fail(o, BAD_BIT_OFFSET);
+    return o->action == FIELD_GET || ks_read_integer(args[3], &o->operand) ||
+           fail(o, "ERR value is not an integer or out of range");
+}
+
+static field_operation operations_of(const fc_slice *args, uint32_t argc)
+{
+    return (field_operation){.next = args + 2, .end = args + argc};
+}
+
+/* Parses all operations and counts them. Returns the end of the last bit that they write, or 0 if they only read. */
+static uint64_t survey(field_operation *o, uint32_t *count)
+{
+    uint64_t bits = 0;
+    for (*count = 0; next_operation(o); ++*count)
+        if (o->action != FIELD_GET && o->offset + o->width > bits)
+            bits = o->offset + o->width;
+    return bits;
+}
+
+uint64_t ks_bitfield_length(const fc_slice *args, uint32_t argc)
+{
+    field_operation o = operations_of(args, argc);
+    uint32_t count;
+    return bytes_for(survey(&o, &count));
+}
+
+/* Truncates `value` to the field's width, as a two's complement number if the field is signed. */
+static wide wrap(const field_operation *o, wide value)
+{
+    value &= mask_of(o->width);
+    return o->is_signed && value >> (o->width - 1) ? value - mask_of(o->width) - 1 : value;
+}
+
+static void run_operation(bitmap_edit *x, const field_operation *o, fc_resp_out *out)
+{
+    wide old = x->e != NULL ? wrap(o, bitmap_read(string_of(x->e), o->offset, o->width)) : 0, new = old;
+    if (o->action == FIELD_INCRBY)
+        new += o->operand;
+    else if (o->action == FIELD_SET) /* As in Redis, a negative value is too large for an unsigned field. */
+        new = o->is_signed ? (wide)o->operand : (wide)(uint64_t)o->operand;
+    wide max = mask_of(o->width - o->is_signed), min = o->is_signed ? -max - 1 : 0;
+    if ((new < min || new > max) && o->overflow == OVERFLOW_FAIL) {
+        fc_resp_put_null(out);
+        return;
+    }
+    if (o->overflow == OVERFLOW_SATURATE)
+        new = new < min ? min : new > max ? max : new;
+    if (o->action != FIELD_GET)
+        bitmap_write(x, o->offset, o->width, (uint64_t)new);
+    fc_resp_put_integer(out, (int64_t)(o->action == FIELD_INCRBY ? wrap(o, new) : old));
+}
+
+static int bitfield(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                    bool read_only)
+{
+    field_operation o = operations_of(args, argc);
+    uint32_t count;
+    uint64_t bits = survey(&o, &count);
+    if (o.error != NULL)
+        return ks_reply_error(out, o.error);
+    if (read_only && bits > 0)
+        return ks_reply_error(out, "ERR BITFIELD_RO only supports the GET subcommand");
+    bitmap_edit x;
+    if (!bitmap_edit_begin(&x, k, args[1], bits, call, out))
+        return 0;
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
+    for (o = operations_of(args, argc); next_operation(&o);)
+        run_operation(&x, &o, out);
+    bitmap_edit_end(&x);
+    return 0;
+}
+
+KS_VARIANT(ks_cmd_bitfield, bitfield, false);
+KS_VARIANT(ks_cmd_bitfield_ro, bitfield, true);

@@ -1,0 +1,242 @@
+/* Commands that treat a string as an array of bits. Bit 0 is the most significant bit of the first byte. See also
+ * bitfield.c. */
+#include <stdlib.h>
+
+#include "bitmap.h"
+#include "commands.h"
+#include "kv/keyspace/entry.h"
+
+static bool bit_at(fc_slice s, uint64_t offset) { return bitmap_read(s, offset, 1); }
+
+static int getbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    uint64_t offset;
+    if (!bitmap_parse_offset(args[2], 0, &offset))
+        return ks_reply_error(out, BAD_BIT_OFFSET);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
+    if (e != NULL)
+        fc_resp_put_integer(out, bit_at(string_of(e), offset));
+    return 0;
+}
+
+static int setbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    uint64_t offset;
+    int64_t bit;
+    if (!bitmap_parse_offset(args[2], 0, &offset))
+        return ks_reply_error(out, BAD_BIT_OFFSET);
+    if (!ks_read_integer(args[3], &bit) || (bit != 0 && bit != 1))
+        return ks_reply_error(out, "ERR bit is not an integer or out of range");
+    bitmap_edit x;
+    if (!bitmap_edit_begin(&x, k, args[1], offset + 1, call, out))
+        return 0;
+    fc_resp_put_integer(out, bit_at(string_of(x.e), offset));
+    bitmap_write(&x, offset, 1, (uint64_t)bit);
+    bitmap_edit_end(&x);
+    return 0;
+}
+
+/* --- BITCOUNT and BITPOS ------------------------------------------------------------------------------------------ */
+
+/* An inclusive range. It is empty if first > last. */
+typedef struct bit_range {
+    int64_t first, last;
+} bit_range;
+
+static bool read_unit(fc_slice text, int64_t *bits, fc_resp_out *out)
+{
+    *bits = fc_arg_is(text, "bit") ? 1 : 8;
+    return *bits == 1 || fc_arg_is(text, "byte") || ks_reply_syntax(out);
+}
+
+/* Converts a range in units of `unit` bits, in which negative indexes count from the end, to bit offsets within `s`. */
+static bit_range resolve_range(fc_slice s, bit_range r, int64_t unit)
+{
+    int64_t length = (int64_t)s.n * 8 / unit;
+    r.first = r.first < 0 ? r.first + length : r.first;
+    r.last = r.last < 0 ? r.last + length : r.last;
+    r.first = r.first < 0 ? 0 : r.first;
+    r.last = r.last < 0 ? 0 : r.last;
+    r.last = r.last < length ? r.last : length - 1;
+    return r.first > r.last ? (bit_range){1, 0} : (bit_range){r.first * unit, (r.last + 1) * unit - 1};
+}
+
+/* Returns whether the range continues with 64 bits that start at a byte boundary, and stores them in *word. */
+static bool peek_word(fc_slice s, bit_range r, uint64_t *word)
+{
+    if (r.first % 8 || r.last - r.first < 63)
+        return false;
+    memcpy(word, s.p + r.first / 8, sizeof *word);
+    return true;
+}
+
+static int64_t count_bits(fc_slice s, bit_range r)
+{
+    int64_t count = 0;
+    for (uint64_t word; r.first <= r.last;)
+        if (peek_word(s, r, &word)) {
+            count += __builtin_popcountll(word);
+            r.first += 64;
+        } else {
+            count += bit_at(s, (uint64_t)r.first++);
+        }
+    return count;
+}
+
+/* Returns the offset of the first bit in the range that equals `bit`, or -1. */
+static int64_t find_bit(fc_slice s, bit_range r, bool bit)
+{
+    for (uint64_t word; r.first <= r.last;)
+        if (peek_word(s, r, &word) && word == (bit ? 0 : UINT64_MAX))
+            r.first += 64;
+        else if (bit_at(s, (uint64_t)r.first) == bit)
+            return r.first;
+        else
+            r.first++;
+    return -1;
+}
+
+static int bitcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
+    bit_range r = {0, -1};
+    int64_t unit = 8;
+    if (e == NULL)
+        return 0;
+    if (argc == 3 || argc > 5)
+        return ks_reply_syntax(out);
+    if (argc > 2 &&
+        (!ks_read_integer_or_reply(args[2], &r.first, out) || !ks_read_integer_or_reply(args[3], &r.last, out)))
+        return 0;
+    if (r.first < 0 && r.first > r.last)
+        ks_reply_zero(out);
+    else if (argc < 5 || read_unit(args[4], &unit, out))
+        fc_resp_put_integer(out, count_bits(string_of(e), resolve_range(string_of(e), r, unit)));
+    return 0;
+}
+
+static int bitpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    bit_range r = {0, -1};
+    int64_t bit, unit = 8;
+    if (!ks_read_integer_or_reply(args[2], &bit, out))
+        return 0;
+    if (bit != 0 && bit != 1)
+        return ks_reply_error(out, "ERR The bit argument must be 1 or 0.");
+    entry *e = ks_find(k, args[1], call);
+    if (e == NULL) {
+        fc_resp_put_integer(out, -bit);
+        return 0;
+    }
+    if (!ks_check_type(e, KV_STRING, out))
+        return 0;
+    if (argc > 6)
+        return ks_reply_syntax(out);
+    if ((argc > 3 && !ks_read_integer_or_reply(args[3], &r.first, out)) ||
+        (argc > 5 && !read_unit(args[5], &unit, out)) || (argc > 4 && !ks_read_integer_or_reply(args[4], &r.last, out)))
+        return 0;
+    r = resolve_range(string_of(e), r, unit);
+    int64_t found = find_bit(string_of(e), r, bit);
+    /* Unless the range has an explicit end, the string counts as padded with zeros. */
+    bool in_padding = found < 0 && !bit && argc < 5 && r.first <= r.last;
+    fc_resp_put_integer(out, in_padding ? r.last + 1 : found);
+    return 0;
+}
+
+/* --- BITOP -------------------------------------------------------------------------------------------------------- */
+
+typedef enum bit_operation { BIT_AND, BIT_OR, BIT_XOR, BIT_NOT, BIT_OPERATIONS } bit_operation;
+
+static inline uint64_t combine_word(bit_operation operation, uint64_t a, uint64_t b)
+{
+    return operation == BIT_AND ? a & b : operation == BIT_OR ? a | b : a ^ b;
+}
+
+static void combine(bit_operation operation, char *to, fc_slice from)
+{
+    size_t i = 0;
+    for (uint64_t a, b; i + 8 <= from.n; i += 8) {
+        memcpy(&a, to + i, 8);
+        memcpy(&b, from.p + i, 8);
+        a = combine_word(operation, a, b);
+        memcpy(to + i, &a, 8);
+    }
+    for (; i < from.n; i++)
+        to[i] = (char)combine_word(operation, (uint8_t)to[i], (uint8_t)from.p[i]);
+}
+
+/* Returns the `longest` bytes of the result, which the caller frees. A missing or shorter source counts as zeros. */
+static char *combine_all(bit_operation operation, const source_key *sources, uint32_t n, size_t longest)
+{
+    /* NOT is computed as XOR with all ones. */
+    char *result = memset(ks_malloc(longest), operation == BIT_AND || operation == BIT_NOT ? 0xFF : 0, longest);
+    size_t shortest = longest;
+    for (uint32_t i = 0; i < n; i++) {
+        fc_slice value = sources[i].e != NULL ? string_of(sources[i].e) : (fc_slice){"", 0};
+        shortest = value.n < shortest ? value.n : shortest;
+        if (operation != BIT_XOR || sources[i].repeats % 2)
+            combine(operation, result, value);
+    }
+    if (operation == BIT_AND)
+        memset(result + shortest, 0, longest - shortest);
+    return result;
+}
+
+static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    static const char *const NAMES[BIT_OPERATIONS] = {"and", "or", "xor", "not"};
+    bit_operation operation = BIT_AND;
+    while (operation < BIT_OPERATIONS && !fc_arg_is(args[1], NAMES[operation]))
+        operation++;
+    if (operation == BIT_OPERATIONS)
+        return ks_reply_syntax(out);
+    if (operation == BIT_NOT && argc != 4)
+        return ks_reply_error(out, "ERR BITOP NOT must be called with a single source key.");
+    size_t longest = 0;
+    for (uint32_t i = 3; i < argc; i++) {
+        const entry *e = ks_find(k, args[i], call);
+        if (!ks_check_type(e, KV_STRING, out))
+            return 0;
+        if (e != NULL && string_of(e).n > longest)
+            longest = string_of(e).n;
+    }
+    /* The result exists twice while it is copied into the keyspace. */
+    if (!ks_reserve_memory(k, 2 * longest, call, out))
+        return 0;
+    entry *old = ks_find(k, args[2], call);
+    if (longest > 0) {
+        uint32_t n = argc - 3;
+        source_key *sources = ks_distinct_sources(k, args + 3, &n, call);
+        char *result = combine_all(operation, sources, n, longest);
+        ks_put_string(k, args[2], old, (fc_slice){result, longest}, false, call)->flags |= EDITED;
+        free(result);
+        free(sources);
+    } else if (old != NULL) {
+        ks_remove_entry(k, old);
+    }
+    fc_resp_put_integer(out, (int64_t)longest);
+    return 0;
+}
+
+#define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "bitmap"
+#define COSTLY .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, .group = "bitmap"
+
+const fc_command ks_bitmap_commands[] = {
+    KS_COMMAND("bitcount", -2, bitcount, "2.6.0", "key [start end [BYTE|BIT]]", "Count the set bits of a string",
+               READS),
+    KS_COMMAND("bitfield", -2, ks_cmd_bitfield, "3.2.0",
+               "key [(GET encoding offset)|([OVERFLOW overflow] ((SET encoding offset value)|(INCRBY encoding offset "
+               "increment)))]...",
+               "Read and modify integers of any width in a string", COSTLY, ONE_KEY),
+    KS_COMMAND("bitfield_ro", -2, ks_cmd_bitfield_ro, "6.0.0", "key [(GET encoding offset)]...",
+               "Read integers of any width from a string", READS),
+    KS_COMMAND("bitop", -4, bitop, "2.6.0", "(AND|OR|XOR|NOT) destination key...",
+               "Combine strings bitwise and store the result", COSTLY, .first_key = 2, .last_key = -1, .key_step = 1),
+    KS_COMMAND("bitpos", -3, bitpos, "2.8.7", "key bit [start [end [BYTE|BIT]]]",
+               "Find the first set or clear bit of a string", READS),
+    KS_COMMAND("getbit", 3, getbit, "2.2.0", "key offset", "Get one bit of a string", READS),
+    KS_COMMAND("setbit", 4, setbit, "2.2.0", "key offset bit", "Set or clear one bit of a string", COSTLY, ONE_KEY),
+    {0},
+};

@@ -1,0 +1,175 @@
+/* GEO commands on individual members. A geospatial index is a sorted set whose scores are geohashes (geometry.h). */
+#include "geo.h"
+
+#include <inttypes.h>
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "kv/keyspace/zset.h"
+
+bool geo_read_point(const fc_slice *args, geo_point *p, fc_resp_out *out)
+{
+    if (!ks_read_double(args[0], &p->longitude) || !ks_read_double(args[1], &p->latitude))
+        return ks_reply_not_float(out);
+    if (fabs(p->longitude) <= GEO_LONGITUDE_MAX && fabs(p->latitude) <= GEO_LATITUDE_MAX)
+        return true;
+    char error[768];
+    snprintf(error, sizeof error, "ERR invalid longitude,latitude pair %f,%f", p->longitude, p->latitude);
+    return ks_reply_error(out, error);
+}
+
+bool geo_read_unit(fc_slice text, double *metres, fc_resp_out *out)
+{
+    *metres = fc_arg_is(text, "m")    ? 1
+              : fc_arg_is(text, "km") ? 1000
+              : fc_arg_is(text, "ft") ? 0.3048
+              : fc_arg_is(text, "mi") ? 1609.34
+                                      : 0;
+    return *metres > 0 || ks_reply_error(out, "ERR unsupported unit provided. please use M, KM, FT, MI");
+}
+
+/* Redis prints 17 decimals of a coordinate, which fc_resp_put_double would shorten. */
+static void reply_coordinate(double degrees, fc_resp_out *out)
+{
+    char text[LONG_DOUBLE_MAX];
+    size_t n = ks_write_long_double(text, degrees);
+    if (out->protocol < 3) {
+        fc_resp_put_blob(out, text, n);
+        return;
+    }
+    fc_resp_put_raw(out, ",", 1);
+    fc_resp_put_raw(out, text, n);
+    fc_resp_put_raw(out, "\r\n", 2);
+}
+
+void geo_reply_point(geo_point p, fc_resp_out *out)
+{
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
+    reply_coordinate(p.longitude, out);
+    reply_coordinate(p.latitude, out);
+}
+
+void geo_reply_distance(double distance, fc_resp_out *out)
+{
+    char text[32];
+    long long scaled = llrint(distance * 10000);
+    fc_resp_put_blob(out, text, (size_t)snprintf(text, sizeof text, "%lld.%04lld", scaled / 10000, scaled % 10000));
+}
+
+/* Translates the points to scores and leaves the rest to ZADD. */
+static int geoadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    uint32_t at = 2;
+    bool nx = false, xx = false;
+    for (; at < argc; at++)
+        if (fc_arg_is(args[at], "nx"))
+            nx = true;
+        else if (fc_arg_is(args[at], "xx"))
+            xx = true;
+        else if (!fc_arg_is(args[at], "ch"))
+            break;
+    if ((argc - at) % 3 || (nx && xx))
+        return ks_reply_syntax(out);
+    fc_slice *zadd = memcpy(ks_malloc(argc * sizeof *zadd), args, at * sizeof *args);
+    char (*scores)[21] = ks_malloc(argc / 3 * sizeof *scores);
+    uint32_t n = at;
+    geo_point p;
+    for (uint32_t i = 0; at < argc && geo_read_point(args + at, &p, out); at += 3, i++) {
+        zadd[n++] = (fc_slice){scores[i], (size_t)snprintf(scores[i], sizeof *scores, "%" PRIu64, geo_encode(p))};
+        zadd[n++] = args[at + 2];
+    }
+    if (at == argc)
+        ks_cmd_zadd(k, zadd, n, call, out);
+    free(scores);
+    free(zadd);
+    return 0;
+}
+
+static bool find_point(const entry *e, fc_slice name, geo_point *p)
+{
+    double score;
+    if (e == NULL || !zset_find(entry_value(e), name, &score))
+        return false;
+    *p = geo_decode(score);
+    return true;
+}
+
+static int geodist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    double unit = 1;
+    geo_point a, b;
+    if (argc > 5)
+        return ks_reply_syntax(out);
+    if (argc == 5 && !geo_read_unit(args[4], &unit, out))
+        return 0;
+    const entry *e = ks_find(k, args[1], call);
+    if (!ks_check_type(e, KV_ZSET, out))
+        return 0;
+    if (find_point(e, args[2], &a) && find_point(e, args[3], &b))
+        geo_reply_distance(geo_distance(a, b) / unit, out);
+    else
+        fc_resp_put_null(out);
+    return 0;
+}
+
+static void reply_geohash(geo_point p, fc_resp_out *out)
+{
+    char text[GEO_TEXT_BYTES];
+    geo_write_text(p, text);
+    fc_resp_put_blob(out, text, sizeof text);
+}
+
+static int reply_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                         void (*present)(geo_point p, fc_resp_out *out), void (*absent)(fc_resp_out *out))
+{
+    const entry *e = ks_find(k, args[1], call);
+    if (!ks_check_type(e, KV_ZSET, out))
+        return 0;
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
+    geo_point p;
+    for (uint32_t i = 2; i < argc; i++)
+        if (find_point(e, args[i], &p))
+            present(p, out);
+        else
+            absent(out);
+    return 0;
+}
+
+static KS_VARIANT(geohash, reply_members, reply_geohash, fc_resp_put_null);
+static KS_VARIANT(geopos, reply_members, geo_reply_point, fc_resp_put_null_array);
+
+#define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "geo"
+#define STORES .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, .group = "geo"
+#define MAY_STORE STORES, ONE_KEY, .key_keyword = "store", .other_key_keyword = "storedist"
+#define UNIT "(M|KM|FT|MI)"
+#define ORDER "[ASC|DESC] [COUNT count [ANY]]"
+#define DETAILS "[WITHCOORD] [WITHDIST] [WITHHASH]"
+#define RADIUS "radius " UNIT " " DETAILS " " ORDER
+#define STORE " [STORE key|STOREDIST key]"
+#define SEARCH                                                                                                  \
+    "(FROMMEMBER member|(FROMLONLAT longitude latitude)) ((BYRADIUS radius " UNIT ")|(BYBOX width height " UNIT \
+    ")) " ORDER
+
+const fc_command ks_geo_commands[] = {
+    KS_COMMAND("geoadd", -5, geoadd, "3.2.0", "key [NX|XX] [CH] (longitude latitude member)...",
+               "Add members to a geospatial index", .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY,
+               .group = "geo"),
+    KS_COMMAND("geodist", -4, geodist, "3.2.0", "key member member [M|KM|FT|MI]",
+               "Get the distance between two members", READS),
+    KS_COMMAND("geohash", -2, geohash, "3.2.0", "key [member...]", "Get the geohash strings of members", READS),
+    KS_COMMAND("geopos", -2, geopos, "3.2.0", "key [member...]", "Get the coordinates of members", READS),
+    KS_COMMAND("georadius", -6, ks_cmd_georadius, "3.2.0", "key longitude latitude " RADIUS STORE,
+               "Find or store the members near a point", MAY_STORE),
+    KS_COMMAND("georadius_ro", -6, ks_cmd_georadius_ro, "3.2.10", "key longitude latitude " RADIUS,
+               "Find the members near a point", READS),
+    KS_COMMAND("georadiusbymember", -5, ks_cmd_georadiusbymember, "3.2.0", "key member " RADIUS STORE,
+               "Find or store the members near a member", MAY_STORE),
+    KS_COMMAND("georadiusbymember_ro", -5, ks_cmd_georadiusbymember_ro, "3.2.10", "key member " RADIUS,
+               "Find the members near a member", READS),
+    KS_COMMAND("geosearch", -7, ks_cmd_geosearch, "6.2.0", "key " SEARCH " " DETAILS,
+               "Find the members in a circle or a box", READS),
+    KS_COMMAND("geosearchstore", -8, ks_cmd_geosearchstore, "6.2.0", "destination source " SEARCH " [STOREDIST]",
+               "Store the members in a circle or a box", STORES, TWO_KEYS),
+    {0},
+};

@@ -1,0 +1,304 @@
+/* HyperLogLog (Flajolet et al. 2007), with the estimator of Ertl, "New cardinality estimation algorithms for
+ * HyperLogLog sketches" (2017).
+ *
+ * A sketch is a string in Redis's format, so that it can be moved between the two servers:
+ *
+ *     header   "HYLL", the encoding (0: dense, 1: sparse), 3 unused bytes, and the cached cardinality (8 bytes,
+ *              little-endian), whose highest bit marks it as stale
+ *     dense    16,384 registers of 6 bits, least significant bit first
+ *     sparse   runs of equal registers: 00nnnnnn is n + 1 zeros, 01nnnnnn nnnnnnnn is n + 1 zeros, and 1vvvvvnn is
+ *              n + 1 registers with the value v + 1
+ *
+ * Unlike in Redis, PFCOUNT never refreshes the cached cardinality, because a read must not change replicated state. */
+#include <math.h>
+#include <stdlib.h>
+
+#include "commands.h"
+#include "fc/base/varint.h"
+#include "kv/keyspace/entry.h"
+
+#define INDEX_BITS 14u
+#define REGISTERS (1u << INDEX_BITS)
+#define RANK_BITS (64u - INDEX_BITS) /* The hash bits whose trailing zeros are counted. */
+#define HEADER_BYTES 16u
+#define ENCODING_AT 4u
+#define CACHE_AT 8u
+#define CACHE_STALE (1ull << 63)
+#define DENSE_BYTES (HEADER_BYTES + REGISTERS * 6 / 8)
+#define SPARSE_BYTES_MAX 3000u /* Redis's default for hll-sparse-max-bytes. */
+#define SPARSE_VALUE_MAX 32u
+
+#define CORRUPT "INVALIDOBJ Corrupted HLL object detected"
+
+enum { DENSE, SPARSE };
+
+typedef struct sketch {
+    uint8_t registers[REGISTERS];
+    bool dense; /* A dense sketch was merged into this one. */
+} sketch;
+
+/* MurmurHash64A by Austin Appleby, with the seed that Redis uses. */
+static uint64_t hash_element(fc_slice element)
+{
+    const uint64_t multiplier = 0xC6A4A7935BD1E995ull;
+    uint64_t hash = 0xADC83B19u ^ element.n * multiplier;
+    for (; element.n >= 8; element.p += 8, element.n -= 8) {
+        uint64_t word = fc_get64(element.p) * multiplier;
+        hash = (hash ^ (word ^ word >> 47) * multiplier) * multiplier;
+    }
+    if (element.n > 0) {
+        char tail[8] = {0};
+        memcpy(tail, element.p, element.n);
+        hash = (hash ^ fc_get64(tail)) * multiplier;
+    }
+    hash = (hash ^ hash >> 47) * multiplier;
+    return hash ^ hash >> 47;
+}
+
+/* --- encodings ---------------------------------------------------------------------------------------------------- */
+
+static uint8_t dense_get(const char *encoded, uint32_t index)
+{
+    const uint8_t *p = (const uint8_t *)encoded + HEADER_BYTES + index * 6 / 8;
+    uint32_t shift = index * 6 % 8;
+    return (uint8_t)((p[0] | (shift > 2 ? p[1] << 8 : 0)) >> shift & 63);
+}
+
+static void dense_set(char *encoded, uint32_t index, uint8_t value)
+{
+    uint8_t *p = (uint8_t *)encoded + HEADER_BYTES + index * 6 / 8;
+    uint32_t shift = index * 6 % 8, difference = (uint32_t)(dense_get(encoded, index) ^ value) << shift;
+    p[0] ^= (uint8_t)difference;
+    if (shift > 2)
+        p[1] ^= (uint8_t)(difference >> 8);
+}
+
+static void raise_register(sketch *s, uint32_t index, uint8_t value)
+{
+    s->registers[index] = s->registers[index] > value ? s->registers[index] : value;
+}
+
+/* Adds an encoded sketch to `s`. Returns false if it is corrupt. */
+static bool merge(sketch *s, fc_slice encoded)
+{
+    if (encoded.p[ENCODING_AT] == DENSE) {
+        for (uint32_t i = 0; i < REGISTERS; i++)
+            raise_register(s, i, dense_get(encoded.p, i));
+        return s->dense = true;
+    }
+    const uint8_t *p = (const uint8_t *)encoded.p + HEADER_BYTES, *end = (const uint8_t *)encoded.p + encoded.n;
+    uint32_t index = 0;
+    while (p < end && index < REGISTERS) {
+        uint32_t code = *p++;
+        if (code < 0x40) {
+            index += code + 1;
+        } else if (code < 0x80) {
+            if (p == end)
+                return false;
+            index += ((code & 0x3F) << 8 | *p++) + 1;
+        } else {
+            for (uint32_t run = (code & 3) + 1; run > 0; run--, index++)
+                if (index < REGISTERS)
+                    raise_register(s, index, (uint8_t)((code >> 2 & 31) + 1));
+        }
+    }
+    return p == end && index == REGISTERS;
+}
+
+/* Returns the length of the run of equal registers that starts at `index`. One code holds at most four that are not
+ * zero. */
+static uint32_t run_length(const sketch *s, uint32_t index)
+{
+    uint8_t value = s->registers[index];
+    uint32_t end = index + 1;
+    while (value == 0 && end + 8 <= REGISTERS && fc_get64((const char *)s->registers + end) == 0)
+        end += 8;
+    while (end < REGISTERS && s->registers[end] == value && (value == 0 || end - index < 4))
+        end++;
+    return end - index;
+}
+
+/* Writes the sparse encoding after the header. Returns the total length, or 0 if the sketch must be dense. */
+static size_t encode_sparse(const sketch *s, char *encoded)
+{
+    size_t n = HEADER_BYTES;
+    for (uint32_t index = 0, run; index < REGISTERS; index += run) {
+        uint32_t value = s->registers[index];
+        run = run_length(s, index);
+        if (value == 0 && run > 64)
+            encoded[n++] = (char)(0x40 | (run - 1) >> 8);
+        encoded[n++] = (char)(value == 0 ? run - 1 : 0x80 | (value - 1) << 2 | (run - 1));
+        if (value > SPARSE_VALUE_MAX || n > SPARSE_BYTES_MAX)
+            return 0;
+    }
+    return n;
+}
+
+/* Stores an encoded sketch that has changed, keeping the key's TTL. */
+static void store_encoded(fc_keyspace *k, fc_slice key, entry *e, char *encoded, size_t n, const fc_call *call)
+{
+    fc_put64(encoded + CACHE_AT, fc_get64(encoded + CACHE_AT) | CACHE_STALE);
+    ks_put_string(k, key, e, (fc_slice){encoded, n}, true, call)->flags |= EDITED;
+}
+
+static void store(fc_keyspace *k, fc_slice key, entry *e, const sketch *s, const fc_call *call)
+{
+    char encoded[DENSE_BYTES] = "HYLL";
+    size_t n = s->dense ? 0 : encode_sparse(s, encoded);
+    encoded[ENCODING_AT] = n > 0 ? SPARSE : DENSE;
+    for (uint32_t i = 0; n == 0 && i < REGISTERS; i++)
+        dense_set(encoded, i, s->registers[i]);
+    store_encoded(k, key, e, encoded, n > 0 ? n : DENSE_BYTES, call);
+}
+
+/* Returns true if `e` is NULL or has the header of a sketch. Otherwise replies with an error. */
+static bool check_sketch(const entry *e, fc_resp_out *out)
+{
+    if (e == NULL || !ks_check_type(e, KV_STRING, out))
+        return e == NULL;
+    fc_slice s = string_of(e);
+    return (s.n >= HEADER_BYTES && memcmp(s.p, "HYLL", 4) == 0 &&
+            (s.p[ENCODING_AT] == SPARSE || (s.p[ENCODING_AT] == DENSE && s.n == DENSE_BYTES))) ||
+           ks_reply_error(out, "WRONGTYPE Key is not a valid HyperLogLog string value.");
+}
+
+/* Adds the sketches at `keys` to `s`. Returns false after an error reply. */
+static bool merge_keys(sketch *s, fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call,
+                       fc_resp_out *out)
+{
+    for (uint32_t i = 0; i < n; i++)
+        if (!check_sketch(ks_find(k, keys[i], call), out))
+            return false;
+    source_key *sources = ks_distinct_sources(k, keys, &n, call);
+    bool valid = true;
+    for (uint32_t i = 0; i < n && valid; i++)
+        valid = sources[i].e == NULL || merge(s, string_of(sources[i].e));
+    free(sources);
+    return valid || ks_reply_error(out, CORRUPT);
+}
+
+/* --- the estimator (Ertl's algorithm 6) --------------------------------------------------------------------------- */
+
+/* The correction for the fraction `x` of registers that are zero. */
+static double sigma(double x)
+{
+    if (x == 1)
+        return INFINITY;
+    double sum = x;
+    for (double weight = 1, before = -1; sum != before; weight *= 2) {
+        before = sum;
+        x *= x;
+        sum += x * weight;
+    }
+    return sum;
+}
+
+/* The correction for the fraction `x` of registers that are below their maximum. */
+static double tau(double x)
+{
+    if (x == 0 || x == 1)
+        return 0;
+    double sum = 1 - x;
+    for (double weight = 0.5, before = -1; sum != before; weight /= 2) {
+        before = sum;
+        x = sqrt(x);
+        sum -= (1 - x) * (1 - x) * weight;
+    }
+    return sum / 3;
+}
+
+static int64_t estimate(const sketch *s)
+{
+    const double m = REGISTERS;
+    uint32_t histogram[64] = {0};
+    for (uint32_t i = 0; i < REGISTERS; i++)
+        histogram[s->registers[i]]++;
+    double z = m * tau((m - histogram[RANK_BITS + 1]) / m);
+    for (uint32_t rank = RANK_BITS; rank > 0; rank--)
+        z = (z + histogram[rank]) / 2;
+    z += m * sigma(histogram[0] / m);
+    double cardinality = 0.5 / M_LN2 * m * m / z;
+    return cardinality < 0x1p63 ? llround(cardinality) : INT64_MAX;
+}
+
+/* --- commands ----------------------------------------------------------------------------------------------------- */
+
+/* Returns the value that an element gives to its register, and stores that register's number in *index. */
+static uint8_t rank_of(fc_slice element, uint32_t *index)
+{
+    uint64_t hash = hash_element(element);
+    *index = hash % REGISTERS;
+    return (uint8_t)(1 + __builtin_ctzll(hash >> INDEX_BITS | 1ull << RANK_BITS));
+}
+
+/* Implements PFADD without decoding all registers. Returns whether the sketch has changed. */
+static bool add_to_dense(fc_keyspace *k, entry *e, const fc_slice *args, uint32_t argc, const fc_call *call)
+{
+    char copy[DENSE_BYTES];
+    const char *encoded = string_of(e).p;
+    for (uint32_t i = 2, index; i < argc; i++) {
+        uint8_t rank = rank_of(args[i], &index);
+        if (rank <= dense_get(encoded, index))
+            continue;
+        if (encoded != copy)
+            encoded = memcpy(copy, encoded, DENSE_BYTES);
+        dense_set(copy, index, rank);
+    }
+    if (encoded == copy)
+        store_encoded(k, args[1], e, copy, DENSE_BYTES, call);
+    return encoded == copy;
+}
+
+static int pfadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    entry *e = ks_find(k, args[1], call);
+    if (!check_sketch(e, out))
+        return 0;
+    if (e != NULL && string_of(e).p[ENCODING_AT] == DENSE) {
+        fc_resp_put_integer(out, add_to_dense(k, e, args, argc, call));
+        return 0;
+    }
+    sketch s = {0};
+    bool changed = e == NULL;
+    if (e != NULL && !merge(&s, string_of(e)))
+        return ks_reply_error(out, CORRUPT);
+    for (uint32_t i = 2, index; i < argc; i++) {
+        uint8_t rank = rank_of(args[i], &index);
+        changed |= rank > s.registers[index];
+        raise_register(&s, index, rank);
+    }
+    if (changed)
+        store(k, args[1], e, &s, call);
+    fc_resp_put_integer(out, changed);
+    return 0;
+}
+
+static int pfcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    sketch s = {0};
+    if (merge_keys(&s, k, args + 1, argc - 1, call, out))
+        fc_resp_put_integer(out, estimate(&s));
+    return 0;
+}
+
+static int pfmerge(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    sketch s = {0};
+    if (!merge_keys(&s, k, args + 1, argc - 1, call, out))
+        return 0;
+    store(k, args[1], ks_find(k, args[1], call), &s, call);
+    ks_reply_ok(out);
+    return 0;
+}
+
+#define GROUP .group = "hyperloglog"
+
+const fc_command ks_hyperloglog_commands[] = {
+    KS_COMMAND("pfadd", -2, pfadd, "2.8.9", "key [element...]", "Add elements to a HyperLogLog",
+               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, GROUP),
+    KS_COMMAND("pfcount", -2, pfcount, "2.8.9", "key...", "Estimate the number of distinct elements in HyperLogLogs",
+               .flags = FC_COMMAND_READS, ALL_KEYS, GROUP),
+    KS_COMMAND("pfmerge", -2, pfmerge, "2.8.9", "destination [source...]", "Merge HyperLogLogs into the first one",
+               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ALL_KEYS, GROUP),
+    {0},
+};
