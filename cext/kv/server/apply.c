@@ -102,8 +102,10 @@ static void run_transaction(shard *sh, const batch *b, const item *it)
     server *s = sh->s;
     if (it->watches_checked || check_watches(sh, b, it)) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, it->count);
+        it->client->in_exec = true;
         for (uint32_t i = 1; i <= it->count; i++)
             run_item(sh, b, it + i, true);
+        it->client->in_exec = false;
     } else {
         fc_resp_put_null_array(&s->out);
     }

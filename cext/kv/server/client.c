@@ -7,6 +7,7 @@
 #include <sys/socket.h>
 
 #include "dispatch.h"
+#include "kv/server/commands/blocking.h"
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/commands/wait.h"
 #include "prefetch.h"
@@ -95,6 +96,7 @@ static void free_client(client *c)
     free(c->reorder);
     fc_resp_request_free(&c->request);
     free(c->in.p);
+    free(c->pushes.p);
     free(c->seen);
     free(c->watched.p);
     free(c->name);
@@ -175,6 +177,7 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->slot = NO_SLOT;
     fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
     fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + CLIENT_READ_BYTES);
+    fc_grow_init(&c->pushes, s->settings.output_bytes);
     fc_grow_init(&c->watched, s->settings.request_bytes);
     int error = fc_conn_open(&c->conn, s->loop, fd, &conn_ops);
     if (error < 0) {
@@ -209,6 +212,14 @@ client *kvs_client_for_call(server *s, fc_kv_call *call)
     c->call = call;
     /* An internal client has no connection. Mark it as closed, so that it is freed as soon as its command completes. */
     c->conn.dead = c->closed = true;
+    return c;
+}
+
+client *kvs_client_find(const server *s, uint64_t id)
+{
+    client *c = s->clients;
+    while (c && c->id != id)
+        c = c->next;
     return c;
 }
 
@@ -295,6 +306,7 @@ static bool flush(client *c)
 void kvs_client_deliver(client *c, size_t begin)
 {
     server *s = c->s;
+    client_release_pushes(c, &c->s->out);
     size_t n = s->out.n - begin;
     s->out.n = begin;
     if (FC_UNLIKELY(s->out.failed)) {
@@ -327,17 +339,16 @@ void kvs_client_deliver(client *c, size_t begin)
 
 void kvs_client_push(client *c, const char *p, size_t n)
 {
-    if (c == c->s->current) {
-        fc_resp_put_raw(&c->s->out, p, n);
+    if (c->conn.dead || c->closing)
         return;
-    }
-    if (c->conn.dead)
-        return;
-    c->s->stats.bytes_out += n;
-    if (queue_output(c, p, n) < 0)
-        kvs_client_close(c);
-    else
+    bool waits = c == c->s->current || c->processing || c->reorder_count;
+    if (waits ? !fc_grow_add(&c->pushes, p, n) : queue_output(c, p, n) < 0) {
+        c->s->stats.too_slow++;
+        kvs_client_close_after_reply(c);
+    } else if (!waits) {
+        c->s->stats.bytes_out += n;
         fc_loop_later(c->s->loop, &c->resume);
+    }
 }
 
 void kvs_client_finish_reply(client *c, size_t from)
@@ -348,12 +359,8 @@ void kvs_client_finish_reply(client *c, size_t from)
         out->n = from;
         PUT_ERROR(out, "ERR The reply must not exceed the client output buffer limit (limits.output)");
     }
-    /* A command that has written nothing yet, such as one that blocks, must not use up CLIENT REPLY SKIP. */
-    if (FC_LIKELY(c->reply == REPLY_ON) || out->n == from)
-        return;
-    out->n = from;
-    if (c->reply == REPLY_SKIP)
-        c->reply = REPLY_ON;
+    if (FC_UNLIKELY(c->reply != REPLY_ON))
+        out->n = from;
 }
 
 /* --- reply ordering ----------------------------------------------------------------------------------------------- */
@@ -411,6 +418,7 @@ void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
         c->next_seq++;
         if (FC_UNLIKELY(c->reorder != NULL))
             flush_reordered(c);
+        client_release_pushes(c, &c->s->out);
         return;
     }
     size_t n = out->n - from;
@@ -490,6 +498,16 @@ static void reply_protocol_error(client *c, const char *p)
     kvs_client_close_after_reply(c);
 }
 
+/* Turns replies on again after CLIENT REPLY SKIP. Returns false if the client must first wait for the skipped reply:
+ * a later request could complete before it, and would lose its reply instead. */
+static bool end_skip(client *c)
+{
+    if (c->pending)
+        return defer_request(c, HELD_ORDER);
+    c->reply = REPLY_ON;
+    return true;
+}
+
 /* Executes the requests at `p` until one must wait or the time slice is used up. Returns the bytes consumed. */
 static size_t process_requests(client *c, const char *p, size_t n)
 {
@@ -498,6 +516,7 @@ static size_t process_requests(client *c, const char *p, size_t n)
      * pipelines. */
     size_t at = 0, begin = s->out.n, prefetched = 1;
     s->current = c;
+    c->processing = true;
     s->out.protocol = c->protocol;
     kvs_start_timing(s);
     uint64_t slice_end_ns = s->coarse_ns + SLICE_NS;
@@ -508,6 +527,8 @@ static size_t process_requests(client *c, const char *p, size_t n)
             fc_loop_later(s->loop, &c->resume);
             break;
         }
+        if (FC_UNLIKELY(c->reply == REPLY_SKIPPED) && !end_skip(c))
+            break;
         if (at >= prefetched)
             prefetched = at + kvs_prefetch_requests(s, p + at, n - at);
         int64_t used = fc_resp_request_parse(&c->request, p + at, n - at);
@@ -521,12 +542,16 @@ static size_t process_requests(client *c, const char *p, size_t n)
         if (c->request.argc && !kvs_handle_request(c))
             break;
         at += (size_t)used;
+        if (FC_UNLIKELY(c->reply >= REPLY_SKIP_NEXT))
+            c->reply = c->reply == REPLY_SKIP_NEXT ? REPLY_SKIP : REPLY_SKIPPED;
+        client_release_pushes(c, &c->s->out);
         if (s->out.n - begin >= OUT_FLUSH_BYTES)
             kvs_client_deliver(c, begin);
         if (c->conn.dead)
             break;
     }
     s->current = NULL;
+    c->processing = false;
     kvs_client_deliver(c, begin);
     return at;
 }
@@ -566,13 +591,17 @@ static void on_read(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     server *s = c->s;
+    /* A blocked client must not be paused: its disconnect arrives after all its input, and until then it could take an
+     * element. If its input buffer overflows, the blocking command fails instead. */
+    if (c->blocked && c->in.len - c->in_at >= (size_t)s->settings.request_bytes + HELD_IN_BYTES)
+        kvs_unblock_client(c, "UNBLOCKED the requests sent after a blocking command must not exceed limits.request");
+    if (conn->dead)
+        return;
     /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume
      * executes the buffered requests and restarts reading. */
-    if (c->in.len - c->in_at >= HELD_IN_BYTES && (c->held || (c->resume.queued && !c->closing))) {
-        if (!c->blocked)
-            fc_conn_pause(conn);
-        else if (conn->peer_closed)
-            kvs_client_close(c);
+    if (c->in.len - c->in_at >= HELD_IN_BYTES && (!c->blocked || c->blocked->last_retry) &&
+        (c->held || (c->resume.queued && !c->closing))) {
+        fc_conn_pause(conn);
         return;
     }
     bool buffered = c->in.len > 0;

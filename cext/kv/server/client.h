@@ -19,7 +19,14 @@ enum {
     HELD_SLICE = 16, /* The client has used up its time slice, and continues in the next loop iteration. */
 };
 
-typedef enum reply_mode { REPLY_ON, REPLY_OFF, REPLY_SKIP } reply_mode;
+/* The state of CLIENT REPLY. */
+typedef enum reply_mode {
+    REPLY_ON,
+    REPLY_OFF,
+    REPLY_SKIP_NEXT, /* The current request is CLIENT REPLY SKIP. */
+    REPLY_SKIP,      /* The reply to the next or current request is dropped. */
+    REPLY_SKIPPED,   /* That request has been dispatched, but its reply may still be pending. */
+} reply_mode;
 
 typedef struct blocked_state { /* The command on which a client is blocked. */
     client *client;
@@ -64,6 +71,7 @@ struct client {
     buffered_reply **reorder;
     uint32_t reorder_capacity, reorder_count;
     size_t reorder_bytes;
+    fc_grow pushes;      /* Out-of-band messages that wait for the end of an unsent reply. */
     uint32_t last_shard; /* Number of the shard that received the client's last batched command. */
     uint32_t parts;      /* Number of shards that have yet to finish the current cross-shard command. */
     uint8_t held;
@@ -75,6 +83,8 @@ struct client {
     bool closing;            /* Input is discarded, and the connection closes once its output is sent. */
     bool read_eof;           /* The client has finished sending. The connection closes after the last reply. */
     bool closed;             /* The connection is closed, but batches may still refer to this struct. */
+    bool processing;         /* The client's requests are being processed, so server.out may hold replies to it. */
+    bool in_exec;            /* The commands of the client's transaction are being executed. */
     bool transaction_failed; /* A command since MULTI was rejected. */
     bool part_failed;        /* A part of the current cross-shard command failed. */
     bool saving;             /* SAVE is waiting for snapshots. */
@@ -115,10 +125,21 @@ struct client {
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer);
 /* Creates an internal client, without a connection, for one command. Returns NULL if memory is exhausted. */
 client *kvs_client_for_call(server *s, fc_kv_call *call);
+/* Returns the connected client with this ID, or NULL. */
+client *kvs_client_find(const server *s, uint64_t id);
 /* Sends the bytes of server.out from offset `begin` to the client, and removes them from that buffer. */
 void kvs_client_deliver(client *c, size_t begin);
-/* Sends out-of-band data, such as a Pub/Sub message. */
+/* Sends out-of-band data, such as a Pub/Sub message, after the replies that have been produced so far. CLIENT REPLY
+ * does not affect it. Never closes the client at once, so the caller may be iterating over a registry. */
 void kvs_client_push(client *c, const char *p, size_t n);
+/* Appends the waiting pushes to `out`, unless earlier replies are still held back. */
+static inline void client_release_pushes(client *c, fc_resp_out *out)
+{
+    if (FC_LIKELY(!c->pushes.len) || c->reorder_count)
+        return;
+    fc_resp_put_raw(out, c->pushes.p, c->pushes.len);
+    fc_grow_reset(&c->pushes, 0);
+}
 void kvs_client_hold(client *c, uint8_t reason);
 /* Pauses the client for a HELD_* reason. Returns false, which tells the dispatcher to run the request again later. */
 static inline bool defer_request(client *c, uint8_t reason)

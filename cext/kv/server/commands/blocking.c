@@ -136,6 +136,8 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     kvs_client_hold(c, HELD_BLOCKED);
     /* Keep reading from the socket, so that a disconnect is noticed while the client is blocked. */
     fc_conn_resume(&c->conn);
+    if (c->conn.readable)
+        fc_conn_schedule_read(&c->conn);
     uint64_t timeout = timeout_ms(command, args, argc);
     if (timeout)
         fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + timeout);
@@ -182,6 +184,14 @@ void kvs_unblock_client(client *c, const char *error)
     fc_resp_out_free(&s->out);
     s->out = shared;
     kvs_client_release(c, HELD_BLOCKED);
+}
+
+bool kvs_is_being_served(const client *c)
+{
+    for (const membership *m = c->memberships[BLOCKING_KEYS].first; m && c->blocked->retry_pending; m = m->client_next)
+        if (can_serve(c, registry_entry_name(m->entry)))
+            return true;
+    return false;
 }
 
 void kvs_unblock_all(const shard *sh, const char *error)

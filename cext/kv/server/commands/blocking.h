@@ -20,5 +20,7 @@ void kvs_clear_blocked(client *c);
  * write's log entry, which saves a second commit. */
 void kvs_retry_blocked(server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
 void kvs_on_key_ready(void *owner, fc_slice key);
+/* Returns whether a retry of the client's blocking command is already in the log and will probably find data. */
+bool kvs_is_being_served(const client *c);
 
 #endif

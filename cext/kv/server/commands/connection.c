@@ -159,7 +159,8 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
     (void)args, (void)argc;
     kvs_client_clear_state(c);
     c->protocol = c->s->out.protocol = 2;
-    c->reply = REPLY_ON;
+    if (c->reply == REPLY_OFF)
+        c->reply = REPLY_ON;
     c->no_evict = c->readonly = false;
     c->read = c->write = -1;
     c->authenticated = !c->s->settings.password[0];
@@ -345,25 +346,35 @@ static void client_unblock(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
         return;
     }
-    client *other = c->s->clients;
-    while (other && other->id != (uint64_t)id)
-        other = other->next;
-    bool blocked = other && other->blocked;
+    client *other = kvs_client_find(c->s, (uint64_t)id);
+    bool blocked = other && other->blocked && !kvs_is_being_served(other);
     if (blocked)
         kvs_unblock_client(other, with_error ? "UNBLOCKED client unblocked via CLIENT UNBLOCK" : NULL);
     fc_resp_put_integer(out, blocked);
 }
 
+/* Delays CLIENT UNBLOCK while the blocked command is being retried, because the reply depends on the outcome. */
+static bool client_must_wait(client *c, const fc_slice *args)
+{
+    int64_t id;
+    if (c->request.argc < 3 || !arg_is(args[1], "unblock") || !arg_number(args[2], &id))
+        return false;
+    const client *other = kvs_client_find(c->s, (uint64_t)id);
+    return other && other->blocked && other->blocked->retry_pending;
+}
+
 static void client_reply(client *c, fc_slice mode)
 {
-    if (arg_is(mode, "on")) {
+    if (c->in_exec) { /* The reply to EXEC would lack an element. */
+        PUT_ERROR(&c->s->out, "ERR CLIENT REPLY must not be used inside a transaction");
+    } else if (arg_is(mode, "on")) {
         c->reply = REPLY_ON;
         PUT_OK(&c->s->out);
     } else if (arg_is(mode, "off")) {
         c->reply = REPLY_OFF;
     } else if (arg_is(mode, "skip")) {
-        if (c->reply == REPLY_ON)
-            c->reply = REPLY_SKIP;
+        if (c->reply != REPLY_OFF)
+            c->reply = REPLY_SKIP_NEXT;
     } else {
         PUT_ERROR(&c->s->out, "ERR syntax error");
     }
@@ -437,6 +448,7 @@ const server_command kvs_connection_commands[] = {
     {COMMAND("auth", -2, "connection", "1.0.0", "Authenticates the connection."), .flags = CMD_NO_AUTH,
      .c.syntax = "[username] password", .run = auth},
     {COMMAND("client", -2, "connection", "2.4.0", "Inspects and manages client connections."), .run = client_command,
+     .must_wait = client_must_wait,
      .subcommands = "GETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE type|ID client-id...]\n"
                     "NO-EVICT (ON|OFF)\nNO-TOUCH (ON|OFF)\nPAUSE timeout [WRITE|ALL]\nREPLY (ON|OFF|SKIP)\n"
                     "SETINFO (LIB-NAME libname|LIB-VER libver)\n"

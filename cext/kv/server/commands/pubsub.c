@@ -17,7 +17,8 @@ uint32_t kvs_subscription_count(const client *c)
 
 static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
 {
-    fc_resp_out *out = &c->s->out;
+    /* A confirmation is a push, except in a transaction, where it is an element of the reply to EXEC. */
+    fc_resp_out push = fc_resp_out_growing(SIZE_MAX / 2, c->protocol), *out = c->in_exec ? &c->s->out : &push;
     uint32_t count = kind == SHARD_CHANNELS ? c->memberships[kind].count
                                             : c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
     fc_resp_put_aggregate(out, FC_RESP_PUSH, 3);
@@ -27,15 +28,24 @@ static void confirm(client *c, const char *event, registry_kind kind, const fc_s
     else
         fc_resp_put_null(out);
     fc_resp_put_integer(out, count);
+    if (push.failed)
+        kvs_client_close_after_reply(c);
+    else if (push.n)
+        kvs_client_push(c, push.p, push.n);
+    fc_resp_out_free(&push);
 }
 
 static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
     bool before = kvs_subscription_count(c) > 0;
+    for (uint32_t i = 1; i < argc; i++)
+        if (args[i].n > UINT16_MAX) {
+            PUT_ERROR(&c->s->out, "ERR cannot subscribe: a channel name must not exceed 65535 bytes");
+            return;
+        }
     for (uint32_t i = 1; i < argc; i++) {
-        if (args[i].n > UINT16_MAX || kvs_registry_add(c, kind, args[i]) < 0)
-            PUT_ERROR(&c->s->out,
-                      "ERR cannot subscribe: the channel name exceeds 65535 bytes, or the server is out of memory");
+        if (kvs_registry_add(c, kind, args[i]) < 0)
+            kvs_client_close_after_reply(c);
         else
             confirm(c, event, kind, &args[i]);
     }
@@ -160,15 +170,13 @@ uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
 static void publish(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
-    fc_resp_put_integer(&c->s->out, kvs_pubsub_publish(c->s, false, args[1], args[2]));
-    kvs_peers_publish(c->s, false, args[1], args[2]);
-}
-
-static void spublish(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)argc;
-    fc_resp_put_integer(&c->s->out, kvs_pubsub_publish(c->s, true, args[1], args[2]));
-    kvs_peers_publish(c->s, true, args[1], args[2]);
+    bool sharded = arg_is(args[0], "spublish");
+    uint32_t receivers = kvs_pubsub_publish(c->s, sharded, args[1], args[2]);
+    /* As in Redis 7.0, a publisher receives its own message before the reply. */
+    if (!c->in_exec && c->reply == REPLY_ON)
+        client_release_pushes(c, &c->s->out);
+    fc_resp_put_integer(&c->s->out, receivers);
+    kvs_peers_publish(c->s, sharded, args[1], args[2]);
 }
 
 /* --- PUBSUB ------------------------------------------------------------------------------------------------------- */
@@ -232,7 +240,7 @@ const server_command kvs_pubsub_commands[] = {
     {COMMAND("punsubscribe", -1, "pubsub", "2.0.0", "Stops listening to patterns."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "[pattern...]", .run = punsubscribe},
     {COMMAND("spublish", 3, "pubsub", "7.0.0", "Posts a message to a shard channel."), .flags = CMD_BATCHABLE,
-     .c.syntax = "shardchannel message", .run = spublish},
+     .c.syntax = "shardchannel message", .run = publish},
     {COMMAND("ssubscribe", -2, "pubsub", "7.0.0", "Listens for messages of shard channels."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "shardchannel...", .run = ssubscribe},
     {COMMAND("sunsubscribe", -1, "pubsub", "7.0.0", "Stops listening to shard channels."), .flags = CMD_PUBSUB_OK,

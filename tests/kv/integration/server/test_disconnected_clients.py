@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from fastcore.resp import pack_many
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
 
@@ -57,6 +58,15 @@ def test_disconnect_is_noticed_when_the_input_buffer_is_full(kv: KvProcess) -> N
         eventually(lambda: client.info()["total_net_input_bytes"] > received + (1 << 20), "the buffer to fill")
         worker.sendall(b"PING\r\n")
     wait_until_alone(kv)
+
+
+@pytest.mark.parametrize("megabytes", [12, 24])
+def test_disconnect_is_noticed_after_more_input_than_the_socket_buffers_hold(kv: KvProcess, megabytes: int) -> None:
+    with connect(kv) as worker:
+        worker.sendall(b"BLPOP flooded 0\r\n" + pack_many([["EXISTS", "x" * (1 << 20)]] * megabytes))
+    wait_until_alone(kv)
+    with kv.client() as client:
+        assert client.pipeline(transaction=False).rpush("flooded", 1).lpop("flooded").execute() == [1, "1"]
 
 
 def test_commands_that_fill_the_input_buffer_while_blpop_waits_are_executed_once_it_returns(kv: KvProcess) -> None:

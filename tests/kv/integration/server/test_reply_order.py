@@ -8,6 +8,7 @@ from typing import BinaryIO
 import pytest
 
 from tests.support.kv.process import KvProcess
+from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 
 
@@ -18,8 +19,15 @@ def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
     process.stop()
 
 
+@pytest.fixture(scope="module")
+def reference(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+    server = RedisServer(tmp_path_factory.mktemp("redis"))
+    yield server
+    server.close()
+
+
 @contextmanager
-def pipeline(kv: KvProcess, *commands: str) -> Iterator[BinaryIO]:
+def pipeline(kv: KvProcess | RedisServer, *commands: str) -> Iterator[BinaryIO]:
     """Send inline commands in one write on a new connection, and yield the stream of replies."""
     with socket.create_connection(("127.0.0.1", kv.port), SECONDS) as sock, sock.makefile("rb") as replies:
         sock.sendall("".join(command + "\r\n" for command in commands).encode())
@@ -49,3 +57,43 @@ def test_reply_skip_applies_to_a_blocking_command_that_first_finds_no_data(kv: K
         client.pipeline().rpush("list", "removed").delete("list").execute()
         client.rpush("list", "popped")
         assert [replies.readline(), replies.readline()] == [b"+OK\r\n", b"+PONG\r\n"]
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["HELLO 3", "ECHO start", "CLIENT REPLY OFF", "SUBSCRIBE c", "PUBLISH c 1", "UNSUBSCRIBE", "CLIENT REPLY ON"],
+        ["HELLO 3", "ECHO start", "CLIENT REPLY SKIP", "SUBSCRIBE c", "CLIENT REPLY SKIP", "PUBLISH c 1", "PING"],
+        ["ECHO start", "CLIENT REPLY OFF", "PSUBSCRIBE c*", "PING", "RESET"],
+        ["ECHO start", "CLIENT REPLY SKIP", "RESET", "ECHO 1"],
+        ["ECHO start", "CLIENT REPLY SKIP", "", "ECHO 1"],
+        ["ECHO start", "CLIENT REPLY SKIP", "CLIENT REPLY SKIP", "ECHO 1", "ECHO 2"],
+        ["ECHO start", "CLIENT REPLY SKIP", "CLIENT REPLY ON", "ECHO 1"],
+        ["ECHO start", "SET a 1", "CLIENT REPLY SKIP", "GETSET a 2", "GET a", "CLIENT REPLY SKIP", "NOTHING", "DEL a"],
+    ],
+    ids=", ".join,
+)
+def test_client_reply_drops_the_same_output_as_redis(
+    kv: KvProcess, reference: RedisServer, commands: list[str]
+) -> None:
+    with pipeline(kv, *commands, "QUIT") as actual, pipeline(reference, *commands, "QUIT") as expected:
+        assert actual.read().partition(b"start")[2] == expected.read().partition(b"start")[2]
+
+
+def test_message_to_the_publisher_follows_the_reply_to_exec(kv: KvProcess) -> None:
+    with pipeline(kv, "HELLO 3", "SUBSCRIBE c", "MULTI", "PUBLISH c 1", "ECHO 2", "EXEC", "QUIT") as replies:
+        message = b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n1\r\n"
+        assert replies.read().endswith(b"*2\r\n:1\r\n$1\r\n2\r\n" + message + b"+OK\r\n")
+
+
+def test_subscribe_whose_confirmations_exceed_the_output_limit_ends_the_connection(kv: KvProcess) -> None:
+    with pipeline(kv, "SUBSCRIBE " + " ".join(map(str, range(4000)))) as replies:
+        assert b"ERR" not in replies.read()
+
+
+def test_client_unblock_reports_a_client_that_is_already_being_served(kv: KvProcess) -> None:
+    with kv.client() as client, pipeline(kv, "CLIENT ID", "BLPOP served 0") as blocked:
+        eventually(lambda: client.info("clients")["blocked_clients"] == 1)
+        transaction = client.pipeline().rpush("served", 1).client_unblock(int(blocked.readline()[1:]), error=True)
+        unblocked = transaction.execute()[1]
+        assert blocked.readline().startswith(b"-UNBLOCKED" if unblocked else b"*2")
