@@ -34,7 +34,7 @@ static void measure(const char *name, fc_keyspace *k, const char *command, uint3
         for (uint64_t j = 0; prefetch && i % PREFETCH_BATCH == 0 && j < PREFETCH_BATCH; j++)
             next[j] = (fc_slice){keys[(i + j) % n], 16};
         if (prefetch && i % PREFETCH_BATCH == 0)
-            fc_keyspace_prefetch(k, next, PREFETCH_BATCH);
+            fc_keyspace_prefetch(k, 0, next, PREFETCH_BATCH);
         args[1].p = keys[i];
         call.index++;
         out.n = 0;

@@ -16,6 +16,7 @@ cdef extern from "fc/kv/keyspace.h" nogil:
 
     enum:
         FC_COMMAND_GROWS
+        FC_DATABASES
     ctypedef struct fc_keyspace:
         pass
     ctypedef struct fc_keyspace_options:
@@ -24,6 +25,7 @@ cdef extern from "fc/kv/keyspace.h" nogil:
     ctypedef struct fc_call:
         uint64_t now_ms, seed, index
         bint waited
+        uint8_t db
     ctypedef struct fc_command:
         const char *name
         uint16_t flags
@@ -37,7 +39,7 @@ cdef extern from "fc/kv/keyspace.h" nogil:
     int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, const fc_call *call,
                         fc_resp_out *out)
     bint fc_keyspace_full(const fc_keyspace *k)
-    uint64_t fc_keyspace_version(fc_keyspace *k, fc_slice key, uint64_t now_ms)
+    uint64_t fc_keyspace_version(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms)
     uint64_t fc_keyspace_index(const fc_keyspace *k)
     fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
     uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)

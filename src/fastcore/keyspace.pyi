@@ -45,6 +45,7 @@ class Keyspace:
     def run(
         self,
         *words: _Word,
+        db: int = 0,
         now: int | None = None,
         index: int | None = None,
         seed: int | None = None,
@@ -56,6 +57,7 @@ class Keyspace:
 
         Args:
             *words: The command name and its arguments, as bytes, str or int.
+            db: The database in which the command runs, from 0 to 15.
             now: The time in Unix milliseconds, by default from the system clock. Expired keys do not reappear if it
                 decreases.
             index: The command's log index, which becomes the version of the keys it changes. Defaults to the index of
@@ -70,10 +72,10 @@ class Keyspace:
         Raises:
             LookupError: The command is unknown.
         """
-    def version(self, key: _Word, /, *, now: int | None = None) -> int:
+    def version(self, key: _Word, /, *, db: int = 0, now: int | None = None) -> int:
         """Return the key's version: the replication log index of the last command that changed it (see `run`).
 
-        Returns 0 if the key does not exist at `now`, in Unix milliseconds.
+        Returns 0 if the key does not exist in database `db` at `now`, in Unix milliseconds.
         """
     def sweep(self, now: int | None = None, *, seconds: float = 0.001) -> int:
         """Free the memory of expired keys, and return how many were freed. Stops after about `seconds` of work.

@@ -39,6 +39,12 @@ cdef bytes encode_argument(object value):
     raise TypeError(f"command arguments must be bytes, str or int, not {type(value).__name__}")
 
 
+cdef uint8_t check_database(object db) except 255:
+    if not 0 <= db < FC_DATABASES:
+        raise ValueError(f"db must be between 0 and {FC_DATABASES - 1}, not {db}")
+    return db
+
+
 @cython.final
 cdef class Keyspace:
     """An in-memory database that executes Redis commands deterministically.
@@ -66,13 +72,14 @@ cdef class Keyspace:
             fc_keyspace_free(self.k)
             fc_resp_out_free(&self.out)
 
-    def run(self, *words, now=None, index=None, seed=None, int protocol=2):
+    def run(self, *words, db=0, now=None, index=None, seed=None, int protocol=2):
         """Execute a command and return its RESP-encoded reply, which `fastcore.resp.Reader` can parse.
 
         Any keyspace that runs the same commands with the same `now`, `index` and `seed` produces the same results.
 
         Args:
             *words: The command name and its arguments, as bytes, str or int.
+            db: The database in which the command runs, from 0 to 15.
             now: The time in Unix milliseconds, by default from the system clock. Expired keys do not reappear if it
                 decreases.
             index: The command's log index, which becomes the version of the keys it changes. Defaults to the index of
@@ -102,6 +109,7 @@ cdef class Keyspace:
             return b"-" + error + b"\r\n"
         cdef fc_call call
         memset(&call, 0, sizeof(call))
+        call.db = check_database(db)
         call.now_ms = max(self.now_ms, time.time_ns() // 1_000_000) if now is None else now
         call.seed = int.from_bytes(os.urandom(8), "little") if seed is None else seed
         call.index = fc_keyspace_index(self.k) + 1 if index is None else index
@@ -125,13 +133,13 @@ cdef class Keyspace:
         """The replication log index of the last write command that was executed. See the `index` argument of `run`."""
         return fc_keyspace_index(self.k)
 
-    def version(self, key, /, *, now=None):
+    def version(self, key, /, *, db=0, now=None):
         """Return the key's version: the replication log index of the last command that changed it (see `run`).
 
-        Returns 0 if the key does not exist at `now`, in Unix milliseconds.
+        Returns 0 if the key does not exist in database `db` at `now`, in Unix milliseconds.
         """
         cdef bytes name = encode_argument(key)
-        return fc_keyspace_version(self.k, slice_of(name), self.now_ms if now is None else now)
+        return fc_keyspace_version(self.k, check_database(db), slice_of(name), self.now_ms if now is None else now)
 
     def sweep(self, now=None, *, double seconds=0.001):
         """Free the memory of expired keys, and return how many were freed. Stops after about `seconds` of work.

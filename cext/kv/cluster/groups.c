@@ -205,6 +205,6 @@ fc_slice fc_kvserver_metadata(fc_kvserver *s)
 {
     fc_slice value = {NULL, 0}, key = {FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1};
     if (s->host && s->shards[0])
-        fc_keyspace_get(s->shards[0]->keyspace, key, kvs_clock_ms(s), &value);
+        fc_keyspace_get(s->shards[0]->keyspace, 0, key, kvs_clock_ms(s), &value);
     return value;
 }

@@ -53,6 +53,8 @@ static inline bool ks_read_integer_or_reply(fc_slice text, int64_t *v, fc_resp_o
 bool ks_read_at_least(fc_slice text, int64_t min, const char *error, int64_t *v, fc_resp_out *out);
 /* Parses a count that may be negative. Rejects INT64_MIN, which cannot be negated. */
 bool ks_read_signed_count(fc_slice text, int64_t *v, fc_resp_out *out);
+/* Parses the number of a database that clients may use. */
+bool ks_read_database(fc_slice text, uint8_t *db, fc_resp_out *out);
 /* Validates a blocking timeout in seconds. The server enforces the timeout. */
 bool ks_check_timeout(fc_slice text, fc_resp_out *out);
 

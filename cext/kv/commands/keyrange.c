@@ -16,63 +16,64 @@
 
 static inline bool is_indexed(const key_index *o, const entry *e) { return o->complete || reversed(e->hash) < o->at; }
 
-static void put(fc_keyspace *k, const entry *e)
+static void put(table *t, const entry *e)
 {
-    int error = fc_skiplist_put(&k->key_index.list, entry_key(e), (fc_slice){NULL, 0});
+    int error = fc_skiplist_put(&t->key_index.list, entry_key(e), (fc_slice){NULL, 0});
     /* Ignore keys that are too long for the index (FC_SKIPLIST_ESIZE), because KEYRANGE never returns them. */
     if (error < 0 && error != FC_SKIPLIST_ESIZE) {
-        ks_index_drop(k);
-        k->key_index.failed = true;
+        ks_index_drop(t);
+        t->key_index.failed = true;
     }
 }
 
 void ks_index_add(fc_keyspace *k, const entry *e)
 {
-    if (is_indexed(&k->key_index, e))
-        put(k, e);
+    if (is_indexed(&k->t->key_index, e))
+        put(k->t, e);
 }
 
 void ks_index_remove(fc_keyspace *k, const entry *e)
 {
-    if (is_indexed(&k->key_index, e))
-        fc_skiplist_remove(&k->key_index.list, entry_key(e), NULL);
+    if (is_indexed(&k->t->key_index, e))
+        fc_skiplist_remove(&k->t->key_index.list, entry_key(e), NULL);
 }
 
-void ks_index_drop(fc_keyspace *k)
+void ks_index_drop(table *t)
 {
-    if (k->key_index.on)
-        fc_skiplist_close(&k->key_index.list);
-    k->key_index = (key_index){.failed = k->key_index.failed};
+    if (t->key_index.on)
+        fc_skiplist_close(&t->key_index.list);
+    t->key_index = (key_index){.failed = t->key_index.failed};
 }
 
-static void begin(fc_keyspace *k)
+static void begin(table *t)
 {
-    k->key_index.on =
-        !k->key_index.failed && fc_skiplist_open(&k->key_index.list, FC_SKIPLIST_MIN_BYTES, FC_SKIPLIST_MAX_BYTES) == 0;
+    t->key_index.on =
+        !t->key_index.failed && fc_skiplist_open(&t->key_index.list, FC_SKIPLIST_MIN_BYTES, FC_SKIPLIST_MAX_BYTES) == 0;
 }
 
-void ks_index_flush(fc_keyspace *k)
+void ks_index_flush(table *old, table *t)
 {
-    uint64_t last_used_ms = k->key_index.last_used_ms;
-    ks_index_drop(k);
-    begin(k);
-    k->key_index.last_used_ms = last_used_ms;
-    k->key_index.complete = k->key_index.on;
+    if (!old->key_index.on)
+        return;
+    begin(t);
+    t->key_index.last_used_ms = old->key_index.last_used_ms;
+    t->key_index.complete = t->key_index.on;
+    ks_index_drop(old);
 }
 
-bool ks_index_build_step(fc_keyspace *k)
+bool ks_index_build_step(table *t, uint64_t now_ms)
 {
-    if (k->key_index.on && k->now_ms > k->key_index.last_used_ms + INDEX_IDLE_MS)
-        ks_index_drop(k);
-    for (uint32_t n = 0; n < BUILD_BATCH && k->key_index.on && !k->key_index.complete; n++) {
+    if (t->key_index.on && now_ms > t->key_index.last_used_ms + INDEX_IDLE_MS)
+        ks_index_drop(t);
+    for (uint32_t n = 0; n < BUILD_BATCH && t->key_index.on && !t->key_index.complete; n++) {
         uint64_t next;
-        for (const bucket *b = table_bucket_at(&k->t, k->key_index.at, &next); b != NULL; b = b->next)
-            for (uint32_t i = 0; i < b->used && k->key_index.on; i++, n++)
-                put(k, b->slot[i]);
-        k->key_index.at = next;
-        k->key_index.complete = next == 0;
+        for (const bucket *b = table_bucket_at(t, t->key_index.at, &next); b != NULL; b = b->next)
+            for (uint32_t i = 0; i < b->used && t->key_index.on; i++, n++)
+                put(t, b->slot[i]);
+        t->key_index.at = next;
+        t->key_index.complete = next == 0;
     }
-    return k->key_index.on && !k->key_index.complete;
+    return t->key_index.on && !t->key_index.complete;
 }
 
 /* --- ranges ------------------------------------------------------------------------------------------------------- */
@@ -103,13 +104,13 @@ static void collect_from_index(const fc_keyspace *k, const range *r, uint64_t no
                                                 {FC_SKIPLIST_LE, FC_SKIPLIST_LT, FC_SKIPLIST_LAST}};
     const key_bound *from = r->backwards ? &r->high : &r->low;
     fc_skiplist_cursor c;
-    bool more =
-        fc_skiplist_seek(&k->key_index.list, from->key, BEGINS[r->backwards][from->unbounded ? 2 : from->excluded], &c);
+    bool more = fc_skiplist_seek(&k->t->key_index.list, from->key,
+                                 BEGINS[r->backwards][from->unbounded ? 2 : from->excluded], &c);
     while (more && f->n < r->limit && is_inside(r, c.item.key)) {
         entry *e = ks_peek(k, c.item.key, now_ms);
         if (e != NULL)
             entry_array_add(f, e);
-        more = (r->backwards ? fc_skiplist_prev : fc_skiplist_next)(&k->key_index.list, &c);
+        more = (r->backwards ? fc_skiplist_prev : fc_skiplist_next)(&k->t->key_index.list, &c);
     }
 }
 
@@ -130,7 +131,7 @@ static void collect_from_table(const fc_keyspace *k, const range *r, uint64_t no
     const entry *last = NULL;
     uint64_t at = 0;
     do
-        for (const bucket *b = table_bucket_at(&k->t, at, &at); b != NULL; b = b->next)
+        for (const bucket *b = table_bucket_at(k->t, at, &at); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++) {
                 entry *e = b->slot[i];
                 if (e->key_n > FC_SKIPLIST_KEY_MAX || is_expired(e, now_ms) || !is_inside(r, entry_key(e)) ||
@@ -200,11 +201,11 @@ static int keyrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     uint64_t now_ms = clock_of(k, call);
     if (!read_range(args, argc, &r, out))
         return 0;
-    if (!k->key_index.on)
-        begin(k);
-    k->key_index.last_used_ms = now_ms;
+    if (!k->t->key_index.on)
+        begin(k->t);
+    k->t->key_index.last_used_ms = now_ms;
     if (!is_empty(&r, args))
-        (k->key_index.complete ? collect_from_index : collect_from_table)(k, &r, now_ms, &f);
+        (k->t->key_index.complete ? collect_from_index : collect_from_table)(k, &r, now_ms, &f);
     bool pairs = r.values && out->protocol == 3; /* Same reply layout as ZRANGE WITHSCORES. */
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, f.n << (r.values && !pairs));
     for (size_t i = 0; i < f.n; i++) {

@@ -1,4 +1,4 @@
-/* Generic key commands and commands on the whole keyspace. */
+/* Generic key commands. */
 #include <stdio.h>
 
 #include "commands.h"
@@ -36,7 +36,16 @@ static int type(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
-/* --- RENAME, COPY ------------------------------------------------------------------------------------------------- */
+/* --- RENAME, MOVE, COPY ------------------------------------------------------------------------------------------- */
+
+static const char SAME_OBJECT[] = "ERR source and destination objects are the same";
+
+/* Wakes the clients that are blocked on a new key, if it has a type that they can wait for. */
+static void signal_if_awaited(fc_keyspace *k, const entry *e)
+{
+    if (e->type == KV_LIST || e->type == KV_ZSET || e->type == KV_STREAM)
+        ks_signal_ready(k, entry_key(e));
+}
 
 static int rename_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                      bool only_new)
@@ -54,46 +63,63 @@ static int rename_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         return 0;
     if (target != NULL)
         ks_remove_entry(k, target);
-    e = ks_rename_entry(k, e, args[2], call);
-    if (e->type == KV_LIST || e->type == KV_ZSET || e->type == KV_STREAM)
-        ks_signal_ready(k, entry_key(e));
+    signal_if_awaited(k, ks_rename_entry(k, e, call->db, args[2], call));
+    ks_notify(k, FC_NOTIFY_GENERIC, "rename_from", args[1]);
+    ks_notify(k, FC_NOTIFY_GENERIC, "rename_to", args[2]);
     return 0;
 }
 
 static KS_VARIANT(rename_, rename_by, false);
 static KS_VARIANT(renamenx, rename_by, true);
 
+static int move(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    uint8_t db;
+    if (!ks_read_database(args[2], &db, out))
+        return 0;
+    if (db == call->db)
+        return ks_reply_error(out, SAME_OBJECT);
+    entry *e = ks_find(k, args[1], call);
+    ks_select(k, db);
+    bool can_move = e != NULL && ks_find(k, args[1], call) == NULL;
+    if (can_move) {
+        ks_select(k, call->db);
+        signal_if_awaited(k, ks_rename_entry(k, e, db, args[1], call));
+        ks_select(k, call->db);
+        ks_notify(k, FC_NOTIFY_GENERIC, "move_from", args[1]);
+        ks_select(k, db);
+        ks_notify(k, FC_NOTIFY_GENERIC, "move_to", args[1]);
+    }
+    fc_resp_put_integer(out, can_move);
+    return 0;
+}
+
 static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     bool replace = false;
+    uint8_t db = call->db;
     for (uint32_t i = 3; i < argc; i++) {
-        int64_t db;
-        if (fc_arg_is(args[i], "replace")) {
+        if (fc_arg_is(args[i], "replace"))
             replace = true;
-        } else if (i + 1 < argc && fc_arg_is(args[i], "db")) {
-            if (!ks_read_integer_or_reply(args[++i], &db, out))
-                return 0;
-            if (db != 0)
-                return ks_reply_error(out,
-                                      db == (int32_t)db
-                                          ? "ERR DB index is out of range"
-                                          : "ERR value is out of range, value must between -2147483648 and 2147483647");
-        } else {
+        else if (i + 1 == argc || !fc_arg_is(args[i], "db"))
             return ks_reply_syntax(out);
-        }
+        else if (!ks_read_database(args[++i], &db, out))
+            return 0;
     }
-    if (fc_slice_equal(args[1], args[2]))
-        return ks_reply_error(out, "ERR source and destination objects are the same");
-    entry *e = ks_find(k, args[1], call), *target = e != NULL ? ks_find(k, args[2], call) : NULL;
+    if (db == call->db && fc_slice_equal(args[1], args[2]))
+        return ks_reply_error(out, SAME_OBJECT);
+    entry *e = ks_find(k, args[1], call);
+    use_database(k, db);
+    entry *target = e != NULL ? ks_find(k, args[2], call) : NULL;
     bool can_copy = e != NULL && (target == NULL || replace);
     if (can_copy && !ks_reserve_memory(k, entry_bytes(e), call, out))
         return 0;
     if (can_copy) {
         if (target != NULL)
             ks_remove_entry(k, target);
-        e = ks_copy_entry(k, e, args[2], call);
-        if (e->type == KV_LIST || e->type == KV_ZSET || e->type == KV_STREAM)
-            ks_signal_ready(k, entry_key(e));
+        signal_if_awaited(k, ks_copy_entry(k, e, args[2], call));
+        ks_notify(k, FC_NOTIFY_GENERIC, "copy_to", args[2]);
     }
     fc_resp_put_integer(out, can_copy);
     return 0;
@@ -173,43 +199,20 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
-/* --- the whole keyspace ------------------------------------------------------------------------------------------- */
-
-static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)args, (void)argc, (void)call;
-    fc_resp_put_integer(out, (int64_t)k->t.keys);
-    return 0;
-}
-
-/* ASYNC and SYNC are equivalent: keys disappear immediately and their memory is freed lazily. */
-static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)call;
-    if (argc > 2 || (argc == 2 && !fc_arg_is(args[1], "async") && !fc_arg_is(args[1], "sync")))
-        return ks_reply_syntax(out);
-    ks_flush_all(k);
-    ks_reply_ok(out);
-    return 0;
-}
-
 #define READS .flags = FC_COMMAND_READS, .group = "generic"
 #define WRITES .flags = FC_COMMAND_WRITES, .group = "generic"
 
 const fc_command ks_key_commands[] = {
     KS_COMMAND("copy", -3, copy, "6.2.0", "source destination [DB destination-db] [REPLACE]",
-               "Copy a value to another key", .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY,
+               "Copy a value to another key",
+               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY | FC_COMMAND_CROSS_DB,
                .group = "generic", TWO_KEYS),
-    KS_COMMAND("dbsize", 1, dbsize, "1.0.0", NULL, "Get the number of keys", .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
-               .group = "server"),
     KS_COMMAND("del", -2, del, "1.0.0", "key...", "Delete keys", WRITES, ALL_KEYS),
     KS_COMMAND("exists", -2, exists, "1.0.0", "key...", "Count the given keys that exist", READS, ALL_KEYS),
-    KS_COMMAND("flushall", -1, flush, "1.0.0", "[ASYNC|SYNC]", "Delete all keys",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_ALL, .group = "server"),
-    KS_COMMAND("flushdb", -1, flush, "1.0.0", "[ASYNC|SYNC]", "Delete all keys",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_ALL, .group = "server"),
     KS_COMMAND("memory", -3, memory, "4.0.0", "USAGE key [SAMPLES count]", "Estimate a key's memory usage in bytes",
                .flags = FC_COMMAND_READS, .group = "server", .first_key = 2, .last_key = 2, .key_step = 1),
+    KS_COMMAND("move", 3, move, "1.0.0", "key db", "Move a key to another database",
+               .flags = FC_COMMAND_WRITES | FC_COMMAND_CROSS_DB, .group = "generic", ONE_KEY),
     KS_COMMAND("object", -3, object, "2.2.3", NULL, "Inspect the internal encoding of a value", READS, .first_key = 2,
                .last_key = 2, .key_step = 1),
     KS_COMMAND("rename", 3, rename_, "1.0.0", "key newkey", "Rename a key, overwriting the destination", WRITES,

@@ -12,10 +12,10 @@
 
 bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
 {
-    if (limit == 0 || k->t.bytes + extra <= limit)
+    if (limit == 0 || total_bytes(k) + extra <= limit)
         return false;
     ks_remove_expired(k, UINT64_MAX);
-    return k->t.bytes + extra > limit;
+    return total_bytes(k) + extra > limit;
 }
 
 bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out)
@@ -86,10 +86,11 @@ static bool pads_string(const fc_command *c, const fc_slice *args, uint32_t argc
     return true;
 }
 
-uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc)
+uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     uint32_t *at = ks_malloc(argc * sizeof *at);
     uint64_t bytes = 0, length;
+    use_database(k, db);
     for (int i = 0, n = fc_command_keys(c, args, argc, at, argc); i < n; i++) {
         const entry *e = ks_peek(k, args[at[i]], 0);
         bytes += e != NULL ? entry_bytes(e) : 0;

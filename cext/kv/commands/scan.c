@@ -91,7 +91,7 @@ static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     entry_array f = {0};
     uint64_t at = reversed(cursor), seen = 0;
     do {
-        uint64_t n = scan_bucket(table_bucket_at(&k->t, at, &at), &o, now_ms, &f);
+        uint64_t n = scan_bucket(table_bucket_at(k->t, at, &at), &o, now_ms, &f);
         seen += n > 0 ? n : 1; /* An empty bucket also counts towards COUNT. */
     } while (at != 0 && seen < o.count);
     ks_reply_scanned(out, reversed(at), f.n);
@@ -107,7 +107,7 @@ static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     entry_array f = {0};
     uint64_t at = 0, now_ms = clock_of(k, call);
     do
-        scan_bucket(table_bucket_at(&k->t, at, &at), &o, now_ms, &f);
+        scan_bucket(table_bucket_at(k->t, at, &at), &o, now_ms, &f);
     while (at != 0);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, f.n);
     reply_keys(&f, out);
@@ -120,9 +120,9 @@ static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
     (void)args, (void)argc;
     const scan_options any = {.all = true};
     entry_array f = {0};
-    uint64_t at = fc_hash_mix(call->seed), now_ms = clock_of(k, call), left = k->t.buckets + 1;
+    uint64_t at = fc_hash_mix(call->seed), now_ms = clock_of(k, call), left = k->t->buckets + 1;
     while (f.n == 0 && left-- > 0)
-        scan_bucket(table_bucket_at(&k->t, at, &at), &any, now_ms, &f);
+        scan_bucket(table_bucket_at(k->t, at, &at), &any, now_ms, &f);
     if (f.n > 0)
         ks_reply_text(out, entry_key(f.at[call->seed % f.n]));
     else

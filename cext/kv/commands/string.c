@@ -210,7 +210,7 @@ static int delifeq(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 static int mget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    fc_keyspace_prefetch(k, args + 1, argc - 1);
+    fc_keyspace_prefetch(k, call->db, args + 1, argc - 1);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 1);
     for (uint32_t i = 1; i < argc; i++) {
         entry *e = ks_find(k, args[i], call);

@@ -1,8 +1,8 @@
 /* A checksum of all keys at one moment, computed in steps while commands continue.
  *
  * The keys are scanned as for a snapshot (snapshot_write.c), but are hashed instead of written. The result is the sum
- * of one hash per key, so the order of the keys does not matter. A key's hash covers its name, type, expiry time and
- * items, but not their encoding. Expired keys are left out, whether or not their memory has been freed. */
+ * of one hash per key, so the order of the keys does not matter. A key's hash covers its database, name, type, expiry
+ * time and items, but not their encoding. Expired keys are left out, whether or not their memory has been freed. */
 #include <stdlib.h>
 
 #include "dict.h"
@@ -87,18 +87,20 @@ static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes
 
 /* --- keys --------------------------------------------------------------------------------------------------------- */
 
-static void add_key(fc_keyspace *k, const entry *e)
+static void add_key(fc_keyspace *k, uint8_t db, const entry *e)
 {
     keyspace_checksum *c = &k->snapshot.checksum;
     c->work += KEY_COST + e->key_n;
     if (is_expired(e, c->now_ms))
         return;
     value_checksum v = {.key = combine(combine(hash_text(entry_key(e)), e->type), entry_expires(e))};
+    if (db != 0) /* The checksum of database 0 must agree with that of earlier releases. */
+        v.key = combine(v.key, db);
     if (e->type == KV_STRING) {
         v.sum = hash_text(string_of(e));
         c->work += string_of(e).n;
     } else if (ks_ops_of(e->type)->bytes(e->value) > VIEW_MIN) {
-        if (!ks_queue_view(k, e))
+        if (!ks_queue_view(k, db, e))
             fc_fatal("cannot compute a replica checksum: out of memory; aborting");
         k->snapshot.views[k->snapshot.view_n - 1].checksum = v;
         return;
@@ -112,27 +114,28 @@ static void add_key(fc_keyspace *k, const entry *e)
     c->sum += combine(v.key, v.sum);
 }
 
-static fc_slice hash_of(const entry *e) { return (fc_slice){(const char *)&e->hash, sizeof e->hash}; }
+/* Identifies a key in keyspace_checksum.counted. */
+#define ID_OF(t, e) ((fc_slice){(const char *)&(uint64_t){(e)->hash + (t)->snapshot_db}, sizeof(uint64_t)})
 
 /* Adds a key to the running checksum just before a command modifies it. This can be called repeatedly for one key, so
  * `counted` ensures that it is added only once. */
 void ks_checksum_before_change(fc_keyspace *k, const entry *e)
 {
-    if (dict_put(k->snapshot.checksum.counted, hash_of(e), (fc_slice){0}))
-        add_key(k, e);
+    if (dict_put(k->snapshot.checksum.counted, ID_OF(k->t, e), (fc_slice){0}))
+        add_key(k, k->t->snapshot_db, e);
 }
 
 static void add_bucket(fc_keyspace *k)
 {
     keyspace_checksum *c = &k->snapshot.checksum;
     uint64_t next;
+    const table *t = k->snapshot.from[k->snapshot.db];
     c->work += KEY_COST;
-    for (const bucket *b = table_bucket_at(k->snapshot.from, k->snapshot.at, &next); b != NULL; b = b->next)
+    for (const bucket *b = table_bucket_at(t, k->snapshot.at, &next); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++)
-            if (needs_snapshot(k, b->slot[i]) && !dict_find(c->counted, hash_of(b->slot[i]), NULL))
-                add_key(k, b->slot[i]);
-    k->snapshot.at = next;
-    k->snapshot.walked = next == 0;
+            if (needs_snapshot(k, t, b->slot[i]) && !dict_find(c->counted, ID_OF(t, b->slot[i]), NULL))
+                add_key(k, t->snapshot_db, b->slot[i]);
+    ks_advance_scan(k, next);
 }
 
 static void add_part(fc_keyspace *k, size_t bytes)
@@ -165,7 +168,7 @@ int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
 {
     keyspace_checksum *c = &k->snapshot.checksum;
-    for (c->work = 0; k->snapshot.view_n > 0 || !k->snapshot.walked;) {
+    for (c->work = 0; k->snapshot.view_n > 0 || !is_scan_complete(k);) {
         if (c->work >= bytes)
             return true;
         if (k->snapshot.view_n > 0)

@@ -1,5 +1,4 @@
 #include "entry.h"
-#include "fc/base/event.h"
 
 #include <stdlib.h>
 
@@ -55,12 +54,12 @@ static entry *new_entry(fc_slice key, uint64_t hash, kv_type type, uint32_t capa
  * before it. Preserves the contents that fit, and returns the new address. */
 static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool timer)
 {
-    entry **slot = table_slot(&k->t, e);
+    entry **slot = table_slot(k->t, e);
     uint64_t at = entry_expires(e);
     size_t old_head = entry_head(e), head = timer ? sizeof(fc_timer) : 0, size = HEADER_BYTES + e->key_n + capacity;
     char *p = (char *)e - old_head;
     if (at)
-        fc_wheel_cancel(&k->t.wheel, entry_timer(e));
+        fc_wheel_cancel(&k->t->wheel, entry_timer(e));
     if (old_head == head) {
         p = ks_realloc(p, head + size);
     } else {
@@ -73,7 +72,7 @@ static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool ti
     e = *slot = (entry *)(void *)(p + head);
     e->flags = (uint8_t)(timer ? e->flags | HAS_TIMER : e->flags & ~HAS_TIMER);
     if (at)
-        fc_wheel_add(&k->t.wheel, entry_timer(e), at);
+        fc_wheel_add(&k->t->wheel, entry_timer(e), at);
     return e;
 }
 
@@ -104,18 +103,18 @@ void ks_free_value(fc_keyspace *k, entry *e)
 /* Frees an entry whose value has already been freed or transferred. */
 static void free_entry(fc_keyspace *k, entry *e)
 {
-    if (FC_UNLIKELY(k->key_index.on))
+    if (FC_UNLIKELY(k->t->key_index.on))
         ks_index_remove(k, e);
     if (e->flags & EXPIRES)
-        fc_wheel_cancel(&k->t.wheel, entry_timer(e));
+        fc_wheel_cancel(&k->t->wheel, entry_timer(e));
     free((char *)e - entry_head(e));
 }
 
 void ks_remove_entry(fc_keyspace *k, entry *e)
 {
     ks_before_change(k, e);
-    k->t.bytes -= entry_bytes(e);
-    table_remove(&k->t, e);
+    k->t->bytes -= entry_bytes(e);
+    table_remove(k->t, e);
     ks_free_value(k, e);
     free_entry(k, e);
 }
@@ -129,14 +128,12 @@ const fc_hash_key *ks_hash_key(const fc_keyspace *k) { return &k->key; }
 
 entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms)
 {
-    entry *e = table_find(&k->t, fc_hash(&k->key, key.p, key.n), key);
+    entry *e = table_find(k->t, fc_hash(&k->key, key.p, key.n), key);
     if (e != NULL && is_expired(e, time_of(k, now_ms))) {
         /* Free the key only if it had already expired at the time of the last write. The next write in the log may have
          * a timestamp from before the key's expiry, and must then still find the key. */
-        if (is_expired(e, k->now_ms)) {
-            ks_remove_entry(k, e);
-            k->stats.expired++;
-        }
+        if (is_expired(e, k->now_ms))
+            ks_expire_entry(k, e);
         e = NULL;
     }
     if (k->count_lookups)
@@ -146,7 +143,7 @@ entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms)
 
 entry *ks_peek(const fc_keyspace *k, fc_slice key, uint64_t now_ms)
 {
-    entry *e = table_find(&k->t, fc_hash(&k->key, key.p, key.n), key);
+    entry *e = table_find(k->t, fc_hash(&k->key, key.p, key.n), key);
     return e != NULL && !is_expired(e, time_of(k, now_ms)) ? e : NULL;
 }
 
@@ -175,8 +172,8 @@ entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *
 static entry *add_entry(fc_keyspace *k, fc_slice key, kv_type type, uint32_t capacity)
 {
     entry *e = new_entry(key, fc_hash(&k->key, key.p, key.n), type, capacity);
-    table_add(&k->t, e);
-    if (FC_UNLIKELY(k->key_index.on))
+    table_add(k->t, e);
+    if (FC_UNLIKELY(k->t->key_index.on))
         ks_index_add(k, e);
     if (FC_UNLIKELY(k->trial.on))
         ks_trial_entry_added(k, e);
@@ -188,7 +185,7 @@ entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value
     entry *e = add_entry(k, key, type, 0);
     e->value = value;
     e->version = call->index;
-    k->t.bytes += entry_bytes(e);
+    k->t->bytes += entry_bytes(e);
     return e;
 }
 
@@ -205,16 +202,7 @@ void ks_before_change(fc_keyspace *k, entry *e)
 void ks_after_change(fc_keyspace *k, entry *e, int64_t bytes, const fc_call *call)
 {
     e->version = call->index;
-    k->t.bytes += (uint64_t)bytes;
-}
-
-void ks_signal_ready(fc_keyspace *k, fc_slice key)
-{
-    uint32_t n = (uint32_t)key.n;
-    if (k->ops == NULL || k->trial.on)
-        return;
-    if (!fc_grow_add(&k->ready, (const char *)&n, sizeof n) || !fc_grow_add(&k->ready, key.p, n))
-        fc_out_of_memory(0);
+    k->t->bytes += (uint64_t)bytes;
 }
 
 /* --- strings ------------------------------------------------------------------------------------------------------ */
@@ -259,14 +247,14 @@ static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
 
 /* Resizes the string at `key` to n bytes and sets *p to its data. A missing key is created, and a value of another type
  * is replaced. If `edits` is set, the old contents are kept. The caller must add entry_bytes() of the returned entry to
- * the memory total, k->t.bytes. */
+ * the memory total, k->t->bytes. */
 static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bool edits, char **p)
 {
     if (e == NULL) {
         e = add_entry(k, key, KV_STRING, n <= INLINE_MAX ? inline_capacity((uint32_t)key.n, n) : 0);
     } else {
         ks_before_change(k, e);
-        k->t.bytes -= entry_bytes(e);
+        k->t->bytes -= entry_bytes(e);
     }
     if (e->type != KV_STRING || (e->flags & EXTERNAL && (n <= INLINE_MAX || (e->flags & BORROWED && !edits)))) {
         ks_free_value(k, e);
@@ -284,7 +272,7 @@ entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, boo
     memcpy(p, value.p, value.n);
     e->flags &= (uint8_t)~EDITED;
     e->version = call->index;
-    k->t.bytes += entry_bytes(e);
+    k->t->bytes += entry_bytes(e);
     return e->flags & EXPIRES && !keep ? ks_set_expiry(k, e, 0) : e;
 }
 
@@ -300,7 +288,7 @@ entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset
     memcpy(p + offset, text.p, text.n);
     e->flags |= EDITED;
     e->version = call->index;
-    k->t.bytes += entry_bytes(e);
+    k->t->bytes += entry_bytes(e);
     return e;
 }
 
@@ -320,7 +308,7 @@ static entry *add_entry_like(fc_keyspace *k, const entry *from, fc_slice key, vo
     } else {
         e->value = value;
     }
-    k->t.bytes += entry_bytes(e);
+    k->t->bytes += entry_bytes(e);
     return from->flags & EXPIRES ? ks_set_expiry(k, e, entry_expires(from)) : e;
 }
 
@@ -337,14 +325,17 @@ entry *ks_copy_entry(fc_keyspace *k, const entry *from, fc_slice key, const fc_c
     return add_entry_like(k, from, key, value, call);
 }
 
-entry *ks_rename_entry(fc_keyspace *k, entry *e, fc_slice key, const fc_call *call)
+entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const fc_call *call)
 {
     ks_before_change(k, e);
+    uint8_t source = ks_select(k, db);
     entry *renamed = add_entry_like(k, e, key, e->value, call);
     renamed->flags |= e->flags & (BORROWED | TRACKED);
-    k->t.bytes -= entry_bytes(e);
-    table_remove(&k->t, e);
+    use_database(k, source);
+    k->t->bytes -= entry_bytes(e);
+    table_remove(k->t, e);
     free_entry(k, e);
+    use_database(k, db);
     return renamed;
 }
 
@@ -352,16 +343,16 @@ entry *ks_rename_entry(fc_keyspace *k, entry *e, fc_slice key, const fc_call *ca
 
 entry *ks_set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms)
 {
-    k->t.bytes -= entry_bytes(e);
+    k->t->bytes -= entry_bytes(e);
     if (at_ms == 0 && e->flags & EXPIRES) {
-        fc_wheel_cancel(&k->t.wheel, entry_timer(e));
+        fc_wheel_cancel(&k->t->wheel, entry_timer(e));
         e->flags &= (uint8_t)~EXPIRES;
     } else if (at_ms != 0) {
         if (!(e->flags & HAS_TIMER))
             e = realloc_entry(k, e, e->type == KV_STRING && !(e->flags & EXTERNAL) ? e->inlined.capacity : 0, true);
         e->flags |= EXPIRES;
-        fc_wheel_add(&k->t.wheel, entry_timer(e), at_ms);
+        fc_wheel_add(&k->t->wheel, entry_timer(e), at_ms);
     }
-    k->t.bytes += entry_bytes(e);
+    k->t->bytes += entry_bytes(e);
     return e;
 }

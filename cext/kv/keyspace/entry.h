@@ -2,17 +2,9 @@
 #ifndef FC_KV_KEYSPACE_ENTRY_H
 #define FC_KV_KEYSPACE_ENTRY_H
 
-#include "fc/ds/skiplist.h"
 #include "table.h"
 
-/* The sorted key index for KEYRANGE. It is built on first use and dropped when idle. */
-typedef struct key_index {
-    bool on, complete;
-    bool failed; /* The index was abandoned because memory ran out. */
-    uint64_t at; /* While the index is being built, the hash table position up to which keys have been added. */
-    uint64_t last_used_ms;
-    fc_skiplist list;
-} key_index;
+#define TABLES (FC_SYSTEM_DB + 1) /* Number of databases, including the system database. */
 
 typedef struct lazy_free {
     void *value;
@@ -51,12 +43,20 @@ typedef struct trial {
     fc_grow log; /* Array of undo_record. */
     uint64_t changes, retained;
     /* Saved keyspace fields, which fc_keyspace_trial_rollback restores. */
-    uint64_t now_ms, index, table_bytes;
+    uint64_t now_ms, index, total_bytes;
     fc_keyspace_stats stats;
+    struct {
+        uint64_t keys, expires, bytes;
+    } tables[TABLES];
+    uint8_t db; /* The database to which the newest undo record applies. */
 } trial;
 
 struct fc_keyspace {
-    table t;
+    table *t;             /* The table of the selected database. */
+    uint8_t db;           /* The selected database. */
+    uint32_t allocated;   /* Bit mask of the databases that have a table. Tables are allocated on first use. */
+    uint32_t observed;    /* FC_NOTIFY_* bits. */
+    uint64_t other_bytes; /* Total size of the databases that are not selected. */
     fc_hash_key key;
     fc_keyspace_options options;
     uint64_t now_ms;    /* Time of the last write. Keys that have expired by then may be freed. */
@@ -65,19 +65,19 @@ struct fc_keyspace {
     fc_keyspace_stats stats;
     const fc_keyspace_ops *ops;
     void *owner;
-    /* Length-prefixed names of the keys to which the current command may have added data for blocked clients. */
+    /* The keys to which the current command may have added data for blocked clients (events.c). */
     fc_grow ready;
-    key_index key_index;
+    table *tables[TABLES];
     trial trial;
     table *flushed;
     lazy_free *lazy_free; /* Large collections that are being freed incrementally. */
     uint32_t lazy_free_n, lazy_free_capacity;
     struct {
         bool on;
-        table *from;
-        uint64_t since; /* Log index of the snapshot. Keys with a later version are new or already serialized. */
-        uint64_t at;    /* Cursor of the snapshot's scan of the hash table. */
-        bool walked;
+        table *from[TABLES]; /* The table that each database had when the snapshot began, or NULL. */
+        uint8_t db;          /* The database that is being scanned; TABLES once the scan is complete. */
+        uint64_t since;      /* Log index of the snapshot. Keys with a later version are new or already serialized. */
+        uint64_t at;         /* Cursor of the snapshot's scan of the hash table. */
         /* Serialized old values of keys that commands changed before the snapshot's scan reached them. */
         fc_grow buffered;
         size_t emitted; /* Bytes of `buffered` already written to the snapshot. */
@@ -85,10 +85,25 @@ struct fc_keyspace {
         uint32_t view_n, view_capacity;
         keyspace_checksum checksum;
     } snapshot;
-    fc_grow parts;      /* Accumulated parts of the large value being loaded. */
-    bool salvaging;     /* A corrupt snapshot is being loaded, and some of its data had to be skipped. */
-    bool parts_suspect; /* Corrupt snapshot data was skipped, so the next multi-part value may be incomplete. */
+    uint64_t expected_keys; /* Set by fc_keyspace_reserve. */
+    fc_grow parts;          /* Accumulated parts of the large value being loaded. */
+    bool salvaging;         /* A corrupt snapshot is being loaded, and some of its data had to be skipped. */
+    bool parts_suspect;     /* Corrupt snapshot data was skipped, so the next multi-part value may be incomplete. */
 };
+
+/* Loops over the numbers of the databases that have a table, in ascending order. */
+#define FOR_DATABASES(k, db)                                                         \
+    for (uint32_t db##_left = (k)->allocated; db##_left; db##_left &= db##_left - 1) \
+        for (uint8_t db = (uint8_t)__builtin_ctz(db##_left), db##_once = 1; db##_once; db##_once = 0)
+
+/* Does what ks_select does, without a function call if the database is already selected. */
+static inline void use_database(fc_keyspace *k, uint8_t db)
+{
+    if (FC_UNLIKELY(db != k->db))
+        ks_select(k, db);
+}
+/* Returns the size of the keys in all databases. */
+static inline uint64_t total_bytes(const fc_keyspace *k) { return k->t->bytes + k->other_bytes; }
 
 static inline fc_timer *entry_timer(const entry *e)
 {
@@ -139,10 +154,10 @@ entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset
  * and ks_after_change. */
 entry *ks_set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms);
 
-/* Clones an entry's value and expiry under `key`, which must not exist. */
+/* Clones an entry of any database, with its expiry, under `key` of the selected database, which must not exist. */
 entry *ks_copy_entry(fc_keyspace *k, const entry *from, fc_slice key, const fc_call *call);
-/* Moves an entry to `key`, which must not exist. */
-entry *ks_rename_entry(fc_keyspace *k, entry *e, fc_slice key, const fc_call *call);
+/* Moves an entry to `key` of database `db`, which must not exist. Selects that database. */
+entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const fc_call *call);
 
 const collection_ops *ks_ops_of(kv_type type);
 const char *ks_type_name(kv_type type);
@@ -151,6 +166,24 @@ uint64_t entry_bytes(const entry *e);
 /* Frees only the entry's value. Large collections are freed lazily. */
 void ks_free_value(fc_keyspace *k, entry *e);
 void ks_free_collection(fc_keyspace *k, kv_type type, void *value);
+
+/* --- database.c --------------------------------------------------------------------------------------------------- */
+
+/* Makes `t` the table of database `db`, and returns the previous one. If `t` is NULL, allocates an empty table. */
+table *ks_replace_table(fc_keyspace *k, uint8_t db, table *t);
+/* Deletes all keys of a database in constant time. Their memory is freed lazily. */
+void ks_flush_database(fc_keyspace *k, uint8_t db);
+/* Exchanges the contents of two databases in constant time. */
+void ks_exchange_tables(fc_keyspace *k, uint8_t a, uint8_t b);
+
+/* --- events.c ----------------------------------------------------------------------------------------------------- */
+
+/* Reports that any key may have changed. */
+void ks_notify_flushed(fc_keyspace *k);
+/* Records that any key of database `db` may now have data for blocked clients. */
+void ks_signal_database_ready(fc_keyspace *k, uint8_t db);
+/* Passes the keys that were recorded as ready to fc_keyspace_ops.ready. */
+void ks_report_ready(fc_keyspace *k);
 
 /* --- snapshot_write.c --------------------------------------------------------------------------------------------- */
 
@@ -164,13 +197,16 @@ void ks_trial_entry_added(fc_keyspace *k, entry *e);
 void ks_trial_before_change(fc_keyspace *k, entry *e);
 /* Saves the old contents in the undo log before `n` bytes of a string are overwritten at `offset`. */
 void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n);
-/* Moves the table that FLUSHALL replaced into the undo log, which takes ownership of it. */
-void ks_trial_table_flushed(fc_keyspace *k, table *old);
+/* Moves the table that a flush replaced into the undo log, which takes ownership of it. */
+void ks_trial_table_flushed(fc_keyspace *k, uint8_t db, table *old);
+void ks_trial_tables_exchanged(fc_keyspace *k, uint8_t a, uint8_t b);
 
 /* --- sweep.c ------------------------------------------------------------------------------------------------------ */
 
-void ks_flush_all(fc_keyspace *k);
-/* Removes up to `limit` keys that had expired by the time of the last write (k->now_ms), and returns their number. */
+/* Removes an entry that had expired by the time of the last write. */
+void ks_expire_entry(fc_keyspace *k, entry *e);
+/* Removes up to `limit` keys, of any database, that had expired by the time of the last write (k->now_ms), and returns
+ * their number. */
 uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit);
 /* Frees about `items` items of deleted data: first from large deleted collections, then from hash tables that FLUSHALL
  * discarded. Returns false if there was nothing to free. */
@@ -186,10 +222,11 @@ bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit);
 
 void ks_index_add(fc_keyspace *k, const entry *e);
 void ks_index_remove(fc_keyspace *k, const entry *e);
-void ks_index_flush(fc_keyspace *k);
-void ks_index_drop(fc_keyspace *k);
-/* Adds a batch of existing keys to the sorted index. Returns true if more remain. */
-bool ks_index_build_step(fc_keyspace *k);
+/* Drops the index of a flushed table. If there was one, its empty replacement `t` gets one instead. */
+void ks_index_flush(table *old, table *t);
+void ks_index_drop(table *t);
+/* Adds a batch of a table's keys to its sorted index. Returns true if more remain. */
+bool ks_index_build_step(table *t, uint64_t now_ms);
 
 /* A growable array of entries. Commands collect their results in it, because a RESP array must start with its
  * length. */

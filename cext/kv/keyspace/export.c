@@ -16,6 +16,7 @@
 typedef struct writer {
     fc_keyspace_command_fn command;
     void *owner;
+    uint8_t db;
     fc_slice key;
     const char *name; /* Name of the command being built. */
     fc_resp_out args, scratch;
@@ -42,7 +43,7 @@ static void end(writer *w)
 {
     if (w->args.failed)
         fc_out_of_memory(0);
-    w->command(w->owner, w->key, w->argc, (fc_slice){w->args.p, w->args.n});
+    w->command(w->owner, w->db, w->key, w->argc, (fc_slice){w->args.p, w->args.n});
 }
 
 /* Starts a new command if the current one is full. Call it between items. */
@@ -189,6 +190,21 @@ static void export_expiry(writer *w, uint64_t at_ms)
     end(w);
 }
 
+static void export_table(writer *w, const table *t)
+{
+    uint64_t at = 0;
+    do {
+        for (const bucket *b = table_bucket_at(t, at, &at); b != NULL; b = b->next)
+            for (uint32_t i = 0; i < b->used; i++) {
+                const entry *e = b->slot[i];
+                w->key = entry_key(e);
+                export_value(w, e);
+                if (e->flags & EXPIRES)
+                    export_expiry(w, entry_expires(e));
+            }
+    } while (at);
+}
+
 /* --- public interface --------------------------------------------------------------------------------------------- */
 
 void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *owner)
@@ -197,20 +213,13 @@ void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *ow
                 .owner = owner,
                 .args = fc_resp_out_growing(SIZE_MAX / 2, 2),
                 .scratch = fc_resp_out_growing(SIZE_MAX / 2, 2)};
-    uint64_t at = 0;
-    do {
-        for (const bucket *b = table_bucket_at(&k->t, at, &at); b != NULL; b = b->next)
-            for (uint32_t i = 0; i < b->used; i++) {
-                const entry *e = b->slot[i];
-                w.key = entry_key(e);
-                export_value(&w, e);
-                if (e->flags & EXPIRES)
-                    export_expiry(&w, entry_expires(e));
-            }
-    } while (at);
+    FOR_DATABASES (k, db) {
+        w.db = db;
+        export_table(&w, k->tables[db]);
+        ks_flush_database(k, db);
+    }
     fc_resp_out_free(&w.args);
     fc_resp_out_free(&w.scratch);
-    ks_flush_all(k);
     while (ks_lazy_free_step(k, UINT32_MAX / 2))
         ;
 }

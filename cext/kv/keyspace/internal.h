@@ -45,6 +45,25 @@ void ks_signal_ready(fc_keyspace *k, fc_slice key);
 /* Returns the secret hash key, which `k` owns. It may differ between replicas, so no write may depend on it. */
 const fc_hash_key *ks_hash_key(const fc_keyspace *k);
 
+/* --- database.c --------------------------------------------------------------------------------------------------- */
+
+/* Selects the database on which all other ks_* functions operate, and returns the previous one. A command starts in
+ * call->db. An entry may be used only while its database is selected. */
+uint8_t ks_select(fc_keyspace *k, uint8_t db);
+/* These functions access a string in FC_SYSTEM_DB, and leave the selected database unchanged. They ignore memory
+ * limits. A missing key yields a slice whose `p` is NULL. */
+fc_slice ks_system_get(fc_keyspace *k, fc_slice key);
+void ks_system_put(fc_keyspace *k, fc_slice key, fc_slice value, const fc_call *call);
+/* Deletes a key of any type from FC_SYSTEM_DB. Returns whether it existed. */
+bool ks_system_delete(fc_keyspace *k, fc_slice key);
+
+/* --- events.c ----------------------------------------------------------------------------------------------------- */
+
+/* Reports a keyspace event on `key` of the selected database. `class` is one FC_NOTIFY_* bit. Every write must report
+ * each key that it changes, with the events that Redis uses and in the same order. The events "new", "expired" and
+ * "keymiss" are reported by the keyspace itself. */
+void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key);
+
 /* --- limits.c: bounds on the memory and work of one command ------------------------------------------------------- */
 
 /* Checks that a result of `bytes` bytes fits within the hard memory limit; otherwise replies with OOM and returns
@@ -158,7 +177,7 @@ void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items);
 extern const fc_command ks_string_commands[], ks_string_range_commands[], ks_number_commands[], ks_lcs_commands[],
     ks_key_commands[], ks_expire_commands[], ks_scan_commands[], ks_keyrange_commands[], ks_sort_commands[],
     ks_hash_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[], ks_stream_commands[],
-    ks_bitmap_commands[], ks_hyperloglog_commands[], ks_geo_commands[];
+    ks_bitmap_commands[], ks_hyperloglog_commands[], ks_geo_commands[], ks_database_commands[];
 
 /* One row of a command table. The remaining arguments initialize other fields of fc_command, such as the flags. */
 #define KS_COMMAND(name_, arity_, run_, since_, syntax_, summary_, ...) \

@@ -14,7 +14,7 @@ fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
     fc_grow_init(&k->ready, SIZE_MAX);
     fc_grow_init(&k->parts, SIZE_MAX);
     fc_grow_init(&k->trial.log, SIZE_MAX);
-    table_init(&k->t, 0);
+    ks_replace_table(k, 0, NULL);
     return k;
 }
 
@@ -24,11 +24,13 @@ void fc_keyspace_free(fc_keyspace *k)
         return;
     fc_keyspace_trial_rollback(k);
     fc_keyspace_snapshot_end(k);
-    ks_index_drop(k);
-    ks_flush_all(k);
+    FOR_DATABASES (k, db) {
+        ks_index_drop(k->tables[db]);
+        k->tables[db]->next = k->flushed;
+        k->flushed = k->tables[db];
+    }
     while (ks_lazy_free_step(k, UINT32_MAX / 2))
         ;
-    table_drop_last(&k->t);
     fc_grow_reset(&k->ready, 0);
     fc_grow_reset(&k->parts, 0);
     fc_grow_reset(&k->trial.log, 0);
@@ -36,15 +38,13 @@ void fc_keyspace_free(fc_keyspace *k)
     free(k);
 }
 
-void fc_keyspace_listen(fc_keyspace *k, const fc_keyspace_ops *ops, void *owner)
-{
-    k->ops = ops;
-    k->owner = owner;
-}
-
 static uint64_t bytes_of(const fc_keyspace *k)
 {
-    return k->t.bytes + (k->key_index.on ? fc_skiplist_bytes(&k->key_index.list) : 0);
+    uint64_t bytes = total_bytes(k);
+    FOR_DATABASES (k, db)
+        if (k->tables[db]->key_index.on)
+            bytes += fc_skiplist_bytes(&k->tables[db]->key_index.list);
+    return bytes;
 }
 
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
@@ -52,39 +52,28 @@ fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
     if (k->trial.on)
         return k->trial.stats;
     fc_keyspace_stats s = k->stats;
-    s.keys = k->t.keys;
-    s.expires = k->t.wheel.count;
+    FOR_DATABASES (k, db)
+        if (db != FC_SYSTEM_DB) {
+            s.keys += k->tables[db]->keys;
+            s.expires += k->tables[db]->wheel.count;
+        }
     s.bytes = bytes_of(k);
     return s;
 }
 
 /* --- command execution -------------------------------------------------------------------------------------------- */
 
-/* Reports the keys that now have data for blocked clients. The list of keys is detached first, because the callback may
- * execute commands that change it. */
-static void notify_ready(fc_keyspace *k)
-{
-    fc_grow ready = k->ready;
-    fc_grow_init(&k->ready, SIZE_MAX);
-    for (size_t at = 0; at < ready.len;) {
-        uint32_t n;
-        memcpy(&n, ready.p + at, sizeof n);
-        k->ops->ready(k->owner, (fc_slice){ready.p + at + sizeof n, n});
-        at += sizeof n + n;
-    }
-    fc_grow_reset(&ready, 0);
-}
-
 int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, const fc_call *call,
                     fc_resp_out *out)
 {
+    use_database(k, call->db);
     if (c->flags & FC_COMMAND_WRITES) {
         if (call->now_ms != k->now_ms)
             fc_keyspace_set_time(k, call->now_ms);
         k->index = call->index;
         if (FC_UNLIKELY(k->lazy_free_n > 0 || k->flushed != NULL))
             ks_lazy_free_step(k, 16);
-        if (FC_UNLIKELY(k->t.bytes > call->memory.soft) && (c->flags & FC_COMMAND_GROWS) && !call->waited &&
+        if (FC_UNLIKELY(total_bytes(k) > call->memory.soft) && (c->flags & FC_COMMAND_GROWS) && !call->waited &&
             ks_exceeds_limit(k, 0, call->memory.soft))
             return ks_reply_error(out, FC_KEYSPACE_FULL);
     }
@@ -92,13 +81,14 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
     int waits = c->run(k, args, argc, call, out);
     k->count_lookups = false;
     if (FC_UNLIKELY(k->ready.len > 0))
-        notify_ready(k);
+        ks_report_ready(k);
     return waits;
 }
 
-int fc_keyspace_get(fc_keyspace *k, fc_slice key, uint64_t now_ms, fc_slice *value)
+int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, fc_slice *value)
 {
-    k->count_lookups = true;
+    use_database(k, db);
+    k->count_lookups = db != FC_SYSTEM_DB;
     entry *e = ks_find_at(k, key, now_ms);
     k->count_lookups = false;
     *value = (fc_slice){NULL, 0};
@@ -112,42 +102,46 @@ int fc_keyspace_get(fc_keyspace *k, fc_slice key, uint64_t now_ms, fc_slice *val
 
 bool fc_keyspace_full(const fc_keyspace *k) { return k->options.memory_max && bytes_of(k) > k->options.memory_max; }
 
-void fc_keyspace_prefetch(const fc_keyspace *k, const fc_slice *keys, uint32_t count)
+void fc_keyspace_prefetch(const fc_keyspace *k, uint8_t db, const fc_slice *keys, uint32_t count)
 {
     uint64_t hashes[16];
-    for (uint32_t done = 0, n; done < count; done += n) {
+    for (uint32_t done = 0, n; k->tables[db] != NULL && done < count; done += n) {
         for (n = 0; n < FC_ARRAY_LEN(hashes) && done + n < count; n++)
             hashes[n] = fc_hash(&k->key, keys[done + n].p, keys[done + n].n);
-        table_prefetch(&k->t, hashes, n);
+        table_prefetch(k->tables[db], hashes, n);
     }
 }
 
 uint64_t fc_keyspace_index(const fc_keyspace *k) { return k->index; }
 
-uint64_t fc_keyspace_version(fc_keyspace *k, fc_slice key, uint64_t now_ms)
+uint64_t fc_keyspace_version(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms)
 {
+    use_database(k, db);
     entry *e = ks_find_at(k, key, now_ms);
     return e != NULL ? e->version : 0;
 }
 
 /* Returns whether `key` exists and holds the data type that command `c` operates on (c->group, such as "list"). */
-bool fc_keyspace_type_matches(fc_keyspace *k, const fc_command *c, fc_slice key, uint64_t now_ms)
+bool fc_keyspace_type_matches(fc_keyspace *k, uint8_t db, const fc_command *c, fc_slice key, uint64_t now_ms)
 {
+    use_database(k, db);
     const entry *e = ks_find_at(k, key, now_ms);
     return e != NULL && strcmp(c->group, e->type == KV_ZSET ? "sorted-set" : ks_type_name(e->type)) == 0;
 }
 
-size_t fc_keyspace_last_id(fc_keyspace *k, fc_slice key, uint64_t now_ms, char out[FC_STREAM_ID_TEXT_MAX])
+size_t fc_keyspace_last_id(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, char out[FC_STREAM_ID_TEXT_MAX])
 {
+    use_database(k, db);
     const entry *e = ks_find_at(k, key, now_ms);
     return stream_id_write(out, e != NULL && e->type == KV_STREAM ? stream_last(e->value) : STREAM_ID_MIN);
 }
 
-void fc_keyspace_each_key(fc_keyspace *k, uint64_t now_ms, bool (*each)(void *ctx, fc_slice key), void *ctx)
+void fc_keyspace_each_key(fc_keyspace *k, uint8_t db, uint64_t now_ms, bool (*each)(void *ctx, fc_slice key), void *ctx)
 {
     uint64_t at = 0;
+    use_database(k, db);
     do
-        for (const bucket *b = table_bucket_at(&k->t, at, &at); b != NULL; b = b->next)
+        for (const bucket *b = table_bucket_at(k->t, at, &at); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++)
                 if (!is_expired(b->slot[i], time_of(k, now_ms)) && !each(ctx, entry_key(b->slot[i])))
                     return;

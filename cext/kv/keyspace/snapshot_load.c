@@ -5,7 +5,7 @@
 #define PREFETCH_COUNT 16u
 
 typedef struct record {
-    uint8_t type, flags;
+    uint8_t db, type, flags;
     uint64_t version, expires;
     fc_slice key, value;
 } record;
@@ -18,13 +18,32 @@ static const char *read_long_slice(const char *p, const char *end, fc_slice *s)
     return s->p + s->n;
 }
 
-/* Reads the snapshot's time and log index. */
+/* Presizes a database for `keys` keys, but for no more than fc_keyspace_reserve announced. */
+static void reserve(fc_keyspace *k, uint8_t db, uint64_t keys)
+{
+    keys = keys < k->expected_keys ? keys : k->expected_keys;
+    k->expected_keys -= keys;
+    if (keys == 0)
+        return;
+    use_database(k, db);
+    if (k->t->keys == 0)
+        table_reserve(k->t, keys);
+}
+
+/* Reads the snapshot's time and log index, and presizes the databases. */
 static const char *load_header(fc_keyspace *k, const char *p, const char *end)
 {
-    if (end - p < 2 || p[1] != SNAPSHOT_FORMAT)
+    if (end - p < 2 || (p[1] != SNAPSHOT_FORMAT && p[1] != SNAPSHOT_FORMAT_DATABASES))
         return NULL;
+    bool has_databases = p[1] == SNAPSHOT_FORMAT_DATABASES;
     p = fc_get_varint(p + 2, end, &k->now_ms);
-    return p != NULL ? fc_get_varint(p, end, &k->index) : NULL;
+    p = p != NULL ? fc_get_varint(p, end, &k->index) : NULL;
+    for (uint8_t db = 0; p != NULL && db < TABLES; db++) {
+        uint64_t keys = k->expected_keys;
+        if (!has_databases || (p = fc_get_varint(p, end, &keys)) != NULL)
+            reserve(k, db, keys);
+    }
+    return p;
 }
 
 static const char *load_part(fc_keyspace *k, const char *p, const char *end)
@@ -39,7 +58,11 @@ static const char *load_part(fc_keyspace *k, const char *p, const char *end)
 static const char *read_record(const char *p, const char *end, record *r)
 {
     *r = (record){0};
-    if (end - p < 2)
+    if (end - p >= 2 && *p == SNAPSHOT_DATABASE) {
+        r->db = (uint8_t)p[1];
+        p += 2;
+    }
+    if (end - p < 2 || r->db > FC_SYSTEM_DB)
         return NULL;
     r->type = (uint8_t)*p++;
     r->flags = (uint8_t)*p++;
@@ -63,6 +86,7 @@ static bool is_valid(const fc_keyspace *k, const record *r)
 static bool load_key(fc_keyspace *k, const record *r)
 {
     const fc_call call = {.index = r->version};
+    use_database(k, r->db);
     entry *e = ks_find(k, r->key, &call);
     if (e != NULL)
         /* Ignore a duplicate. A snapshot saves a key early when a command is about to modify it. If the command then
@@ -127,23 +151,20 @@ static const char *prefetch_records(const fc_keyspace *k, const char *p, const c
 {
     fc_slice keys[PREFETCH_COUNT];
     uint32_t count = 0;
-    record r;
-    while (count < PREFETCH_COUNT && p < end && (uint8_t)*p < KV_TYPES) {
+    record r = {0};
+    while (count < PREFETCH_COUNT && p < end && ((uint8_t)*p < KV_TYPES || *p == SNAPSHOT_DATABASE)) {
         const char *next = read_record(p, end, &r);
         if (next == NULL)
             break;
         keys[count++] = r.key;
         p = next;
     }
-    fc_keyspace_prefetch(k, keys, count);
+    if (r.db <= FC_SYSTEM_DB)
+        fc_keyspace_prefetch(k, r.db, keys, count);
     return p;
 }
 
-void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys)
-{
-    if (k->t.keys == 0)
-        table_reserve(&k->t, keys);
-}
+void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys) { k->expected_keys = keys; }
 
 int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used)
 {

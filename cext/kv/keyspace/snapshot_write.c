@@ -8,16 +8,20 @@
 
 #include "edit.h"
 
-#define NUMBERS_MAX (2 + 4 * FC_VARINT64_MAX)
+#define NUMBERS_MAX (4 + 4 * FC_VARINT64_MAX)
 
 /* --- records ------------------------------------------------------------------------------------------------------ */
 
 /* Writes a key record up to, but excluding, the value's length. */
-static bool write_head(const entry *e, uint8_t more_flags, fc_grow *out)
+static bool write_head(uint8_t db, const entry *e, uint8_t more_flags, fc_grow *out)
 {
     if (!fc_grow_reserve(out, NUMBERS_MAX + e->key_n + 8))
         return false;
     char *p = out->p + out->len;
+    if (db != 0) {
+        *p++ = SNAPSHOT_DATABASE;
+        *p++ = (char)db;
+    }
     *p++ = (char)e->type;
     *p++ = (char)((e->flags & (EXPIRES | EDITED)) | more_flags);
     p = fc_put_varint(p, e->version);
@@ -29,10 +33,10 @@ static bool write_head(const entry *e, uint8_t more_flags, fc_grow *out)
     return true;
 }
 
-static bool write_whole(const entry *e, fc_grow *out)
+static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
 {
     size_t begin = out->len, value;
-    bool written = write_head(e, 0, out) && fc_grow_add(out, "\0\0\0\0\0\0\0", 8);
+    bool written = write_head(db, e, 0, out) && fc_grow_add(out, "\0\0\0\0\0\0\0", 8);
     value = out->len;
     written = written && (e->type == KV_STRING ? fc_grow_add(out, string_of(e).p, string_of(e).n)
                                                : ks_ops_of(e->type)->write(e->value, out) >= 0);
@@ -53,7 +57,7 @@ static view *view_of(const fc_keyspace *k, const void *value)
     return NULL;
 }
 
-bool ks_queue_view(fc_keyspace *k, const entry *e)
+bool ks_queue_view(fc_keyspace *k, uint8_t db, const entry *e)
 {
     if (view_of(k, e->value) != NULL)
         return true;
@@ -64,7 +68,7 @@ bool ks_queue_view(fc_keyspace *k, const entry *e)
     view *p = &k->snapshot.views[k->snapshot.view_n];
     *p = (view){.value = e->value, .type = e->type};
     fc_grow_init(&p->head, SIZE_MAX);
-    if (!write_head(e, SNAPSHOT_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8))
+    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8))
         return false;
     k->snapshot.view_n++;
     ks_ops_of(p->type)->view_begin(p->value);
@@ -106,13 +110,22 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 
 /* --- table scan --------------------------------------------------------------------------------------------------- */
 
-static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
+static bool write_entry(fc_keyspace *k, uint8_t db, const entry *e, fc_grow *out)
 {
     /* Skip a collection that a command has just emptied and is deleting: its original contents were already saved. */
     if (e->type != KV_STRING && ks_collection_count(e->type, e->value) == 0)
         return true;
     bool large = e->type != KV_STRING && (ks_ops_of(e->type)->bytes(e->value) > VIEW_MIN || view_of(k, e->value));
-    return large ? ks_queue_view(k, e) : write_whole(e, out);
+    return large ? ks_queue_view(k, db, e) : write_whole(db, e, out);
+}
+
+void ks_advance_scan(fc_keyspace *k, uint64_t next)
+{
+    k->snapshot.at = next;
+    if (next == 0)
+        do
+            k->snapshot.db++;
+        while (!is_scan_complete(k) && k->snapshot.from[k->snapshot.db] == NULL);
 }
 
 /* Writes the keys of the next hash bucket that the snapshot still needs. If the table has shrunk, buckets have been
@@ -120,12 +133,12 @@ static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 static bool write_next_bucket(fc_keyspace *k, fc_grow *out)
 {
     uint64_t next;
-    for (const bucket *b = table_bucket_at(k->snapshot.from, k->snapshot.at, &next); b != NULL; b = b->next)
+    const table *t = k->snapshot.from[k->snapshot.db];
+    for (const bucket *b = table_bucket_at(t, k->snapshot.at, &next); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++)
-            if (needs_snapshot(k, b->slot[i]) && !write_entry(k, b->slot[i], out))
+            if (needs_snapshot(k, t, b->slot[i]) && !write_entry(k, t->snapshot_db, b->slot[i], out))
                 return false;
-    k->snapshot.at = next;
-    k->snapshot.walked = next == 0;
+    ks_advance_scan(k, next);
     return true;
 }
 
@@ -135,13 +148,13 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
 {
     fc_grow *buffered = &k->snapshot.buffered;
     size_t begin = buffered->len;
-    if (k->snapshot.walked || !needs_snapshot(k, e))
+    if (!needs_snapshot(k, k->t, e))
         return;
     if (k->snapshot.checksum.counted) {
         ks_checksum_before_change(k, e);
         return;
     }
-    if (!fc_grow_add(buffered, "\0\0\0\0\0\0\0", 8) || !write_entry(k, e, buffered))
+    if (!fc_grow_add(buffered, "\0\0\0\0\0\0\0", 8) || !write_entry(k, k->t->snapshot_db, e, buffered))
         fc_out_of_memory(0);
     fc_put64(buffered->p + begin, buffered->len - begin - 8);
 }
@@ -168,14 +181,21 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
         return -1;
     memset(&k->snapshot, 0, sizeof k->snapshot);
     k->snapshot.on = true;
-    k->snapshot.from = &k->t;
+    bool has_databases = false;
+    FOR_DATABASES (k, db) {
+        k->snapshot.from[db] = k->tables[db];
+        k->tables[db]->snapshot_db = db;
+        has_databases |= db != 0 && k->tables[db]->keys > 0;
+    }
     k->snapshot.since = k->index;
     fc_grow_init(&k->snapshot.buffered, SIZE_MAX);
-    char head[8 + NUMBERS_MAX], *p = head + 8;
+    char head[8 + NUMBERS_MAX + TABLES * FC_VARINT64_MAX], *p = head + 8;
     *p++ = SNAPSHOT_HEADER;
-    *p++ = SNAPSHOT_FORMAT;
+    *p++ = has_databases ? SNAPSHOT_FORMAT_DATABASES : SNAPSHOT_FORMAT;
     p = fc_put_varint(p, k->now_ms);
     p = fc_put_varint(p, k->index);
+    for (uint8_t db = 0; has_databases && db < TABLES; db++)
+        p = fc_put_varint(p, fc_keyspace_database_stats(k, db).keys);
     fc_put64(head, (uint64_t)(p - head - 8));
     if (!fc_grow_add(&k->snapshot.buffered, head, (size_t)(p - head)))
         fc_out_of_memory(0);
@@ -184,7 +204,7 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
 
 static bool has_more(const fc_keyspace *k)
 {
-    return k->snapshot.buffered.len > 0 || k->snapshot.view_n > 0 || !k->snapshot.walked;
+    return k->snapshot.buffered.len > 0 || k->snapshot.view_n > 0 || !is_scan_complete(k);
 }
 
 int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out)

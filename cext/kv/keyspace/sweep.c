@@ -23,7 +23,7 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
         return true;
     }
     table **at = &k->flushed;
-    while (*at != NULL && k->snapshot.on && k->snapshot.from == *at)
+    while (*at != NULL && k->snapshot.on && k->snapshot.from[(*at)->snapshot_db] == *at)
         at = &(*at)->next;
     table *t = *at;
     if (t == NULL)
@@ -37,29 +37,23 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
     return true;
 }
 
-void ks_flush_all(fc_keyspace *k)
+void ks_expire_entry(fc_keyspace *k, entry *e)
 {
-    table *old = ks_malloc(sizeof *old);
-    *old = k->t;
-    if (k->trial.on) {
-        ks_trial_table_flushed(k, old);
-    } else {
-        old->next = k->flushed;
-        k->flushed = old;
-        if (k->snapshot.on && k->snapshot.from == &k->t)
-            k->snapshot.from = old;
-    }
-    table_init(&k->t, old->wheel.now);
-    if (k->key_index.on)
-        ks_index_flush(k);
+    ks_notify(k, FC_NOTIFY_EXPIRED, "expired", entry_key(e));
+    ks_remove_entry(k, e);
+    k->stats.expired++;
 }
 
 uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit)
 {
     uint64_t n = 0;
-    for (fc_timer *t; n < limit && (t = fc_wheel_pop(&k->t.wheel, k->now_ms)) != NULL; n++)
-        ks_remove_entry(k, entry_of_timer(t));
-    k->stats.expired += n;
+    uint8_t selected = k->db;
+    FOR_DATABASES (k, db)
+        for (fc_timer *t; n < limit && (t = fc_wheel_pop(&k->tables[db]->wheel, k->now_ms)) != NULL; n++) {
+            use_database(k, db);
+            ks_expire_entry(k, entry_of_timer(t));
+        }
+    use_database(k, selected);
     return n;
 }
 
@@ -67,18 +61,26 @@ void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
 {
     if (now_ms < k->now_ms) {
         ks_remove_expired(k, UINT64_MAX);
-        fc_wheel_rewind(&k->t.wheel, now_ms);
+        FOR_DATABASES (k, db)
+            fc_wheel_rewind(&k->tables[db]->wheel, now_ms);
     }
     k->now_ms = now_ms;
 }
 
 uint64_t fc_keyspace_next_expiry(const fc_keyspace *k)
 {
-    return k->t.wheel.count ? fc_wheel_next(&k->t.wheel) : UINT64_MAX;
+    uint64_t first = UINT64_MAX;
+    FOR_DATABASES (k, db) {
+        const fc_wheel *wheel = &k->tables[db]->wheel;
+        uint64_t next = wheel->count ? fc_wheel_next(wheel) : UINT64_MAX;
+        first = next < first ? next : first;
+    }
+    return first;
 }
 
-bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms)
+bool fc_keyspace_is_overdue(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t clock_ms)
 {
+    use_database(k, db);
     const entry *e = ks_peek(k, key, k->now_ms);
     return e != NULL && is_expired(e, clock_ms);
 }
@@ -96,7 +98,8 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
         n += removed;
         more = removed > 0;
         more |= ks_lazy_free_step(k, 1024);
-        more |= ks_index_build_step(k);
+        FOR_DATABASES (k, db)
+            more |= ks_index_build_step(k->tables[db], k->now_ms);
         more = more && fc_monotonic_ns() < until;
     }
     return n;

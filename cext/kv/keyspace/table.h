@@ -1,4 +1,4 @@
-/* The main hash table, which maps keys to entries.
+/* The hash table of one database, which maps keys to entries.
  *
  * It uses linear hashing (Litwin 1980): an insert that exceeds the load factor splits one bucket, so growth needs no
  * pause and no second table. A bucket is one cache line with six entries and a one-byte hash tag for each. A lookup
@@ -12,6 +12,7 @@
 
 #include <string.h>
 
+#include "fc/ds/skiplist.h"
 #include "fc/ds/wheel.h"
 #include "internal.h"
 
@@ -58,11 +59,23 @@ struct bucket {
     uint8_t tag[7], used;
 };
 
+/* The sorted key index for KEYRANGE. It is built on first use and dropped when idle. */
+typedef struct key_index {
+    bool on, complete;
+    bool failed; /* The index was abandoned because memory ran out. */
+    uint64_t at; /* While the index is being built, the hash table position up to which keys have been added. */
+    uint64_t last_used_ms;
+    fc_skiplist list;
+} key_index;
+
 typedef struct table table;
 struct table {
     bucket *segment[48]; /* The bucket arrays. Array i has 2**i buckets; growth adds an array, so buckets never move. */
     uint64_t buckets, keys;
     uint64_t bytes;
+    key_index key_index;
+    /* The table's database when the running snapshot began. SWAPDB may have moved it since. */
+    uint8_t snapshot_db;
     fc_wheel wheel; /* Expiry timers, in milliseconds. */
     table *next;    /* Next flushed table that is waiting to be freed. */
 };

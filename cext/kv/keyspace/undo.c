@@ -19,11 +19,28 @@ void undo_add(undo_record record, size_t retained)
     current->retained += sizeof record + retained;
 }
 
+static void undo_select(const undo_record *r)
+{
+    fc_keyspace *k = r->target;
+    ks_select(k, k->trial.db = (uint8_t)r->number);
+}
+
+/* Prepares the undo log for a change. A record applies to the selected database, so a change of database is recorded
+ * as well. */
+static void begin_change(fc_keyspace *k)
+{
+    current = &k->trial;
+    current->changes++;
+    if (current->db != k->db)
+        undo_add((undo_record){undo_select, k, NULL, current->db}, 0);
+    current->db = k->db;
+}
+
 /* --- keys --------------------------------------------------------------------------------------------------------- */
 
 static void remove_live_entry(fc_keyspace *k, const entry *saved)
 {
-    entry *live = table_find(&k->t, saved->hash, entry_key(saved));
+    entry *live = table_find(k->t, saved->hash, entry_key(saved));
     if (live != NULL)
         ks_remove_entry(k, live);
 }
@@ -39,26 +56,24 @@ static void undo_change(const undo_record *r)
     fc_keyspace *k = r->target;
     entry *e = r->old;
     remove_live_entry(k, e);
-    table_add(&k->t, e);
-    if (k->key_index.on)
+    table_add(k->t, e);
+    if (k->t->key_index.on)
         ks_index_add(k, e);
     if (e->flags & EXPIRES)
-        fc_wheel_add(&k->t.wheel, entry_timer(e), r->number);
+        fc_wheel_add(&k->t->wheel, entry_timer(e), r->number);
 }
 
 void ks_trial_entry_added(fc_keyspace *k, entry *e)
 {
     size_t size = offsetof(entry, bytes) + e->key_n;
-    current = &k->trial;
-    current->changes++;
+    begin_change(k);
     undo_add((undo_record){undo_creation, k, memcpy(ks_malloc(size), e, size), 0}, size);
     e->flags |= SAVED;
 }
 
 void ks_trial_before_change(fc_keyspace *k, entry *e)
 {
-    current = &k->trial;
-    current->changes++;
+    begin_change(k);
     if (e->flags & SAVED)
         return;
     bool inlined = e->type == KV_STRING && !(e->flags & EXTERNAL);
@@ -96,26 +111,35 @@ void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n
         save_bytes(external->p + offset, n < external->n - offset ? n : external->n - offset);
 }
 
-/* --- FLUSHALL ----------------------------------------------------------------------------------------------------- */
+/* --- whole databases ---------------------------------------------------------------------------------------------- */
 
-/* Undoes FLUSHALL by restoring the old table. The current table is empty, because all later changes have been
- * undone. */
+/* Restores a flushed table. Its replacement is empty, because all later changes have been undone. */
 static void undo_flush(const undo_record *r)
 {
     fc_keyspace *k = r->target;
-    while (k->t.buckets > 0)
-        table_drop_last(&k->t);
-    k->t = *(table *)r->old;
-    free(r->old);
-    fc_wheel_rewind(&k->t.wheel, k->trial.now_ms);
-    ks_index_drop(k);
+    table *empty = ks_replace_table(k, (uint8_t)r->number, r->old);
+    fc_wheel_rewind(&((table *)r->old)->wheel, k->trial.now_ms);
+    ks_index_drop(empty);
+    while (empty->buckets > 0)
+        table_drop_last(empty);
+    free(empty);
 }
 
-void ks_trial_table_flushed(fc_keyspace *k, table *old)
+void ks_trial_table_flushed(fc_keyspace *k, uint8_t db, table *old)
 {
-    current = &k->trial;
-    current->changes++;
-    undo_add((undo_record){undo_flush, k, old, 0}, sizeof *old + old->bytes);
+    begin_change(k);
+    undo_add((undo_record){undo_flush, k, old, db}, sizeof *old + old->bytes);
+}
+
+static void undo_exchange(const undo_record *r)
+{
+    ks_exchange_tables(r->target, (uint8_t)(r->number / TABLES), (uint8_t)(r->number % TABLES));
+}
+
+void ks_trial_tables_exchanged(fc_keyspace *k, uint8_t a, uint8_t b)
+{
+    begin_change(k);
+    undo_add((undo_record){undo_exchange, k, NULL, a * TABLES + b}, 0);
 }
 
 /* --- the interface ------------------------------------------------------------------------------------------------ */
@@ -126,14 +150,20 @@ void fc_keyspace_trial_begin(fc_keyspace *k)
                        .log = k->trial.log,
                        .now_ms = k->now_ms,
                        .index = k->index,
-                       .table_bytes = k->t.bytes,
-                       .stats = fc_keyspace_stats_of(k)};
+                       .total_bytes = total_bytes(k),
+                       .stats = fc_keyspace_stats_of(k),
+                       .db = k->db};
+    FOR_DATABASES (k, db) {
+        k->trial.tables[db].keys = k->tables[db]->keys;
+        k->trial.tables[db].expires = k->tables[db]->wheel.count;
+        k->trial.tables[db].bytes = k->tables[db]->bytes;
+    }
 }
 
 fc_trial_stats fc_keyspace_trial_stats(const fc_keyspace *k)
 {
     const trial *t = &k->trial;
-    return (fc_trial_stats){.changes = t->changes, .bytes = (int64_t)(k->t.bytes + t->retained - t->table_bytes)};
+    return (fc_trial_stats){.changes = t->changes, .bytes = (int64_t)(total_bytes(k) + t->retained - t->total_bytes)};
 }
 
 void fc_keyspace_trial_rollback(fc_keyspace *k)
@@ -141,7 +171,9 @@ void fc_keyspace_trial_rollback(fc_keyspace *k)
     trial *t = &k->trial;
     if (!t->on)
         return;
-    fc_wheel_rewind(&k->t.wheel, t->now_ms); /* Removing expired keys may have advanced the timer wheel. */
+    FOR_DATABASES (k, db) /* Removing expired keys may have advanced the timer wheels. */
+        fc_wheel_rewind(&k->tables[db]->wheel, t->now_ms);
+    use_database(k, t->db);
     for (const undo_record *r = (void *)t->log.p; t->log.len > 0;) {
         t->log.len -= sizeof *r;
         r[t->log.len / sizeof *r].undo(&r[t->log.len / sizeof *r]);
@@ -150,6 +182,8 @@ void fc_keyspace_trial_rollback(fc_keyspace *k)
     t->on = false;
     k->now_ms = t->now_ms;
     k->index = t->index;
-    k->t.bytes = t->table_bytes;
+    FOR_DATABASES (k, db)
+        k->tables[db]->bytes = t->tables[db].bytes;
+    k->other_bytes = t->total_bytes - k->t->bytes;
     k->stats.expired = t->stats.expired;
 }

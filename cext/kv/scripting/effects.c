@@ -83,6 +83,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     bool writes = is_logged(command);
     uint64_t memory_max = x->s->settings.script_memory_bytes;
     call.memory = x->memory;
+    call.db = x->db;
     if (!writes)
         call.seed = fc_hash_next(&x->s->rng);
     else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s))
@@ -102,7 +103,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         /* Once the script has written, raise its soft memory limit, so that it is unlikely to fail with only some of
          * its writes done. */
         x->memory = kvs_transaction_memory_limits(x->batch_memory);
-        require_memory(kvs_args_pack(entry, args, argc));
+        require_memory(kvs_args_pack(entry, call.db, args, argc));
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
         x->applied++;
         x->writes_ns += kvs_coarse_ns() - started_ns;
@@ -112,7 +113,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
 void kvs_script_publish(scripts *x, const fc_slice *args)
 {
     if (effects_fit(x, total_bytes(args, 3)))
-        require_memory(kvs_args_pack(&x->output->unlogged, args, 3));
+        require_memory(kvs_args_pack(&x->output->unlogged, 0, args, 3));
 }
 
 /* --- tentative execution of a batch ------------------------------------------------------------------------------- */
@@ -150,7 +151,8 @@ static void end_result(scripts *x, const item *it, script_result *result)
 static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->s->out;
-    if (kvs_once_put_stored_reply(x->s->scripting, args, batch_time(x->output)))
+    uint8_t db = x->db;
+    if (kvs_once_put_stored_reply(x->s->scripting, db, args, batch_time(x->output)))
         return;
     size_t entry_before = x->output->entry.len;
     out->protocol = 2;
@@ -161,6 +163,7 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
     once_record record;
     limit_reply(x);
     x->memory = (fc_memory_limits){0, 0};
+    x->db = db;
     x->reply.n = 0;
     kvs_once_record_reply(&record, args, (fc_slice){out->p, out->n});
     kvs_script_execute(x, fc_command_find(record.args[0]), record.args, FC_ARRAY_LEN(record.args), &x->reply);
@@ -177,6 +180,7 @@ static void run_script(scripts *x, const item *it)
     require_memory(args != NULL);
     x->client = it->client;
     x->slot = result.slot;
+    x->db = it->db;
     s->out.protocol = it->client->protocol;
     if (as_server_command(it->command)) /* A SCRIPT subcommand that was queued in a transaction. */
         as_server_command(it->command)->run(it->client, args, argc);
@@ -201,6 +205,7 @@ static void copy_command(scripts *x, const item *it)
     if (it->logged) {
         fc_call call = entry_call(x->output->entry.p, x->output->entry.len, x->applied + 1);
         call.waited = it->kind == ITEM_RETRY;
+        call.db = it->db;
         if (!call.waited)
             call.memory = x->memory;
         kvs_run_command(s->scripting, it->command, args, argc, &call);

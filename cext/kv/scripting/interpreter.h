@@ -62,6 +62,7 @@ struct scripts {
     /* The following fields describe the running script. */
     client *client;
     uint32_t slot; /* In a cluster, the hash slot of the declared keys. */
+    uint8_t db;    /* The selected database. A script's SELECT does not affect its client. */
     bool read_only;
     uint64_t random;   /* Generator state of math.random. */
     fc_resp_out reply; /* The reply to the current redis.call. */

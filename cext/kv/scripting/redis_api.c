@@ -5,6 +5,7 @@
 #include "interpreter.h"
 #include "kv/cluster/leaderless.h"
 #include "kv/cluster/routing.h"
+#include "kv/server/commands/database.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/dispatch.h"
@@ -28,7 +29,11 @@ static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice
  * time, although key expiry uses the script's start time. */
 static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
-    static const char *const HARMLESS[] = {"echo", "info", "ping", "pubsub", "select", "time"};
+    static const char *const HARMLESS[] = {"echo", "info", "ping", "pubsub", "time"};
+    if (!strcmp(c->name, "select")) {
+        kvs_select_database(x->s, args[1], &x->db, &x->reply);
+        return;
+    }
     bool sharded = !strcmp(c->name, "spublish");
     if (sharded || !strcmp(c->name, "publish")) {
         kvs_script_publish(x, args);
@@ -69,6 +74,8 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, NOT_ALLOWED);
     } else if (x->read_only && (c->flags & FC_COMMAND_WRITES)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
+    } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
+        fc_resp_put_error(out, refusal, strlen(refusal));
     } else if (x->s->refused_count && (refusal = kvs_find_prefix_error(x->s, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
     } else if (x->s->leaderless && kvs_has_leaderless_key(x->s, c, args, argc)) {

@@ -72,6 +72,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     }
     fc_call call = call_at(sh, b, it);
     call.waited = it->kind == ITEM_RETRY;
+    call.db = it->db;
     if (in_transaction)
         call.memory = kvs_transaction_memory_limits(call.memory);
     bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
@@ -213,7 +214,8 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
             prefetched = kvs_prefetch_entry(sh, p, end);
         size_t at = (size_t)(p - entry);
         uint32_t argc;
-        p = fc_get_varint32(p, end, &argc);
+        uint8_t db;
+        p = entry_get_count(p, end, &argc, &db);
         if (!p)
             return -1;
         if (argc == ENTRY_LIMITS) {
@@ -237,6 +239,7 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
             return -1;
         fc_call call = entry_call(entry, at, 0);
         call.waited = waited;
+        call.db = db;
         call.memory = memory;
         if (in_transaction) {
             in_transaction--;

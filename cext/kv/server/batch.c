@@ -7,7 +7,8 @@
  *     transaction     0, the watched keys (a count, then the length, key and 8-byte version of each), the number
  *                     of commands, and the commands
  *     memory limits   ENTRY_LIMITS, then the soft and the hard limit (8 bytes each) for the commands that follow
- * All counts and lengths are varints (fc/base/varint.h).
+ * All counts and lengths are varints (fc/base/varint.h). Bits 32 and up of an argument count, and of a watched key's
+ * length, hold the database.
  *
  * Execution (apply.c) depends only on these bytes, so a replay gives the same result. Other commands, such as reads
  * pipelined after a write or PUBLISH in a transaction, keep their order in the batch but are not logged. Scripts are
@@ -23,14 +24,14 @@
 
 #define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
 
-bool kvs_args_pack(fc_grow *to, const fc_slice *args, uint32_t argc)
+bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
 {
-    size_t n = FC_VARINT32_MAX;
+    size_t n = FC_VARINT64_MAX;
     for (uint32_t i = 0; i < argc; i++)
         n += args[i].n + FC_VARINT32_MAX;
     if (!fc_grow_reserve(to, n))
         return false;
-    char *p = fc_put_varint(to->p + to->len, argc);
+    char *p = entry_put_count(to->p + to->len, argc, db);
     for (uint32_t i = 0; i < argc; i++) {
         p = fc_put_varint(p, args[i].n);
         p = fc_slice_write(p, args[i]);
@@ -98,6 +99,7 @@ static bool add_command(batch *b, client *c, const fc_command *command, item_kin
                  .at = (uint32_t)(*to)->len,
                  .reply_seq = c->last_seq + 1,
                  .kind = (uint8_t)kind,
+                 .db = client_db(c),
                  .logged = logged};
     return true;
 }
@@ -111,7 +113,7 @@ static void finish_item(batch *b, const fc_command *command)
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_grow *to;
-    if (!add_command(b, c, command, kind, &to) || !kvs_args_pack(to, args, argc))
+    if (!add_command(b, c, command, kind, &to) || !kvs_args_pack(to, client_db(c), args, argc))
         return false;
     if (FC_UNLIKELY(needs_interpreter(command, args)))
         b->scripts = b->items[b->count].script = true;
@@ -159,10 +161,11 @@ bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slic
 {
     fc_grow *to;
     uint32_t argc = 0;
-    char head[FC_VARINT32_MAX];
-    const char *args = fc_get_varint32(encoded.p, encoded.p + encoded.n, &argc);
+    uint8_t db;
+    char head[FC_VARINT64_MAX];
+    const char *args = entry_get_count(encoded.p, encoded.p + encoded.n, &argc, &db);
     bool ok = add_command(b, c, command, ITEM_RETRY, &to) &&
-              fc_grow_add(to, head, (size_t)(fc_put_varint(head, argc | ENTRY_WAITED) - head)) &&
+              fc_grow_add(to, head, (size_t)(entry_put_count(head, argc | ENTRY_WAITED, db) - head)) &&
               fc_grow_add(to, args, encoded.n - (size_t)(args - encoded.p));
     if (ok)
         finish_item(b, command);
@@ -251,7 +254,7 @@ fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *ar
 {
     const fc_grow *from = it->logged ? &b->entry : &b->unlogged;
     const char *p = from->p + it->at, *end = from->p + from->len;
-    p = fc_get_varint32(p, end, argc);
+    p = entry_get_count(p, end, argc, &(uint8_t){0});
     *argc &= ~ENTRY_WAITED;
     return kvs_args_unpack(s, &p, end, *argc);
 }

@@ -27,6 +27,7 @@ typedef struct item {
     uint32_t count;     /* ITEM_TRANSACTION: the number of following items that belong to the transaction. */
     uint32_t reply_seq; /* Position of the reply in the client's reply order. */
     uint8_t kind;
+    uint8_t db;
     bool logged;
     bool script; /* The command needs the Lua interpreter. */
     /* For a transaction: WATCH has already been checked, so the versions of the watched keys are not stored or checked
@@ -76,6 +77,22 @@ typedef struct batch {
 #define ENTRY_LIMITS ENTRY_WAITED
 #define ENTRY_LIMITS_BYTES 16u
 
+/* Encodes a command's argument count or a watched key's length together with its database, in at most FC_VARINT64_MAX
+ * bytes. For database 0, the result is the plain number, as in earlier releases. Returns the end. */
+static inline char *entry_put_count(char *p, uint32_t count, uint8_t db)
+{
+    return fc_put_varint(p, (uint64_t)db << 32 | count);
+}
+/* Decodes the output of entry_put_count. Returns its end, or NULL if it is malformed. */
+static inline const char *entry_get_count(const char *p, const char *end, uint32_t *count, uint8_t *db)
+{
+    uint64_t both = 0;
+    p = fc_get_varint(p, end, &both);
+    *count = (uint32_t)both;
+    *db = (uint8_t)(both >> 32);
+    return both >> 32 <= FC_SYSTEM_DB ? p : NULL;
+}
+
 /* Returns whether the command must be written to the log. */
 static inline bool is_logged(const fc_command *c) { return c->run && (c->flags & FC_COMMAND_WRITES); }
 
@@ -100,12 +117,13 @@ bool kvs_batch_add_copy(batch *b, const batch *from, const item *it, const char 
  * Pub/Sub messages, which must have been appended just before. Returns false if memory is exhausted. */
 bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply);
 script_result kvs_batch_result(const batch *b, const item *it);
-/* Appends a command. Returns false, without adding it, if memory is exhausted. */
+/* Appends a command, which will run in the client's database. Returns false, without adding it, if memory is exhausted.
+ */
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc);
 /* Appends a retry of a blocked command, whose arguments were encoded by kvs_args_pack. */
 bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded);
 /* Appends arguments in the log entry format. Returns false if memory is exhausted. */
-bool kvs_args_pack(fc_grow *to, const fc_slice *args, uint32_t argc);
+bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc);
 /* Decodes the arguments at *p into server.args and advances *p. Returns NULL if they are malformed or memory is
  * exhausted. */
 fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc);

@@ -79,19 +79,20 @@ fc_memory_limits kvs_transaction_memory_limits(fc_memory_limits limits)
 
 /* Estimates the bytes that a command will scan or allocate; 0 unless it is FC_COMMAND_COSTLY. `pending` is the size in
  * bytes of earlier, unapplied writes, which may enlarge the command's values before it runs. */
-static uint64_t cost_of(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t pending)
+static uint64_t cost_of(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc,
+                        uint64_t pending)
 {
     if (command == &kvs_once_command) {
         command = kvs_command_find(args[ONCE_INNER]);
         args += ONCE_INNER;
         argc -= ONCE_INNER;
     }
-    return command->flags & FC_COMMAND_COSTLY ? pending + fc_keyspace_cost(sh->keyspace, command, args, argc) : 0;
+    return command->flags & FC_COMMAND_COSTLY ? pending + fc_keyspace_cost(sh->keyspace, db, command, args, argc) : 0;
 }
 
-bool kvs_admit_cost(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_admit_cost(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    uint64_t cost = cost_of(sh, command, args, argc, sh->s->waiting_bytes);
+    uint64_t cost = cost_of(sh, db, command, args, argc, sh->s->waiting_bytes);
     if (!shard_is_busy(sh))
         sh->admitted_cost = 0;
     if (cost && sh->admitted_cost > ENTRY_COST_MAX)
@@ -121,7 +122,7 @@ bool kvs_is_transaction_too_costly(shard *sh, const batch *commands)
         if (!args || argc < 2)
             continue;
         uint32_t *bytes = &written[fc_hash(&sh->s->hash_key, args[1].p, args[1].n) % FC_ARRAY_LEN(written)];
-        uint64_t cost = cost_of(sh, it->command, args, argc, *bytes);
+        uint64_t cost = cost_of(sh, it->db, it->command, args, argc, *bytes);
         if (!may_be_costly(it->command))
             *bytes += (uint32_t)(args[argc - 1].p + args[argc - 1].n - (args[1].p + args[1].n));
         largest = cost > largest ? cost : largest;

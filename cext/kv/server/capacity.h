@@ -13,7 +13,7 @@ fc_memory_limits kvs_transaction_memory_limits(fc_memory_limits limits);
 
 /* Charge a write's estimated work to the shard's budget. Returns false if the budget is used up, in which case the
  * write must wait until earlier ones have been applied. */
-bool kvs_admit_cost(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
+bool kvs_admit_cost(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Return whether a transaction would scan or copy so much data that it would stall every replica, and stall log replay
  * after a restart. */
 bool kvs_is_transaction_too_costly(shard *sh, const batch *commands);

@@ -530,7 +530,7 @@ static size_t process_requests(client *c, const char *p, size_t n)
         if (FC_UNLIKELY(c->reply == REPLY_SKIPPED) && !end_skip(c))
             break;
         if (at >= prefetched)
-            prefetched = at + kvs_prefetch_requests(s, p + at, n - at);
+            prefetched = at + kvs_prefetch_requests(s, c->db, p + at, n - at);
         int64_t used = fc_resp_request_parse(&c->request, p + at, n - at);
         if (used <= 0) {
             if (used < 0 && c->pending)

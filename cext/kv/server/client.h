@@ -76,6 +76,8 @@ struct client {
     uint32_t parts;      /* Number of shards that have yet to finish the current cross-shard command. */
     uint8_t held;
     uint8_t protocol;
+    uint8_t db;        /* The selected database. */
+    uint8_t queued_db; /* After MULTI, the database that the queued SELECT commands will have selected. */
     uint8_t reply;
     bool authenticated, no_evict;
     bool readonly;           /* Set by READONLY: the client accepts stale reads. */
@@ -119,6 +121,9 @@ struct client {
     char *name, *lib_name, *lib_version;
     fc_addr peer;
 };
+
+/* Returns the database in which the client's next command will run. */
+static inline uint8_t client_db(const client *c) { return c->transaction ? c->queued_db : c->db; }
 
 /* Creates a client for an accepted socket, with TLS unless `securer` is NULL. Returns 0 or -errno. On failure, the
  * caller still owns `fd`. */

@@ -48,7 +48,7 @@ fc_call kvs_shard_call(shard *sh);
 bool kvs_shard_may_have_overdue_keys(shard *sh);
 /* Return whether the command names a key whose TTL has ended since the timestamp of the last log entry. Such a command
  * must wait for a new entry, which makes the expiry permanent. */
-bool kvs_has_overdue_key(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
+bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Append a log entry with the current time if keys are due to expire or the clock has moved back. Called
  * periodically. */
 void kvs_shard_log_time(shard *sh);

@@ -13,6 +13,7 @@
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/blocking.h"
 #include "kv/server/commands/consistency.h"
+#include "kv/server/commands/database.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/commands/transaction.h"
@@ -25,7 +26,8 @@
 static const server_command *const SERVER_COMMANDS[] = {
     kvs_connection_commands, kvs_transaction_commands, kvs_pubsub_commands,  kvs_introspection_commands,
     kvs_config_commands,     kvs_admin_commands,       kvs_slowlog_commands, kvs_cluster_commands,
-    kvs_script_commands,     kvs_consistency_commands, kvs_acl_commands,     kvs_backup_commands};
+    kvs_script_commands,     kvs_consistency_commands, kvs_acl_commands,     kvs_backup_commands,
+    kvs_database_commands};
 
 /* Commands that have keys but are not implemented by the keyspace. */
 static const fc_command *const KEYED[] = {&kvs_eval_command, &kvs_evalsha_command, &kvs_eval_ro_command,
@@ -196,14 +198,14 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
 {
     server *s = c->s;
     if (s->waiting_bytes > s->waiting_bytes_max ||
-        (FC_UNLIKELY(may_be_costly(command)) && !kvs_admit_cost(sh, command, args, argc))) {
+        (FC_UNLIKELY(may_be_costly(command)) && !kvs_admit_cost(sh, c->db, command, args, argc))) {
         if (!c->call)
             kvs_client_hold(c, HELD_RETRY);
         return false;
     }
     batch *b = kvs_shard_open_batch(sh);
     bool grows = is_logged(command) && (command->flags & FC_COMMAND_GROWS);
-    bool logs_time = command->run && !is_logged(command) && kvs_has_overdue_key(sh, command, args, argc);
+    bool logs_time = command->run && !is_logged(command) && kvs_has_overdue_key(sh, c->db, command, args, argc);
     if (!b || (grows && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
         !kvs_batch_add(b, c, command, kind, args, argc)) {
         PUT_ERROR(&s->out, "OOM not enough memory to queue the command");
@@ -216,7 +218,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
         b->write = b->write < write ? b->write : write;
     if (is_logged(command)) {
         c->written_groups |= group_bit(sh);
-        kvs_retry_blocked(s, command, args, argc);
+        kvs_retry_blocked(s, c->db, command, args, argc);
     }
     kvs_shard_propose_soon(sh);
     return true;
@@ -233,6 +235,7 @@ int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, 
 static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     fc_call call = kvs_shard_call(sh);
+    call.db = c->db;
     if (!sh->log && (command->flags & FC_COMMAND_WRITES)) {
         call.index = ++sh->applied;
         call.memory = kvs_shard_memory_limits(sh);
@@ -269,10 +272,10 @@ static bool is_blocking_write(const fc_command *c)
 }
 
 /* Fast path for GET, which copies the value straight into the output buffer. Returns false to use the general path. */
-static bool try_fast_get(server *s, shard *sh, fc_slice key)
+static bool try_fast_get(server *s, shard *sh, uint8_t db, fc_slice key)
 {
     fc_slice value;
-    int found = fc_keyspace_get(sh->keyspace, key, kvs_shard_read_time(sh), &value);
+    int found = fc_keyspace_get(sh->keyspace, db, key, kvs_shard_read_time(sh), &value);
     if (found < 0)
         return false;
     if (value.p)
@@ -363,6 +366,11 @@ static shard *find_shard(client *c, const fc_command *command, const fc_slice *a
         *done = reject(c, command, WRONG_CLUSTER, args, argc);
         return NULL;
     }
+    const char *reason = kvs_find_database_error(s, command, args, argc);
+    if (FC_UNLIKELY(reason != NULL)) {
+        *done = reject(c, command, reason, args, argc);
+        return NULL;
+    }
     if ((command->flags & FC_COMMAND_ALL) && is_sharded(s)) {
         *done = c->transaction ? reject(c, command,
                                         "ERR Commands on the whole keyspace are not allowed in a cluster transaction, "
@@ -398,15 +406,15 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
         return done;
     if (c->transaction)
         return kvs_transaction_queue(c, command, args, argc);
-    if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, command, args, argc)) {
-        if (command == c->s->get && try_fast_get(c->s, sh, args[1]))
+    if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc)) {
+        if (command == c->s->get && try_fast_get(c->s, sh, c->db, args[1]))
             return true;
         if (FC_LIKELY(!needs_interpreter(command, args))) {
             run_now(c, sh, command, args, argc);
             return true;
         }
     }
-    if (!c->pending && is_blocking_write(command) && kvs_keys_missing(sh, command, args, argc)) {
+    if (!c->pending && is_blocking_write(command) && kvs_keys_missing(sh, c->db, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;
     }
@@ -440,6 +448,8 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
         return reject(c, command, reason, args, argc);
     if (FC_UNLIKELY(s->leaderless != NULL) && c->authenticated && (c->protocol > 2 || !kvs_subscription_count(c)) &&
         kvs_has_leaderless_key(s, command, args, argc) && !is_http_word(args[0])) {
+        if (client_db(c) != 0)
+            return reject(c, command, "ERR Leaderless keys exist only in database 0. Send SELECT 0 first", args, argc);
         /* CLIENT PAUSE may apply only to writes. `command` is NULL for commands that exist only for leaderless keys;
          * all of those except SIBLINGS are writes. */
         if (kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings")))

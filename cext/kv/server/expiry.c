@@ -52,14 +52,14 @@ bool kvs_shard_may_have_overdue_keys(shard *sh)
            sh->written_ms < kvs_clock_ms(sh->s);
 }
 
-bool kvs_has_overdue_key(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
     if (FC_LIKELY(!kvs_shard_may_have_overdue_keys(sh)))
         return false;
     int n = kvs_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++)
-        if (fc_keyspace_is_overdue(sh->keyspace, args[at[i]], kvs_clock_ms(sh->s)))
+        if (fc_keyspace_is_overdue(sh->keyspace, db, args[at[i]], kvs_clock_ms(sh->s)))
             return true;
     return n == (int)KEYS_MAX;
 }

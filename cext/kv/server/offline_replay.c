@@ -101,7 +101,7 @@ fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r)
 fc_slice fc_kv_replay_metadata(fc_kv_replay *r)
 {
     fc_slice value = {NULL, 0};
-    fc_keyspace_get(r->sh->keyspace, (fc_slice){FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1}, 0, &value);
+    fc_keyspace_get(r->sh->keyspace, 0, (fc_slice){FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1}, 0, &value);
     return value;
 }
 

@@ -33,7 +33,7 @@ static const char *read_key(const char *p, const char *end, fc_slice *key)
     return p;
 }
 
-size_t kvs_prefetch_requests(const server *s, const char *p, size_t n)
+size_t kvs_prefetch_requests(const server *s, uint8_t db, const char *p, size_t n)
 {
     fc_slice keys[PREFETCH_KEYS];
     uint32_t count = 0;
@@ -48,20 +48,23 @@ size_t kvs_prefetch_requests(const server *s, const char *p, size_t n)
         count += keys[count].p != NULL;
         at = next;
     }
-    fc_keyspace_prefetch(s->standalone->keyspace, keys, count);
+    fc_keyspace_prefetch(s->standalone->keyspace, db, keys, count);
     return (size_t)(at - p);
 }
 
-/* Prefetches the keys of a log entry's next commands, stopping at the first transaction. */
+/* Prefetches the keys of a log entry's next commands, stopping at the first transaction or change of database. */
 const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end)
 {
     fc_slice keys[PREFETCH_KEYS];
     uint32_t count = 0;
+    uint8_t db = 0;
     while (count < PREFETCH_KEYS && p < end) {
         uint32_t argc, n;
-        const char *at = fc_get_varint32(p, end, &argc);
-        if (at == NULL || argc < 2 || argc > ARGS_MAX)
+        uint8_t next_db;
+        const char *at = entry_get_count(p, end, &argc, &next_db);
+        if (at == NULL || argc < 2 || argc > ARGS_MAX || (count > 0 && next_db != db))
             break;
+        db = next_db;
         for (uint32_t i = 0; i < argc; i++) {
             at = fc_get_varint32(at, end, &n);
             if (at == NULL || n > (size_t)(end - at))
@@ -73,6 +76,6 @@ const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end)
         count++;
         p = at;
     }
-    fc_keyspace_prefetch(sh->keyspace, keys, count);
+    fc_keyspace_prefetch(sh->keyspace, db, keys, count);
     return p;
 }

@@ -58,7 +58,7 @@ static void test_string_contents_survive_resizing(void)
             run_words(&c, (fc_slice[]){{"append", 6}, name, {value, n < add ? n : add}}, 3);
             n += n < add ? n : add;
         }
-        CHECK(fc_keyspace_get(c.k, name, BEGIN_MS, &got) == 0 && got.n == n);
+        CHECK(fc_keyspace_get(c.k, 0, name, BEGIN_MS, &got) == 0 && got.n == n);
         for (size_t i = 0; i < n; i += 1 + n / 50)
             CHECK(got.p[i] == 'a' + step % 26);
     }

@@ -3,7 +3,7 @@
 
 static uint64_t version(calls *c, const char *key)
 {
-    return fc_keyspace_version(c->k, (fc_slice){key, strlen(key)}, c->call.now_ms);
+    return fc_keyspace_version(c->k, 0, (fc_slice){key, strlen(key)}, c->call.now_ms);
 }
 
 /* A read whose clock is ahead sees the key as expired, but a write with an earlier timestamp must still find it. */

@@ -40,9 +40,10 @@ typedef struct replay {
     size_t longest;
 } replay;
 
-static void on_command(void *owner, fc_slice key, uint32_t argc, fc_slice text)
+static void on_command(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_slice text)
 {
     replay *r = owner;
+    r->to->call.db = db;
     fc_slice *args = calloc(argc, sizeof *args);
     const char *p = text.p;
     for (uint32_t i = 0; i < argc; i++) {

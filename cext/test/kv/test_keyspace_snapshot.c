@@ -50,7 +50,7 @@ static void compare(calls *a, calls *b)
     for (int i = 0; i < KEYS; i++) {
         char key[16];
         fc_slice name = {key, (size_t)snprintf(key, sizeof key, "key:%d", i)};
-        CHECK(fc_keyspace_version(a->k, name, a->call.now_ms) == fc_keyspace_version(b->k, name, b->call.now_ms));
+        CHECK(fc_keyspace_version(a->k, 0, name, a->call.now_ms) == fc_keyspace_version(b->k, 0, name, b->call.now_ms));
         for (size_t r = 0; r < FC_ARRAY_LEN(READS); r++) {
             snprintf(text, sizeof text, READS[r], key);
             snprintf(actual, sizeof actual, "%s", run(a, text));

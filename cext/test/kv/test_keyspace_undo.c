@@ -4,13 +4,14 @@
 #include "kv/keyspace/entry.h"
 
 #define KEYS 4u /* Keys per type. */
+#define DATABASES 3u
 #define ROUNDS 2500
 #define TRIAL_MAX 24u
 
 static const char TYPES[] = "slhezx";
 static uint64_t rng = 1;
 
-/* "$x" is a key of the type x, "$*" any key, "#" a number, "@" a value and "~" a member. */
+/* "$x" is a key of the type x, "$*" any key, "#" a number, "%" a database, "@" a value and "~" a member. */
 static const char *const COMMANDS[] = {
     "set $s @",
     "set $s @ px #",
@@ -45,12 +46,18 @@ static const char *const COMMANDS[] = {
     "xtrim $x maxlen #",
     "persist $*",
     "keyrange - +",
+    "move $* %",
+    "swapdb % %",
 };
 /* These would soon leave no large collection if they were frequent. */
 static const char *const DESTRUCTIVE[] = {
-    "del $*",   "pexpire $* #",         "rename $* $*",    "copy $* $* replace",
-    "set $* @", "sunionstore $* $e $e", "ltrim $l # 600",  "zunionstore $* 2 $z $e",
-    "flushall", "spop $e 5000",         "zpopmax $z 5000", "sort $l alpha store $*",
+    "del $*",          "pexpire $* #",
+    "rename $* $*",    "copy $* $* replace",
+    "set $* @",        "sunionstore $* $e $e",
+    "ltrim $l # 600",  "zunionstore $* 2 $z $e",
+    "flushall",        "spop $e 5000",
+    "zpopmax $z 5000", "sort $l alpha store $*",
+    "flushdb",         "copy $* $* db % replace",
 };
 
 static uint32_t below(uint64_t n) { return (uint32_t)(fc_hash_next(&rng) % n); }
@@ -63,6 +70,8 @@ static void expand(const char *pattern, char *text)
             text += sprintf(text, "%c%u", *p == '*' ? TYPES[below(sizeof TYPES - 1)] : *p, below(KEYS));
         } else if (*p == '#') {
             text += sprintf(text, "%u", 1 + below(below(2) ? 50 : 6000));
+        } else if (*p == '%') {
+            *text++ = (char)('0' + below(DATABASES));
         } else if (*p == '@') {
             size_t n = 1 + below(below(4) ? 40 : 6000);
             text = (char *)memset(text, 'a' + (int)below(26), n) + n;
@@ -99,12 +108,13 @@ static void serialize(const entry *e, fc_grow *out)
         CHECK(ks_ops_of(e->type)->write(e->value, out) == 0);
 }
 
-static void compare(fc_keyspace *a, fc_keyspace *b, uint32_t one_in)
+static void compare_selected(fc_keyspace *a, fc_keyspace *b, uint32_t one_in)
 {
     fc_grow x, y;
     fc_grow_init(&x, SIZE_MAX);
     fc_grow_init(&y, SIZE_MAX);
-    CHECK(a->t.keys == b->t.keys && a->t.bytes == b->t.bytes && a->t.wheel.count == b->t.wheel.count);
+    CHECK(a->t->keys == b->t->keys && a->t->bytes == b->t->bytes && a->t->wheel.count == b->t->wheel.count);
+    CHECK(total_bytes(a) == total_bytes(b));
     CHECK(a->index == b->index && a->now_ms == b->now_ms && a->stats.expired == b->stats.expired);
     for (uint32_t i = 0; i < KEYS * (sizeof TYPES - 1); i++) {
         char name[2] = {TYPES[i / KEYS], (char)('0' + i % KEYS)};
@@ -122,6 +132,15 @@ static void compare(fc_keyspace *a, fc_keyspace *b, uint32_t one_in)
     }
     free(x.p);
     free(y.p);
+}
+
+static void compare(fc_keyspace *a, fc_keyspace *b, uint32_t one_in)
+{
+    for (uint8_t db = 0; db < DATABASES; db++) {
+        ks_select(a, db);
+        ks_select(b, db);
+        compare_selected(a, b, one_in);
+    }
 }
 
 static fc_keyspace *load(fc_grow *snapshot)
@@ -151,8 +170,9 @@ static void advance_snapshot(calls *tried, calls *plain, fc_grow snapshots[2])
     fc_keyspace_free(b);
 }
 
-static uint64_t reply_hash(calls *c, const char *text)
+static uint64_t reply_hash(calls *c, uint8_t db, const char *text)
 {
+    c->call.db = db;
     const char *reply = run(c, text);
     return fc_hash(&(fc_hash_key){0}, reply, strlen(reply));
 }
@@ -161,6 +181,7 @@ static void run_round(calls *tried, calls *plain)
 {
     static char texts[TRIAL_MAX][16384];
     uint64_t replies[TRIAL_MAX];
+    uint8_t databases[TRIAL_MAX];
     uint32_t count = 1 + below(TRIAL_MAX);
     bool commits = below(2);
     plain->call.now_ms += below(20);
@@ -168,14 +189,15 @@ static void run_round(calls *tried, calls *plain)
     tried->call = plain->call;
     if (!commits && below(4) == 0) { /* The memory limit makes commands remove all expired keys. */
         tried->call.now_ms += (uint64_t)below(6000) - 1000;
-        tried->call.memory.soft = tried->k->t.bytes;
+        tried->call.memory.soft = total_bytes(tried->k);
     }
     fc_keyspace_trial_begin(tried->k);
     for (uint32_t i = 0; i < count; i++) {
         bool destroys = below(commits ? 200 : 5) == 0;
         expand(destroys ? DESTRUCTIVE[below(FC_ARRAY_LEN(DESTRUCTIVE))] : COMMANDS[below(FC_ARRAY_LEN(COMMANDS))],
                texts[i]);
-        replies[i] = reply_hash(tried, texts[i]);
+        databases[i] = (uint8_t)below(DATABASES);
+        replies[i] = reply_hash(tried, databases[i], texts[i]);
     }
     CHECK(fc_keyspace_sweep(tried->k, UINT64_MAX / 2, 1000000) == 0 && fc_keyspace_snapshot_begin(tried->k) < 0);
     CHECK(fc_keyspace_stats_of(tried->k).keys == fc_keyspace_stats_of(plain->k).keys);
@@ -183,7 +205,8 @@ static void run_round(calls *tried, calls *plain)
     compare(tried->k, plain->k, 16);
     tried->call = plain->call;
     for (uint32_t i = 0; commits && i < count; i++)
-        CHECK(reply_hash(tried, texts[i]) == replies[i] && reply_hash(plain, texts[i]) == replies[i]);
+        CHECK(reply_hash(tried, databases[i], texts[i]) == replies[i] &&
+              reply_hash(plain, databases[i], texts[i]) == replies[i]);
 }
 
 /* A few changes to large values must not save the values. */

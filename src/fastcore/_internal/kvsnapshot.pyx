@@ -35,7 +35,7 @@ cdef extern from "fc/base/crc16.h" nogil:
 cdef extern from "fc/kv/kvserver.h" nogil:
     ctypedef struct fc_kv_snapshot:
         pass
-    ctypedef void (*fc_keyspace_command_fn)(void *owner, fc_slice key, uint32_t argc, fc_slice args) noexcept
+    ctypedef void (*fc_keyspace_command_fn)(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_slice args) noexcept
     int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out)
     int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_keyspace_command_fn command, void *owner)
     uint64_t fc_kv_snapshot_offset(const fc_kv_snapshot *c)
@@ -53,7 +53,7 @@ ctypedef struct Parts:
     bint failed
 
 
-cdef void on_command(void *owner, fc_slice key, uint32_t argc, fc_slice args) noexcept nogil:
+cdef void on_command(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_slice args) noexcept nogil:
     cdef Parts *parts = <Parts *>owner
     cdef Part *part = &parts.all[parts.node_of_slot[fc_crc16_slot(key.p, key.n)]]
     cdef char head[16]

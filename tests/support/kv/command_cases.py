@@ -30,6 +30,7 @@ RANDOM = {"spop", "srandmember", "hrandfield", "zrandmember"}
 IMPLEMENTATION_DEFINED = {"scan", "sscan", "hscan", "zscan", "randomkey", "dbsize", "object", "memory"}
 TIME_TOLERANCE = {"ttl": 600, "expiretime": 600, "pttl": 600_000, "pexpiretime": 600_000}
 RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3}
+NOT_SHARDED = {"move", "swapdb"}
 FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd", "geoadd"}
 
 
@@ -93,11 +94,11 @@ def _has_random_result(command: Command) -> bool:
 
 
 class CaseGenerator:
-    def __init__(self, seed: int, table: list[Spec], redis_table: list[Spec]) -> None:
-        self._generator = CommandGenerator(seed)
+    def __init__(self, seed: int, table: list[Spec], redis_table: list[Spec], databases: bool = False) -> None:
+        self._generator = CommandGenerator(seed, databases)
         self._random = self._generator.random
         self._redis = {spec.name: spec for spec in redis_table}
-        self.specs = [spec for spec in table if is_data_command(spec)]
+        self.specs = [spec for spec in table if is_data_command(spec) and (databases or spec.name not in NOT_SHARDED)]
         self._weights = [RARE.get(spec.name, 8 if spec.name in FREQUENT else 1) for spec in self.specs]
         self._tokens = 0
 

@@ -58,8 +58,8 @@ VALUES: dict[str, list[Word]] = {
     "longitude": [-179.99, -0.01, 0, 0.02, 2.3522, 13.361389, 179.99],
     "latitude": [-33.8688, -0.01, 0, 0.03, 38.115556, 48.8566],
     **dict.fromkeys(["radius", "width", "height"], LENGTHS),
-    "destination-db": [0],
 }
+DATABASES: list[Word] = [0, 1, 15]
 SHORT_TIMEOUTS: list[Word] = [0.001, 0.001, 0.001, -1, "x", ""]
 KEY_GROUPS = ["string", "list", "set", "sorted-set", "hash", "stream"]
 
@@ -113,10 +113,11 @@ class Command:
 
 
 class CommandGenerator:
-    """Generates random commands whose keys all share one hash slot."""
+    """Generates random commands whose keys all share one hash slot, and one database unless `databases` is set."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, databases: bool = False) -> None:
         self.random = random.Random(seed)
+        self._databases = databases
         self._newest_id = 1
 
     def generate(self, spec: Spec, may_block: bool = True) -> Command:
@@ -175,6 +176,8 @@ class CommandGenerator:
         is_boundary = self.random.random() < self._boundary_rate and (self._repeats < 100 or name == "numkeys")
         if not self._may_block and "blocking" in spec.flags and name in ("timeout", "milliseconds"):
             return choice(SHORT_TIMEOUTS) if name == "timeout" else choice([1, -1, "x"])
+        if name in ("db", "destination-db", "index1", "index2"):
+            return choice(BOUNDARIES if is_boundary else DATABASES) if self._databases else choice([0, 0, "x"])
         if name == "numkeys":  # A slightly larger number would turn an option into a key of another slot.
             return choice([0, -1, 1, "x", 2**31, 2**32 + 1, 2**63 - 1, 2**63]) if is_boundary else self._repeats
         if spec.group == "stream" and name in ("id", "start", "end", "threshold"):

@@ -26,6 +26,10 @@
  * expired, even if the time later moves back. A read may be ahead of that time. It treats the keys that expire in
  * between as missing but does not remove them, because a write with an earlier timestamp may still follow.
  *
+ * Databases: a keyspace has FC_DATABASES numbered databases, which share its time, log index and memory limits. One
+ * more, FC_SYSTEM_DB, holds the owner's replicated state. It is part of snapshots, checksums and exports, but no
+ * command reaches it from another database: FLUSHALL, SWAPDB, key counts and events leave it out.
+ *
  * A keyspace is not thread-safe. */
 #ifndef FC_KV_KEYSPACE_H
 #define FC_KV_KEYSPACE_H
@@ -34,6 +38,9 @@
 #include "fc/proto/resp.h"
 
 typedef struct fc_keyspace fc_keyspace;
+
+#define FC_DATABASES 16u          /* Clients use the databases 0 to 15. */
+#define FC_SYSTEM_DB FC_DATABASES /* The highest valid value of a `db` argument. */
 
 typedef struct fc_keyspace_options {
     uint64_t memory_max; /* Memory usage in bytes above which fc_keyspace_full returns true; 0 means no limit. */
@@ -55,6 +62,7 @@ typedef struct fc_call {
     uint64_t index;
     /* The command blocked earlier and is now retried. It then skips keys of the wrong type instead of failing. */
     bool waited;
+    uint8_t db; /* The database in which the command runs. */
     /* For reads, the current Unix time, which now_ms may trail. TTL replies and key listings use the later of the
      * two. */
     uint64_t clock_ms;
@@ -72,6 +80,7 @@ enum { /* Bit flags for fc_command.flags. */
        /* A write whose work can be far out of proportion to its arguments and to the data that it deletes, such as COPY
         * or SUNIONSTORE. fc_keyspace_cost estimates that work. */
        FC_COMMAND_COSTLY = 32,
+       FC_COMMAND_CROSS_DB = 64, /* May use a database other than fc_call.db (MOVE, COPY, SWAPDB). */
        /* The command runs Lua code. Only commands that the server layer defines have this flag. */
        FC_COMMAND_SCRIPT = 128,
 };
@@ -118,35 +127,61 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
 bool fc_keyspace_full(const fc_keyspace *k);
 #define FC_KEYSPACE_FULL "OOM command not allowed when used memory > 'maxmemory'."
 /* Estimates the bytes that a command flagged FC_COMMAND_COSTLY would scan or allocate if it ran now. */
-uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc);
+uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const fc_slice *args, uint32_t argc);
 /* Prefetches the entries of `keys` into the CPU cache. Pass about 16 keys of a pipeline so that their cache misses
  * overlap. */
-void fc_keyspace_prefetch(const fc_keyspace *k, const fc_slice *keys, uint32_t count);
+void fc_keyspace_prefetch(const fc_keyspace *k, uint8_t db, const fc_slice *keys, uint32_t count);
 /* Performs GET without command dispatch. *value is valid until the next write; value->p is NULL if the key is missing.
  * Returns 0, or -1 if the key does not hold a string. */
-int fc_keyspace_get(fc_keyspace *k, fc_slice key, uint64_t now_ms, fc_slice *value);
+int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, fc_slice *value);
 
 /* Returns the log index of the key's last change, or 0 if the key is missing. */
-uint64_t fc_keyspace_version(fc_keyspace *k, fc_slice key, uint64_t now_ms);
+uint64_t fc_keyspace_version(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms);
 /* Returns whether `key` holds the type that the blocking command `c` waits for. Does not check whether a stream has new
  * entries. */
-bool fc_keyspace_type_matches(fc_keyspace *k, const fc_command *c, fc_slice key, uint64_t now_ms);
+bool fc_keyspace_type_matches(fc_keyspace *k, uint8_t db, const fc_command *c, fc_slice key, uint64_t now_ms);
 #define FC_STREAM_ID_TEXT_MAX 42u
 /* Writes a stream's last ID ("$" in XREAD) to `out`, or "0-0" if the key is not a stream. Returns the length. */
-size_t fc_keyspace_last_id(fc_keyspace *k, fc_slice key, uint64_t now_ms, char out[FC_STREAM_ID_TEXT_MAX]);
+size_t fc_keyspace_last_id(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, char out[FC_STREAM_ID_TEXT_MAX]);
 /* Calls `each` for every key that exists at `now_ms`, until it returns false. The callback must not modify the
  * keyspace. */
-void fc_keyspace_each_key(fc_keyspace *k, uint64_t now_ms, bool (*each)(void *ctx, fc_slice key), void *ctx);
+void fc_keyspace_each_key(fc_keyspace *k, uint8_t db, uint64_t now_ms, bool (*each)(void *ctx, fc_slice key),
+                          void *ctx);
 /* Returns the log index of the last write. After fc_keyspace_load, log replay must resume after this index. */
 uint64_t fc_keyspace_index(const fc_keyspace *k);
 
+enum { /* Classes of events, as in Redis's notify-keyspace-events. */
+       FC_NOTIFY_GENERIC = 1 << 0,
+       FC_NOTIFY_STRING = 1 << 1,
+       FC_NOTIFY_LIST = 1 << 2,
+       FC_NOTIFY_SET = 1 << 3,
+       FC_NOTIFY_HASH = 1 << 4,
+       FC_NOTIFY_ZSET = 1 << 5,
+       FC_NOTIFY_EXPIRED = 1 << 6,
+       FC_NOTIFY_EVICTED = 1 << 7,
+       FC_NOTIFY_STREAM = 1 << 8,
+       FC_NOTIFY_MISS = 1 << 9,
+       FC_NOTIFY_NEW = 1 << 10,
+       FC_NOTIFY_CHANGES = 1 << 11, /* Not a class: enables fc_keyspace_ops.changed. */
+};
+
+/* None of these callbacks is called during a trial. */
 typedef struct fc_keyspace_ops {
     /* Called after a command creates a list or sorted set or appends to a stream, so that clients blocked on `key` can
-     * retry. */
-    void (*ready)(void *owner, fc_slice key);
+     * retry. After SWAPDB, key.p is NULL, which stands for every key of the database. */
+    void (*ready)(void *owner, uint8_t db, fc_slice key);
+    /* The remaining callbacks must be enabled with fc_keyspace_observe. They are called in the middle of a command or
+     * lookup, so they must not use the keyspace or append to the command's reply. */
+    /* Reports an event of an enabled class, such as "lpush" or "expired". */
+    void (*event)(void *owner, uint8_t db, const char *event, fc_slice key);
+    /* Reports that a key was written, deleted, evicted or has expired, possibly more than once per command. After
+     * FLUSHDB, FLUSHALL or SWAPDB, it is called once, and key.p is NULL. */
+    void (*changed)(void *owner, fc_slice key);
 } fc_keyspace_ops;
 /* Registers callbacks. `ops` is borrowed, and `owner` is passed to each callback. */
 void fc_keyspace_listen(fc_keyspace *k, const fc_keyspace_ops *ops, void *owner);
+/* Chooses the events that are reported, as a mask of FC_NOTIFY_* bits. Initially none are. */
+void fc_keyspace_observe(fc_keyspace *k, uint32_t classes);
 
 typedef struct fc_keyspace_stats {
     uint64_t keys, expires, bytes;
@@ -154,6 +189,8 @@ typedef struct fc_keyspace_stats {
 } fc_keyspace_stats;
 /* Returns key counts, memory use and lookup counters. Expired keys count until they are freed. */
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k);
+/* Returns the keys, expires and bytes of one database. The other fields are 0. */
+fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db);
 
 /* Sets the time against which TTLs are checked, as each write does. Before the time moves backwards, all expired keys
  * are removed, so that they cannot reappear. */
@@ -162,7 +199,7 @@ void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms);
 uint64_t fc_keyspace_next_expiry(const fc_keyspace *k);
 /* Returns whether the key has expired by the wall clock time `clock_ms`, but not yet by the keyspace's own time, which
  * is that of the last write. */
-bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms);
+bool fc_keyspace_is_overdue(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t clock_ms);
 
 /* Spends about `budget_ns` on freeing expired keys and lazily deleted values. Returns the number of expired keys
  * removed. Later writes must not have a timestamp before `now_ms`, when those keys may still have existed. */
@@ -201,7 +238,7 @@ int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms);
 /* Continues the checksum that fc_keyspace_checksum_begin started, by hashing about `bytes` of keys and values. Returns
  * true if more remain; otherwise sets *checksum. */
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum);
-/* Presizes the table for `keys` keys. Does nothing unless the keyspace is empty. */
+/* Announces that the snapshot about to be loaded has `keys` keys, so that fc_keyspace_load can presize the tables. */
 void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys);
 /* Loads one or more whole chunks from fc_keyspace_snapshot_next, restoring keys, versions and time. Chunks must be
  * loaded in order, starting with an empty keyspace. Returns 0, or -1 if the data is corrupt. *used receives the length
@@ -211,8 +248,9 @@ int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used);
  * several chunks is then left out if the gap may have removed part of it. */
 void fc_keyspace_load_gap(fc_keyspace *k);
 
-/* Receives one command that recreates `key`. `args` holds `argc` RESP bulk strings, without the array header. */
-typedef void (*fc_keyspace_command_fn)(void *owner, fc_slice key, uint32_t argc, fc_slice args);
+/* Receives one command that recreates `key` in database `db`. `args` holds `argc` RESP bulk strings, without the array
+ * header. */
+typedef void (*fc_keyspace_command_fn)(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_slice args);
 /* Calls `command` with the Redis commands that recreate each key, then empties the keyspace. To convert a snapshot to
  * commands with little memory, call this after loading each chunk with fc_keyspace_load. */
 void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *owner);

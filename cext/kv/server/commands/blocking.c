@@ -9,6 +9,7 @@
 
 #include "blocking.h"
 #include "consistency.h"
+#include "fc/base/event.h"
 #include "kv/cluster/routing.h"
 #include "kv/server/reply.h"
 #include "wait.h"
@@ -20,22 +21,24 @@
  * served. */
 #define RETRIES_MAX 16u
 
-/* Returns whether the blocked client is still connected and `key` holds the type of value that its command needs. */
-static bool can_serve(const client *c, fc_slice key)
+/* Returns whether the blocked client is still connected and uses database `db`, in which `key` holds the type of value
+ * that its command needs. */
+static bool can_serve(const client *c, uint8_t db, fc_slice key)
 {
     const blocked_state *w = c->blocked;
-    return !c->conn.peer_closed && fc_keyspace_type_matches(w->shard->keyspace, w->command, key, kvs_clock_ms(c->s));
+    return c->db == db && !c->conn.peer_closed &&
+           fc_keyspace_type_matches(w->shard->keyspace, db, w->command, key, kvs_clock_ms(c->s));
 }
 
 /* Returns whether the blocked command consumes nothing, so that one write can serve all such clients. */
 static bool only_reads(const client *c) { return !(c->blocked->command->flags & FC_COMMAND_WRITES); }
 
-bool kvs_keys_missing(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_keys_missing(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
     int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++)
-        if (fc_keyspace_version(sh->keyspace, args[at[i]], kvs_shard_read_time(sh)))
+        if (fc_keyspace_version(sh->keyspace, db, args[at[i]], kvs_shard_read_time(sh)))
             return false;
     return n >= 0 && n < (int)KEYS_MAX;
 }
@@ -60,13 +63,14 @@ static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint
 }
 
 /* Replaces each "$" of XREAD with the stream's current last ID, so that retries return the entries added since. */
-static void resolve_last_ids(shard *sh, const uint32_t *keys, uint32_t count, fc_slice *args,
+static void resolve_last_ids(shard *sh, uint8_t db, const uint32_t *keys, uint32_t count, fc_slice *args,
                              char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX])
 {
     for (uint32_t i = 0; i < count; i++) {
         fc_slice *id = &args[keys[i] + count];
         if (id->n == 1 && id->p[0] == '$')
-            *id = (fc_slice){ids[i], fc_keyspace_last_id(sh->keyspace, args[keys[i]], kvs_shard_read_time(sh), ids[i])};
+            *id = (fc_slice){ids[i],
+                             fc_keyspace_last_id(sh->keyspace, db, args[keys[i]], kvs_shard_read_time(sh), ids[i])};
     }
 }
 
@@ -114,13 +118,13 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
         return;
     }
     if (command->keys_keyword && keys < (int)KEYS_MAX)
-        resolve_last_ids(sh, at, (uint32_t)keys, args, ids);
+        resolve_last_ids(sh, c->db, at, (uint32_t)keys, args, ids);
     blocked_state *w = calloc(1, sizeof *w);
     if (w) {
         *w = (blocked_state){.client = c, .shard = sh, .command = command, .timer.fn = on_timeout};
         fc_grow_init(&w->args, ARGS_MAX);
     }
-    bool ok = w && keys < (int)KEYS_MAX && kvs_args_pack(&w->args, args, argc);
+    bool ok = w && keys < (int)KEYS_MAX && kvs_args_pack(&w->args, c->db, args, argc);
     for (int i = 0; ok && i < keys; i++)
         ok = kvs_registry_add(c, BLOCKING_KEYS, args[at[i]]) >= 0;
     if (!ok) {
@@ -189,7 +193,7 @@ void kvs_unblock_client(client *c, const char *error)
 bool kvs_is_being_served(const client *c)
 {
     for (const membership *m = c->memberships[BLOCKING_KEYS].first; m && c->blocked->retry_pending; m = m->client_next)
-        if (can_serve(c, registry_entry_name(m->entry)))
+        if (can_serve(c, c->db, registry_entry_name(m->entry)))
             return true;
     return false;
 }
@@ -203,18 +207,42 @@ void kvs_unblock_all(const shard *sh, const char *error)
     }
 }
 
-void kvs_on_key_ready(void *owner, fc_slice key)
+/* Treats every key on which a client is blocked as ready. The names are copied first, because a retry may run at once
+ * and remove its keys from the registry. */
+static void on_database_ready(server *s, uint8_t db)
 {
+    const registry *r = &s->registries[BLOCKING_KEYS];
+    fc_grow names;
+    fc_grow_init(&names, SIZE_MAX);
+    for (uint32_t i = 0; i < r->capacity; i++)
+        for (const registry_entry *p = r->slots[i]; p; p = p->next)
+            if (!fc_grow_add(&names, (const char *)&p->n, sizeof p->n) || !fc_grow_add(&names, p->name, p->n))
+                fc_out_of_memory(0);
+    for (size_t at = 0; at < names.len;) {
+        uint32_t n;
+        memcpy(&n, names.p + at, sizeof n);
+        kvs_on_key_ready(s, db, (fc_slice){names.p + at + sizeof n, n});
+        at += sizeof n + n;
+    }
+    free(names.p);
+}
+
+void kvs_on_key_ready(void *owner, uint8_t db, fc_slice key)
+{
+    if (FC_UNLIKELY(!key.p)) {
+        on_database_ready(owner, db);
+        return;
+    }
     const registry_entry *p = kvs_registry_find(owner, BLOCKING_KEYS, key);
     for (const membership *m = p ? p->first : NULL; m; m = m->next)
-        if (can_serve(m->client, key)) {
+        if (can_serve(m->client, db, key)) {
             queue_retry(m->client);
             if (!only_reads(m->client))
                 return;
         }
 }
 
-void kvs_retry_blocked(server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
     if (FC_LIKELY(!s->registries[BLOCKING_KEYS].count) || !(command->flags & FC_COMMAND_GROWS))
@@ -225,7 +253,8 @@ void kvs_retry_blocked(server *s, const fc_command *command, const fc_slice *arg
         /* Retry at most one blocked client per element that the write can add (its arguments after the key). */
         uint32_t limit = argc - 2 < RETRIES_MAX ? argc - 2 : RETRIES_MAX;
         for (membership *m = p ? p->first : NULL; m && limit; m = m->next)
-            if (!m->client->conn.peer_closed && !strcmp(m->client->blocked->command->group, command->group)) {
+            if (m->client->db == db && !m->client->conn.peer_closed &&
+                !strcmp(m->client->blocked->command->group, command->group)) {
                 queue_retry(m->client);
                 limit--;
             }
@@ -238,7 +267,7 @@ static void retry_next_clients(client *c)
 {
     for (const membership *link = c->memberships[BLOCKING_KEYS].first; link && !only_reads(c); link = link->client_next)
         for (const membership *m = link->next; m; m = m->next)
-            if (can_serve(m->client, registry_entry_name(m->entry))) {
+            if (can_serve(m->client, c->db, registry_entry_name(m->entry))) {
                 queue_retry(m->client);
                 break;
             }

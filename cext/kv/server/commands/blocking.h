@@ -8,7 +8,7 @@
 /* Blocks the client on the keys of a command that found no data. */
 void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc);
 /* Returns whether none of a blocking command's keys exist. Such a command changes nothing and need not be logged. */
-bool kvs_keys_missing(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
+bool kvs_keys_missing(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Called after a blocked client's command (such as BLPOP) was retried; `served` is true if it found data. The client is
  * unblocked if it was served, or if its wait ended during the retry. */
 void kvs_blocked_retry_done(client *c, bool served);
@@ -18,8 +18,8 @@ void kvs_unblock_all(const shard *sh, const char *error);
 void kvs_clear_blocked(client *c);
 /* Queues retries for the clients that are blocked on the keys of a write that was just batched. The retries share the
  * write's log entry, which saves a second commit. */
-void kvs_retry_blocked(server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
-void kvs_on_key_ready(void *owner, fc_slice key);
+void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc);
+void kvs_on_key_ready(void *owner, uint8_t db, fc_slice key);
 /* Returns whether a retry of the client's blocking command is already in the log and will probably find data. */
 bool kvs_is_being_served(const client *c);
 

@@ -240,7 +240,7 @@ static void scan_slot(server *s, slot_keys *x)
 {
     shard *sh = kvs_shard_of_slot(s, x->slot);
     if (sh && x->limit)
-        fc_keyspace_each_key(sh->keyspace, kvs_clock_ms(s), visit_key, x);
+        fc_keyspace_each_key(sh->keyspace, 0, kvs_clock_ms(s), visit_key, x);
 }
 
 static bool read_slot(fc_slice text, int64_t *slot)

@@ -1,4 +1,4 @@
-/* Connection commands: AUTH, HELLO, PING, ECHO, SELECT, QUIT, RESET and CLIENT. */
+/* Connection commands: AUTH, HELLO, PING, ECHO, QUIT, RESET and CLIENT. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -113,18 +113,6 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
 }
 
-static void select_database(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)argc;
-    int64_t number;
-    if (!arg_number(args[1], &number))
-        PUT_ERROR(&c->s->out, "ERR value is not an integer or out of range");
-    else if (number != 0)
-        PUT_ERROR(&c->s->out, "ERR DB index is out of range");
-    else
-        PUT_OK(&c->s->out);
-}
-
 static void ping(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
@@ -159,6 +147,7 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
     (void)args, (void)argc;
     kvs_client_clear_state(c);
     c->protocol = c->s->out.protocol = 2;
+    c->db = 0;
     if (c->reply == REPLY_OFF)
         c->reply = REPLY_ON;
     c->no_evict = c->readonly = false;
@@ -212,12 +201,12 @@ static size_t describe(const client *c, char *to)
     flags[n] = 0;
     int length = snprintf(
         to, LINE_MAX_BYTES,
-        "id=%llu addr=%s laddr=127.0.0.1:%u fd=%d name=%.512s age=%llu idle=%llu flags=%s db=0 sub=%u psub=%u ssub=%u "
+        "id=%llu addr=%s laddr=127.0.0.1:%u fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
         "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
         "cmd=%s user=default redir=-1 resp=%u lib-name=%.512s lib-ver=%.512s\n",
         (unsigned long long)c->id, address, s->settings.port, c->conn.io.fd, c->name ? c->name : "",
         (unsigned long long)(now - c->connected_ms) / 1000, (unsigned long long)(now - c->last_input_ms) / 1000, flags,
-        c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
+        c->db, c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
         c->transaction ? (int)c->transaction->count : -1, c->in.len - c->in_at,
         c->transaction ? batch_bytes(c->transaction) : 0, c->conn.out.len, c->conn.out.bytes,
         sizeof *c + c->in.cap + c->conn.out.bytes, c->last ? c->last->name : "NULL", c->protocol,
@@ -453,8 +442,6 @@ const server_command kvs_connection_commands[] = {
                     "NO-EVICT (ON|OFF)\nNO-TOUCH (ON|OFF)\nPAUSE timeout [WRITE|ALL]\nREPLY (ON|OFF|SKIP)\n"
                     "SETINFO (LIB-NAME libname|LIB-VER libver)\n"
                     "SETNAME connection-name\nTRACKINGINFO\nUNBLOCK client-id [TIMEOUT|ERROR]\nUNPAUSE"},
-    {COMMAND("select", 2, "connection", "1.0.0", "Selects a database. Only database 0 exists."), .c.syntax = "index",
-     .run = select_database},
     {COMMAND("echo", 2, "connection", "1.0.0", "Returns the given string."), .flags = CMD_BATCHABLE,
      .c.syntax = "message", .run = echo},
     {COMMAND("quit", -1, "connection", "1.0.0", "Closes the connection."),

@@ -175,10 +175,17 @@ static void append_modules(server *s, info_buffer *t) { (void)s, (void)t; }
 
 static void append_keyspace(server *s, info_buffer *t)
 {
-    fc_keyspace_stats k = fc_kvserver_stats(s).keyspace;
-    if (k.keys)
-        kvs_info_append(t, "db0:keys=%llu,expires=%llu,avg_ttl=0\r\n", (unsigned long long)k.keys,
-                        (unsigned long long)k.expires);
+    for (uint8_t db = 0; db < FC_DATABASES; db++) {
+        unsigned long long keys = 0, expires = 0;
+        FOR_SHARDS (s, sh)
+            if (sh->number || sh == s->standalone) { /* Skip the cluster metadata. */
+                fc_keyspace_stats one = fc_keyspace_database_stats(sh->keyspace, db);
+                keys += one.keys;
+                expires += one.expires;
+            }
+        if (keys)
+            kvs_info_append(t, "db%u:keys=%llu,expires=%llu,avg_ttl=0\r\n", db, keys, expires);
+    }
 }
 
 static void info(client *c, const fc_slice *args, uint32_t argc)

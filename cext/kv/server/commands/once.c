@@ -1,8 +1,8 @@
 /* ONCE token milliseconds command ...: makes a write idempotent. The first request with a token executes the command,
  * and later ones receive the stored reply. A client can therefore safely retry after UNKNOWN or a lost connection.
  *
- * The reply is stored as an expiring key in the same group as the command's keys, so it is logged, replicated and lost
- * together with them (compare client sessions in the Raft thesis, section 6.3). */
+ * The reply is stored as an expiring key in the same group and database as the command's keys, so it is logged,
+ * replicated and lost together with them (compare client sessions in the Raft thesis, section 6.3). */
 #include <stdlib.h>
 #include <string.h>
 
@@ -49,12 +49,12 @@ void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice r
     memcpy(record->args, set, sizeof set);
 }
 
-bool kvs_once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms)
+bool kvs_once_put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64_t now_ms)
 {
     once_record record;
     fc_slice reply = {NULL, 0};
     kvs_once_record_reply(&record, args, reply);
-    if (fc_keyspace_get(sh->keyspace, record.args[1], now_ms, &reply) < 0 || !reply.p)
+    if (fc_keyspace_get(sh->keyspace, db, record.args[1], now_ms, &reply) < 0 || !reply.p)
         return false;
     fc_resp_put_raw(&sh->s->out, reply.p, reply.n);
     return true;
@@ -74,7 +74,7 @@ static void store_reply(shard *sh, const fc_slice *args, fc_slice reply, fc_call
 void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
     fc_resp_out *out = &sh->s->out;
-    if (kvs_once_put_stored_reply(sh, args, call->now_ms))
+    if (kvs_once_put_stored_reply(sh, call->db, args, call->now_ms))
         return;
     /* Capture the reply in a separate RESP2 buffer. The reply is stored for retries, so it must not depend on this
      * client's protocol version or on the output buffer limit. */

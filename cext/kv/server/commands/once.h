@@ -34,7 +34,7 @@ typedef struct once_record {
 void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice reply);
 /* Replies with the result that an earlier ONCE request saved under the same idempotency token. Returns false if there
  * is none. */
-bool kvs_once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms);
+bool kvs_once_put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64_t now_ms);
 
 static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
 {

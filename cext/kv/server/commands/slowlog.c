@@ -45,7 +45,7 @@ void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args,
     *e = (slowlog_entry){
         .id = s->slowlog_id++, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
     fc_grow_init(&e->args, UINT32_MAX);
-    kvs_args_pack(&e->args, stored, count);
+    kvs_args_pack(&e->args, 0, stored, count);
     if (c->name)
         strncpy(e->name, c->name, sizeof e->name - 1);
     s->slowlog_next = (s->slowlog_next + 1) % s->settings.slowlog_max_len;

@@ -6,6 +6,7 @@
 #include "admin.h"
 #include "blocking.h"
 #include "consistency.h"
+#include "database.h"
 #include "kv/cluster/routing.h"
 #include "kv/server/capacity.h"
 #include "kv/server/dispatch.h"
@@ -37,6 +38,7 @@ static void multi(client *c, const fc_slice *args, uint32_t argc)
         return;
     }
     c->transaction = kvs_batch_new();
+    c->queued_db = c->db;
     c->transaction_failed = false;
     if (c->transaction)
         PUT_OK(out);
@@ -58,6 +60,7 @@ bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice 
         PUT_ERROR(out, "OOM not enough memory to queue the command");
         c->transaction_failed = true;
     } else {
+        kvs_predict_select(c->s, command, args, &c->queued_db);
         PUT_RAW(out, "+QUEUED\r\n");
     }
     return true;
@@ -83,7 +86,7 @@ static void retry_blocked_clients(server *s, const batch *b)
             uint32_t argc;
             fc_slice *args = b->items[i].logged ? kvs_batch_args(s, b, &b->items[i], &argc) : NULL;
             if (args)
-                kvs_retry_blocked(s, b->items[i].command, args, argc);
+                kvs_retry_blocked(s, b->items[i].db, b->items[i].command, args, argc);
         }
 }
 
@@ -96,7 +99,7 @@ static bool reads_overdue_key(client *c, shard *sh, const batch *b)
     for (uint32_t i = 0; i < b->count; i++) {
         uint32_t argc;
         const fc_slice *args = b->items[i].command->run ? kvs_batch_args(c->s, b, &b->items[i], &argc) : NULL;
-        if (args && kvs_has_overdue_key(sh, b->items[i].command, args, argc))
+        if (args && kvs_has_overdue_key(sh, b->items[i].db, b->items[i].command, args, argc))
             return true;
     }
     return c->watched_count > 0;
@@ -117,6 +120,8 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
         b->write = b->write < write ? b->write : write;
         c->written_groups |= group_bit(sh);
         kvs_client_add_pending(c, sh);
+        if (c->queued_db != c->db) /* The database of later requests depends on whether the transaction runs. */
+            kvs_client_hold(c, HELD_ORDER);
         retry_blocked_clients(s, commands);
         kvs_shard_propose_soon(sh);
     }
@@ -201,9 +206,9 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         return;
     }
     for (uint32_t i = 1; i < argc; i++) {
-        char length[FC_VARINT32_MAX], version[8];
-        size_t n = (size_t)(fc_put_varint(length, args[i].n) - length);
-        fc_put64(version, fc_keyspace_version(sh->keyspace, args[i], kvs_clock_ms(s)));
+        char length[FC_VARINT64_MAX], version[8];
+        size_t n = (size_t)(entry_put_count(length, (uint32_t)args[i].n, c->db) - length);
+        fc_put64(version, fc_keyspace_version(sh->keyspace, c->db, args[i], kvs_clock_ms(s)));
         if (!fc_grow_reserve(&c->watched, n + args[i].n + sizeof version)) {
             PUT_ERROR(&s->out, "ERR too many keys are watched: their total size must not exceed limits.request");
             return;
@@ -230,12 +235,13 @@ bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t 
     *p = fc_get_varint32(*p, end, &count);
     for (uint32_t i = 0; *p && i < count; i++) {
         uint32_t n;
-        *p = fc_get_varint32(*p, end, &n);
+        uint8_t db;
+        *p = entry_get_count(*p, end, &n, &db);
         if (!*p || (size_t)(end - *p) < (size_t)n + 8) {
             *p = NULL;
             return false;
         }
-        unchanged = unchanged && fc_keyspace_version(sh->keyspace, (fc_slice){*p, n}, now_ms) == fc_get64(*p + n);
+        unchanged = unchanged && fc_keyspace_version(sh->keyspace, db, (fc_slice){*p, n}, now_ms) == fc_get64(*p + n);
         *p += n + 8;
     }
     return unchanged;

@@ -58,7 +58,7 @@ const parameter kvs_fixed_parameters[] = {
     {"cluster-config-file", NULL, .initial = "", .fixed = IMMUTABLE},
     {"cluster-port", NULL, .initial = "0", .fixed = IMMUTABLE},
     {"daemonize", NULL, .initial = "no", .fixed = IMMUTABLE},
-    {"databases", NULL, .initial = "1", .fixed = IMMUTABLE},
+    {"databases", NULL, .initial = "16", .fixed = IMMUTABLE},
     {"disable-thp", NULL, .initial = "no", .fixed = IMMUTABLE},
     {"enable-debug-command", NULL, .initial = "no", .fixed = IMMUTABLE},
     {"enable-module-command", NULL, .initial = "no", .fixed = IMMUTABLE},

@@ -61,7 +61,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     build_node()
     directory, peer_ports = tmp_path_factory.mktemp("fuzz"), free_ports(3)
     with contextlib.ExitStack() as stack:
-        redis = stack.enter_context(contextlib.closing(RedisServer(directory, {"databases": "1"})))
+        redis = stack.enter_context(contextlib.closing(RedisServer(directory)))
         nodes = []
         for number in range(4):
             nodes.append(SanitizedNode(directory / f"node-{number}", number, peer_ports))

@@ -190,12 +190,12 @@ def _decode(payload: bytes) -> Iterator[list[bytes]]:
     def read_number() -> int:
         nonlocal offset
         value = 0
-        for shift in range(0, 35, 7):
+        for shift in range(0, 42, 7):
             value |= (payload[offset] & 0x7F) << shift
             offset += 1
             if payload[offset - 1] < 0x80:
                 break
-        return value
+        return value & 0xFFFF_FFFF  # Higher bits hold the database.
 
     def read_string(padding: int = 0) -> bytes:
         nonlocal offset

@@ -1,0 +1,76 @@
+/* Commands on whole databases. */
+#include "commands.h"
+#include "kv/keyspace/entry.h"
+
+static const char OUT_OF_RANGE[] = "ERR DB index is out of range";
+
+bool ks_read_database(fc_slice text, uint8_t *db, fc_resp_out *out)
+{
+    int64_t number;
+    if (!ks_read_integer_or_reply(text, &number, out))
+        return false;
+    if (number != (int32_t)number)
+        return ks_reply_error(out, "ERR value is out of range, value must between -2147483648 and 2147483647");
+    if (number < 0 || number >= FC_DATABASES)
+        return ks_reply_error(out, OUT_OF_RANGE);
+    *db = (uint8_t)number;
+    return true;
+}
+
+static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)args, (void)argc, (void)call;
+    fc_resp_put_integer(out, (int64_t)k->t->keys);
+    return 0;
+}
+
+/* ASYNC and SYNC are equivalent: keys disappear immediately and their memory is freed lazily. */
+static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool all)
+{
+    if (argc > 2 || (argc == 2 && !fc_arg_is(args[1], "async") && !fc_arg_is(args[1], "sync")))
+        return ks_reply_syntax(out);
+    FOR_DATABASES (k, db)
+        if (all ? db != FC_SYSTEM_DB : db == call->db)
+            ks_flush_database(k, db);
+    if (all || call->db != FC_SYSTEM_DB)
+        ks_notify_flushed(k);
+    ks_reply_ok(out);
+    return 0;
+}
+
+static KS_VARIANT(flushall, flush, true);
+static KS_VARIANT(flushdb, flush, false);
+
+static int swapdb(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc, (void)call;
+    int64_t a, b;
+    if (!ks_read_integer(args[1], &a) || a != (int32_t)a)
+        return ks_reply_error(out, "ERR invalid first DB index");
+    if (!ks_read_integer(args[2], &b) || b != (int32_t)b)
+        return ks_reply_error(out, "ERR invalid second DB index");
+    if (a < 0 || a >= FC_DATABASES || b < 0 || b >= FC_DATABASES)
+        return ks_reply_error(out, OUT_OF_RANGE);
+    if (a != b) {
+        ks_exchange_tables(k, (uint8_t)a, (uint8_t)b);
+        if (k->trial.on)
+            ks_trial_tables_exchanged(k, (uint8_t)a, (uint8_t)b);
+        ks_signal_database_ready(k, (uint8_t)a);
+        ks_signal_database_ready(k, (uint8_t)b);
+        ks_notify_flushed(k);
+    }
+    ks_reply_ok(out);
+    return 0;
+}
+
+#define WRITES .flags = FC_COMMAND_WRITES | FC_COMMAND_ALL, .group = "server"
+
+const fc_command ks_database_commands[] = {
+    KS_COMMAND("dbsize", 1, dbsize, "1.0.0", NULL, "Get the number of keys in the selected database",
+               .flags = FC_COMMAND_READS | FC_COMMAND_ALL, .group = "server"),
+    KS_COMMAND("flushall", -1, flushall, "1.0.0", "[ASYNC|SYNC]", "Delete all keys of all databases", WRITES),
+    KS_COMMAND("flushdb", -1, flushdb, "1.0.0", "[ASYNC|SYNC]", "Delete all keys of the selected database", WRITES),
+    KS_COMMAND("swapdb", 3, swapdb, "4.0.0", "index1 index2", "Exchange the contents of two databases",
+               .flags = FC_COMMAND_WRITES | FC_COMMAND_ALL | FC_COMMAND_CROSS_DB, .group = "server"),
+    {0},
+};

@@ -1,0 +1,98 @@
+/* Numbered databases. Each has its own hash table, so FLUSHDB and SWAPDB only replace pointers. */
+#include "entry.h"
+
+static void update_selection(fc_keyspace *k)
+{
+    k->t = k->tables[k->db];
+    k->other_bytes = 0;
+    FOR_DATABASES (k, db)
+        k->other_bytes += db != k->db ? k->tables[db]->bytes : 0;
+}
+
+table *ks_replace_table(fc_keyspace *k, uint8_t db, table *t)
+{
+    table *old = k->tables[db];
+    if (t == NULL)
+        table_init(t = ks_malloc(sizeof *t), k->now_ms);
+    k->tables[db] = t;
+    k->allocated |= 1u << db;
+    update_selection(k);
+    return old;
+}
+
+static table *table_of(fc_keyspace *k, uint8_t db)
+{
+    if (k->tables[db] == NULL)
+        ks_replace_table(k, db, NULL);
+    return k->tables[db];
+}
+
+uint8_t ks_select(fc_keyspace *k, uint8_t db)
+{
+    uint8_t before = k->db;
+    table *t = table_of(k, db);
+    k->other_bytes = total_bytes(k) - t->bytes;
+    k->t = t;
+    k->db = db;
+    return before;
+}
+
+void ks_flush_database(fc_keyspace *k, uint8_t db)
+{
+    if (k->tables[db] == NULL || k->tables[db]->keys == 0)
+        return;
+    table *old = ks_replace_table(k, db, NULL);
+    ks_index_flush(old, k->tables[db]);
+    if (k->trial.on) {
+        ks_trial_table_flushed(k, db, old);
+    } else {
+        old->next = k->flushed;
+        k->flushed = old;
+    }
+}
+
+void ks_exchange_tables(fc_keyspace *k, uint8_t a, uint8_t b)
+{
+    table *first = table_of(k, a), *second = table_of(k, b);
+    k->tables[a] = second;
+    k->tables[b] = first;
+    update_selection(k);
+}
+
+fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db)
+{
+    const table *t = k->tables[db];
+    if (k->trial.on)
+        return (fc_keyspace_stats){.keys = k->trial.tables[db].keys,
+                                   .expires = k->trial.tables[db].expires,
+                                   .bytes = k->trial.tables[db].bytes};
+    return t ? (fc_keyspace_stats){.keys = t->keys, .expires = t->wheel.count, .bytes = t->bytes}
+             : (fc_keyspace_stats){0};
+}
+
+/* --- the system database ------------------------------------------------------------------------------------------ */
+
+fc_slice ks_system_get(fc_keyspace *k, fc_slice key)
+{
+    uint8_t db = ks_select(k, FC_SYSTEM_DB);
+    const entry *e = ks_peek(k, key, 0);
+    ks_select(k, db);
+    return e != NULL && e->type == KV_STRING ? string_of(e) : (fc_slice){NULL, 0};
+}
+
+void ks_system_put(fc_keyspace *k, fc_slice key, fc_slice value, const fc_call *call)
+{
+    uint8_t db = ks_select(k, FC_SYSTEM_DB);
+    ks_put_string(k, key, ks_find(k, key, call), value, false, call);
+    ks_select(k, db);
+}
+
+bool ks_system_delete(fc_keyspace *k, fc_slice key)
+{
+    uint8_t db = ks_select(k, FC_SYSTEM_DB);
+    entry *e = ks_peek(k, key, 0);
+    if (e != NULL)
+        ks_remove_entry(k, e);
+    ks_select(k, db);
+    return e != NULL;
+}
