@@ -1,6 +1,7 @@
 """`fastcore kv backup` and `fastcore kv restore`: online backup to a directory, and restore from it."""
 
 import argparse
+import os
 import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -44,6 +45,11 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def _add_common(parser: argparse.ArgumentParser, directory_help: str) -> None:
     parser.add_argument("dir", metavar="DIR", help=directory_help)
+    add_connection_flags(parser)
+
+
+def add_connection_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that `connect` reads."""
     parser.add_argument("--host", default="127.0.0.1", help="client address of any node (127.0.0.1)")
     parser.add_argument("--port", type=int, default=6380, help="client port (6380)")
     parser.add_argument("--password-file", metavar="FILE", help=f"file with the password (${PASSWORD_VARIABLE})")
@@ -61,7 +67,13 @@ def backup(arguments: argparse.Namespace) -> int:
         if arguments.verify:
             manifest = verify(Path(arguments.dir), progress)
         else:
-            with _connect(arguments) as store:
+            with connect(arguments) as store:
+                if not store.is_fastcore():
+                    server = f"{arguments.host}:{arguments.port}"
+                    raise CommandError(
+                        f"{server} is not a fastcore node; to copy the data of a Redis into fastcore, use "
+                        f"`fastcore kv import redis://{server}`"
+                    )
                 manifest = create_backup(store, Path(arguments.dir), progress)
     verified = "verified, " if arguments.verify else ""
     print(f"{arguments.dir}: {verified}{manifest.keys:,} keys, {readable_bytes(manifest.bytes)}")
@@ -72,17 +84,29 @@ def restore(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv restore` and return its exit status."""
     from fastcore_services.kv.backup.restore import restore as restore_backup
 
-    with _translate_errors(), Progress("restore") as progress, _connect(arguments) as store:
-        manifest = restore_backup(Path(arguments.dir), store, progress)
+    path = Path(arguments.dir)
+    if rdb := next((file for file in (path, path / "dump.rdb") if _is_rdb_file(file)), None):
+        raise CommandError(f"{rdb} is an RDB file of Redis, not a backup of fastcore; use `fastcore kv import {rdb}`")
+    with _translate_errors(), Progress("restore") as progress, connect(arguments) as store:
+        manifest = restore_backup(path, store, progress)
     print(f"restored {manifest.keys:,} keys from {arguments.dir}")
     return OK
 
 
-def _connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
+def _is_rdb_file(path: Path) -> bool:
+    if not os.access(path, os.R_OK) or not path.is_file() or path.with_name("backup.json").exists():
+        return False
+    with path.open("rb") as file:
+        return file.read(6).startswith((b"REDIS", b"VALKEY"))
+
+
+def connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
+    """Connect to the store that the flags of `add_connection_flags` describe. Raises CommandError or ReplyError."""
     from fastcore_services.kv.backup.client import StoreClient
 
     address = (arguments.host, arguments.port)
-    secret, tls = read_password(arguments.password_file), _tls(arguments)
+    secret = read_password(arguments.password_file)
+    tls = load_tls(arguments.ca, arguments.cert) if arguments.tls or arguments.ca or arguments.cert else None
     try:
         return closing(StoreClient(address, secret, tls))
     except OSError as error:
@@ -91,15 +115,14 @@ def _connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
         ) from None
 
 
-def _tls(arguments: argparse.Namespace) -> ssl.SSLContext | None:
-    if not (arguments.tls or arguments.ca or arguments.cert):
-        return None
+def load_tls(ca: str | None, cert: str | None) -> ssl.SSLContext:
+    """Return a client context from the PEM files of the trusted CAs and the client's certificate, both optional."""
     try:
-        context = ssl.create_default_context(cafile=arguments.ca)
-        if arguments.cert:
-            context.load_cert_chain(arguments.cert)
+        context = ssl.create_default_context(cafile=ca)
+        if cert:
+            context.load_cert_chain(cert)
     except OSError as error:
-        files = " and ".join(filter(None, (arguments.ca, arguments.cert)))
+        files = " and ".join(filter(None, (ca, cert)))
         raise CommandError(f"cannot load the TLS certificates in {files}: {error}", NO_INPUT) from None
     return context
 

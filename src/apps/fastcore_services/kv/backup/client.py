@@ -1,10 +1,10 @@
-"""A blocking RESP client for backups. In a cluster, it routes each command to the leader of the command's slot."""
+"""A blocking RESP client for backups and imports. In a cluster, it routes each command to its slot's leader."""
 
 import socket
 import ssl
 import time
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import IO, Any, cast
 
 from fastcore.resp import Reader, ReplyError, pack
 
@@ -21,18 +21,34 @@ Address = tuple[str, int]
 class Connection:
     """A blocking connection to one node. Its methods raise OSError if the connection fails."""
 
-    def __init__(self, address: Address, password: str, tls: ssl.SSLContext | None, timeout: float | None = None):
+    def __init__(
+        self,
+        address: Address,
+        password: str,
+        tls: ssl.SSLContext | None,
+        timeout: float | None = None,
+        username: str = "",
+    ):
         plain = socket.create_connection(address, timeout or TIMEOUT)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = tls.wrap_socket(plain, server_hostname=address[0]) if tls else plain
         self._reader = Reader(notEnoughData=self)
-        if password:
-            self.execute("AUTH", password)
+        try:
+            if password or username:
+                self.execute("AUTH", *filter(None, [username]), password)
+        except BaseException:
+            self.close()
+            raise
 
     def execute(self, *command: str | bytes | int) -> Any:
         """Send a command and return its reply. Raises ReplyError for an error reply."""
         self.send(pack(*command))
         return self.read_result()
+
+    def read_info(self, *sections: str) -> dict[str, str]:
+        """Return the fields of the reply to INFO. Raises ReplyError for an error reply."""
+        lines = self.execute("INFO", *sections).decode(errors="replace").splitlines()
+        return dict(line.split(":", 1) for line in lines if ":" in line)
 
     def read_result(self) -> Any:
         """Return the next reply. Raises ReplyError for an error reply."""
@@ -57,6 +73,10 @@ class Connection:
         if isinstance(reply, ReplyError) and str(reply).startswith("LOADING"):
             raise ConnectionRefusedError("the node is still loading its data")
         return reply
+
+    def open_stream(self) -> IO[bytes]:
+        """Return an unbuffered file, which the caller must close, for reading a reply that is not in RESP."""
+        return cast("IO[bytes]", self._socket.makefile("rb", buffering=0))
 
     def close(self) -> None:
         self._socket.close()
@@ -140,6 +160,58 @@ class StoreClient:
             except OSError:
                 self.disconnect(address)
         raise AssertionError
+
+    def pipeline(self, db: int, requests: Sequence[tuple[int, bytes]]) -> list[Any]:
+        """Run encoded requests, each given with its hash slot, in database `db`. Return the replies, including errors.
+
+        If a node fails or stops leading, all requests that were sent to it are sent again, so they must be idempotent.
+        Raises TimeoutError if that continues for TIMEOUT.
+        """
+        replies: list[Any] = [None] * len(requests)
+        pending = list(range(len(requests)))
+        for _ in self.retries("the store did not accept a batch of commands"):
+            leader_of_slot = [self._seed] * SLOTS
+            for first, last, address in self.leaders:
+                leader_of_slot[first : last + 1] = [address] * (last + 1 - first)
+            batches: dict[Address, list[int]] = {}
+            for i in pending:
+                batches.setdefault(leader_of_slot[requests[i][0]], []).append(i)
+            # Send before reading any reply, so that the nodes work in parallel.
+            sent = [node for node, batch in batches.items() if self._send(node, db, [requests[i][1] for i in batch])]
+            for node in sent:
+                if (received := self._receive(node, db, len(batches[node]))) is not None:
+                    for i, reply in zip(batches.pop(node), received, strict=True):
+                        replies[i] = reply
+            if not (pending := sorted(i for batch in batches.values() for i in batch)):
+                return replies
+        raise AssertionError
+
+    def _send(self, address: Address, db: int, requests: list[bytes]) -> bool:
+        try:
+            connection = self.connection(address)
+            if db:
+                connection.execute("SELECT", db)
+                requests.append(pack("SELECT", 0))
+            connection.send(b"".join(requests))
+        except OSError:
+            self.disconnect(address)
+            return False
+        return True
+
+    def _receive(self, address: Address, db: int, count: int) -> list[Any] | None:
+        """Return the replies to the requests of `_send`, or None if any must be repeated or has an unknown outcome."""
+        try:
+            connection = self.connection(address)
+            replies = [connection.read_reply() for _ in range(count + bool(db))]
+        except OSError:
+            self.disconnect(address)
+            return None
+        errors = (str(reply) for reply in replies if isinstance(reply, ReplyError))
+        return None if any(error.startswith((*RETRYABLE_ERRORS, "UNKNOWN")) for error in errors) else replies[:count]
+
+    def is_fastcore(self) -> bool:
+        """Return whether the server is a fastcore node, and not a Redis."""
+        return self.connection(self._seed).read_info("server").get("server_name") == "fastcore"
 
     def attempts(self, slot: int) -> Iterator[Address]:
         """Yield the address of the current leader of hash slot `slot` for each iteration of the caller's retry loop.
