@@ -4,6 +4,7 @@
  *     PEER_LEADERSHIP               the number and term (varints) of each group that the sender leads
  *     PEER_PUBLISH, PEER_SPUBLISH   the channel's length (varint), the channel and the message
  *     PEER_CLOCK                    the sender's system clock in milliseconds (8 bytes)
+ *     PEER_FORWARD, PEER_REGISTRY   see forward.h and shared_registry.c
  *     PEER_AGENT, PEER_LEADERLESS   opaque data for the cluster agent or the store of leaderless keys */
 #include <stdio.h>
 #include <string.h>
@@ -13,12 +14,14 @@
 #include "leaderless.h"
 #include "peers.h"
 #include "routing.h"
+#include "shared_registry.h"
 
 #define ANNOUNCE_INTERVAL_MS 1000u
 #define RETAINED_BYTES 65536u
 
 void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
 {
+    memcpy(s->settings.cluster_id, id, sizeof s->settings.cluster_id);
     if (s->host)
         fc_raft_host_set_cluster_id(s->host, id);
 }
@@ -47,8 +50,17 @@ const peer_info *kvs_peers_find(const server *s, uint64_t id)
     return n && n->port ? n : NULL;
 }
 
+peer_info *kvs_peers_get(server *s, uint64_t id)
+{
+    peer_info *peer = find(s, id);
+    if (!peer && (peer = find(s, 0)))
+        peer->id = id;
+    return peer;
+}
+
 void kvs_peers_remove(server *s, uint64_t id)
 {
+    kvs_registry_drop_node(s, id);
     peer_info *n = find(s, id);
     if (n)
         *n = (peer_info){0};
@@ -168,7 +180,7 @@ void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
 void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 {
     fc_grow *out = &s->peer_message;
-    if (!s->host || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
+    if (!is_sharded(s) || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
         return;
     out->p[0] = shard ? PEER_SPUBLISH : PEER_PUBLISH;
     out->len = (size_t)(fc_put_varint(out->p + 1, channel.n) - out->p);
@@ -177,14 +189,20 @@ void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text)
     send_buffer(s, 0);
 }
 
-void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text)
+void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest)
 {
-    if (!s->host || !fc_grow_reserve(&s->peer_message, 1 + text.n))
+    if (!s->host || !fc_grow_reserve(&s->peer_message, 1 + head.n + rest.n))
         return;
     s->peer_message.p[0] = (char)type;
     s->peer_message.len = 1;
-    fc_grow_add(&s->peer_message, text.p, text.n);
+    fc_grow_add(&s->peer_message, head.p, head.n);
+    fc_grow_add(&s->peer_message, rest.p, rest.n);
     send_buffer(s, to);
+}
+
+void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text)
+{
+    kvs_peers_send_parts(s, type, to, text, (fc_slice){"", 0});
 }
 
 void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_send(s, PEER_AGENT, to, text); }
@@ -193,12 +211,9 @@ void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_se
 
 static void on_address(server *s, uint64_t from, fc_slice text)
 {
-    peer_info *peer = find(s, from);
-    if (!peer)
-        peer = find(s, 0);
+    peer_info *peer = kvs_peers_get(s, from);
     if (!peer || text.n < 2 || text.n - 2 >= sizeof peer->host)
         return;
-    peer->id = from;
     peer->port = (uint16_t)((uint8_t)text.p[0] | (uint8_t)text.p[1] << 8);
     memcpy(peer->host, text.p + 2, text.n - 2);
     peer->host[text.n - 2] = 0;
@@ -256,6 +271,12 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
     case PEER_PUBLISH:
     case PEER_SPUBLISH:
         on_publish(s, text.p[0] == PEER_SPUBLISH, rest);
+        break;
+    case PEER_FORWARD:
+        kvs_forward_receive(s, from, rest);
+        break;
+    case PEER_REGISTRY:
+        kvs_shared_registry_receive(s, from, rest);
         break;
     case PEER_AGENT:
         if (s->settings.ops)

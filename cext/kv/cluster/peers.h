@@ -20,6 +20,10 @@ typedef struct peer_info {
     uint16_t port;
     char host[FC_KV_HOST_MAX];
     peer_clock clock;
+    /* The following fields are used only in replicated mode. */
+    follower_session session;
+    uint64_t registry_version, registry_requested_ms; /* See shared_registry.c. */
+    bool has_clients;                                 /* The registries may have entries for the peer's clients. */
 } peer_info;
 
 #define PEERS_MAX 128u
@@ -29,6 +33,8 @@ uint32_t kvs_list_nodes(server *s, const node_view **all);
 /* Returns node `id` among the `count` nodes that kvs_list_nodes last returned, or NULL. */
 node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id);
 const peer_info *kvs_peers_find(const server *s, uint64_t id);
+/* Returns the record of node `id`, creating it if necessary. Returns NULL if there are too many peers. */
+peer_info *kvs_peers_get(server *s, uint64_t id);
 void kvs_peers_remove(server *s, uint64_t id);
 void kvs_peers_tick(server *s);
 /* Announces the groups that this node leads to its peers at the end of the loop iteration. */
@@ -45,10 +51,14 @@ typedef enum peer_message_type {
     PEER_AGENT,
     PEER_LEADERLESS,
     PEER_CLOCK,
+    PEER_FORWARD,
+    PEER_REGISTRY,
 } peer_message_type;
 /* Sends a message to node `to`, or to all connected nodes if `to` is 0. */
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text);
-/* Forwards a Pub/Sub message to all connected nodes. */
+/* Like kvs_peers_send, for a message in two parts. */
+void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest);
+/* Forwards a Pub/Sub message to all connected nodes of a sharded cluster. */
 void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text);
 
 #endif

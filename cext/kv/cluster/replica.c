@@ -54,6 +54,8 @@ static void on_read_index(fc_raft_pending_read *reading, int error)
         r->is_leader = true;
         sh->last_proposed = sh->committed;
         kvs_peers_schedule_announce(sh->s);
+        if (is_replicated(sh))
+            kvs_forward_resume(sh);
     }
     kvs_shard_confirm_reads(sh, number);
 }
@@ -79,6 +81,21 @@ static int read_index(kv_log *log, uint64_t *number)
     return sh->replica.is_leader ? start_read_round(sh, number) : -EREMOTE;
 }
 
+/* Fails the requests that this node can no longer complete, so that their clients turn to the new leader. */
+static void fail_requests(shard *sh, bool was_leader)
+{
+    kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
+    kvs_shard_reject_waiting(sh, NULL);
+    if (!shard_is_committed(sh) && !sh->diverged) {
+        sh->diverged = true;
+        fc_raft_group_rollback(sh->replica.group);
+    }
+    if (was_leader && !is_replicated(sh)) {
+        kvs_wait_leadership_lost(sh);
+        kvs_unblock_all(sh, UNBLOCKED);
+    }
+}
+
 static void on_leader_changed(void *owner, uint64_t leader)
 {
     shard *sh = owner;
@@ -91,16 +108,10 @@ static void on_leader_changed(void *owner, uint64_t leader)
     sh->checksum.proposed_index = 0;
     if (!leader)
         r->leader_lost_ms = fc_loop_now_ms(s->loop);
-    kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
-    kvs_shard_reject_waiting(sh, NULL);
-    if (!shard_is_committed(sh) && !sh->diverged) {
-        sh->diverged = true;
-        fc_raft_group_rollback(r->group);
-    }
-    if (was_leader) {
-        kvs_wait_leadership_lost(sh);
-        kvs_unblock_all(sh, UNBLOCKED);
-    }
+    if (is_replicated(sh) && !sh->error)
+        kvs_forward_on_leader_changed(sh, was_leader);
+    else
+        fail_requests(sh, was_leader);
     uint64_t first;
     if (leader == s->settings.id && !sh->error)
         start_read_round(sh, &first);
@@ -150,14 +161,17 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
     if (e->is_local && e->index <= sh->speculative)
         /* This node already applied the entry when it proposed it, so it is not applied again. */
         kvs_shard_commit(sh, sh->committed = e->index);
-    else if (e->is_local && is_next(sh, e->index))
+    else if (is_replicated(sh) && !sh->replica.is_leader ? kvs_forward_claim(sh, e)
+                                                         : e->is_local && is_next(sh, e->index))
         kvs_shard_commit(sh, e->index);
     else
         replay_entry(sh, e);
     kvs_checksum_if_requested(sh, e);
-    if (e->index == sh->checksum.proposed_index && !sh->error)
-        /* The committed entry is this node's checksum request. Run the reads that were waiting for it to commit. */
+    /* If this leader proposed the entry for a checksum or for a follower, run the reads that were waiting for it. */
+    if ((e->index == sh->checksum.proposed_index || (is_replicated(sh) && e->is_local)) && !sh->error)
         kvs_shard_commit(sh, e->index);
+    if (is_replicated(sh))
+        kvs_forward_advance(sh);
     if (sh->s->held_first)
         kvs_clients_release_held(sh->s);
     if (sh->number == 0)
@@ -240,6 +254,8 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
     options.log.segment_bytes = 4 * (uint64_t)options.log.record_bytes_max;
     if (options.log.segment_bytes < o->segment_bytes)
         options.log.segment_bytes = o->segment_bytes;
+    if (o->replicated) /* A forwarded entry is one message, and shares the send queue with others. */
+        options.queue_bytes = options.log.record_bytes_max + 2 * (uint64_t)s->waiting_bytes_max;
     options.log.linger_ms = o->linger_ms;
     options.log.ballast = true;
     options.log.must_exist = kvs_data_dir_has(s->disk, "node");
@@ -260,6 +276,7 @@ int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
                                      .snapshot = sh->snapshot.raft,
                                      .event_group = sh->number};
     *r = (replica){.log.ops = &log_ops, .leader_lost_ms = fc_loop_now_ms(s->loop), .first_round = 1};
+    r->forwarder.available_ms = r->forwarder.progress_ms = r->leader_lost_ms;
     int error = fc_raft_group_open(s->host, RAFT_NUMBER(sh), &options, &r->group);
     if (!error)
         sh->log = &r->log;
@@ -286,10 +303,12 @@ void kvs_replica_drop(shard *sh)
     fc_raft_host_delete_group(s->host, RAFT_NUMBER(sh));
     /* Mark the shard as failed, so that callbacks that are still pending do nothing. */
     sh->error = -ENOENT;
-    if (sh->replica.is_leader)
+    if (sh->replica.is_leader && !is_replicated(sh))
         kvs_wait_leadership_lost(sh);
     sh->replica.is_leader = false;
     sh->replica.leader = 0;
     kvs_replica_stop(sh);
+    if (is_replicated(sh))
+        kvs_forward_close_listeners(s, true);
     kvs_unblock_all(sh, UNBLOCKED);
 }

@@ -2,6 +2,7 @@
 #ifndef FC_KV_CLUSTER_REPLICA_H
 #define FC_KV_CLUSTER_REPLICA_H
 
+#include "forward.h"
 #include "kv/server/log.h"
 
 /* This node's replica of a Raft group. */
@@ -15,6 +16,7 @@ typedef struct replica {
     /* The ReadIndex round that a new leader must complete before it serves clients. */
     uint64_t first_round;
     struct snapshot_receiver *receiver; /* The snapshot being received from the leader, or NULL. */
+    forwarder forwarder;                /* Used only in replicated mode. */
 } replica;
 
 /* Opens the Raft host that all groups share. */

@@ -112,12 +112,27 @@ static bool is_starting(const server *s)
  * because those may still be lost. */
 static bool lease_holds(const shard *sh) { return shard_is_committed(sh) && fc_raft_group_lease(sh->replica.group); }
 
+/* In replicated mode, a follower queues requests even during an election, after which it submits them. */
+static exec_mode follower_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read)
+{
+    if (!sh->replica.group)
+        return is_starting(sh->s) ? EXEC_WAIT : EXEC_REDIRECT;
+    if (sh->error)
+        return EXEC_REDIRECT;
+    exec_mode stale = writes || read < FC_KV_SESSION ? EXEC_REDIRECT
+                      : read == FC_KV_ANY            ? EXEC_LOCAL
+                                                     : kvs_session_exec_mode(c, sh);
+    return stale != EXEC_REDIRECT || sh->replica.forwarder.cut_off ? stale : EXEC_VIA_LOG;
+}
+
 exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read)
 {
     const server *s = c->s;
     if (!sh)
         return is_starting(s) ? EXEC_WAIT : EXEC_REDIRECT;
     const replica *r = &sh->replica;
+    if (is_replicated(sh) && !r->is_leader)
+        return follower_exec_mode(c, sh, writes, read);
     if (sh->diverged)
         return r->leader && r->leader != s->settings.id ? EXEC_REDIRECT : EXEC_WAIT;
     if (r->is_leader)
@@ -146,6 +161,8 @@ static const peer_info *redirect_target(server *s, uint32_t number)
 
 const char *kvs_redirect_error(server *s, uint32_t slot)
 {
+    if (s->settings.replicated)
+        return kvs_forward_refuse_client(s);
     uint32_t number = s->group_of[slot == NO_SLOT ? 0 : slot];
     const shard *sh = s->shards[number];
     if (!number)

@@ -113,7 +113,16 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
 void kvs_script_publish(scripts *x, const fc_slice *args)
 {
     if (effects_fit(x, total_bytes(args, 3)))
-        require_memory(kvs_args_pack(&x->output->unlogged, 0, args, 3));
+        require_memory(kvs_args_pack(x->s->settings.replicated ? &x->output->entry : &x->output->unlogged, 0, args, 3));
+}
+
+void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc)
+{
+    if (!x || !x->on_fiber || !x->s->settings.replicated)
+        return;
+    size_t before = x->output->entry.len;
+    require_memory(kvs_args_pack(&x->output->entry, 0, args, argc));
+    x->output_before += x->output->entry.len - before; /* It does not count towards the script's own limit. */
 }
 
 /* --- tentative execution of a batch ------------------------------------------------------------------------------- */
@@ -202,7 +211,7 @@ static void copy_command(scripts *x, const item *it)
     uint32_t argc;
     const fc_slice *args = kvs_batch_args(s, x->input, it, &argc);
     require_memory(args != NULL);
-    if (it->logged) {
+    if (it->logged && it->command->run) {
         fc_call call = entry_call(x->output->entry.p, x->output->entry.len, x->applied + 1);
         call.waited = it->kind == ITEM_RETRY;
         call.db = it->db;
@@ -381,7 +390,7 @@ static void suspend_trial(scripts *x)
     x->was_suspended = true;
     if (s->host)
         fc_raft_group_pause(sh->replica.group, true);
-    if (s->host && !sh->replica.is_leader && !x->stop && kvs_coarse_ns() - x->started_ns >= FOLLOWER_NS)
+    if (is_sharded(s) && !sh->replica.is_leader && !x->stop && kvs_coarse_ns() - x->started_ns >= FOLLOWER_NS)
         x->stop = TOO_SLOW_FOR_FOLLOWER;
     if (s->draining_ms && !x->stop && kvs_coarse_ns() - x->started_ns >= DRAIN_NS)
         x->stop = SHUTTING_DOWN;
@@ -431,7 +440,7 @@ scripts *kvs_scripts_of(server *s)
 bool kvs_scripts_start(shard *sh, const batch *input, batch *output)
 {
     scripts *x = kvs_scripts_of(sh->s);
-    if (!x || !kvs_batch_begin_entry(sh->s, output))
+    if (!x)
         return false;
     sh->s->scripting = sh;
     x->input = input;
@@ -474,18 +483,31 @@ bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t
     return !(argc == 2 && !strcmp(command->name, "script") && arg_is(args[1], "kill"));
 }
 
-const char *kvs_script_busy_error(const server *s) { return is_busy(s->scripts) ? BUSY : NULL; }
+const char *kvs_script_busy_error(const server *s)
+{
+    return (s->scripting ? is_busy(s->scripts) : s->remote_script == SCRIPT_BUSY) ? BUSY : NULL;
+}
+
+void kvs_script_stop(server *s)
+{
+    if (!s->scripting)
+        return;
+    if (!s->scripts->stop)
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "a script was stopped with SCRIPT KILL");
+    s->scripts->stop = KILLED;
+}
 
 /* Implements SCRIPT KILL. Unlike in Redis, this also kills a script that has modified keys; its changes are rolled
  * back. */
 void kvs_script_kill(server *s)
 {
-    if (!s->scripting || s->scripts->on_fiber) {
+    if (s->scripting ? s->scripts->on_fiber : !s->remote_script) {
         PUT_ERROR(&s->out, "NOTBUSY No scripts in execution right now.");
         return;
     }
-    if (!s->scripts->stop)
-        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "a script was stopped with SCRIPT KILL");
-    s->scripts->stop = KILLED;
+    if (s->scripting)
+        kvs_script_stop(s);
+    else
+        kvs_forward_kill_script(s);
     PUT_OK(&s->out);
 }

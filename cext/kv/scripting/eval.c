@@ -291,6 +291,8 @@ bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args,
         x->read_only = !(command->flags & FC_COMMAND_WRITES);
         x->random = fc_hash_next(&x->s->rng);
         run_protected(x->s, run_task, &t);
+        if (t.compile_until_ns && t.found && !is_disk_full(x->s)) /* The script was not cached before. */
+            kvs_script_broadcast(x, (fc_slice[]){{"script", 6}, {"load", 4}, args[1]}, 3);
     }
     return t.started;
 }
@@ -314,8 +316,10 @@ static void script_command(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "load") && argc == 3) {
         task t = {.source = args[2]};
         kvs_script_name(t.source, t.name);
-        if (run_protected(s, load_task, &t))
+        if (run_protected(s, load_task, &t)) {
             kvs_reply_text(&s->out, t.name);
+            kvs_script_broadcast(s->scripts, args, argc);
+        }
     } else if (arg_is(args[1], "exists") && argc > 2) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, argc - 2);
         for (uint32_t i = 2; i < argc; i++)
@@ -327,6 +331,7 @@ static void script_command(client *c, const fc_slice *args, uint32_t argc)
         }
         if (s->scripts)
             kvs_script_close_interpreter(s->scripts);
+        kvs_script_broadcast(s->scripts, args, argc);
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "kill") && argc == 2) {
         kvs_script_kill(s);
@@ -395,6 +400,7 @@ const server_command kvs_script_commands[] = {
            .group = "scripting",
            .since = "2.6.0"},
      .run = script_command,
+     .flags = CMD_BROADCAST,
      .subcommands = "EXISTS sha1...\nFLUSH [ASYNC|SYNC]\nKILL\nLOAD script"},
     {.c = {.name = "function",
            .arity = -2,

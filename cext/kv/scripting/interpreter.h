@@ -80,6 +80,9 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
 /* Records a script's PUBLISH or SPUBLISH command. The message is sent after the script's writes are committed. */
 void kvs_script_publish(scripts *x, const fc_slice *args);
 /* Replies to SCRIPT KILL. */
+/* In replicated mode, logs a SCRIPT command that the other nodes must execute to keep their script caches equal. Does
+ * nothing outside a trial, or if `x` is NULL. */
+void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc);
 void kvs_script_kill(server *s);
 
 /* --- eval.c ------------------------------------------------------------------------------------------------------- */

@@ -59,13 +59,17 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         run_result(sh, b, it);
         return;
     }
+    if (FC_UNLIKELY(it->kind == ITEM_BARRIER)) {
+        c->caught_up = true;
+        return;
+    }
     uint32_t argc;
     fc_slice *args = kvs_batch_args(s, b, it, &argc);
     size_t from = s->out.n;
     if (!args) /* Out of memory. Abort, because skipping a logged command would make this replica diverge. */
         fc_out_of_memory(0);
     if (!it->command->run) {
-        if (!c->conn.dead)
+        if (!c->conn.dead || it->logged)
             as_server_command(it->command)->run(c, args, argc);
         count_if_error(s, it->command, from);
         return;
@@ -118,14 +122,19 @@ void kvs_batch_run_transaction(shard *sh, const batch *b) { run_transaction(sh, 
  * so its client gets a redirect instead of `reason`. */
 static void put_rejection(server *s, const batch *b, const item *it, const char *reason)
 {
-    if (s->host && (!reason || !it->logged))
+    if (s->settings.replicated && !kvs_forward_may_reject(s, it, reason)) {
+        kvs_client_close(it->client);
+        return;
+    }
+    if (s->host && (!reason || (!it->logged && is_sharded(s))))
         reason = kvs_redirect_error(s, kvs_slot_of_batch(s, b, it));
     fc_resp_put_error(&s->out, reason, strlen(reason));
 }
 
 static void reject_item(shard *sh, const batch *b, const item *it, const char *reason)
 {
-    if (as_server_command(it->command))
+    bool needs_log = it->logged || it->script || it->kind == ITEM_RESULT;
+    if (as_server_command(it->command) && !(needs_log && sh->s->settings.replicated))
         run_item(sh, b, it, false);
     else
         put_rejection(sh->s, b, it, reason);
@@ -184,10 +193,28 @@ void kvs_batch_reject(shard *sh, batch *b, const char *reason) { process_items(s
 
 /* --- replay ------------------------------------------------------------------------------------------------------- */
 
+/* Executes a logged server command (CMD_BROADCAST) without a client, unless the log is being replayed offline. */
+static void replay_broadcast(server *s, const server_command *handler, const fc_slice *args, uint32_t argc)
+{
+    if (!s->loop)
+        return;
+    client nobody = {.s = s, .conn.dead = true, .protocol = 2};
+    size_t replies = s->out.n;
+    bool failed = s->out.failed;
+    handler->run(&nobody, args, argc);
+    s->out.n = replies;
+    s->out.failed = failed;
+}
+
 static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_call *call)
 {
     server *s = sh->s;
     const fc_command *command = kvs_command_find(args[0]);
+    const server_command *handler = as_server_command(command);
+    if (FC_UNLIKELY(handler != NULL) && (handler->flags & CMD_BROADCAST) && has_arity(command, argc)) {
+        replay_broadcast(s, handler, args, argc);
+        return 0;
+    }
     if (!command || !is_logged(command) || needs_interpreter(command, args))
         return -1;
     size_t replies = s->out.n;

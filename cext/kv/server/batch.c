@@ -12,13 +12,15 @@
  *
  * Execution (apply.c) depends only on these bytes, so a replay gives the same result. Other commands, such as reads
  * pipelined after a write or PUBLISH in a transaction, keep their order in the batch but are not logged. Scripts are
- * not logged either: scripting/effects.c replaces them with the commands that they execute. */
+ * not logged either: scripting/effects.c replaces them with the commands that they execute. In replicated mode, the
+ * commands that every node must execute (CMD_BROADCAST) are logged too. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/array.h"
+#include "fc/base/event.h"
 #include "fc/base/slice.h"
 #include "kv/server/commands/once.h"
 
@@ -90,7 +92,7 @@ static item *add_item(batch *b)
 static bool add_command(batch *b, client *c, const fc_command *command, item_kind kind, fc_grow **to)
 {
     item *it = add_item(b);
-    bool logged = is_logged(command);
+    bool logged = is_logged(command) || is_broadcast(c->s, command);
     if (!it || (logged && !kvs_batch_begin_entry(c->s, b)))
         return false;
     *to = logged ? &b->entry : &b->unlogged;
@@ -106,7 +108,7 @@ static bool add_command(batch *b, client *c, const fc_command *command, item_kin
 
 static void finish_item(batch *b, const fc_command *command)
 {
-    b->grows |= is_logged(command) && (command->flags & FC_COMMAND_GROWS);
+    b->grows |= b->items[b->count].logged && (!command->run || (command->flags & FC_COMMAND_GROWS));
     b->count++;
 }
 
@@ -115,7 +117,7 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
     fc_grow *to;
     if (!add_command(b, c, command, kind, &to) || !kvs_args_pack(to, client_db(c), args, argc))
         return false;
-    if (FC_UNLIKELY(needs_interpreter(command, args)))
+    if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER)
         b->scripts = b->items[b->count].script = true;
     finish_item(b, command);
     return true;
@@ -216,6 +218,37 @@ bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_sl
     return true;
 }
 
+static void remove_logged_item(server *s, batch *b, item *it)
+{
+    uint32_t argc;
+    const fc_slice *args = kvs_batch_args(s, b, it, &argc);
+    if (!args)
+        fc_out_of_memory(0);
+    uint32_t end = (uint32_t)(args[argc - 1].p + args[argc - 1].n - b->entry.p), n = end - it->at;
+    memmove(b->entry.p + it->at, b->entry.p + end, b->entry.len - end);
+    b->entry.len -= n;
+    for (b->count--; it < b->items + b->count; it++) {
+        it[0] = it[1];
+        it->at -= it->logged ? n : 0;
+    }
+}
+
+void kvs_batch_drop_abandoned(server *s, batch *b)
+{
+    for (uint32_t i = b->first; i < b->count;) {
+        item *it = &b->items[i];
+        client *c = it->client;
+        bool pops = it->logged && it->command && (it->command->flags & FC_COMMAND_BLOCKS);
+        if (!pops || !(c->conn.dead || c->conn.peer_closed)) {
+            i += 1 + it->count;
+            continue;
+        }
+        remove_logged_item(s, b, it);
+        kvs_client_close(c);
+        kvs_client_complete_pending(c, 1);
+    }
+}
+
 void kvs_batch_clear(batch *b)
 {
     fc_grow_reset(&b->entry, RETAINED_BYTES);
@@ -226,7 +259,9 @@ void kvs_batch_clear(batch *b)
     b->write = FC_KV_LOCAL;
     b->grows = b->scripts = b->effects = b->on_follower = false;
     b->memory = (fc_memory_limits){0, 0};
-    b->next = NULL;
+    b->next = b->source = NULL;
+    b->refused = 0;
+    b->origin = b->lock = 0;
 }
 
 batch *kvs_batch_new(void)

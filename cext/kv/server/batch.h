@@ -17,7 +17,8 @@ typedef enum item_kind {
     ITEM_RETRY,
     ITEM_TRANSACTION,
     ITEM_PART,
-    ITEM_RESULT, /* A script that has already run. `at` is the offset of its script_result in batch.unlogged. */
+    ITEM_BARRIER, /* Has no reply. Delays a server command until this replica has caught up (CMD_READS_STATE). */
+    ITEM_RESULT,  /* A script that has already run. `at` is the offset of its script_result in batch.unlogged. */
 } item_kind;
 
 typedef struct item {
@@ -66,6 +67,16 @@ typedef struct batch {
     /* Index of the first item that is still to be processed. Earlier items were moved to another batch when their
      * scripts ran. */
     uint32_t first;
+
+    /* The following fields are used only in replicated mode (kv/cluster/forward.h). */
+    /* With `effects`: the batch whose scripts ran, unless it is still queued, and its first item that ran. The scripts
+     * run again if their writes are not committed. */
+    struct batch *source;
+    uint32_t source_first;
+    int refused;              /* The error with which the leader's log refused the entry, or 0. */
+    uint64_t sequence;        /* The number of the forwarded entry or, if there is none, of the ReadIndex round. */
+    uint64_t lock;            /* The number of the log lock that the batch requests or was produced under, or 0. */
+    uint64_t origin, session; /* On the leader: the follower that sent the batch, which has no items; otherwise 0. */
 } batch;
 
 /* Once a log entry reaches this size, further commands go into the next entry. */
@@ -129,10 +140,13 @@ bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
 fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc);
 /* Appends the commands of a transaction and the versions of its watched keys. */
 bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count);
+/* Removes the blocking commands of disconnected clients from a batch that is not in the log. */
+void kvs_batch_drop_abandoned(server *s, batch *b);
 void kvs_batch_clear(batch *b);
 batch *kvs_batch_new(void);
 void kvs_batch_free(batch *b);
 static inline uint64_t batch_time(const batch *b) { return fc_get64(b->entry.p); }
+static inline uint64_t batch_seed(const batch *b) { return fc_get64(b->entry.p + 8); }
 static inline size_t batch_bytes(const batch *b) { return b->entry.len + b->unlogged.len; }
 /* Decodes the arguments of an item into server.args. */
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc);

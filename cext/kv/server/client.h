@@ -89,6 +89,7 @@ struct client {
     bool in_exec;            /* The commands of the client's transaction are being executed. */
     bool transaction_failed; /* A command since MULTI was rejected. */
     bool part_failed;        /* A part of the current cross-shard command failed. */
+    bool caught_up;          /* The ITEM_BARRIER of the next request has completed. */
     bool saving;             /* SAVE is waiting for snapshots. */
     /* The value of server.snapshot_failures when this client requested a snapshot, used to detect later failures. */
     uint32_t snapshot_failures;

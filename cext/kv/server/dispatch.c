@@ -246,9 +246,45 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
     count_if_error(c->s, command, from);
 }
 
+static bool reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc);
+
+/* Queues a CMD_BROADCAST command in the log of replicated mode. Returns false if it must wait. */
+static bool broadcast(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    shard *sh = kvs_shard_any(s);
+    exec_mode mode = exec_mode_of(c, sh, true, FC_KV_LINEARIZABLE);
+    if (mode == EXEC_WAIT)
+        return defer_request(c, HELD_RETRY);
+    if (mode == EXEC_REDIRECT || (is_disk_full(s) && is_broadcast(s, command)))
+        return reject(c, command, mode == EXEC_REDIRECT ? kvs_redirect_error(s, NO_SLOT) : KV_DISK_FULL, args, argc);
+    return kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
+}
+
+/* Returns whether a CMD_READS_STATE command must wait, after queueing a barrier that resumes it. A node without a
+ * leader uses its own state. */
+static bool must_catch_up(client *c, const fc_command *command)
+{
+    shard *sh = kvs_shard_any(c->s);
+    if (c->caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG || sh->replica.is_leader)
+        return false;
+    const fc_slice name = {command->name, strlen(command->name)};
+    batch *b = kvs_shard_open_batch(sh);
+    if (!b || !kvs_batch_add(b, c, command, ITEM_BARRIER, &name, 1))
+        return false;
+    kvs_client_add_pending(c, sh);
+    kvs_client_hold(c, HELD_ORDER);
+    kvs_shard_propose_soon(sh);
+    return true;
+}
+
 /* Runs a server command after the client's pending commands. Returns false if it must wait. */
 static bool run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
+    bool replicated = c->s->settings.replicated;
+    bool is_help = handler->subcommands && argc == 2 && arg_is(args[1], "help");
+    if (replicated && (handler->flags & CMD_BROADCAST) && !is_help && kvs_script_blocks(&handler->c, args, argc))
+        return broadcast(c, &handler->c, args, argc);
     shard *last = c->pending && (handler->flags & CMD_BATCHABLE) ? c->s->shards[c->last_shard] : NULL;
     if (last)
         return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_LOCAL);
@@ -256,8 +292,11 @@ static bool run_server_command(client *c, const server_command *handler, const f
         return defer_request(c, HELD_ORDER);
     if (handler->must_wait && handler->must_wait(c, args))
         return defer_request(c, HELD_RETRY);
+    if (replicated && (handler->flags & CMD_READS_STATE) && must_catch_up(c, &handler->c))
+        return false;
+    c->caught_up = false;
     size_t from = c->s->out.n;
-    if (handler->subcommands && argc == 2 && arg_is(args[1], "help"))
+    if (is_help)
         put_help(&c->s->out, handler->subcommands);
     else
         handler->run(c, args, argc);
@@ -414,7 +453,9 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
             return true;
         }
     }
-    if (!c->pending && is_blocking_write(command) && kvs_keys_missing(sh, c->db, command, args, argc)) {
+    /* A follower's replica may be stale, so only the log can tell that the keys are missing. */
+    if (!c->pending && is_blocking_write(command) && (!sh->s->host || sh->replica.is_leader) &&
+        kvs_keys_missing(sh, c->db, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;
     }
@@ -461,7 +502,7 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
         return reject(c, command, reason, args, argc);
     if (FC_UNLIKELY(s->paused_until_ms) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES))
         return defer_request(c, HELD_RETRY);
-    if (FC_UNLIKELY(s->scripting != NULL) && kvs_script_blocks(command, args, argc))
+    if (FC_UNLIKELY(s->scripting || s->remote_script) && kvs_script_blocks(command, args, argc))
         return wait_for_script(c, command, args, argc);
     if (c->transaction && handler && !(handler->flags & CMD_NOT_QUEUED))
         return kvs_transaction_queue(c, command, args, argc);

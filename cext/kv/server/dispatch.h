@@ -26,6 +26,10 @@ enum {
     /* The command may be queued behind the client's uncommitted writes, in the same batch, instead of pausing the
      * client's pipeline until they commit. */
     CMD_BATCHABLE = 16,
+    /* In replicated mode, the command is logged, and every node executes it. It must not change the keyspace. */
+    CMD_BROADCAST = 64,
+    /* In replicated mode, a follower first applies all committed entries, because they affect the command's result. */
+    CMD_READS_STATE = 128,
 };
 
 extern const server_command kvs_connection_commands[], kvs_transaction_commands[], kvs_pubsub_commands[],
@@ -48,6 +52,12 @@ uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity);
 static inline const server_command *as_server_command(const fc_command *c)
 {
     return !c || c->run ? NULL : FC_CONTAINER_OF(c, server_command, c);
+}
+/* Returns whether a server command is logged as it is. SCRIPT is not: it runs like a script, and logs its effect. */
+static inline bool is_broadcast(const server *s, const fc_command *c)
+{
+    return !c->run && s->settings.replicated && (as_server_command(c)->flags & CMD_BROADCAST) &&
+           !(c->flags & FC_COMMAND_SCRIPT);
 }
 /* Handles the request that was parsed last. Returns false if it must wait, in which case it is not consumed. */
 bool kvs_handle_request(client *c);

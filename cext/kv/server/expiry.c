@@ -6,7 +6,8 @@
  *
  * A key is "overdue" if its TTL has ended since the last entry. The leader must not report it as expired yet, because
  * it could reappear after a restart, or under a leader with a slower clock. A read of an overdue key therefore waits
- * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas. */
+ * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas,
+ * except in replicated mode, where they request a new entry like the leader. */
 #include "kv/server/commands/once.h"
 
 /* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. */
@@ -15,7 +16,12 @@
  * use a key that has just expired, and waits until the current time is logged. */
 #define KEYS_MAX 64u
 
-static bool logs_time(const shard *sh) { return sh->s->host ? sh->replica.is_leader : sh->log && !sh->s->stats.error; }
+static bool logs_time(const shard *sh)
+{
+    if (!sh->s->host)
+        return sh->log && !sh->s->stats.error;
+    return sh->replica.is_leader || (is_replicated(sh) && sh->log && !sh->replica.forwarder.cut_off);
+}
 
 void kvs_shard_set_time(shard *sh, uint64_t now_ms)
 {
@@ -67,7 +73,7 @@ bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const
 void kvs_shard_log_time(shard *sh)
 {
     uint64_t now_ms = kvs_clock_ms(sh->s);
-    if (!logs_time(sh)) {
+    if (!logs_time(sh) || (sh->s->host && !sh->replica.is_leader)) {
         kvs_shard_read_time(sh);
         return;
     }

@@ -15,6 +15,11 @@ enum {
     PROPOSE_URGENT = FC_RAFT_URGENT,
     PROPOSE_UNFLUSHED = FC_RAFT_UNSYNCED /* The entry may be committed before it is synced. */
 };
+static inline uint32_t batch_propose_flags(const batch *b)
+{
+    return (b->grows ? 0 : PROPOSE_URGENT) | (b->write != FC_KV_FLUSHED ? PROPOSE_UNFLUSHED : 0);
+}
+
 typedef struct kv_log_ops {
     /* Appends an entry with PROPOSE_* flags. On success, returns 0 and sets *position; kvs_shard_commit or
      * kvs_shard_fail_proposed is called later, never from within this call.

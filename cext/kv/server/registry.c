@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "fc/base/slice.h"
+#include "kv/cluster/shared_registry.h"
 #include "server.h"
 
 #define INITIAL_CAPACITY 16u
@@ -110,6 +111,11 @@ int kvs_registry_add(client *c, registry_kind kind, fc_slice name)
         list->first->client_prev = m;
     list->first = m;
     list->count++;
+    if (c->s->settings.replicated) {
+        m->since_us = kvs_clock_us(c->s);
+        if (kind != BLOCKING_KEYS || p->first == m)
+            kvs_shared_registry_update(c->s, kind, p);
+    }
     return 1;
 }
 
@@ -123,8 +129,11 @@ static void remove_membership(client *c, registry_kind kind, membership *m)
     if (m->client_next)
         m->client_next->client_prev = m->client_prev;
     list->count--;
+    p->count--;
+    if (c->s->settings.replicated && (kind != BLOCKING_KEYS || !m->prev))
+        kvs_shared_registry_update(c->s, kind, p);
     free(m);
-    if (--p->count == 0)
+    if (!p->count && !p->remote)
         drop(&c->s->registries[kind], p);
 }
 
@@ -140,4 +149,47 @@ void kvs_registry_remove_all(client *c, registry_kind kind)
 {
     while (c->memberships[kind].first)
         remove_membership(c, kind, c->memberships[kind].first);
+}
+
+/* --- clients of other nodes --------------------------------------------------------------------------------------- */
+
+void kvs_registry_drop_remote(server *s, registry_kind kind, registry_entry *p, uint64_t node)
+{
+    for (remote_clients **at = &p->remote, *r; (r = *at);)
+        if (!node || r->node == node) {
+            *at = r->next;
+            free(r);
+        } else {
+            at = &r->next;
+        }
+    if (!p->count && !p->remote)
+        drop(&s->registries[kind], p);
+}
+
+bool kvs_registry_set_remote(server *s, registry_kind kind, fc_slice name, uint64_t node, uint64_t value)
+{
+    registry_entry *p = kvs_registry_find(s, kind, name);
+    if (p)
+        kvs_registry_drop_remote(s, kind, p, node);
+    if (!value)
+        return true;
+    remote_clients *r = malloc(sizeof *r);
+    p = kvs_registry_find(s, kind, name);
+    if (!r || (!p && !(p = add(&s->registries[kind], fc_hash(&s->hash_key, name.p, name.n), name)))) {
+        free(r);
+        return false;
+    }
+    *r = (remote_clients){.next = p->remote, .node = node, .value = value};
+    p->remote = r;
+    return true;
+}
+
+void kvs_registry_drop_node(server *s, uint64_t node)
+{
+    for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
+        for (uint32_t i = 0; i < s->registries[kind].capacity; i++)
+            for (registry_entry *p = s->registries[kind].slots[i], *next; p; p = next) {
+                next = p->next;
+                kvs_registry_drop_remote(s, kind, p, node);
+            }
 }

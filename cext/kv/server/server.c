@@ -15,6 +15,7 @@
 #include "kv/cluster/peers.h"
 #include "kv/cluster/replica.h"
 #include "kv/cluster/routing.h"
+#include "kv/cluster/shared_registry.h"
 #include "kv/scripting/scripting.h"
 #include "kv/server/commands/admin.h"
 #include "kv/snapshot/snapshot.h"
@@ -342,7 +343,7 @@ static bool is_snapshot_due(const shard *sh)
 {
     const server *s = sh->s;
     uint64_t since = sh->applied_bytes - sh->applied_bytes_at_snapshot;
-    if (sh->applied == sh->snapshot.applied)
+    if (sh->applied == sh->snapshot.applied && !is_replicated(sh)) /* There, Pub/Sub messages also fill the log. */
         return false;
     if (!sh->log)
         return fc_loop_now_ms(s->loop) >= s->last_snapshot_ms + s->settings.snapshot_interval_ms;
@@ -400,6 +401,10 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
         kvs_replica_tick(sh);
     }
     s->over_memory = s->settings.memory_bytes && bytes > s->settings.memory_bytes;
+    if (s->settings.replicated) {
+        kvs_forward_tick(s);
+        kvs_shared_registry_tick(s);
+    }
     if (s->host) {
         kvs_peers_tick(s);
         if (s->draining_ms && fc_loop_now_ms(loop) >= s->draining_ms + s->settings.election_ms)
@@ -516,6 +521,7 @@ void fc_kvserver_free(fc_kvserver *s)
         fc_wal_close(s->wal);
     if (s->host)
         fc_raft_host_free(s->host);
+    kvs_registry_drop_node(s, 0);
     kvs_slowlog_clear(s);
     for (uint32_t i = 0; i < PARAMETERS_MAX; i++)
         free(s->remembered[i]);
@@ -553,6 +559,9 @@ static void count_groups(server *s, fc_kv_stats *stats)
         stats->groups_without_leader += !(sh && sh->replica.is_leader) && !kvs_peers_find(s, kvs_leader_of(s, number));
     }
     stats->ready = placed && !stats->groups_without_leader;
+    const shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
+    if (s->settings.replicated)
+        stats->ready = sh && kvs_forward_is_ready(sh);
 }
 
 static void count_peers(const server *s, fc_kv_stats *stats)

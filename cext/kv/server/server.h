@@ -60,11 +60,14 @@ struct fc_kvserver {
     uint32_t args_max;
 
     registry registries[REGISTRY_KINDS];
+    uint64_t registry_version; /* Number of registry updates that were sent to the other nodes. */
+    bool yielding;             /* A blocked client may be waiting for its turn after a client of another node. */
     fc_hash_key hash_key;
 
     const fc_command *get;
-    shard *scripting;   /* The shard in which a script is running or suspended, or NULL. */
-    uint64_t coarse_ns; /* Time of the low-resolution monotonic clock at the end of the last command. */
+    shard *scripting;           /* The shard in which a script is running or suspended, or NULL. */
+    script_state remote_script; /* In replicated mode: whether another node is running a long script. */
+    uint64_t coarse_ns;         /* Time of the low-resolution monotonic clock at the end of the last command. */
 
     shard *standalone;               /* The only shard of a standalone node; NULL in a cluster. */
     shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. */
@@ -136,6 +139,9 @@ static inline shard *shard_next(const server *s, uint32_t number)
 
 /* Returns whether the node follows the rules of Redis Cluster: hash slots and redirects. */
 static inline bool is_sharded(const server *s) { return s->host && !s->settings.replicated; }
+
+/* Returns whether the shard is the data group of replicated mode (kv/cluster/forward.h). */
+static inline bool is_replicated(const shard *sh) { return sh->s->settings.replicated && sh->number; }
 
 /* Return whether the log has recently refused an entry for lack of space. */
 static inline bool is_disk_full(const server *s)

@@ -2,6 +2,7 @@
 #include <errno.h>
 #include <pthread.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/random.h>
 
 #include "fc/base/thread.h"
@@ -18,7 +19,10 @@
 fc_keyspace *kvs_keyspace_new(server *s)
 {
     fc_keyspace_options options = {.memory_max = s->settings.id ? 0 : s->settings.memory_bytes};
-    if (getrandom(&options.seed, sizeof options.seed, 0) != sizeof options.seed)
+    /* The nodes of replicated mode share their hash seed, so that a SCAN cursor is valid on all of them. */
+    if (s->settings.replicated)
+        memcpy(options.seed, s->settings.cluster_id, sizeof options.seed);
+    else if (getrandom(&options.seed, sizeof options.seed, 0) != sizeof options.seed)
         return NULL;
     return fc_keyspace_new(&options);
 }
@@ -122,7 +126,7 @@ static batch *take_spare(server *s)
 batch *kvs_shard_open_batch(shard *sh)
 {
     if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = take_spare(sh->s)))
-        sh->open_batch->on_follower = sh->s->host && !sh->replica.is_leader;
+        sh->open_batch->on_follower = is_sharded(sh->s) && !sh->replica.is_leader;
     return sh->open_batch;
 }
 
@@ -151,6 +155,8 @@ static void queue_open_batch(shard *sh)
 
 static void recycle_batch(server *s, batch *b)
 {
+    if (FC_UNLIKELY(b->source != NULL))
+        recycle_batch(s, b->source);
     s->waiting_bytes -= b->accounted_bytes;
     kvs_batch_clear(b);
     if (s->spares_count >= SPARES_MAX) {
@@ -190,9 +196,10 @@ static void reject(shard *sh, batch *b, const char *reason)
 static int submit_to_log(shard *sh, batch *b)
 {
     kv_log *log = sh->log;
-    uint32_t flags = (b->grows ? 0 : PROPOSE_URGENT) | (b->write != FC_KV_FLUSHED ? PROPOSE_UNFLUSHED : 0);
+    if (is_replicated(sh) && !sh->replica.is_leader)
+        return kvs_forward_submit(sh, b);
     if (b->entry.len)
-        return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, flags, &b->position);
+        return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
     b->position = sh->last_proposed;
     return log->ops->read_index ? log->ops->read_index(log, &b->read_round) : 0;
 }
@@ -206,11 +213,11 @@ static bool can_run_now(const shard *sh, const batch *b)
 
 /* Returns whether a batch may be applied before it is committed. This needs the durability level `local`, or `quorum`
  * on a standalone node. It is not allowed while a snapshot or checksum is requested, because those must cover only
- * committed data. */
+ * committed data, or in replicated mode, where a deposed leader keeps serving its clients. */
 static bool can_run_speculatively(const shard *sh, const batch *b)
 {
     return b->write >= (sh->s->standalone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed &&
-           !sh->snapshot_requested && sh->checksum.proposed_index <= sh->committed;
+           !sh->snapshot_requested && sh->checksum.proposed_index <= sh->committed && !is_replicated(sh);
 }
 
 static void run_speculatively(shard *sh, batch *b)
@@ -258,15 +265,22 @@ static bool propose_waiting(shard *sh)
             continue;
         }
         int error = submit_to_log(sh, b);
-        if (error == -EAGAIN) /* The log is busy. Keep the batch and propose it again later. */
+        /* If the log is busy or the batch can go to the next leader, keep the batch and propose it again later. */
+        if (error == -EAGAIN || (error == -EREMOTE && is_replicated(sh)))
             break;
         take_waiting(sh);
+        if (FC_UNLIKELY(b->origin) && error < 0)
+            kvs_forward_refuse(sh, b, error);
         if (error < 0) {
             reject(sh, b, handle_propose_error(sh, error));
             continue;
         }
         s->stats.entries += b->entry.len > 0;
         sh->last_proposed = b->position;
+        if (FC_UNLIKELY(b->origin)) { /* The follower replies to its clients. This node only replays the entry. */
+            recycle_batch(s, b);
+            continue;
+        }
         if (can_run_speculatively(sh, b)) {
             run_speculatively(sh, b);
             continue;
@@ -285,7 +299,8 @@ static bool propose_waiting(shard *sh)
  * writes, no other script may be running, and the group commit delay must be over. */
 static bool can_run_scripts(const shard *sh)
 {
-    return !sh->proposed && !sh->s->scripting &&
+    bool awaits_forwarded = is_replicated(sh) && sh->replica.is_leader && sh->committed < sh->last_proposed;
+    return !sh->proposed && !awaits_forwarded && !sh->s->scripting &&
            (!fc_timer_armed(&sh->linger) || first_waiting(sh)->count >= sh->awaited);
 }
 
@@ -303,11 +318,22 @@ static void on_propose(fc_loop *loop, fc_task *task)
     if (!propose_waiting(sh) || !can_run_scripts(sh))
         return;
     fc_loop_timer_cancel(loop, &sh->linger);
+    if (first_waiting(sh)->origin) {
+        kvs_forward_grant_lock(sh);
+        return;
+    }
+    bool forwards = is_replicated(sh) && !sh->replica.is_leader;
+    if (forwards && !kvs_forward_acquire_lock(sh))
+        return;
     if (!sh->queued)
         queue_open_batch(sh);
     batch *output = take_spare(sh->s);
-    if (output && kvs_scripts_start(sh, sh->queued, output))
-        return;
+    if (output && kvs_batch_begin_entry(sh->s, output)) {
+        if (forwards) /* Only the leader's clock may expire keys. */
+            fc_put64(output->entry.p, sh->replica.forwarder.lock_time_ms);
+        if (kvs_scripts_start(sh, sh->queued, output))
+            return;
+    }
     kvs_batch_free(output);
     kvs_shard_reject_waiting(sh, "OOM No memory to run scripts");
 }
@@ -320,13 +346,91 @@ void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
     output->on_follower = input->on_follower;
     output->accounted_bytes = batch_bytes(output);
     sh->s->waiting_bytes += output->accounted_bytes;
+    output->source_first = input->first;
     input->first = next_item;
-    if (next_item == input->count)
+    if (next_item == input->count && is_replicated(sh))
+        output->source = take_waiting(sh);
+    else if (next_item == input->count)
         recycle_batch(sh->s, take_waiting(sh));
+    if (is_replicated(sh))
+        kvs_forward_announce_script(sh);
     output->next = sh->queued;
     sh->queued = output;
     sh->effects_proposed_ns = fc_monotonic_ns();
     kvs_shard_propose(sh);
+}
+
+/* --- forwarding --------------------------------------------------------------------------------------------------- */
+
+batch *kvs_shard_add_forwarded(shard *sh, uint64_t origin, fc_slice entry)
+{
+    batch *b = take_spare(sh->s);
+    if (!b || (entry.n && !fc_grow_add(&b->entry, entry.p, entry.n))) {
+        kvs_batch_free(b);
+        return NULL;
+    }
+    b->origin = origin;
+    /* Followers may overtake the open batch only while another local batch is queued. This node's clients then neither
+     * starve nor end up in many small batches. */
+    batch **end = &sh->queued;
+    bool has_local = false;
+    for (; *end; end = &(*end)->next)
+        has_local |= !(*end)->origin;
+    if (!has_local && batch_has_work(sh->open_batch)) {
+        queue_open_batch(sh);
+        end = &(*end)->next;
+    }
+    fc_loop_later(sh->s->loop, &sh->propose);
+    return *end = b;
+}
+
+void kvs_shard_drop_forwarded(shard *sh, uint64_t origin, bool only_locks)
+{
+    for (batch **at = &sh->queued, *b; (b = *at);) {
+        if (!b->origin || (origin && b->origin != origin) || (only_locks && !b->scripts)) {
+            at = &b->next;
+            continue;
+        }
+        if (at == &sh->queued)
+            sh->replica.forwarder.lock_expires_ms = 0;
+        *at = b->next;
+        recycle_batch(sh->s, b);
+        fc_loop_later(sh->s->loop, &sh->propose);
+    }
+}
+
+/* Replaces a batch of script writes with the scripts themselves. Returns the batch that takes its place. */
+static batch *restore_scripts(server *s, batch *effects)
+{
+    batch *source = effects->source ? effects->source : effects->next;
+    if (effects->source)
+        source->next = effects->next;
+    source->first = effects->source_first;
+    effects->source = NULL;
+    recycle_batch(s, effects);
+    return source;
+}
+
+void kvs_shard_requeue(shard *sh)
+{
+    server *s = sh->s;
+    queue_open_batch(sh);
+    *sh->proposed_end = sh->queued;
+    sh->queued = sh->proposed;
+    sh->proposed = NULL;
+    sh->proposed_end = &sh->proposed;
+    for (batch **at = &sh->queued; *at;) {
+        batch *b = *at = (*at)->effects ? restore_scripts(s, *at) : *at;
+        b->refused = 0;
+        kvs_batch_drop_abandoned(s, b);
+        if (b->first < b->count) {
+            at = &b->next;
+        } else {
+            *at = b->next;
+            recycle_batch(s, b);
+        }
+    }
+    fc_loop_later(s->loop, &sh->propose);
 }
 
 /* --- committing --------------------------------------------------------------------------------------------------- */
@@ -369,6 +473,11 @@ void kvs_shard_commit(shard *sh, uint64_t position)
         sh->committed = sh->speculative;
     while (sh->proposed && is_committed(sh, sh->proposed, position)) {
         batch *b = take_proposed(sh);
+        sh->replica.forwarder.progress_ms = fc_loop_now_ms(sh->s->loop);
+        if (FC_UNLIKELY(b->refused)) {
+            reject(sh, b, handle_propose_error(sh, b->refused));
+            continue;
+        }
         /* Never move `committed` backwards: a read-only batch may complete after a later log entry was applied. */
         if (b->position > sh->committed)
             sh->committed = b->position;
@@ -410,14 +519,21 @@ void kvs_shard_confirm_reads(shard *sh, uint64_t round)
 void kvs_shard_reject_waiting(shard *sh, const char *reason)
 {
     kvs_scripts_cancel(sh);
-    while (first_waiting(sh))
-        reject(sh, take_waiting(sh), reason);
+    while (first_waiting(sh)) {
+        batch *b = take_waiting(sh);
+        if (b->origin && b->entry.len)
+            kvs_forward_refuse(sh, b, -ENOMEM);
+        reject(sh, b, reason);
+    }
+    sh->replica.forwarder.lock_expires_ms = 0;
 }
 
 void kvs_shard_fail_proposed(shard *sh, const char *reason)
 {
-    while (sh->proposed)
-        reject(sh, take_proposed(sh), reason);
+    while (sh->proposed) {
+        batch *b = take_proposed(sh);
+        reject(sh, b, b->entry.len || !is_replicated(sh) ? reason : NULL);
+    }
     if (first_waiting(sh))
         fc_loop_later(sh->s->loop, &sh->propose);
     kvs_clients_release_held(sh->s);

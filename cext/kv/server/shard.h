@@ -75,6 +75,13 @@ void kvs_shard_propose(shard *sh);
 /* Called when the scripts in the oldest queued batch have run. Replaces that batch's items before index `next_item`
  * with `output`, which holds the scripts' writes and replies, and proposes `output` to the log. */
 void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item);
+/* Queues a batch without items for a follower's entry or lock request. Returns NULL if memory is exhausted. */
+batch *kvs_shard_add_forwarded(shard *sh, uint64_t origin, fc_slice entry);
+/* Discards the queued batches of follower `origin`, or of all followers if it is 0; optionally only lock requests. */
+void kvs_shard_drop_forwarded(shard *sh, uint64_t origin, bool only_locks);
+/* Makes the proposed batches wait again, in their order. REQUIRES: none of them can commit, and no script is running.
+ */
+void kvs_shard_requeue(shard *sh);
 /* Rejects all commands that are not in the log yet, and cancels running scripts. See kvs_batch_reject for `reason`. */
 void kvs_shard_reject_waiting(shard *sh, const char *reason);
 /* Executes the batches that are committed up to `position`. */

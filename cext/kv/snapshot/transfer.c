@@ -151,6 +151,8 @@ static void on_loaded(fc_loop *loop, fc_job *job)
         kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
         if (sh->number == 0)
             kvs_notify_metadata_changed(s);
+        if (is_replicated(sh))
+            kvs_forward_on_snapshot(sh);
     }
     free_receiver(t);
 }

@@ -37,6 +37,12 @@ static void free_dropped_peers(host *h)
     }
 }
 
+void fc_raft_host_flush(host *h)
+{
+    for (uint32_t i = 0; i < h->peers.len; i++)
+        raft_peer_flush(h->peers.all[i]);
+}
+
 static void process_scheduled(host *h)
 {
     group *g = h->scheduled;
@@ -53,8 +59,7 @@ static void process_scheduled(host *h)
     }
     raft_journal_truncate(h);
     raft_journal_release(h);
-    for (uint32_t i = 0; i < h->peers.len; i++)
-        raft_peer_flush(h->peers.all[i]);
+    fc_raft_host_flush(h);
     free_dropped_peers(h);
 }
 

@@ -1,13 +1,15 @@
 /* One key-value node without Python, so that tests/kv/integration/commands/test_command_fuzz.py can run it under
  * sanitizers.
  *
- *     kv_node DIRECTORY PORT                           a standalone node
- *     kv_node DIRECTORY PORT ID PEER1 PEER2 PEER3      a member of a cluster with one group; PEERn are ports
+ *     kv_node DIRECTORY PORT                              a standalone node
+ *     kv_node DIRECTORY PORT MODE ID PEER1 PEER2 PEER3    a member of a cluster with one group; PEERn are ports, and
+ *                                                         MODE is `sharded` or `replicated`
  *
  * It prints a line when it accepts connections. On SIGTERM it frees everything, so that leaks are reported. */
 #include <arpa/inet.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -54,8 +56,8 @@ static void join_cluster(fc_kvserver *s, uint64_t id, char *const *peer_ports)
 
 int main(int argc, char **argv)
 {
-    if (argc != 3 && argc != 4 + NODES) {
-        fprintf(stderr, "usage: kv_node DIRECTORY PORT [ID PEER1 PEER2 PEER3]\n");
+    if (argc != 3 && argc != 5 + NODES) {
+        fprintf(stderr, "usage: kv_node DIRECTORY PORT [MODE ID PEER1 PEER2 PEER3]\n");
         return 2;
     }
     fc_kv_settings settings = {.clients_max = 100,
@@ -67,7 +69,8 @@ int main(int argc, char **argv)
                                .slowlog_max_len = 16,
                                .port = (uint16_t)atoi(argv[2]),
                                .host = "127.0.0.1",
-                               .id = argc > 3 ? (uint64_t)atoi(argv[3]) : 0,
+                               .id = argc > 3 ? (uint64_t)atoi(argv[4]) : 0,
+                               .replicated = argc > 3 && !strcmp(argv[3], "replicated"),
                                .secret = "a test secret",
                                .stall_ms = 60000,
                                .election_ms = 750};
@@ -81,7 +84,7 @@ int main(int argc, char **argv)
     fc_loop *loop = fc_loop_new(256 << 20);
     CHECK(fc_kvserver_start(s, loop) == 0 && fc_kvserver_listen(s, listen_on(argv[2]), NULL) == 0);
     if (settings.id)
-        join_cluster(s, settings.id, argv + 4);
+        join_cluster(s, settings.id, argv + 5);
     signal(SIGTERM, on_term);
     signal(SIGPIPE, SIG_IGN);
     puts("listening");

@@ -157,6 +157,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         fc_securer *incoming
         uint32_t linger_ms, stall_ms, election_ms
         bint replicated
+        char cluster_id[16]
         fc_kv_read read
         const fc_kv_rule *rules
         uint32_t rules_count

@@ -110,6 +110,7 @@ class Node:
         outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
         incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
+        cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode also uses it as the hash seed.
         election: The Raft election timeout in seconds.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.
         on_message: Called with the sender's ID and the payload of each `send_message` from another node.
@@ -149,6 +150,7 @@ class Node:
         stall: float = 0.25,
         election: float = 0.75,
         replicated: bool = False,
+        cluster_id: str = "",
         read: Literal["linearizable", "lease", "session", "any"] = "linearizable",
         rules: Iterable[tuple[str | bytes, str | None, str | None]] = (),
         on_message: Callable[[int, bytes], object] | None = None,

@@ -179,6 +179,13 @@ if sys.__stderr__ is None:  # The process started without stderr, so descriptor 
     fc_fatal_set_fd(-1)
 
 
+cdef bytes decode_cluster_id(str cluster_id):
+    cdef bytes raw = bytes.fromhex(cluster_id) if cluster_id else bytes(16)
+    if len(raw) != 16:
+        raise ValueError(f"the cluster ID must have 32 hexadecimal digits, not {cluster_id!r}")
+    return raw
+
+
 @cython.final
 @cython.no_gc_clear  # __dealloc__ uses self.disk and self.reactor, so the garbage collector must not clear them first.
 cdef class Node:
@@ -215,6 +222,7 @@ cdef class Node:
         outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
         incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
+        cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode also uses it as the hash seed.
         election: The Raft election timeout in seconds.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.
         on_message: Called with the sender's ID and the payload of each `send_message` from another node.
@@ -237,7 +245,8 @@ cdef class Node:
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
                  double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
-                 uint64_t[::1] progress=None, alternate_secret=None, bint replicated=False):
+                 uint64_t[::1] progress=None, alternate_secret=None, bint replicated=False,
+                 str cluster_id=""):
         cdef fc_kv_settings settings
         cdef fc_kv_diagnostic open_error
         cdef fc_disk *disk
@@ -291,6 +300,8 @@ cdef class Node:
         settings.stall_ms = <uint32_t>round(stall * 1000)
         settings.election_ms = <uint32_t>(election * 1000)
         settings.replicated = replicated
+        cdef bytes raw_cluster_id = decode_cluster_id(cluster_id)
+        memcpy(settings.cluster_id, <const char *>raw_cluster_id, sizeof(settings.cluster_id))
         settings.read = READS[read]
         self.store_rules(rules)
         settings.rules = self.rules
@@ -353,9 +364,7 @@ cdef class Node:
         The ID has 32 hexadecimal digits, or is "" (the default) for no cluster. A change closes all connections to
         other nodes.
         """
-        cdef bytes raw = bytes.fromhex(cluster_id) if cluster_id else bytes(16)
-        if len(raw) != 16:
-            raise ValueError(f"the cluster ID must have 32 hexadecimal digits, not {cluster_id!r}")
+        cdef bytes raw = decode_cluster_id(cluster_id)
         fc_kvserver_set_cluster_id(self.started(), raw)
 
     def set_wrong_cluster(self, bint wrong):

@@ -1,6 +1,7 @@
 """A real cluster loses no acknowledged write and serves no stale read under process, disk, clock and network faults.
 
-By default each fault is injected once. With FASTCORE_SOAK_RUNS=100, each additional run has three rounds of one or two
+By default each fault is injected once in each mode. In replicated mode, the clients are spread over all nodes, so most
+operations pass through followers. With FASTCORE_SOAK_RUNS=100, each additional run has three rounds of one or two
 random faults. See docs/kv/guarantees.md.
 """
 
@@ -44,17 +45,19 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         started: dict[str, Run] = {}
         for item in request.session.items:
             if item.path == request.path:  # type: ignore[attr-defined]
-                seed = item.callspec.params["seed"]  # type: ignore[attr-defined]
+                params = item.callspec.params  # type: ignore[attr-defined]
+                seed, mode = params["seed"], params["mode"]
                 directory = tmp_path_factory.mktemp(f"kv{seed}-")
-                started[item.name] = directory, pool.submit(run, directory, seed, rounds_of(seed), SECONDS)
+                started[item.name] = directory, pool.submit(run, directory, seed, mode, rounds_of(seed), SECONDS)
         yield started
         pool.shutdown(cancel_futures=True)
 
 
 @pytest.mark.timeout(2 * SECONDS)
+@pytest.mark.parametrize("mode", ["sharded", "replicated"])
 @pytest.mark.parametrize("seed", seeds(DEFAULT_RUNS))
 def test_client_operations_are_linearizable_under_randomly_injected_faults(
-    seed: int, runs: dict[str, Run], request: pytest.FixtureRequest
+    seed: int, mode: str, runs: dict[str, Run], request: pytest.FixtureRequest
 ) -> None:
     directory, future = runs[request.node.name]
     with repeatable(seed, directory / "history"):
@@ -62,4 +65,4 @@ def test_client_operations_are_linearizable_under_randomly_injected_faults(
         assert result.problems == []
         assert result.operations > 100
         assert result.lease_reads > 10
-    print(f"seed {seed}: {', '.join(rounds_of(seed))}: {result}")
+    print(f"seed {seed}, {mode}: {', '.join(rounds_of(seed))}: {result}")

@@ -1,10 +1,10 @@
 """Injects seeded node, disk and network faults into a KV cluster, and checks the history that its clients record.
 
-    python -m tests.support.kv.chaos DIRECTORY SEED ROUND...
+    python -m tests.support.kv.chaos DIRECTORY SEED MODE ROUND...
 
-This is a separate program because it needs its own network and mount namespaces; tests start it with `run`. A round is
-the name of a fault, or several simultaneous faults joined by `+`. The last line of output is the result as JSON. The
-history and the node logs are left in DIRECTORY.
+This is a separate program because it needs its own network and mount namespaces; tests start it with `run`. MODE is
+`sharded` or `replicated`. A round is the name of a fault, or several simultaneous faults joined by `+`. The last line
+of output is the result as JSON. The history and the node logs are left in DIRECTORY.
 """
 
 import contextlib
@@ -60,12 +60,14 @@ class ChaosResult(msgspec.Struct):
 
 
 class Chaos:
-    def __init__(self, directory: Path, seed: int, rounds: Sequence[str]):
+    def __init__(self, directory: Path, seed: int, mode: str, rounds: Sequence[str]):
         self._rng, self._directory = Random(seed), directory
         self._fault_log: list[tuple[float, str]] = []
         count, groups = self._rng.choice([3, 5]), self._rng.choice([1, 8])
         replicas = self._rng.choice([3, count])
-        settings = SETTINGS + f"groups: {groups}\nreplicas: {replicas}\n"
+        self._settings = SETTINGS + f"mode: {mode}\n"
+        self._is_sharded = mode == "sharded"
+        settings = self._settings + (f"groups: {groups}\nreplicas: {replicas}\n" if self._is_sharded else "")
         self.hosts = make_hosts(directory, count, settings, any(CLOCK_JUMP in faults for faults in rounds))
         padding = LARGE if any("full" in faults for faults in rounds) else 0
         self._kbit = 50_000 if padding else 1000
@@ -152,7 +154,8 @@ class Chaos:
     def leader(self) -> Host:
         """Return the leader for a random key, or a random node if that key has no leader."""
         key = self._rng.choice(KEYS)
-        return next((host for host in self.hosts if host.leads(key)), self.random_host())
+        leaders = (host for host in self.hosts if (host.leads(key) if self._is_sharded else host.leads_any_group()))
+        return next(leaders, self.random_host())
 
     def partition(self, leader_side: int) -> Fault:
         """Partition the cluster in two. `leader_side` is the number of nodes on the leader's side, including the
@@ -195,7 +198,7 @@ class Chaos:
     @contextlib.contextmanager
     def join(self) -> Iterator[None]:
         """Add a node, so that replicas move to it under load."""
-        self.hosts.append(join(self.hosts, self._directory, SETTINGS))
+        self.hosts.append(join(self.hosts, self._directory, self._settings))
         yield
 
     @contextlib.contextmanager
@@ -378,7 +381,7 @@ def _explain(found: list[Operation]) -> str:
     return "\n".join([f"{wrong} is not linearizable; operations near it:", *map(str, around)])
 
 
-def run(directory: Path, seed: int, rounds: Sequence[str], seconds: float) -> ChaosResult:
+def run(directory: Path, seed: int, mode: str, rounds: Sequence[str], seconds: float) -> ChaosResult:
     """Run the rounds in a subprocess with its own network, mount and PID namespaces, so that no node outlives it.
 
     Raises:
@@ -386,7 +389,7 @@ def run(directory: Path, seed: int, rounds: Sequence[str], seconds: float) -> Ch
     """
     unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
     done = subprocess.run(
-        [*unshare, sys.executable, "-m", __name__, str(directory), str(seed), *rounds],
+        [*unshare, sys.executable, "-m", __name__, str(directory), str(seed), mode, *rounds],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         timeout=seconds,
@@ -395,8 +398,8 @@ def run(directory: Path, seed: int, rounds: Sequence[str], seconds: float) -> Ch
     return msgspec.json.decode(done.stdout.splitlines()[-1], type=ChaosResult)
 
 
-def main(directory: str, seed: str, *rounds: str) -> None:
-    chaos = Chaos(Path(directory), int(seed), rounds)
+def main(directory: str, seed: str, mode: str, *rounds: str) -> None:
+    chaos = Chaos(Path(directory), int(seed), mode, rounds)
     try:
         for faults in rounds:
             chaos.inject(faults)

@@ -160,6 +160,11 @@ class Host:
             return True
         return False
 
+    def leads_any_group(self) -> bool:
+        with self.client(0.3) as client, contextlib.suppress(redis.RedisError):
+            return any(leader[0] == self.ip for _, _, leader, *_ in client.execute_command("CLUSTER", "SLOTS"))
+        return False
+
     # --- disk faults ---
 
     def wipe(self) -> None:

@@ -27,9 +27,9 @@ def build_node() -> None:
 class SanitizedNode:
     """A standalone node, or node `number` of the cluster whose members have `peer_ports`."""
 
-    def __init__(self, directory: Path, number: int = 0, peer_ports: Sequence[int] = ()) -> None:
+    def __init__(self, directory: Path, number: int = 0, peer_ports: Sequence[int] = (), mode: str = "sharded") -> None:
         (self.port,) = free_ports(1)
-        membership = [number, *peer_ports] if number else []
+        membership = [mode, number, *peer_ports] if number else []
         self._command = [str(word) for word in (ROOT / PROGRAM, directory, self.port, *membership)]
         self._log = directory.with_suffix(".log")
         self.start()

@@ -148,6 +148,8 @@ void fc_raft_host_drop_peer(fc_raft_host *h, uint64_t id);
 /* Send an application message to node `to`, or to all nodes if `to` is 0. Messages arrive in order at
  * options.on_message. They are dropped if the peer is disconnected or its send queue is full. */
 void fc_raft_host_send(fc_raft_host *h, uint64_t to, fc_slice text);
+/* Write the queued messages to the network now, instead of at the end of the event loop iteration. */
+void fc_raft_host_flush(fc_raft_host *h);
 /* Start a leadership transfer in every group that this node leads, typically before shutdown. New proposals fail with
  * FC_RAFT_EBUSY meanwhile, and accepted ones commit before leadership moves. */
 void fc_raft_host_transfer_all(fc_raft_host *h);

@@ -20,6 +20,7 @@
 /* Maximum number of blocked clients whose commands are retried after one write. The rest are retried once these are
  * served. */
 #define RETRIES_MAX 16u
+#define YIELD_MS 200u /* Time for which data is left to a client of another node that has waited longer. */
 
 /* Returns whether the blocked client is still connected and uses database `db`, in which `key` holds the type of value
  * that its command needs. */
@@ -90,6 +91,27 @@ static void queue_retry(client *c)
     kvs_shard_propose_soon(w->shard);
 }
 
+/* Returns whether another node has a client that has waited longer for the key, and should therefore be served first.
+ * Readers of streams never yield, because they may belong to different consumer groups. */
+static bool must_yield(const membership *m)
+{
+    const client *c = m->client;
+    for (const remote_clients *r = m->entry->remote; r; r = r->next)
+        if ((uint8_t)r->value == c->db && r->value < waiter_rank(m->since_us, c->db) &&
+            !c->blocked->command->keys_keyword) {
+            if (!m->entry->yielded_ms)
+                m->entry->yielded_ms = fc_loop_now_ms(c->s->loop);
+            return c->s->yielding = true;
+        }
+    return false;
+}
+
+static void retry_in_turn(const membership *m)
+{
+    if (!must_yield(m))
+        queue_retry(m->client);
+}
+
 /* Handles the timeout of a blocked client. A cluster node first retries the command through the Raft log: if it has
  * been deposed without noticing, the new leader may have data, and a timeout reply would be wrong. */
 static void on_timeout(fc_timer *timer, void *ctx)
@@ -108,7 +130,7 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX];
     int keys = fc_command_keys(command, args, argc, at, KEYS_MAX);
     /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
-    if (s->host && !sh->replica.is_leader) {
+    if (is_sharded(s) && !sh->replica.is_leader) {
         kvs_reply_redirect(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
         return;
     }
@@ -236,10 +258,48 @@ void kvs_on_key_ready(void *owner, uint8_t db, fc_slice key)
     const registry_entry *p = kvs_registry_find(owner, BLOCKING_KEYS, key);
     for (const membership *m = p ? p->first : NULL; m; m = m->next)
         if (can_serve(m->client, db, key)) {
-            queue_retry(m->client);
+            retry_in_turn(m);
             if (!only_reads(m->client))
                 return;
         }
+}
+
+void kvs_on_remote_waiter_changed(server *s, fc_slice key)
+{
+    registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, key);
+    if (!p || !p->yielded_ms || s->scripting)
+        return;
+    p->yielded_ms = 0;
+    for (uint8_t db = 0; db < FC_DATABASES; db++)
+        kvs_on_key_ready(s, db, key);
+}
+
+void kvs_blocked_stop_yielding(server *s)
+{
+    if (!s->yielding || s->scripting)
+        return;
+    const registry *r = &s->registries[BLOCKING_KEYS];
+    bool overdue = false;
+    s->yielding = false;
+    for (uint32_t i = 0; i < r->capacity; i++)
+        for (registry_entry *p = r->slots[i], *next; p; p = next) {
+            next = p->next;
+            if (p->yielded_ms && fc_loop_now_ms(s->loop) >= p->yielded_ms + YIELD_MS) {
+                p->yielded_ms = 0;
+                overdue = true;
+                kvs_registry_drop_remote(s, BLOCKING_KEYS, p, 0);
+            } else if (p->yielded_ms) {
+                s->yielding = true;
+            }
+        }
+    if (overdue)
+        kvs_retry_all_blocked(s);
+}
+
+void kvs_retry_all_blocked(server *s)
+{
+    for (uint8_t db = 0; db < FC_DATABASES; db++)
+        on_database_ready(s, db);
 }
 
 void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
@@ -255,7 +315,7 @@ void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const f
         for (membership *m = p ? p->first : NULL; m && limit; m = m->next)
             if (m->client->db == db && !m->client->conn.peer_closed &&
                 !strcmp(m->client->blocked->command->group, command->group)) {
-                queue_retry(m->client);
+                retry_in_turn(m);
                 limit--;
             }
     }
@@ -268,7 +328,7 @@ static void retry_next_clients(client *c)
     for (const membership *link = c->memberships[BLOCKING_KEYS].first; link && !only_reads(c); link = link->client_next)
         for (const membership *m = link->next; m; m = m->next)
             if (can_serve(m->client, c->db, registry_entry_name(m->entry))) {
-                queue_retry(m->client);
+                retry_in_turn(m);
                 break;
             }
 }

@@ -22,5 +22,11 @@ void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const f
 void kvs_on_key_ready(void *owner, uint8_t db, fc_slice key);
 /* Returns whether a retry of the client's blocking command is already in the log and will probably find data. */
 bool kvs_is_being_served(const client *c);
+/* Retries the blocked clients of all keys that have data. */
+void kvs_retry_all_blocked(server *s);
+/* Retries the clients of `key` whose turn has come after a client of another node (kv/cluster/shared_registry.h). */
+void kvs_on_remote_waiter_changed(server *s, fc_slice key);
+/* Serves the clients that have waited too long for another node to serve its own. Called periodically. */
+void kvs_blocked_stop_yielding(server *s);
 
 #endif

@@ -35,6 +35,13 @@ static void confirm(client *c, const char *event, registry_kind kind, const fc_s
     fc_resp_out_free(&push);
 }
 
+/* Sends changed subscriber counts to the other nodes before the reply, after which the client may use any node. */
+static void announce(server *s)
+{
+    if (s->settings.replicated)
+        fc_raft_host_flush(s->host);
+}
+
 static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
     bool before = kvs_subscription_count(c) > 0;
@@ -50,6 +57,7 @@ static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, re
             confirm(c, event, kind, &args[i]);
     }
     c->s->stats.subscribers += !before && kvs_subscription_count(c);
+    announce(c->s);
 }
 
 static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
@@ -73,6 +81,7 @@ static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc,
         free(copy);
     }
     c->s->stats.subscribers -= before && !kvs_subscription_count(c);
+    announce(c->s);
 }
 
 void kvs_unsubscribe_all(client *c)
@@ -134,7 +143,7 @@ static uint32_t send_to(registry_entry *p, message *m)
     }
     fc_resp_out_free(&m->encoded[0]);
     fc_resp_out_free(&m->encoded[1]);
-    return p->count;
+    return registry_entry_subscribers(p);
 }
 
 uint32_t kvs_pubsub_publish(server *s, bool sharded, fc_slice channel, fc_slice text)
@@ -159,14 +168,14 @@ uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
 {
     const registry *patterns = &s->registries[PATTERNS];
     const registry_entry *exact = kvs_registry_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
-    uint32_t count = exact ? exact->count : 0;
+    uint32_t count = exact ? registry_entry_subscribers(exact) : 0;
     for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
         for (const registry_entry *p = patterns->slots[i]; p; p = p->next)
-            count += fc_glob(registry_entry_name(p), channel, false) ? p->count : 0;
+            count += fc_glob(registry_entry_name(p), channel, false) ? registry_entry_subscribers(p) : 0;
     return count;
 }
 
-/* As in Redis Cluster, the reply counts only this node's subscribers. */
+/* In a sharded cluster, as in Redis Cluster, the reply counts only this node's subscribers. */
 static void publish(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
@@ -206,7 +215,7 @@ static void count_subscribers(server *s, registry_kind kind, const fc_slice *arg
     for (uint32_t i = 0; i < argc; i++) {
         registry_entry *p = kvs_registry_find(s, kind, args[i]);
         fc_resp_put_blob(&s->out, args[i].p, args[i].n);
-        fc_resp_put_integer(&s->out, p ? p->count : 0);
+        fc_resp_put_integer(&s->out, p ? registry_entry_subscribers(p) : 0);
     }
 }
 
@@ -229,24 +238,24 @@ static void pubsub(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_pubsub_commands[] = {
-    {COMMAND("publish", 3, "pubsub", "2.0.0", "Posts a message to a channel."), .flags = CMD_BATCHABLE,
+    {COMMAND("publish", 3, "pubsub", "2.0.0", "Posts a message to a channel."), .flags = CMD_BATCHABLE | CMD_BROADCAST,
      .c.syntax = "channel message", .run = publish},
-    {COMMAND("subscribe", -2, "pubsub", "2.0.0", "Listens for messages published to channels."), .flags = CMD_PUBSUB_OK,
-     .c.syntax = "channel...", .run = subscribe},
+    {COMMAND("subscribe", -2, "pubsub", "2.0.0", "Listens for messages published to channels."),
+     .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "channel...", .run = subscribe},
     {COMMAND("unsubscribe", -1, "pubsub", "2.0.0", "Stops listening to channels."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "[channel...]", .run = unsubscribe},
-    {COMMAND("psubscribe", -2, "pubsub", "2.0.0", "Listens to channels that match patterns."), .flags = CMD_PUBSUB_OK,
-     .c.syntax = "pattern...", .run = psubscribe},
+    {COMMAND("psubscribe", -2, "pubsub", "2.0.0", "Listens to channels that match patterns."),
+     .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "pattern...", .run = psubscribe},
     {COMMAND("punsubscribe", -1, "pubsub", "2.0.0", "Stops listening to patterns."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "[pattern...]", .run = punsubscribe},
-    {COMMAND("spublish", 3, "pubsub", "7.0.0", "Posts a message to a shard channel."), .flags = CMD_BATCHABLE,
-     .c.syntax = "shardchannel message", .run = publish},
-    {COMMAND("ssubscribe", -2, "pubsub", "7.0.0", "Listens for messages of shard channels."), .flags = CMD_PUBSUB_OK,
-     .c.syntax = "shardchannel...", .run = ssubscribe},
+    {COMMAND("spublish", 3, "pubsub", "7.0.0", "Posts a message to a shard channel."),
+     .flags = CMD_BATCHABLE | CMD_BROADCAST, .c.syntax = "shardchannel message", .run = publish},
+    {COMMAND("ssubscribe", -2, "pubsub", "7.0.0", "Listens for messages of shard channels."),
+     .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "shardchannel...", .run = ssubscribe},
     {COMMAND("sunsubscribe", -1, "pubsub", "7.0.0", "Stops listening to shard channels."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "[shardchannel...]", .run = sunsubscribe},
     {COMMAND("pubsub", -2, "pubsub", "2.8.0", "Returns information about channels and their subscribers."),
-     .run = pubsub,
+     .run = pubsub, .flags = CMD_READS_STATE,
      .subcommands =
          "CHANNELS [pattern]\nNUMPAT\nNUMSUB [channel...]\nSHARDCHANNELS [pattern]\nSHARDNUMSUB [shardchannel...]"},
     {.c = {0}},

@@ -164,7 +164,7 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     levels wanted = transaction_levels(c, commands);
     shard *sh = c->slot == NO_SLOT ? kvs_shard_any(s) : kvs_shard_of_slot(s, c->slot);
     exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
-    bool immediate = (mode == EXEC_LOCAL && !commands->scripts) || !commands->count;
+    bool immediate = (mode == EXEC_LOCAL && !commands->scripts) || (!commands->count && !s->settings.replicated);
     if (c->transaction_failed) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of previous errors.");
     } else if (!commands->count && !c->watched_count) {
@@ -254,7 +254,8 @@ const server_command kvs_transaction_commands[] = {
     {COMMAND("discard", 1, "transactions", "1.2.0", "Discards a transaction."), .flags = CMD_NOT_QUEUED,
      .run = discard},
     {COMMAND("watch", -2, "transactions", "1.2.0", "Makes the next transaction fail if any of the keys changes."),
-     .flags = CMD_NOT_QUEUED, .c.syntax = "key...", .run = watch, .c.first_key = 1, .c.last_key = -1, .c.key_step = 1},
+     .flags = CMD_NOT_QUEUED | CMD_READS_STATE, .c.syntax = "key...", .run = watch, .c.first_key = 1, .c.last_key = -1,
+     .c.key_step = 1},
     {COMMAND("unwatch", 1, "transactions", "1.2.0", "Forgets about watched keys."), .run = unwatch},
     {.c = {0}},
 };

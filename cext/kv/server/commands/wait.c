@@ -10,7 +10,7 @@ typedef struct wait_point { /* The log index that the replicas of a group must r
     uint64_t index;
 } wait_point;
 
-/* Starts a WAIT by recording the last applied index of each group that this node leads, which covers all writes
+/* Starts a WAIT by recording the last applied index of each group that this node serves, which covers all writes
  * acknowledged to the client. Returns false if memory is exhausted. */
 static bool begin(client *c, int64_t timeout_ms)
 {
@@ -20,8 +20,11 @@ static bool begin(client *c, int64_t timeout_ms)
         return false;
     c->wait_count = 0;
     FOR_SHARDS (s, sh)
-        if (sh->number && sh->replica.is_leader && shard_visible_index(sh))
+        if (is_replicated(sh) ? sh->replica.group != NULL
+                              : sh->number && sh->replica.is_leader && shard_visible_index(sh))
             c->wait_for[c->wait_count++] = (wait_point){sh->number, shard_visible_index(sh)};
+    if (c->wait_count && s->settings.replicated)
+        kvs_forward_refresh_matches(s->shards[FC_KV_REPLICATED_GROUP]);
     c->wait_until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;
     return true;
 }
@@ -37,13 +40,30 @@ static uint32_t count_replicas_at(const shard *sh, uint64_t index)
     return count;
 }
 
+/* Counts the leader's followers that have reached `index`, as far as this follower knows. The entry is committed, so a
+ * majority has it in any case. */
+static uint32_t count_reported_at(const shard *sh, uint64_t index)
+{
+    const forwarder *f = &sh->replica.forwarder;
+    const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
+    uint32_t count = 0, voters = 0;
+    for (uint32_t i = 0; i < f->match_count; i++)
+        count += f->match_indexes[i] >= index;
+    for (uint32_t i = 0; i < members->len; i++)
+        voters += (members->all[i].role & FC_RAFT_VOTER) != 0;
+    return count > voters / 2 ? count : voters / 2;
+}
+
 /* Counts the replicas that have the client's writes in each Raft group, and returns the lowest count. */
 static uint32_t min_replicas_caught_up(const client *c)
 {
     uint32_t least = UINT32_MAX;
     for (uint32_t i = 0; i < c->wait_count; i++) {
         const shard *sh = c->s->shards[c->wait_for[i].number];
-        uint32_t count = sh && sh->replica.is_leader ? count_replicas_at(sh, c->wait_for[i].index) : 0;
+        uint32_t count = !sh                     ? 0
+                         : sh->replica.is_leader ? count_replicas_at(sh, c->wait_for[i].index)
+                         : is_replicated(sh)     ? count_reported_at(sh, c->wait_for[i].index)
+                                                 : 0;
         least = count < least ? count : least;
     }
     return least == UINT32_MAX ? 0 : least;

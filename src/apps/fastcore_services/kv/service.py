@@ -188,6 +188,7 @@ def open_node(
     """
     limits = settings.limits
     announced = client_address(settings)
+    identity = load_identity(settings) if settings.is_clustered else None
     return Node(
         settings.data,
         write=settings.write,
@@ -208,7 +209,8 @@ def open_node(
         host=announced.host,
         port=announced.port,
         password=settings.password.get_secret_value() if settings.password else None,
-        id=load_identity(settings).node if settings.is_clustered else 0,
+        id=identity.node if identity else 0,
+        cluster_id=identity.cluster_id if identity else "",
         replicated=settings.is_replicated,
         on_message=on_message,
         progress=progress,

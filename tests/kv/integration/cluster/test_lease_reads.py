@@ -3,7 +3,6 @@
 import contextlib
 import os
 import signal
-import socket
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,34 +13,14 @@ import redis
 
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.support.kv.cluster import KvCluster
+from tests.support.kv.peer_relay import PeerRelay
 from tests.support.kv.process import KvProcess
-from tests.support.relay import Relay
 from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full
 
 SMALL = "limits: {request: 1MB, segment: 4MB}\n"
 ELECTION = "FASTCORE_KV_TIMEOUTS_ELECTION"
-RECIPIENT = slice(16, 24)
-"""The position of the recipient's node ID in the hello that starts each direction of a peer connection."""
-
-
-class PeerRelay(Relay):
-    """Holds back the traffic to a node while that node's event in `reachable` is clear."""
-
-    def __init__(self, port: int, reachable: dict[int, threading.Event]):
-        self._reachable = reachable
-        super().__init__(port)
-
-    def _forward(self, source: socket.socket, destination: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            data = source.recv(RECIPIENT.stop, socket.MSG_WAITALL)
-            recipient = int.from_bytes(data[RECIPIENT], "little")
-            while data and self._reachable[recipient].wait():
-                destination.sendall(data)
-                data = source.recv(65536)
-        with contextlib.suppress(OSError):
-            destination.shutdown(socket.SHUT_RDWR)
 
 
 class Scenario:

@@ -48,6 +48,8 @@ class Servers:
     redis: RedisServer
     standalone: SanitizedNode
     cluster: list[SanitizedNode]
+    mode: str
+    turns: int = 0
 
     def leader(self) -> SanitizedNode:
         def find() -> SanitizedNode | None:
@@ -55,18 +57,25 @@ class Servers:
 
         return eventually(find, "a leader", 3 * SECONDS)
 
+    def entry_point(self) -> SanitizedNode:
+        """Return the node that takes commands: the leader or, in replicated mode, each of the nodes in turn."""
+        if self.mode == "sharded":
+            return self.leader()
+        self.turns += 1
+        return self.cluster[self.turns % len(self.cluster)]
 
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
+
+@pytest.fixture(scope="module", params=["replicated", pytest.param("sharded", marks=pytest.mark.full)])
+def servers(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     build_node()
     directory, peer_ports = tmp_path_factory.mktemp("fuzz"), free_ports(3)
     with contextlib.ExitStack() as stack:
         redis = stack.enter_context(contextlib.closing(RedisServer(directory)))
         nodes = []
         for number in range(4):
-            nodes.append(SanitizedNode(directory / f"node-{number}", number, peer_ports))
+            nodes.append(SanitizedNode(directory / f"node-{number}", number, peer_ports, request.param))
             stack.callback(nodes[-1].stop)
-        yield Servers(redis, nodes[0], nodes[1:])
+        yield Servers(redis, nodes[0], nodes[1:], request.param)
 
 
 def table_of(port: int) -> list[Spec]:
@@ -127,9 +136,9 @@ def run_cases(servers: Servers, cases: list[Case], protocol: int, succeeded: Cou
     requests = [request for case in cases for request in case.requests]
     results = {
         "standalone node": run_pipeline(servers.standalone.port, requests, protocol),
-        "cluster": run_pipeline(servers.leader().port, requests, protocol),
+        "cluster": run_pipeline(servers.entry_point().port, requests, protocol),
     }
-    if any(map(is_election_error, results["cluster"])):
+    if servers.mode == "sharded" and any(map(is_election_error, results["cluster"])):
         return False
     reference = run_pipeline(
         servers.redis.port, [request for case in cases for request in case.redis_requests], protocol

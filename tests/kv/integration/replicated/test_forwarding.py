@@ -1,26 +1,221 @@
 """Replicated mode: every node behaves like one standalone Redis server."""
 
-from collections.abc import Iterator
+import contextlib
+import itertools
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
+import redis
 
 from tests.support.kv.cluster import KvCluster
+from tests.support.waiting import SECONDS, eventually
+
+Nodes = list["redis.Redis"]
+Connect = Callable[["redis.Redis"], Any]
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    nodes = KvCluster(tmp_path_factory.mktemp("kv"), replicated=True)
+    nodes = KvCluster(tmp_path_factory.mktemp("kv"), settings="scripting: {busy_threshold: 1s}\n", replicated=True)
     try:
-        nodes.wait_until_balanced()
         yield nodes
     finally:
         nodes.kill()
 
 
-def test_keys_of_different_slots_can_be_used_together(cluster: KvCluster) -> None:
-    with cluster.leader().client() as client:
-        assert client.info()["cluster_enabled"] == 0
-        assert client.execute_command("HELLO", 3)["mode"] == "standalone"
-        assert client.mset({"a": 1, "b": 2})
-        assert client.pipeline().incr("a").incr("b").keys("a").execute() == [2, 3, ["a"]]
-        assert client.eval("return redis.call('mget', 'a', 'b')", 0) == ["2", "3"]
+@pytest.fixture
+def nodes(cluster: KvCluster) -> Iterator[Nodes]:
+    """A client of each node, starting with the leader."""
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(node.client(2)) for node in (cluster.leader(), *cluster.followers())]
+        clients[1].flushall()
+        yield clients
+
+
+@pytest.fixture
+def connect() -> Iterator[Connect]:
+    """Opens a connection of its own to a client's node, on which sending and receiving are separate steps."""
+    with contextlib.ExitStack() as stack:
+
+        def open_connection(client: "redis.Redis") -> Any:
+            port = client.get_connection_kwargs()["port"]
+            connection = redis.Connection(port=port, protocol=2, decode_responses=True, socket_timeout=SECONDS)
+            stack.callback(connection.disconnect)
+            return connection
+
+        yield open_connection
+
+
+def block(node: "redis.Redis", connection: Any, *command: Any) -> Any:
+    before = node.info("clients")["blocked_clients"]
+    connection.send_command(*command)
+    eventually(lambda: node.info("clients")["blocked_clients"] > before, "a blocked client")
+    return connection
+
+
+def test_every_node_accepts_commands_on_several_keys_and_on_all_keys(nodes: Nodes) -> None:
+    for node, other in itertools.permutations(nodes, 2):
+        assert node.info()["cluster_enabled"] == 0
+        assert "standalone" in node.execute_command("HELLO", 2)
+        assert node.mset({"a": 1, "b": 2})
+        assert other.pipeline().incr("a").incr("b").keys("a").dbsize().execute() == [2, 3, ["a"], 2]
+        assert node.eval("return redis.call('mget', 'a', 'b')", 0) == ["2", "3"]
+        assert other.flushall()
+        assert node.dbsize() == 0
+
+
+def test_pipeline_of_reads_writes_and_scripts_runs_in_order_on_all_nodes_at_once(nodes: Nodes) -> None:
+    def run(number: int) -> None:
+        key, pipeline, expected = f"k{number}", nodes[number % 3].pipeline(transaction=False), list[Any]()
+        for i in range(0, 600, 2):
+            pipeline.incr(key).get(key).eval("redis.call('incr', 'all') return redis.call('incr', KEYS[1])", 1, key)
+            expected += [i + 1, str(i + 1), i + 2]
+        assert pipeline.execute() == expected
+        for _ in range(20):
+            nodes[number % 3].eval("redis.call('set', 'all', redis.call('get', 'all') + 1)", 0)
+            nodes[number % 3].incr("all")
+
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(run, range(6)))
+    assert [node.get("all") for node in nodes] == [str(6 * 340)] * 3
+
+
+def test_watch_sees_exactly_the_later_writes_through_other_nodes(nodes: Nodes) -> None:
+    for node, other in itertools.permutations(nodes, 2):
+        with node.pipeline() as transaction:
+            other.set("k", 1)
+            transaction.watch("k")
+            transaction.multi()
+            assert transaction.incr("k").execute() == [2]
+            transaction.watch("k")
+            other.incr("k")
+            transaction.multi()
+            with pytest.raises(redis.WatchError):
+                transaction.incr("k").execute()
+
+
+def test_scan_cursor_is_valid_on_every_node(nodes: Nodes) -> None:
+    keys = {f"key{i}" for i in range(1000)}
+    nodes[1].mset(dict.fromkeys(keys, 1))
+    nodes[2].sadd("set", *keys)
+    for command, expected in ((["SCAN"], {*keys, "set"}), (["SSCAN", "set"], keys)):
+        cursor, found = 0, []
+        for node in itertools.cycle(nodes):
+            cursor, page = node.execute_command(*command, cursor, "COUNT", 50)
+            found += page
+            if not cursor:
+                break
+        assert sorted(found) == sorted(expected)
+
+
+def test_script_cache_is_shared_by_all_nodes(nodes: Nodes) -> None:
+    for number, node in enumerate(nodes):
+        loaded = node.script_load(f"return {number}")
+        evaluated = node.eval(source := "return redis.sha1hex(ARGV[1])", 0, source)
+        assert [other.evalsha(loaded, 0) for other in nodes] == [number] * 3
+        assert [other.script_exists(evaluated) for other in nodes] == [[True]] * 3
+        assert node.script_flush()
+        assert [other.script_exists(loaded, evaluated) for other in nodes] == [[False, False]] * 3
+
+
+def test_endless_script_on_a_follower_makes_all_nodes_busy_until_any_kills_it(nodes: Nodes, connect: Connect) -> None:
+    def is_busy(node: "redis.Redis") -> bool:
+        try:
+            node.exists("k")
+        except redis.ResponseError as error:
+            return str(error).startswith("BUSY")
+        return False
+
+    script = connect(nodes[1])
+    script.send_command("EVAL", "redis.call('set', 'k', 1) while true do end", 0)
+    eventually(lambda: is_busy(nodes[2]) and is_busy(nodes[0]), "BUSY")
+    assert nodes[2].script_kill()
+    with pytest.raises(redis.ResponseError, match="killed"):
+        script.read_response()
+    eventually(lambda: not any(map(is_busy, nodes)), "the end of BUSY")
+    assert [node.incr("k") for node in nodes] == [1, 2, 3]
+
+
+def test_once_and_select_apply_across_nodes(nodes: Nodes, connect: Connect) -> None:
+    assert [node.execute_command("ONCE", "token", 60_000, "INCR", "n") for node in nodes] == [1, 1, 1]
+    for number, node in enumerate(nodes, 1):
+        connection = connect(node)
+        for command, reply in ((("SELECT", 3), "OK"), (("INCR", "n"), number)):
+            connection.send_command(*command)
+            assert connection.read_response() == reply
+    assert nodes[2].get("n") == "1"
+
+
+def test_key_that_has_expired_on_one_node_has_expired_on_all(nodes: Nodes) -> None:
+    for node in nodes:
+        node.set("k", 1, px=30)
+        eventually(lambda node=node: node.get("k") is None, "the expiry")  # type: ignore[misc]
+        assert [other.get("k") for other in nodes] == [None] * 3
+
+
+def test_wait_counts_the_replicas_through_any_node(nodes: Nodes) -> None:
+    for node in nodes:
+        assert node.pipeline(transaction=False).set("k", 1).wait(2, 0).wait(3, 20).execute() == [True, 2, 2]
+
+
+@pytest.mark.parametrize("write", ["flushed", "quorum", "local"])
+@pytest.mark.parametrize("read", ["linearizable", "lease", "session", "any"])
+def test_connection_reads_its_own_writes_at_every_level(nodes: Nodes, read: str, write: str) -> None:
+    assert nodes[1].execute_command("CONSISTENCY", "READ", read, "WRITE", write)
+    for i in range(5):
+        assert nodes[1].set("k", i)
+        assert nodes[1].get("k") == str(i)
+
+
+def test_blocked_clients_are_served_in_order_of_arrival_across_nodes(nodes: Nodes, connect: Connect) -> None:
+    order = [nodes[i] for i in (2, 0, 1, 0, 2)]
+    waiting = [block(node, connect(node), "BLPOP", "jobs", 0) for node in order]
+    for number, connection in enumerate(waiting):
+        nodes[number % 3].rpush("jobs", number)
+        assert connection.read_response() == ["jobs", str(number)]
+
+
+def test_blocked_client_of_a_follower_times_out_or_leaves_without_taking_an_element(
+    nodes: Nodes, connect: Connect
+) -> None:
+    assert nodes[1].blpop(["jobs"], 0.05) is None
+    block(nodes[1], connect(nodes[1]), "BLPOP", "jobs", 0).disconnect()
+    eventually(lambda: not nodes[1].info("clients")["blocked_clients"], "the disconnection")
+    staying = block(nodes[2], connect(nodes[2]), "BLMOVE", "jobs", "active", "LEFT", "LEFT", 0)
+    nodes[0].rpush("jobs", "a", "b")
+    assert staying.read_response() == "a"
+    assert nodes[1].lrange("jobs", 0, -1) == ["b"]
+
+
+def test_messages_reach_and_count_the_subscribers_of_all_nodes_in_one_order(nodes: Nodes, connect: Connect) -> None:
+    subscribers = [connect(node) for node in nodes]
+    for count, subscriber in enumerate(subscribers, 1):
+        subscriber.send_command("SUBSCRIBE", "news")
+        assert subscriber.read_response() == ["subscribe", "news", 1]
+        assert [node.pubsub_numsub("news") for node in nodes] == [[("news", count)]] * 3
+    for number, node in enumerate(nodes):
+        assert node.publish("news", f"plain {number}") == 3
+        assert node.pipeline().set("k", number).publish("news", f"multi {number}").execute() == [True, 3]
+        assert node.eval("return redis.call('publish', 'news', ARGV[1])", 0, f"script {number}") == 3
+    expected = [f"{kind} {number}" for number in range(3) for kind in ("plain", "multi", "script")]
+    for subscriber in subscribers:
+        assert [subscriber.read_response()[2] for _ in expected] == expected
+        subscriber.disconnect()
+    eventually(lambda: [node.publish("news", "") for node in nodes] == [0] * 3, "no subscribers")
+
+
+def test_message_arrives_only_after_the_preceding_write_is_visible(nodes: Nodes, connect: Connect) -> None:
+    subscriber = connect(nodes[2])
+    subscriber.send_command("PSUBSCRIBE", "changed*")
+    subscriber.read_response()
+    nodes[2].readonly()
+    for i in range(20):
+        nodes[1].pipeline(transaction=False).set("k", i).publish("changed", i).execute()
+        assert subscriber.read_response()[3] == nodes[2].get("k") == str(i)
+
+
+def test_largest_request_passes_through_a_follower(nodes: Nodes) -> None:
+    assert nodes[1].set("large", "x" * ((16 << 20) - 100))
+    assert nodes[2].strlen("large") == (16 << 20) - 100

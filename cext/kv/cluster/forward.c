@@ -1,0 +1,383 @@
+/* Replicated mode (forward.h): a follower's session with the leader, and the fate of requests during a failover. */
+#include <errno.h>
+#include <string.h>
+
+#include "fc/base/event.h"
+#include "forward.h"
+#include "kv/scripting/scripting.h"
+#include "kv/server/commands/blocking.h"
+#include "kv/server/commands/pubsub.h"
+#include "kv/server/server.h"
+
+#define HOLD_ELECTIONS 6u   /* Election timeouts for which requests are held while there is no leader. */
+#define STALL_ELECTIONS 40u /* The same limit while there is a leader, but no request completes. */
+/* Election timeouts for which a node without a leader stays ready. Otherwise a load balancer would drop all nodes, and
+ * their connections, during every election. */
+#define READY_ELECTIONS 3u
+#define IN_FLIGHT_MAX 64u /* Batches that may await the leader. Further commands accumulate in the open batch. */
+#define SCRIPT_SILENCE_MS (5 * HOUSEKEEPING_MS) /* After this long without a report, a remote script is forgotten. */
+#define FIELDS(m) \
+    {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).lock, &(m).round, &(m).index, &(m).time_ms, &(m).flags}
+
+static uint64_t applied_index(const shard *sh) { return fc_raft_group_status_of(sh->replica.group).last_applied; }
+static bool has_remote_leader(const shard *sh)
+{
+    return sh->replica.leader && sh->replica.leader != sh->s->settings.id;
+}
+
+static bool is_available(const shard *sh)
+{
+    return sh->replica.is_leader || (sh->replica.forwarder.synced && has_remote_leader(sh) && !sh->error);
+}
+
+bool kvs_forward_is_ready(const shard *sh)
+{
+    const forwarder *f = &sh->replica.forwarder;
+    uint64_t until_ms = f->available_ms + READY_ELECTIONS * (uint64_t)sh->s->settings.election_ms;
+    return is_available(sh) || (f->has_served && !f->cut_off && !sh->error && fc_loop_now_ms(sh->s->loop) < until_ms);
+}
+
+/* --- requests to the leader --------------------------------------------------------------------------------------- */
+
+void kvs_forward_send(server *s, uint64_t to, const forward_message *m)
+{
+    const uint64_t *fields[] = FIELDS(*m);
+    char head[FC_ARRAY_LEN(fields) * FC_VARINT64_MAX], *p = head;
+    for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
+        p = fc_put_varint(p, *fields[i]);
+    kvs_peers_send_parts(s, PEER_FORWARD, to, (fc_slice){head, (size_t)(p - head)}, m->payload);
+}
+
+static void send_to_leader(shard *sh, forward_message m)
+{
+    m.term = sh->replica.forwarder.term;
+    m.session = sh->replica.forwarder.session;
+    if (has_remote_leader(sh))
+        kvs_forward_send(sh->s, sh->replica.leader, &m);
+}
+
+/* Sends the session's state, which also repairs the loss of any earlier message. `read` starts a ReadIndex round. */
+static void poll_leader(shard *sh, bool read)
+{
+    forwarder *f = &sh->replica.forwarder;
+    f->round += read;
+    send_to_leader(sh,
+                   (forward_message){
+                       .type = FORWARD_POLL, .sequence = f->sequence, .lock = f->lock, .round = read ? f->round : 0});
+}
+
+static void send_entry(shard *sh, const batch *b)
+{
+    send_to_leader(sh, (forward_message){.type = FORWARD_ENTRY,
+                                         .sequence = b->sequence,
+                                         .lock = b->lock,
+                                         .flags = batch_propose_flags(b),
+                                         .payload = {b->entry.p, b->entry.len}});
+}
+
+int kvs_forward_submit(shard *sh, batch *b)
+{
+    forwarder *f = &sh->replica.forwarder;
+    uint32_t in_flight = 0;
+    for (const batch *other = sh->proposed; other; other = other->next)
+        in_flight++;
+    if (!is_available(sh) || in_flight >= IN_FLIGHT_MAX)
+        return -EAGAIN;
+    b->position = POSITION_UNKNOWN;
+    b->lock = b->effects ? f->lock : 0;
+    f->lock = 0;
+    if (b->entry.len) {
+        b->sequence = ++f->sequence;
+        send_entry(sh, b);
+    } else {
+        poll_leader(sh, true);
+        b->sequence = f->round;
+    }
+    return 0;
+}
+
+bool kvs_forward_acquire_lock(shard *sh)
+{
+    forwarder *f = &sh->replica.forwarder;
+    if (!is_available(sh))
+        return false;
+    if (!f->lock) {
+        f->lock = ++f->locks;
+        f->lock_index = POSITION_UNKNOWN;
+        poll_leader(sh, false);
+    }
+    return applied_index(sh) >= f->lock_index;
+}
+
+void kvs_forward_refresh_matches(shard *sh)
+{
+    if (!sh->replica.is_leader)
+        poll_leader(sh, true);
+}
+
+/* --- sessions ----------------------------------------------------------------------------------------------------- */
+
+static void start_session(shard *sh)
+{
+    forwarder *f = &sh->replica.forwarder;
+    kvs_scripts_cancel(sh);
+    f->term = fc_raft_group_status_of(sh->replica.group).raft.term;
+    f->session = fc_hash_next(&sh->s->rng) | 1;
+    f->sequence = f->round = f->locks = f->lock = f->match_count = 0;
+    f->synced = false;
+    f->sync_index = POSITION_UNKNOWN;
+    poll_leader(sh, true);
+}
+
+/* Starts a new session if the term has changed. Raft does not report a term in which the same node is re-elected. */
+static void follow_term(shard *sh)
+{
+    if (!sh->replica.is_leader && fc_raft_group_status_of(sh->replica.group).raft.term != sh->replica.forwarder.term)
+        start_session(sh);
+}
+
+void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
+{
+    if (!was_leader) {
+        follow_term(sh);
+        return;
+    }
+    /* The next leader may commit this node's proposals, or other entries at their indexes. */
+    for (batch *b = sh->proposed; b; b = b->next) {
+        b->position = POSITION_UNKNOWN;
+        b->read_round = 0;
+    }
+    start_session(sh);
+    kvs_shard_drop_forwarded(sh, 0, false);
+    sh->replica.forwarder.lock_expires_ms = 0;
+}
+
+void kvs_forward_resume(shard *sh)
+{
+    forwarder *f = &sh->replica.forwarder;
+    if (f->cut_off)
+        fc_event_log(FC_EVENT_INFO, sh->number, "this node serves clients again");
+    f->synced = f->has_served = true;
+    f->cut_off = false;
+    f->available_ms = f->progress_ms = fc_loop_now_ms(sh->s->loop);
+    kvs_shard_requeue(sh);
+}
+
+/* --- completion --------------------------------------------------------------------------------------------------- */
+
+bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
+{
+    batch *own = e->entry.n >= ENTRY_HEADER_BYTES ? sh->proposed : NULL;
+    while (own && (own->entry.len != e->entry.n || batch_seed(own) != fc_get64(e->entry.p + 8)))
+        own = own->next;
+    if (!own)
+        return false;
+    /* The commit confirms the reads that preceded the entry. An earlier entry that has not appeared was refused. */
+    for (batch *b = sh->proposed; b != own; b = b->next) {
+        b->position = 0;
+        if (b->entry.len && !b->refused)
+            b->refused = -EMSGSIZE;
+    }
+    own->position = e->index;
+    fc_put64(own->entry.p, fc_get64(e->entry.p)); /* The leader assigned the timestamp. */
+    return true;
+}
+
+void kvs_forward_advance(shard *sh)
+{
+    forwarder *f = &sh->replica.forwarder;
+    if (sh->replica.is_leader || sh->error || (f->synced && !shard_is_busy(sh)))
+        return;
+    uint64_t applied = applied_index(sh);
+    kvs_shard_commit(sh, applied);
+    if (!f->synced && applied >= f->sync_index)
+        kvs_forward_resume(sh);
+}
+
+static void on_read_index(shard *sh, const forward_message *m)
+{
+    forwarder *f = &sh->replica.forwarder;
+    f->match_count = 0;
+    for (size_t at = 0; at + 8 <= m->payload.n && f->match_count < FC_RAFT_MEMBERS; at += 8)
+        f->match_indexes[f->match_count++] = fc_get64(m->payload.p + at);
+    if (!f->synced && m->index < f->sync_index)
+        f->sync_index = m->index;
+    for (batch *b = f->synced ? sh->proposed : NULL; b; b = b->next)
+        if (!b->entry.len && b->sequence <= m->round && m->index < b->position)
+            b->position = m->index;
+}
+
+static void on_response(shard *sh, const forward_message *m)
+{
+    forwarder *f = &sh->replica.forwarder;
+    /* Until the session is synced, the proposed batches have the numbers of an earlier session. */
+    batch *first = f->synced ? sh->proposed : NULL;
+    switch (m->type) {
+    case FORWARD_READ_INDEX:
+        on_read_index(sh, m);
+        break;
+    case FORWARD_RESEND:
+        for (const batch *b = first; b; b = b->next)
+            if (b->entry.len && b->sequence > m->sequence)
+                send_entry(sh, b);
+        break;
+    case FORWARD_REFUSED:
+        for (batch *b = first; b; b = b->next)
+            if (b->entry.len && b->sequence == m->sequence) {
+                b->refused = m->flags == ENOSPC ? -ENOSPC : -EMSGSIZE;
+                b->position = 0;
+            }
+        break;
+    case FORWARD_LOCKED:
+        if (m->lock == f->lock) {
+            f->lock_index = m->index;
+            f->lock_time_ms = m->time_ms;
+        }
+        break;
+    case FORWARD_EXPIRED:
+        /* Scripts that only read did not need the lock to last, and later entries may have been accepted. */
+        if (m->lock == f->lock || (first && first->entry.len && first->lock == m->lock))
+            start_session(sh);
+        break;
+    default:
+        break;
+    }
+    kvs_forward_advance(sh);
+}
+
+/* --- scripts on other nodes --------------------------------------------------------------------------------------- */
+
+void kvs_forward_announce_script(shard *sh)
+{
+    server *s = sh->s;
+    forwarder *f = &sh->replica.forwarder;
+    script_state state = !s->scripting ? SCRIPT_IDLE : kvs_script_busy_error(s) ? SCRIPT_BUSY : SCRIPT_RUNNING;
+    if (state != SCRIPT_IDLE || f->announced_script)
+        kvs_forward_send(s, 0, &(forward_message){.type = FORWARD_SCRIPT, .flags = state});
+    f->announced_script = state != SCRIPT_IDLE;
+}
+
+static void set_remote_script(shard *sh, uint64_t node, script_state state)
+{
+    server *s = sh->s;
+    forwarder *f = &sh->replica.forwarder;
+    if (state == SCRIPT_IDLE && node != f->script_node)
+        return;
+    f->script_node = node;
+    f->script_seen_ms = fc_loop_now_ms(s->loop);
+    s->remote_script = state;
+    kvs_clients_release_all_held(s);
+}
+
+void kvs_forward_kill_script(server *s)
+{
+    uint64_t node = s->shards[FC_KV_REPLICATED_GROUP]->replica.forwarder.script_node;
+    kvs_forward_send(s, node, &(forward_message){.type = FORWARD_KILL});
+}
+
+void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
+{
+    shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
+    forward_message m = {0};
+    uint64_t *fields[] = FIELDS(m);
+    const char *p = text.p, *end = p + text.n;
+    for (size_t i = 0; p && i < FC_ARRAY_LEN(fields); i++)
+        p = fc_get_varint(p, end, fields[i]);
+    if (!p || !sh || !is_replicated(sh) || !sh->replica.group || sh->error)
+        return;
+    m.payload = (fc_slice){p, (size_t)(end - p)};
+    follow_term(sh);
+    if (m.type == FORWARD_ENTRY || m.type == FORWARD_POLL) {
+        kvs_forward_serve(sh, from, &m);
+    } else if (m.type == FORWARD_SCRIPT && m.flags <= SCRIPT_BUSY) {
+        kvs_forward_renew_lock(sh, from);
+        set_remote_script(sh, from, (script_state)m.flags);
+    } else if (m.type == FORWARD_KILL) {
+        kvs_script_stop(s);
+    } else if (m.session == sh->replica.forwarder.session) {
+        on_response(sh, &m);
+    }
+}
+
+/* --- time limits -------------------------------------------------------------------------------------------------- */
+
+bool kvs_forward_may_reject(const server *s, const item *it, const char *reason)
+{
+    const shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
+    if (it->client->call)
+        return true;
+    return reason ? strcmp(reason, KV_UNKNOWN_LEADER) != 0 : sh && sh->replica.forwarder.cut_off;
+}
+
+const char *kvs_forward_refuse_client(server *s)
+{
+    if (s->current)
+        kvs_client_close_after_reply(s->current);
+    return "CLUSTERDOWN This node cannot reach a majority of the nodes, so the command was not executed. Connect to "
+           "another node or try again later";
+}
+
+void kvs_forward_close_listeners(server *s, bool blocked)
+{
+    for (client *c = s->clients, *next; c; c = next) {
+        next = c->next;
+        if (kvs_subscription_count(c) || (blocked && c->blocked))
+            kvs_client_close(c);
+    }
+}
+
+void kvs_forward_on_snapshot(shard *sh)
+{
+    kvs_forward_close_listeners(sh->s, false);
+    const batch *write = sh->proposed;
+    while (write && !write->entry.len)
+        write = write->next;
+    if (write) { /* The snapshot does not tell whether it includes the write. */
+        kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
+        start_session(sh);
+    }
+    kvs_retry_all_blocked(sh->s);
+    kvs_forward_advance(sh);
+}
+
+static void give_up(shard *sh)
+{
+    fc_event_log(FC_EVENT_WARNING, sh->number,
+                 "this node has no working leader, so it refuses commands until it reaches a majority of the nodes");
+    sh->replica.forwarder.cut_off = true;
+    kvs_forward_close_listeners(sh->s, true);
+    kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
+    kvs_shard_reject_waiting(sh, NULL);
+    start_session(sh);
+}
+
+void kvs_forward_tick(server *s)
+{
+    shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
+    if (!sh || !sh->replica.group) {
+        kvs_forward_close_listeners(s, true);
+        return;
+    }
+    forwarder *f = &sh->replica.forwarder;
+    uint64_t now_ms = fc_loop_now_ms(s->loop), election_ms = s->settings.election_ms;
+    follow_term(sh);
+    kvs_forward_announce_script(sh);
+    if (s->remote_script && now_ms > f->script_seen_ms + SCRIPT_SILENCE_MS)
+        set_remote_script(sh, f->script_node, SCRIPT_IDLE);
+    kvs_forward_advance(sh);
+    if (!shard_is_busy(sh) || s->scripting || s->remote_script || sh->replica.is_leader)
+        f->progress_ms = now_ms;
+    if (is_available(sh))
+        f->available_ms = now_ms;
+    if (f->cut_off)
+        kvs_forward_close_listeners(s, true);
+    else if (now_ms > f->available_ms + HOLD_ELECTIONS * election_ms ||
+             now_ms > f->progress_ms + STALL_ELECTIONS * election_ms)
+        give_up(sh);
+    if (!sh->queued && !batch_has_work(sh->open_batch))
+        f->lock = 0; /* The scripts that needed it were rejected. */
+    if (sh->replica.is_leader)
+        kvs_forward_expire_lock(sh);
+    else if (!f->synced || shard_is_busy(sh) || s->held_first)
+        poll_leader(sh, true);
+}

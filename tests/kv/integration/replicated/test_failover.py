@@ -1,0 +1,181 @@
+"""Replicated mode while nodes fail or are cut off."""
+
+import contextlib
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.peer_relay import PeerRelay
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import SECONDS, eventually
+
+pytestmark = pytest.mark.full
+
+INCREMENT = "return redis.call('incr', KEYS[1])"
+
+
+class Network:
+    """Three nodes whose connections to each other can be held back or broken."""
+
+    def __init__(self, directory: Path, stack: contextlib.ExitStack):
+        self._reachable = {number: threading.Event() for number in (1, 2, 3)}
+        self._relays: list[PeerRelay] = []
+        self._stack = stack
+
+        def via(port: int) -> int:
+            self._relays.append(stack.enter_context(contextlib.closing(PeerRelay(port, self._reachable))))
+            return self._relays[-1].port
+
+        self.heal()
+        self.cluster = KvCluster(directory, via=via, replicated=True)
+        stack.callback(self.cluster.kill)
+        stack.callback(self.heal)
+
+    def deafen(self, node: KvProcess) -> None:
+        """Hold back all traffic to `node`. It can still send."""
+        self._reachable[next(i for i, other in self.cluster.nodes.items() if other is node)].clear()
+
+    def break_connections(self) -> None:
+        for relay in self._relays:
+            relay.cut()
+            relay.restore()
+
+    def heal(self) -> None:
+        for event in self._reachable.values():
+            event.set()
+
+    def send(self, node: KvProcess, *command: Any) -> Any:
+        """Send a command on a new connection, and return the connection."""
+        connection = redis.Connection(port=node.port, protocol=2, decode_responses=True, socket_timeout=SECONDS)
+        self._stack.callback(connection.disconnect)
+        connection.send_command(*command)
+        return connection
+
+
+@pytest.fixture(scope="module")
+def shared_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
+    with contextlib.ExitStack() as stack:
+        yield Network(tmp_path_factory.mktemp("kv"), stack)
+
+
+@pytest.fixture
+def network(shared_network: Network) -> Network:
+    shared_network.heal()
+    shared_network.cluster.start()
+    eventually(lambda: all(node.ready() for node in shared_network.cluster.running), "all nodes are ready")
+    shared_network.cluster.retry("FLUSHALL")
+    return shared_network
+
+
+def wait_for_blocked(node: KvProcess, count: int) -> None:
+    with node.client() as client:
+        eventually(lambda: client.info("clients")["blocked_clients"] == count, f"{count} blocked clients")
+
+
+@contextlib.contextmanager
+def counting(nodes: list[KvProcess]) -> Iterator[None]:
+    """Increment counters through `nodes`, and check that every increment succeeds exactly once and in order."""
+    stop, started = threading.Event(), threading.Barrier(2 * len(nodes) + 1)
+
+    def count(node: KvProcess, scripted: bool) -> None:
+        key, value = f"counter {node.port} {scripted}", 0
+        with node.client() as client:
+            client.ping()
+            started.wait(SECONDS)
+            is_last = False
+            while not is_last:
+                is_last = stop.is_set()
+                pipeline = client.pipeline(transaction=False).incr(key).get(key)
+                pipeline.execute_command(*(("EVAL", INCREMENT, 1, key) if scripted else ("INCR", key)))
+                assert pipeline.execute() == [value + 1, str(value + 1), value + 2]
+                value += 2
+
+    with ThreadPoolExecutor(2 * len(nodes)) as pool:
+        counters = [pool.submit(count, node, scripted) for node in nodes for scripted in (False, True)]
+        try:
+            started.wait(SECONDS)
+            yield
+        finally:
+            stop.set()
+        for counter in counters:
+            counter.result()
+
+
+def test_clients_of_the_followers_notice_nothing_when_the_leader_is_killed(network: Network) -> None:
+    leader, (first, second) = network.cluster.leader(), network.cluster.followers()
+    with leader.client() as client:
+        script = client.script_load("redis.call('rpush', 'jobs', 'job') return redis.call('publish', 'news', 'text')")
+    subscriber, worker = network.send(first, "SUBSCRIBE", "news"), network.send(first, "BLPOP", "jobs", 0)
+    subscriber.read_response()
+    wait_for_blocked(first, 1)
+    with counting([first, second]):
+        leader.kill()
+    assert network.send(second, "EVALSHA", script, 0).read_response() == 1
+    assert worker.read_response() == ["jobs", "job"]
+    assert subscriber.read_response() == ["message", "news", "text"]
+
+
+def test_deposed_leader_completes_its_clients_writes_exactly_once(network: Network) -> None:
+    leader, followers = network.cluster.leader(), network.cluster.followers()
+    with counting([leader, *followers]):
+        network.deafen(leader)
+        eventually(lambda: any(node.get("/status")["led_groups"] for node in followers), "a new leader")
+        network.heal()
+
+
+def test_lost_messages_between_nodes_neither_repeat_nor_reorder_writes(network: Network) -> None:
+    with counting(network.cluster.running):
+        for _ in range(4):
+            network.break_connections()
+            for node in network.cluster.running:
+                assert network.send(node, "SET", "reconnected", 1).read_response() == "OK"
+
+
+def test_client_that_leaves_during_an_election_takes_no_element(network: Network) -> None:
+    leader, (first, _) = network.cluster.leader(), network.cluster.followers()
+    with first.client() as client:
+        client.rpush("jobs", "job")
+        leader.kill()
+        worker = network.send(first, "BLPOP", "jobs", 0)
+        eventually(lambda: any(row["cmd"] == "blpop" for row in client.client_list()), "the held request")
+        worker.disconnect()
+        assert client.lrange("jobs", 0, -1) == ["job"]
+
+
+def test_writes_resume_when_a_follower_dies_while_it_runs_a_script(network: Network) -> None:
+    leader, (first, _) = network.cluster.leader(), network.cluster.followers()
+    network.send(first, "EVAL", "redis.call('set', 'k', 100) while true do end", 0)
+    eventually(lambda: not network.send(leader, "INCR", "probe").can_read(0.5), "a waiting write")
+    first.kill()
+    assert network.send(leader, "INCR", "k").read_response() == 1
+
+
+def test_node_that_is_cut_off_releases_its_clients_and_recovers(network: Network) -> None:
+    leader, (node, _) = network.cluster.leader(), network.cluster.followers()
+    subscriber, worker = network.send(node, "SUBSCRIBE", "alerts"), network.send(node, "BLPOP", "jobs", 0)
+    subscriber.read_response()
+    wait_for_blocked(node, 1)
+    network.deafen(node)
+    writer = network.send(node, "INCR", "k")
+    eventually(lambda: network.send(leader, "GET", "k").read_response() == "1", "the forwarded write")
+    reader = network.send(node, "GET", "k")
+    for connection in (writer, subscriber, worker):
+        with pytest.raises(redis.ConnectionError):
+            connection.read_response()
+    for connection in (reader, network.send(node, "INCR", "k")):
+        with pytest.raises(redis.ResponseError, match="cannot reach a majority"):
+            connection.read_response()
+    assert not node.ready()
+    with node.client() as client:
+        assert client.readonly()
+        assert client.get("k") is None
+
+    network.heal()
+    eventually(node.ready, "readiness")
+    assert network.send(node, "INCR", "k").read_response() == 2

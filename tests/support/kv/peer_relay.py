@@ -1,0 +1,28 @@
+"""A relay for the connections between KV nodes."""
+
+import contextlib
+import socket
+import threading
+
+from tests.support.relay import Relay
+
+RECIPIENT = slice(16, 24)
+"""The position of the recipient's node ID in the hello that starts each direction of a peer connection."""
+
+
+class PeerRelay(Relay):
+    """Holds back the traffic to a node while that node's event in `reachable` is clear."""
+
+    def __init__(self, port: int, reachable: dict[int, threading.Event]):
+        self._reachable = reachable
+        super().__init__(port)
+
+    def _forward(self, source: socket.socket, destination: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            data = source.recv(RECIPIENT.stop, socket.MSG_WAITALL)
+            recipient = int.from_bytes(data[RECIPIENT], "little")
+            while data and self._reachable[recipient].wait():
+                destination.sendall(data)
+                data = source.recv(65536)
+        with contextlib.suppress(OSError):
+            destination.shutdown(socket.SHUT_RDWR)
