@@ -30,8 +30,10 @@ static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (argc > 2 || (argc == 2 && !fc_arg_is(args[1], "async") && !fc_arg_is(args[1], "sync")))
         return ks_reply_syntax(out);
     FOR_DATABASES (k, db)
-        if (all ? db != FC_SYSTEM_DB : db == call->db)
+        if (all ? db != FC_SYSTEM_DB : db == call->db) {
             ks_flush_database(k, db);
+            ks_signal_database_ready(k, db); /* Readers of consumer groups stop waiting. */
+        }
     if (all || call->db != FC_SYSTEM_DB)
         ks_notify_flushed(k);
     ks_reply_ok(out);

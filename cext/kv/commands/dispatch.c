@@ -128,10 +128,18 @@ int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, ui
         if (fc_arg_is(args[i], c->key_keyword) || (c->other_key_keyword && fc_arg_is(args[i], c->other_key_keyword)))
             at[n++] = ++i;
     for (uint32_t i = 1; c->keys_keyword != NULL && i < argc; i++)
-        if (fc_arg_is(args[i], c->keys_keyword)) {
+        if (fc_arg_is(args[i], "group")) { /* The names of a group and a consumer may equal the keyword. */
+            i += 2;
+        } else if (fc_arg_is(args[i], c->keys_keyword)) {
             for (uint32_t more = (argc - i - 1) / 2; more > 0 && n < capacity; more--)
                 at[n++] = ++i;
             break;
         }
     return (int)n;
+}
+
+bool fc_command_is_exempt_from_limit(const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    return argc > 1 && strcmp(c->name, "xgroup") == 0 && !fc_arg_is(args[1], "create") &&
+           !fc_arg_is(args[1], "createconsumer");
 }

@@ -1,6 +1,5 @@
-/* Stream commands. Consumer groups are not supported. */
-#include "kv/keyspace/stream.h"
-#include "commands.h"
+/* The commands on the entries of a stream, and the table of all stream commands. */
+#include "stream.h"
 #include "kv/keyspace/edit.h"
 
 /* --- IDs in arguments --------------------------------------------------------------------------------------------- */
@@ -34,8 +33,15 @@ static bool read_exact_id(fc_slice text, stream_id *id, bool *any_seq, fc_resp_o
     return ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
 }
 
-/* Parses a range bound: "-", "+", "5", "5-1", or the exclusive form "(5-1". */
-static bool read_bound(fc_slice text, bool upper, stream_id *id, fc_resp_out *out)
+bool ks_parse_stream_id(fc_slice text, stream_id *id)
+{
+    *id = STREAM_ID_MIN;
+    return read_id(text, id, NULL);
+}
+
+bool ks_read_stream_id(fc_slice text, stream_id *id, fc_resp_out *out) { return read_exact_id(text, id, NULL, out); }
+
+bool ks_read_stream_bound(fc_slice text, bool upper, stream_id *id, fc_resp_out *out)
 {
     bool open = text.n > 0 && text.p[0] == '(';
     if (text.n == 1 && (text.p[0] == '-' || text.p[0] == '+')) {
@@ -108,15 +114,15 @@ static bool check_trim(const trim *t, fc_resp_out *out)
 }
 
 /* Trims the stream and returns the number of entries removed. */
-static uint64_t apply_trim(list *l, const trim *t)
+static uint64_t apply_trim(stream *s, const trim *t)
 {
-    uint64_t before = stream_count(l);
-    list_pos first = list_seek(l, 1);
+    uint64_t before = stream_count(s);
+    list_pos first = list_seek(s->entries, 1);
     while (
-        t->by != ALL && stream_count(l) > 0 &&
-        (t->by == BY_COUNT ? stream_count(l) > (uint64_t)t->count : stream_compare(stream_id_at(l, first), t->id) < 0))
-        first = list_remove(l, first);
-    return before - stream_count(l);
+        t->by != ALL && stream_count(s) > 0 &&
+        (t->by == BY_COUNT ? stream_count(s) > (uint64_t)t->count : stream_compare(stream_id_at(s, first), t->id) < 0))
+        first = list_remove(s->entries, first);
+    return before - stream_count(s);
 }
 
 static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -142,9 +148,9 @@ static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 /* --- adding and removing ------------------------------------------------------------------------------------------ */
 
 /* Resolves XADD's ID argument ("*", "5-*" or "5-1"). Returns an error message, or NULL on success. */
-static const char *choose_id(const list *l, bool any, bool any_seq, uint64_t now_ms, stream_id *id)
+static const char *choose_id(const stream *s, bool any, bool any_seq, uint64_t now_ms, stream_id *id)
 {
-    stream_id last = stream_last(l);
+    stream_id last = stream_last(s);
     if (stream_compare(last, STREAM_ID_MAX) == 0)
         return "ERR The stream has exhausted the last possible ID, unable to add more items";
     if (any && now_ms > last.ms) {
@@ -188,10 +194,9 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (error) {
         ks_reply_error(out, error);
     } else {
-        char text[FC_STREAM_ID_TEXT_MAX];
         stream_add(x.value, id, args + i + 1, argc - i - 1);
         apply_trim(x.value, &t);
-        fc_resp_put_blob(out, text, stream_id_write(text, id));
+        stream_reply_id(id, out);
     }
     edit_end(&x, !error);
     if (!error)
@@ -210,39 +215,80 @@ static int xdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         if (!read_exact_id(args[i], &id, NULL, out))
             return 0;
     edit x = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
+    stream *s = x.value;
     for (uint32_t i = 2; i < argc; i++) {
-        read_exact_id(args[i], &id, NULL, out);
-        list_pos at = stream_seek(x.value, id);
-        if (!stream_at_end(x.value, at) && stream_compare(stream_id_at(x.value, at), id) == 0) {
-            list_remove(x.value, at);
-            removed++;
-        }
+        list_pos at;
+        if (!ks_parse_stream_id(args[i], &id) || !stream_find(s, id, &at))
+            continue;
+        list_remove(s->entries, at);
+        if (stream_compare(id, s->counters.max_deleted) > 0)
+            s->counters.max_deleted = id;
+        removed++;
     }
     fc_resp_put_integer(out, removed);
     edit_end(&x, removed > 0);
     return 0;
 }
 
+static int xsetid(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    stream_id id, max_deleted = STREAM_ID_MIN;
+    int64_t added = -1;
+    if (!ks_read_stream_id(args[2], &id, out))
+        return 0;
+    for (uint32_t i = 3; i < argc; i += 2) {
+        if (i + 1 < argc && fc_arg_is(args[i], "entriesadded")) {
+            if (!read_count(args[i + 1], "ERR entries_added must be positive", &added, out))
+                return 0;
+        } else if (i + 1 == argc || !fc_arg_is(args[i], "maxdeletedid")) {
+            return ks_reply_syntax(out);
+        } else if (!ks_read_stream_id(args[i + 1], &max_deleted, out)) {
+            return 0;
+        } else if (stream_compare(id, max_deleted) < 0) {
+            return ks_reply_error(out,
+                                  "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
+        }
+    }
+    entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_no_such_key);
+    if (e == NULL)
+        return 0;
+    stream *s = entry_value(e);
+    if (stream_compare(id, stream_top(s)) < 0)
+        return ks_reply_error(out, "ERR The ID specified in XSETID is smaller than the target stream top item");
+    if (added >= 0 && (uint64_t)added < stream_count(s))
+        return ks_reply_error(out,
+                              "ERR The entries_added specified in XSETID is smaller than the target stream length");
+    edit x = edit_entry(k, e, KV_STREAM, call, out);
+    stream_set_last(s, id);
+    if (added >= 0)
+        s->counters.added = (uint64_t)added;
+    if (!stream_id_is_zero(max_deleted))
+        s->counters.max_deleted = max_deleted;
+    edit_end(&x, true);
+    ks_notify(k, FC_NOTIFY_STREAM, "xsetid", args[1]);
+    ks_reply_ok(out);
+    return 0;
+}
+
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-/* Replies with up to `limit` entries with IDs in [from, to], in descending order if `back` is set. */
-static void reply_range(const list *l, stream_id from, stream_id to, bool back, uint64_t limit, fc_resp_out *out)
+void ks_reply_stream_range(const stream *s, stream_id from, stream_id to, bool back, uint64_t limit, fc_resp_out *out)
 {
-    fc_resp_out entries = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
-    list_pos first = stream_seek(l, from), at = first;
+    fc_resp_out entries = reply_buffer_for(out);
+    list_pos first = stream_seek(s, from), at = first;
     uint64_t found = 0;
     if (back) {
         bool empty = stream_compare(from, to) > 0;
-        at = stream_id_increment(&to) ? stream_seek(l, to) : list_seek(l, l->count);
+        at = stream_id_increment(&to) ? stream_seek(s, to) : list_seek(s->entries, s->entries->count);
         while (!empty && found < limit && (at.pack != first.pack || at.at != first.at)) {
-            at = list_before(l, at);
-            stream_reply(l, at, &entries);
+            at = list_before(s->entries, at);
+            stream_reply(s, at, &entries);
             found++;
         }
     } else {
-        for (; found < limit && !stream_at_end(l, at) && stream_compare(stream_id_at(l, at), to) <= 0; found++) {
-            stream_reply(l, at, &entries);
-            at = list_after(l, at);
+        for (; found < limit && !stream_at_end(s, at) && stream_compare(stream_id_at(s, at), to) <= 0; found++) {
+            stream_reply(s, at, &entries);
+            at = list_after(s->entries, at);
         }
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, found);
@@ -253,7 +299,8 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 {
     stream_id from, to;
     int64_t count = INT64_MAX;
-    if (!read_bound(args[2 + back], false, &from, out) || !read_bound(args[3 - back], true, &to, out))
+    if (!ks_read_stream_bound(args[2 + back], false, &from, out) ||
+        !ks_read_stream_bound(args[3 - back], true, &to, out))
         return 0;
     for (uint32_t i = 4; i < argc; i += 2) {
         if (i + 1 == argc || !fc_arg_is(args[i], "count"))
@@ -265,7 +312,7 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (e && count <= 0)
         fc_resp_put_null_array(out);
     else if (e)
-        reply_range(entry_value(e), from, to, back, (uint64_t)count, out);
+        ks_reply_stream_range(entry_value(e), from, to, back, (uint64_t)count, out);
     return 0;
 }
 
@@ -281,105 +328,46 @@ static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
-typedef struct read_request {
-    /* Index of the first key in XREAD's arguments, and the number of keys. The keys are followed by one stream ID
-     * each. */
-    uint32_t first, keys;
-    uint64_t count;
-    bool blocks;
-} read_request;
-
-/* Parses XREAD's arguments; the server enforces the BLOCK timeout. Returns false after an error reply. */
-static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r, fc_resp_out *out)
-{
-    *r = (read_request){.count = UINT64_MAX};
-    for (uint32_t i = 1; i + 1 < argc; i += 2) {
-        int64_t n;
-        if (fc_arg_is(args[i], "streams")) {
-            r->first = i + 1;
-            r->keys = (argc - r->first) / 2;
-            if ((argc - r->first) % 2 == 0)
-                return true;
-            return ks_reply_error(out, "ERR Unbalanced XREAD list of streams: "
-                                       "for each stream key an ID or '$' must be specified.");
-        }
-        if (fc_arg_is(args[i], "block")) {
-            r->blocks = true;
-            if (!ks_read_integer(args[i + 1], &n))
-                return ks_reply_error(out, "ERR timeout is not an integer or out of range");
-            if (n < 0)
-                return ks_reply_error(out, "ERR timeout is negative");
-        } else if (fc_arg_is(args[i], "count")) {
-            if (!ks_read_integer_or_reply(args[i + 1], &n, out))
-                return false;
-            r->count = n > 0 ? (uint64_t)n : UINT64_MAX;
-        } else {
-            break;
-        }
-    }
-    return ks_reply_syntax(out);
-}
-
-/* Parses the ID after which XREAD starts. "$" (only new entries) becomes the maximum ID, so that no existing entry is
- * returned. */
-static bool read_last_seen(fc_slice text, stream_id *id, fc_resp_out *out)
-{
-    *id = STREAM_ID_MAX;
-    return (text.n == 1 && text.p[0] == '$') || read_exact_id(text, id, NULL, out);
-}
-
-static int xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    read_request r;
-    uint32_t found = 0;
-    if (!read_request_of(args, argc, &r, out))
-        return 0;
-    fc_resp_out streams = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
-    for (uint32_t i = r.first; i < r.first + r.keys; i++) {
-        stream_id from;
-        const entry *e = ks_find(k, args[i], call);
-        bool other = e && entry_type(e) != KV_STREAM;
-        if (other && !call->waited)
-            ks_reply_wrong_type(out);
-        if ((other && !call->waited) || !read_last_seen(args[i + r.keys], &from, out)) {
-            fc_resp_out_free(&streams);
-            return 0;
-        }
-        if (!e || other || !stream_id_increment(&from) || stream_compare(from, stream_last(entry_value(e))) > 0 ||
-            stream_at_end(entry_value(e), stream_seek(entry_value(e), from)))
-            continue;
-        if (out->protocol < 3)
-            fc_resp_put_aggregate(&streams, FC_RESP_ARRAY, 2);
-        ks_reply_text(&streams, args[i]);
-        reply_range(entry_value(e), from, STREAM_ID_MAX, false, r.count, &streams);
-        found++;
-    }
-    if (found)
-        fc_resp_put_aggregate(out, out->protocol < 3 ? FC_RESP_ARRAY : FC_RESP_MAP, found);
-    else if (!r.blocks)
-        fc_resp_put_null_array(out);
-    ks_reply_buffered(out, &streams);
-    return !found && r.blocks;
-}
-
 #define STREAM .group = "stream"
 #define READS .flags = FC_COMMAND_READS
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
 #define WRITES .flags = FC_COMMAND_WRITES
+#define KEY_AFTER_SUBCOMMAND .first_key = 2, .last_key = 2, .key_step = 1
 
 const fc_command ks_stream_commands[] = {
+    KS_COMMAND("xack", -4, ks_cmd_xack, "5.0.0", "key group id...", "Remove entries from a group's pending list",
+               WRITES, ONE_KEY, STREAM),
     KS_COMMAND("xadd", -5, xadd, "5.0.0",
                "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
                "Append an entry to a stream", GROWS, ONE_KEY, STREAM),
+    KS_COMMAND("xautoclaim", -6, ks_cmd_xautoclaim, "6.2.0",
+               "key group consumer min-idle-time start [COUNT count] [JUSTID]",
+               "Scan a group's pending list and transfer idle entries to a consumer", WRITES, ONE_KEY, STREAM),
+    KS_COMMAND("xclaim", -6, ks_cmd_xclaim, "5.0.0",
+               "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] "
+               "[FORCE] [JUSTID] [LASTID id]",
+               "Transfer pending entries to a consumer", WRITES, ONE_KEY, STREAM),
     KS_COMMAND("xdel", -3, xdel, "5.0.0", "key id...", "Remove entries by ID", WRITES, ONE_KEY, STREAM),
+    KS_COMMAND("xgroup", -2, ks_cmd_xgroup, "5.0.0", NULL, "Manage consumer groups and their consumers", GROWS,
+               KEY_AFTER_SUBCOMMAND, STREAM),
+    KS_COMMAND("xinfo", -2, ks_cmd_xinfo, "5.0.0", NULL, "Inspect a stream, its groups or their consumers", READS,
+               KEY_AFTER_SUBCOMMAND, STREAM),
     KS_COMMAND("xlen", 2, xlen, "5.0.0", "key", "Get the number of entries in a stream", READS, ONE_KEY, STREAM),
+    KS_COMMAND("xpending", -3, ks_cmd_xpending, "5.0.0", "key group [[IDLE min-idle-time] start end count [consumer]]",
+               "Inspect a group's pending list", READS, ONE_KEY, STREAM),
     KS_COMMAND("xrange", -4, xrange, "5.0.0", "key start end [COUNT count]", "Get the stream entries in a range of IDs",
                READS, ONE_KEY, STREAM),
-    KS_COMMAND("xread", -4, xread, "5.0.0", "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
+    KS_COMMAND("xread", -4, ks_cmd_xread, "5.0.0", "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
                "Read entries after the given IDs from one or more streams", READS | FC_COMMAND_BLOCKS,
+               .keys_keyword = "streams", STREAM),
+    KS_COMMAND("xreadgroup", -7, ks_cmd_xreadgroup, "5.0.0",
+               "GROUP (group consumer) [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
+               "Read new or pending entries as a consumer of a group", WRITES | FC_COMMAND_BLOCKS,
                .keys_keyword = "streams", STREAM),
     KS_COMMAND("xrevrange", -4, xrevrange, "5.0.0", "key end start [COUNT count]",
                "Get the stream entries in a range of IDs, in reverse order", READS, ONE_KEY, STREAM),
+    KS_COMMAND("xsetid", -3, xsetid, "5.0.0", "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
+               "Set a stream's last ID and counters", GROWS, ONE_KEY, STREAM),
     KS_COMMAND("xtrim", -4, xtrim, "5.0.0", "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
                "Remove the oldest entries", WRITES, ONE_KEY, STREAM),
     {0},

@@ -9,6 +9,7 @@
 #include "fc/base/crc32c.h"
 #include "fc/base/event.h"
 #include "snapshot.h"
+#include "stream_group.h"
 
 /* Length in bytes beyond which strings are hashed with CRC32C. It is several times faster than SipHash, which matters
  * because hashing one string cannot be interrupted. */
@@ -29,6 +30,10 @@ static uint64_t hash_text(fc_slice text)
 
 static void add_item(value_checksum *v, kv_type type, fc_slice text)
 {
+    if (type == KV_STREAM && (v->items > 0 || text.n == 0)) { /* The groups follow the first empty item. */
+        v->items++;
+        text = stream_checksummed_part(text);
+    }
     uint64_t hash = hash_text(text);
     if (type == KV_LIST || type == KV_STREAM)
         v->sum = combine(v->sum, hash);

@@ -16,9 +16,9 @@ static void *new_collection(kv_type type, const fc_hash_key *key)
 
 uint64_t ks_collection_count(kv_type type, const void *value)
 {
-    /* A stream is stored as a list with an extra header item. Counting that item keeps the key of an empty stream from
-     * being deleted. */
-    if (type == KV_LIST || type == KV_STREAM)
+    if (type == KV_STREAM) /* Counting the header keeps the key of an empty stream from being deleted. */
+        return stream_count(value) + 1;
+    if (type == KV_LIST)
         return ((const list *)value)->count;
     return type == KV_ZSET ? zset_count(value) : dict_count(value);
 }

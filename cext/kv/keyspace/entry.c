@@ -100,9 +100,17 @@ void ks_free_value(fc_keyspace *k, entry *e)
         ks_free_collection(k, e->type, e->value);
 }
 
+/* Wakes the readers of a stream's consumer groups when the stream is removed or replaced. */
+static void signal_if_stream(fc_keyspace *k, const entry *e)
+{
+    if (FC_UNLIKELY(e->type == KV_STREAM))
+        ks_signal_ready(k, entry_key(e));
+}
+
 /* Frees an entry whose value has already been freed or transferred. */
 static void free_entry(fc_keyspace *k, entry *e)
 {
+    signal_if_stream(k, e);
     if (FC_UNLIKELY(k->t->key_index.on))
         ks_index_remove(k, e);
     if (e->flags & EXPIRES)
@@ -257,6 +265,7 @@ static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bo
         k->t->bytes -= entry_bytes(e);
     }
     if (e->type != KV_STRING || (e->flags & EXTERNAL && (n <= INLINE_MAX || (e->flags & BORROWED && !edits)))) {
+        signal_if_stream(k, e);
         ks_free_value(k, e);
         e->type = KV_STRING;
         e->flags &= (uint8_t)~EXTERNAL;

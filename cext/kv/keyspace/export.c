@@ -1,13 +1,13 @@
 /* Exports a keyspace as Redis commands. Any Redis-compatible server can import them, regardless of its sharding or our
  * internal encodings. */
+#include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 #include "dict.h"
 #include "entry.h"
 #include "fc/base/event.h"
 #include "list.h"
-#include "stream.h"
+#include "stream_group.h"
 #include "zset.h"
 
 #define COMMAND_BYTES (64u << 10) /* A new command starts once the current one, less its key, reaches this size. */
@@ -19,7 +19,7 @@ typedef struct writer {
     uint8_t db;
     fc_slice key;
     const char *name; /* Name of the command being built. */
-    fc_resp_out args, scratch;
+    fc_resp_out args;
     uint32_t argc;
 } writer;
 
@@ -31,13 +31,31 @@ static void add(writer *w, fc_slice text)
 
 static void add_word(writer *w, const char *word) { add(w, (fc_slice){word, strlen(word)}); }
 
-static void begin(writer *w, const char *name)
+static void add_number(writer *w, uint64_t number)
+{
+    char text[24];
+    snprintf(text, sizeof text, "%" PRIu64, number < INT64_MAX ? number : INT64_MAX);
+    add_word(w, text);
+}
+
+static void add_id(writer *w, stream_id id)
+{
+    stream_reply_id(id, &w->args);
+    w->argc++;
+}
+
+/* Starts a command whose key follows `subcommand`, or its name if `subcommand` is NULL. */
+static void begin_subcommand(writer *w, const char *name, const char *subcommand)
 {
     w->name = name;
     w->args.n = w->argc = 0;
     add_word(w, name);
+    if (subcommand)
+        add_word(w, subcommand);
     add(w, w->key);
 }
+
+static void begin(writer *w, const char *name) { begin_subcommand(w, name, NULL); }
 
 static void end(writer *w)
 {
@@ -107,49 +125,99 @@ static void export_zset(writer *w, const zset *z)
     end(w);
 }
 
-static const char *after_line(const char *p) { return strchr(p, '\n') + 1; }
-
-/* Builds an XADD from the entry's XRANGE encoding: [id, [field, value, ...]]. */
-static void export_stream_entry(writer *w, const list *l, list_pos at)
+/* Replaces the stream's entries with a placeholder. */
+static void export_placeholder(writer *w, stream_id id)
 {
-    w->scratch.n = 0;
-    stream_reply(l, at, &w->scratch);
-    fc_resp_put_raw(&w->scratch, "", 1);
-    if (w->scratch.failed)
-        fc_out_of_memory(0);
-    const char *id = after_line(w->scratch.p), *fields = after_line(after_line(id)), *first = after_line(fields);
     begin(w, "XADD");
-    fc_resp_put_raw(&w->args, id, (size_t)(fields - id));
-    fc_resp_put_raw(&w->args, first, (size_t)(w->scratch.p + w->scratch.n - 1 - first));
-    w->argc += 1 + (uint32_t)strtoul(fields + 1, NULL, 10);
-    end(w);
-}
-
-/* Emits XADD and XDEL of a dummy entry with the ID `last`. This restores the last ID of a stream whose newest entry was
- * deleted, so that the ID is never reused. */
-static void export_last_id(writer *w, stream_id last)
-{
-    char text[FC_STREAM_ID_TEXT_MAX];
-    fc_slice id = {text, stream_id_write(text, last)};
-    begin(w, "XADD");
-    add(w, id);
+    add_word(w, "MAXLEN");
+    add_word(w, "1");
+    add_id(w, id);
     add_word(w, "");
     add_word(w, "");
     end(w);
-    begin(w, "XDEL");
-    add(w, id);
+}
+
+/* Removes the placeholder, and allows any ID to be added again. */
+static void export_reset(writer *w)
+{
+    begin(w, "XTRIM");
+    add_word(w, "MAXLEN");
+    add_word(w, "0");
+    end(w);
+    begin(w, "XSETID");
+    add_id(w, STREAM_ID_MIN);
     end(w);
 }
 
-static void export_stream(writer *w, const list *l)
+/* Only an entry that exists can be claimed, but a pending entry may have been deleted. So groups are exported while the
+ * stream is still empty, and each pending entry claims a placeholder. */
+static void export_group(writer *w, const stream *s, const stream_group *g, fc_slice name)
 {
-    stream_id id = STREAM_ID_MIN, last = stream_last(l);
-    for (list_pos at = stream_seek(l, STREAM_ID_MIN); !stream_at_end(l, at); at = list_after(l, at)) {
-        id = stream_id_at(l, at);
-        export_stream_entry(w, l, at);
+    fc_slice consumer;
+    stream_consumer c;
+    stream_pending p;
+    begin_subcommand(w, "XGROUP", "CREATE");
+    add(w, name);
+    add_id(w, g->last_id);
+    add_word(w, "MKSTREAM");
+    if (g->entries_read >= 0) {
+        add_word(w, "ENTRIESREAD");
+        add_number(w, (uint64_t)g->entries_read);
     }
-    if (stream_compare(id, last) < 0)
-        export_last_id(w, last);
+    end(w);
+    for (stream_iter it = stream_consumers(s, g); stream_next_consumer(&it, &consumer, &c);) {
+        begin_subcommand(w, "XGROUP", "CREATECONSUMER");
+        add(w, name);
+        add(w, consumer);
+        end(w);
+    }
+    for (stream_iter it = stream_pending_from(s, g, 0, (stream_id){0, 1}); stream_next_pending(&it, &p);) {
+        export_placeholder(w, p.id);
+        begin(w, "XCLAIM");
+        add(w, name);
+        add(w, stream_consumer_name(s, g, p.consumer));
+        add_word(w, "0");
+        add_id(w, p.id);
+        add_word(w, "TIME");
+        add_number(w, p.delivered_ms);
+        add_word(w, "RETRYCOUNT");
+        add_number(w, p.deliveries);
+        add_word(w, "FORCE");
+        add_word(w, "JUSTID");
+        end(w);
+    }
+    if (g->pending > 0)
+        export_reset(w);
+}
+
+static void export_stream(writer *w, const stream *s)
+{
+    fc_slice name;
+    stream_group g;
+    if (stream_count(s) == 0) { /* Create the key. */
+        export_placeholder(w, STREAM_ID_MAX);
+        export_reset(w);
+    }
+    for (stream_iter it = stream_groups(s); stream_next_group(&it, &name, &g);)
+        export_group(w, s, &g, name);
+    for (list_pos at = stream_seek(s, STREAM_ID_MIN); !stream_at_end(s, at); at = stream_after(s, at)) {
+        begin(w, "XADD");
+        add_id(w, stream_id_at(s, at));
+        for (stream_texts t = stream_texts_at(s, at); t.left > 0;)
+            add(w, stream_next_text(&t));
+        end(w);
+    }
+    /* The last ID is set separately, because it may be lower than MAXDELETEDID allows. */
+    begin(w, "XSETID");
+    add_id(w, STREAM_ID_MAX);
+    add_word(w, "ENTRIESADDED");
+    add_number(w, s->counters.added > stream_count(s) ? s->counters.added : stream_count(s));
+    add_word(w, "MAXDELETEDID");
+    add_id(w, s->counters.max_deleted);
+    end(w);
+    begin(w, "XSETID");
+    add_id(w, stream_last(s));
+    end(w);
 }
 
 static void export_value(writer *w, const entry *e)
@@ -183,10 +251,8 @@ static void export_value(writer *w, const entry *e)
 
 static void export_expiry(writer *w, uint64_t at_ms)
 {
-    char text[24];
     begin(w, "PEXPIREAT");
-    snprintf(text, sizeof text, "%llu", (unsigned long long)at_ms);
-    add_word(w, text);
+    add_number(w, at_ms);
     end(w);
 }
 
@@ -209,17 +275,13 @@ static void export_table(writer *w, const table *t)
 
 void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *owner)
 {
-    writer w = {.command = command,
-                .owner = owner,
-                .args = fc_resp_out_growing(SIZE_MAX / 2, 2),
-                .scratch = fc_resp_out_growing(SIZE_MAX / 2, 2)};
+    writer w = {.command = command, .owner = owner, .args = fc_resp_out_growing(SIZE_MAX / 2, 2)};
     FOR_DATABASES (k, db) {
         w.db = db;
         export_table(&w, k->tables[db]);
         ks_flush_database(k, db);
     }
     fc_resp_out_free(&w.args);
-    fc_resp_out_free(&w.scratch);
     while (ks_lazy_free_step(k, UINT32_MAX / 2))
         ;
 }

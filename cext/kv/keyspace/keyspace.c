@@ -74,7 +74,7 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
         if (FC_UNLIKELY(k->lazy_free_n > 0 || k->flushed != NULL))
             ks_lazy_free_step(k, 16);
         if (FC_UNLIKELY(total_bytes(k) > call->memory.soft) && (c->flags & FC_COMMAND_GROWS) && !call->waited &&
-            ks_exceeds_limit(k, 0, call->memory.soft))
+            !fc_command_is_exempt_from_limit(c, args, argc) && ks_exceeds_limit(k, 0, call->memory.soft))
             return ks_reply_error(out, FC_KEYSPACE_FULL);
     }
     k->count_lookups = c->flags & FC_COMMAND_READS;

@@ -1,6 +1,6 @@
 #include "list.h"
 
-#include "stream.h"
+#include "internal.h"
 #include "undo.h"
 
 /* --- the array of packs ------------------------------------------------------------------------------------------- */
@@ -403,15 +403,15 @@ static const char *encoding_of_list(const void *value)
     return "quicklist";
 }
 
-static const char *encoding_of_stream(const void *value)
-{
-    (void)value;
-    return "stream";
-}
-
-#define LIST_OPS                                                                                              \
-    .free = free_list, .bytes = bytes_of_list, .clone = clone_list, .track = track_list, .write = write_list, \
-    .view_begin = begin_view, .view_write = write_view, .view_end = end_view
-
-const collection_ops ks_list_ops = {LIST_OPS, .read = read_list, .encoding = encoding_of_list};
-const collection_ops ks_stream_ops = {LIST_OPS, .read = stream_read, .encoding = encoding_of_stream};
+const collection_ops ks_list_ops = {
+    .free = free_list,
+    .bytes = bytes_of_list,
+    .clone = clone_list,
+    .track = track_list,
+    .write = write_list,
+    .view_begin = begin_view,
+    .view_write = write_view,
+    .view_end = end_view,
+    .read = read_list,
+    .encoding = encoding_of_list,
+};

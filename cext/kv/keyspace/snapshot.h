@@ -24,6 +24,10 @@
 /* Flag of a key record whose value is stored in the preceding SNAPSHOT_PART records. It shares a byte with entry.flags,
  * so it must use a bit that those flags do not. */
 #define SNAPSHOT_IN_PARTS 128u
+/* A stream's counters (stream.h) follow it as a string record with the same key and this expiry time. Earlier releases
+ * skip that record as a duplicate, so they can still load the snapshot during a rolling upgrade. If the stream itself
+ * is lost to corruption, the string has already expired. */
+#define SNAPSHOT_COUNTERS_EXPIRY 1u
 
 /* Returns whether an entry of table `t` belongs in the snapshot and has not been written yet. A table that was created
  * during the snapshot has only newer entries. */

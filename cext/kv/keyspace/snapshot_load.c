@@ -1,6 +1,7 @@
 /* Loads and validates a keyspace snapshot. */
 #include "fc/base/event.h"
 #include "snapshot.h"
+#include "stream.h"
 
 #define PREFETCH_COUNT 16u
 
@@ -88,6 +89,8 @@ static bool load_key(fc_keyspace *k, const record *r)
     const fc_call call = {.index = r->version};
     use_database(k, r->db);
     entry *e = ks_find(k, r->key, &call);
+    if (e != NULL && e->type == KV_STREAM && r->type == KV_STRING && r->value.n == STREAM_COUNTERS_BYTES)
+        stream_read_counters(e->value, r->value.p);
     if (e != NULL)
         /* Ignore a duplicate. A snapshot saves a key early when a command is about to modify it. If the command then
          * changes nothing, the table scan writes the key again. */

@@ -7,13 +7,14 @@
 #include <stdlib.h>
 
 #include "edit.h"
+#include "stream.h"
 
 #define NUMBERS_MAX (4 + 4 * FC_VARINT64_MAX)
 
 /* --- records ------------------------------------------------------------------------------------------------------ */
 
 /* Writes a key record up to, but excluding, the value's length. */
-static bool write_head(uint8_t db, const entry *e, uint8_t more_flags, fc_grow *out)
+static bool write_head_as(uint8_t db, const entry *e, uint8_t type, uint8_t flags, uint64_t expires, fc_grow *out)
 {
     if (!fc_grow_reserve(out, NUMBERS_MAX + e->key_n + 8))
         return false;
@@ -22,15 +23,31 @@ static bool write_head(uint8_t db, const entry *e, uint8_t more_flags, fc_grow *
         *p++ = SNAPSHOT_DATABASE;
         *p++ = (char)db;
     }
-    *p++ = (char)e->type;
-    *p++ = (char)((e->flags & (EXPIRES | EDITED)) | more_flags);
+    *p++ = (char)type;
+    *p++ = (char)flags;
     p = fc_put_varint(p, e->version);
-    if (e->flags & EXPIRES)
-        p = fc_put_varint(p, entry_expires(e));
+    if (flags & EXPIRES)
+        p = fc_put_varint(p, expires);
     p = fc_put_varint(p, e->key_n);
     memcpy(p, e->bytes, e->key_n);
     out->len = (size_t)(p + e->key_n - out->p);
     return true;
+}
+
+static bool write_head(uint8_t db, const entry *e, uint8_t more_flags, fc_grow *out)
+{
+    return write_head_as(db, e, e->type, (e->flags & (EXPIRES | EDITED)) | more_flags, entry_expires(e), out);
+}
+
+/* Writes the record that follows a stream, if it needs one. */
+static bool write_counters(uint8_t db, const entry *e, fc_grow *out)
+{
+    char value[8 + STREAM_COUNTERS_BYTES];
+    if (e->type != KV_STREAM || !stream_write_counters(e->value, value + 8))
+        return true;
+    fc_put64(value, STREAM_COUNTERS_BYTES);
+    return write_head_as(db, e, KV_STRING, EXPIRES, SNAPSHOT_COUNTERS_EXPIRY, out) &&
+           fc_grow_add(out, value, sizeof value);
 }
 
 static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
@@ -42,7 +59,8 @@ static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
                                                : ks_ops_of(e->type)->write(e->value, out) >= 0);
     if (written)
         fc_put64(out->p + value - 8, out->len - value);
-    else
+    written = written && write_counters(db, e, out);
+    if (!written)
         out->len = begin;
     return written;
 }
@@ -68,7 +86,8 @@ bool ks_queue_view(fc_keyspace *k, uint8_t db, const entry *e)
     view *p = &k->snapshot.views[k->snapshot.view_n];
     *p = (view){.value = e->value, .type = e->type};
     fc_grow_init(&p->head, SIZE_MAX);
-    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8))
+    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8) ||
+        !write_counters(db, e, &p->head))
         return false;
     k->snapshot.view_n++;
     ks_ops_of(p->type)->view_begin(p->value);

@@ -1,6 +1,11 @@
 #include "stream.h"
+
+#include <stdlib.h>
+
 #include "fc/base/event.h"
 #include "fc/base/text.h"
+#include "stream_group.h"
+#include "undo.h"
 
 #define ID_BYTES 16u
 
@@ -41,17 +46,38 @@ static void put_id(char out[ID_BYTES], stream_id id)
     fc_put64(out + 8, id.seq);
 }
 
-list *stream_new(void)
+static stream *stream_of(list *entries, list *groups, stream_counters counters)
+{
+    stream *s = ks_malloc(sizeof *s);
+    *s = (stream){.entries = entries, .groups = groups, .counters = counters};
+    return s;
+}
+
+stream *stream_new(void)
 {
     static const char zero[ID_BYTES];
     list *l = list_new();
     list_push(l, true, (fc_slice){zero, ID_BYTES});
-    return l;
+    return stream_of(l, NULL, (stream_counters){0});
 }
 
-stream_id stream_last(const list *l) { return id_of(list_end(l, false)); }
+stream_id stream_first(const stream *s)
+{
+    return stream_count(s) ? stream_id_at(s, stream_after(s, list_seek(s->entries, 0))) : STREAM_ID_MIN;
+}
 
-void stream_add(list *l, stream_id id, const fc_slice *texts, uint32_t count)
+stream_id stream_top(const stream *s) { return stream_count(s) ? id_of(list_end(s->entries, true)) : STREAM_ID_MIN; }
+
+stream_id stream_last(const stream *s) { return id_of(list_end(s->entries, false)); }
+
+void stream_set_last(stream *s, stream_id id)
+{
+    char header[ID_BYTES];
+    put_id(header, id);
+    list_set(s->entries, list_seek(s->entries, 0), (fc_slice){header, ID_BYTES});
+}
+
+void stream_add(stream *s, stream_id id, const fc_slice *texts, uint32_t count)
 {
     char head[ID_BYTES + FC_VARINT64_MAX];
     fc_grow item;
@@ -62,12 +88,171 @@ void stream_add(list *l, stream_id id, const fc_slice *texts, uint32_t count)
         ok = ok && write_text(&item, texts[i]);
     if (!ok)
         fc_out_of_memory(0);
-    list_set(l, list_seek(l, 0), (fc_slice){head, ID_BYTES});
-    list_push(l, true, (fc_slice){item.p, item.len});
+    stream_set_last(s, id);
+    list_push(s->entries, true, (fc_slice){item.p, item.len});
+    s->counters.added++;
     fc_grow_reset(&item, 0);
 }
 
-static bool is_valid(fc_slice item)
+stream_texts stream_texts_at(const stream *s, list_pos where)
+{
+    fc_slice item = list_get(s->entries, where);
+    stream_texts t = {.end = item.p + item.n};
+    t.p = fc_get_varint(item.p + ID_BYTES, t.end, &t.left);
+    return t;
+}
+
+fc_slice stream_next_text(stream_texts *t)
+{
+    fc_slice text = {NULL, 0};
+    t->p = fc_get_slice(t->p, t->end, &text);
+    t->left--;
+    return text;
+}
+
+void stream_reply_id(stream_id id, fc_resp_out *out)
+{
+    char text[FC_STREAM_ID_TEXT_MAX];
+    fc_resp_put_blob(out, text, stream_id_write(text, id));
+}
+
+void stream_reply(const stream *s, list_pos where, fc_resp_out *out)
+{
+    stream_texts t = stream_texts_at(s, where);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
+    stream_reply_id(stream_id_at(s, where), out);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, t.left);
+    while (t.left > 0 && !out->failed) {
+        fc_slice text = stream_next_text(&t);
+        fc_resp_put_blob(out, text.p, text.n);
+    }
+}
+
+/* --- positions ---------------------------------------------------------------------------------------------------- */
+
+static const pack *pack_of(const list *l, uint32_t i) { return l->packs[l->first + i]; }
+
+bool stream_list_ends_at(const list *l, list_pos where)
+{
+    return where.pack + 1 >= l->used && where.at == pack_of(l, l->used - 1)->end;
+}
+
+/* Binary-searches for the last list node that starts before the bound, then scans forward. */
+list_pos stream_search(const list *l, bool (*is_before)(fc_slice item, const void *bound), const void *bound)
+{
+    uint32_t low = 0, high = l->used - 1;
+    while (low < high) {
+        uint32_t middle = low + (high - low + 1) / 2;
+        if (is_before(pack_get(pack_of(l, middle), pack_of(l, middle)->begin, NULL), bound))
+            low = middle;
+        else
+            high = middle - 1;
+    }
+    list_pos at = list_after(l, (list_pos){low, pack_of(l, low)->begin});
+    while (!stream_list_ends_at(l, at) && is_before(list_get(l, at), bound))
+        at = list_after(l, at);
+    return at;
+}
+
+bool stream_at_end(const stream *s, list_pos where) { return stream_list_ends_at(s->entries, where); }
+
+stream_id stream_id_at(const stream *s, list_pos where) { return id_of(list_get(s->entries, where)); }
+
+static bool has_lower_id(fc_slice item, const void *id)
+{
+    return stream_compare(id_of(item), *(const stream_id *)id) < 0;
+}
+
+list_pos stream_seek(const stream *s, stream_id id) { return stream_search(s->entries, has_lower_id, &id); }
+
+bool stream_find(const stream *s, stream_id id, list_pos *where)
+{
+    *where = stream_seek(s, id);
+    return !stream_at_end(s, *where) && stream_compare(stream_id_at(s, *where), id) == 0;
+}
+
+/* --- collection_ops ----------------------------------------------------------------------------------------------- */
+
+/* Frees part of a list, and sets *l to NULL once it is gone. */
+static bool free_part(list **l, uint32_t items)
+{
+    if (*l != NULL && ks_list_ops.free(*l, items))
+        *l = NULL;
+    return *l == NULL;
+}
+
+static bool free_stream(void *value, uint32_t items)
+{
+    stream *s = value;
+    if (!free_part(&s->entries, items) || !free_part(&s->groups, items))
+        return false;
+    free(s);
+    return true;
+}
+
+static uint64_t bytes_of_stream(const void *value)
+{
+    const stream *s = value;
+    return ks_list_ops.bytes(s->entries) + (s->groups ? ks_list_ops.bytes(s->groups) : 0);
+}
+
+static void *clone_stream(const void *value)
+{
+    const stream *s = value;
+    return stream_of(ks_list_ops.clone(s->entries), s->groups ? ks_list_ops.clone(s->groups) : NULL, s->counters);
+}
+
+static void undo_track(const undo_record *r)
+{
+    stream *s = r->target, *before = r->old;
+    while (before->groups == NULL && !free_part(&s->groups, UINT32_MAX))
+        ;
+    s->counters = before->counters;
+    free(before);
+}
+
+static void track_stream(void *value)
+{
+    stream *s = value;
+    undo_add((undo_record){undo_track, s, stream_of(s->entries, s->groups, s->counters), 0}, sizeof *s);
+    ks_list_ops.track(s->entries);
+    if (s->groups)
+        ks_list_ops.track(s->groups);
+}
+
+/* Serializes the nodes of the entries, followed by those of the groups. The latter start with an empty item. */
+static int write_stream(const void *value, fc_grow *out)
+{
+    const stream *s = value;
+    int error = ks_list_ops.write(s->entries, out);
+    return error == 0 && s->groups ? ks_list_ops.write(s->groups, out) : error;
+}
+
+static void begin_view(void *value)
+{
+    stream *s = value;
+    ks_list_ops.view_begin(s->entries);
+    s->groups_in_view = s->groups != NULL;
+    if (s->groups_in_view)
+        ks_list_ops.view_begin(s->groups);
+}
+
+static int write_view(void *value, size_t bytes, fc_grow *out)
+{
+    stream *s = value;
+    int more = ks_list_ops.view_write(s->entries, bytes, out);
+    return more == 0 && s->groups_in_view ? ks_list_ops.view_write(s->groups, bytes, out) : more;
+}
+
+static void end_view(void *value)
+{
+    stream *s = value;
+    ks_list_ops.view_end(s->entries);
+    if (s->groups_in_view)
+        ks_list_ops.view_end(s->groups);
+}
+
+static bool is_entry(fc_slice item)
 {
     uint64_t count;
     const char *end = item.p + item.n, *p = item.n > ID_BYTES ? fc_get_varint(item.p + ID_BYTES, end, &count) : NULL;
@@ -77,73 +262,78 @@ static bool is_valid(fc_slice item)
     return p == end;
 }
 
-/* Checks that all items are well-formed and that IDs increase without exceeding the stream's last ID. */
-static bool is_stream(const list *l)
+/* Checks that all entries are well-formed and that IDs increase without exceeding the stream's last ID. */
+static bool entries_are_valid(const stream *s)
 {
     stream_id before = STREAM_ID_MIN;
-    if (list_end(l, false).n != ID_BYTES)
+    if (list_end(s->entries, false).n != ID_BYTES)
         return false;
-    for (list_pos at = list_after(l, list_seek(l, 0)); !stream_at_end(l, at); at = list_after(l, at)) {
-        if (!is_valid(list_get(l, at)) || stream_compare(before, stream_id_at(l, at)) >= 0)
+    for (list_pos at = stream_after(s, list_seek(s->entries, 0)); !stream_at_end(s, at); at = stream_after(s, at)) {
+        if (!is_entry(list_get(s->entries, at)) || stream_compare(before, stream_id_at(s, at)) >= 0)
             return false;
-        before = stream_id_at(l, at);
+        before = stream_id_at(s, at);
     }
-    return stream_compare(before, stream_last(l)) <= 0;
+    return stream_compare(before, stream_last(s)) <= 0;
 }
 
-void *stream_read(const char *p, size_t n, const fc_hash_key *key)
+/* Returns where the groups start in a serialized stream, or `end` if it has none or is corrupt. */
+static const char *find_groups(const char *p, const char *end)
 {
-    list *l = ks_list_ops.read(p, n, key);
-    if (l == NULL || is_stream(l))
-        return l;
-    while (!ks_list_ops.free(l, UINT32_MAX))
+    while (p < end) {
+        const char *begin = p;
+        pack *node = pack_read(&p, end);
+        if (node == NULL)
+            break;
+        bool found = node->count > 0 && pack_get(node, node->begin, NULL).n == 0;
+        free(node);
+        if (found)
+            return begin;
+    }
+    return end;
+}
+
+static void *read_stream(const char *p, size_t n, const fc_hash_key *key)
+{
+    const char *end = p + n, *groups = find_groups(p, end);
+    stream *s =
+        stream_of(ks_list_ops.read(p, (size_t)(groups - p), key),
+                  groups < end ? ks_list_ops.read(groups, (size_t)(end - groups), key) : NULL, (stream_counters){0});
+    if (s->entries && entries_are_valid(s) && (groups == end || (s->groups && stream_groups_are_valid(s)))) {
+        s->counters.added = stream_count(s);
+        return s;
+    }
+    while (!free_stream(s, UINT32_MAX))
         ;
     return NULL;
 }
 
-/* --- positions ---------------------------------------------------------------------------------------------------- */
-
-static const pack *pack_of(const list *l, uint32_t i) { return l->packs[l->first + i]; }
-
-bool stream_at_end(const list *l, list_pos where)
+bool stream_write_counters(const stream *s, char out[STREAM_COUNTERS_BYTES])
 {
-    return where.pack + 1 >= l->used && where.at == pack_of(l, l->used - 1)->end;
+    put_id(out, s->counters.max_deleted);
+    fc_put64(out + ID_BYTES, s->counters.added);
+    return s->counters.added != stream_count(s) || !stream_id_is_zero(s->counters.max_deleted);
 }
 
-stream_id stream_id_at(const list *l, list_pos where) { return id_of(list_get(l, where)); }
-
-/* Binary-searches for the last list node that starts with an ID below `id`, then scans forward. Node 0 starts with the
- * stream's header instead of an entry, and is never compared. */
-list_pos stream_seek(const list *l, stream_id id)
+void stream_read_counters(stream *s, const char from[STREAM_COUNTERS_BYTES])
 {
-    uint32_t low = 0, high = l->used - 1;
-    while (low < high) {
-        uint32_t middle = low + (high - low + 1) / 2;
-        if (stream_compare(id_of(pack_get(pack_of(l, middle), pack_of(l, middle)->begin, NULL)), id) < 0)
-            low = middle;
-        else
-            high = middle - 1;
-    }
-    list_pos at = {low, pack_of(l, low)->begin};
-    if (low == 0)
-        at = list_after(l, at);
-    while (!stream_at_end(l, at) && stream_compare(stream_id_at(l, at), id) < 0)
-        at = list_after(l, at);
-    return at;
+    s->counters = (stream_counters){fc_get64(from + ID_BYTES), id_of((fc_slice){from, ID_BYTES})};
 }
 
-void stream_reply(const list *l, list_pos where, fc_resp_out *out)
+static const char *encoding_of_stream(const void *value)
 {
-    fc_slice item = list_get(l, where), text = {NULL, 0};
-    const char *end = item.p + item.n;
-    char id[FC_STREAM_ID_TEXT_MAX];
-    uint64_t count = 0;
-    const char *p = fc_get_varint(item.p + ID_BYTES, end, &count);
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
-    fc_resp_put_blob(out, id, stream_id_write(id, id_of(item)));
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
-    for (; count > 0; count--) {
-        p = fc_get_slice(p, end, &text);
-        fc_resp_put_blob(out, text.p, text.n);
-    }
+    (void)value;
+    return "stream";
 }
+
+const collection_ops ks_stream_ops = {
+    .free = free_stream,
+    .bytes = bytes_of_stream,
+    .clone = clone_stream,
+    .track = track_stream,
+    .write = write_stream,
+    .view_begin = begin_view,
+    .view_write = write_view,
+    .view_end = end_view,
+    .read = read_stream,
+    .encoding = encoding_of_stream,
+};

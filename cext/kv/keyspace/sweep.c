@@ -102,5 +102,7 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
             more |= ks_index_build_step(k->tables[db], k->now_ms);
         more = more && fc_monotonic_ns() < until;
     }
+    if (k->ready.len > 0)
+        ks_report_ready(k);
     return n;
 }

@@ -70,7 +70,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
     } else if (as_server_command(c) || c == &kvs_once_command || (c->flags & FC_COMMAND_SCRIPT)) {
         run_server_command(x, c, args, argc);
-    } else if ((c->flags & FC_COMMAND_BLOCKS) && (c->flags & FC_COMMAND_WRITES)) {
+    } else if ((c->flags & FC_COMMAND_BLOCKS) && !c->keys_keyword) {
         PUT_ERROR(out, NOT_ALLOWED);
     } else if (x->read_only && (c->flags & FC_COMMAND_WRITES)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");

@@ -38,7 +38,9 @@ typedef struct blocked_state { /* The command on which a client is blocked. */
     /* Set if the client timed out or was unblocked while its command was being retried. If that retry finds no data,
      * the client stops blocking and receives `error`, or a null reply if there is no error. */
     bool last_retry;
+    bool confirming; /* The pending retry only confirms leadership, and does not run the command. */
     const char *error;
+    fc_slice group; /* The consumer group of XREADGROUP, stored after this struct; group.p is NULL otherwise. */
 } blocked_state;
 
 /* A reply that is held back until the client's earlier requests have been replied to. */

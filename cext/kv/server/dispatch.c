@@ -173,10 +173,10 @@ static const char *check_admission(const client *c, const fc_command *command, u
     /* Scripts are admitted even on a full disk, because some only delete keys, for example to release a lock. Each of
      * their commands is checked when it runs. */
     bool is_script = command->flags & FC_COMMAND_SCRIPT;
-    if (is_disk_full(s) && !is_script)
+    if (is_disk_full(s) && !is_script && !fc_command_is_exempt_from_limit(command, args, argc))
         return KV_DISK_FULL;
     bool full = s->standalone ? fc_keyspace_full(s->standalone->keyspace) : s->over_memory;
-    if (FC_LIKELY(!full))
+    if (FC_LIKELY(!full) || fc_command_is_exempt_from_limit(command, args, argc))
         return NULL;
     return is_script && !c->transaction ? NULL : FC_KEYSPACE_FULL;
 }
@@ -453,9 +453,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
             return true;
         }
     }
-    /* A follower's replica may be stale, so only the log can tell that the keys are missing. */
-    if (!c->pending && is_blocking_write(command) && (!sh->s->host || sh->replica.is_leader) &&
-        kvs_keys_missing(sh, c->db, command, args, argc)) {
+    if (!c->pending && is_blocking_write(command) && kvs_finds_nothing(c, sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;
     }

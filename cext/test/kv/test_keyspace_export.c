@@ -1,4 +1,5 @@
 /* Checks that replaying the commands exported from a snapshot recreates all keys. */
+#include "fc/base/slice.h"
 #include "keyspace_calls.h"
 
 static const char *const SETUP[] = {
@@ -8,7 +9,30 @@ static const char *const SETUP[] = {
     "xadd cut 7-1 f v",       "xadd cut 9-3 f v", "xdel cut 9-3",        "xadd hollow 4-4 f v",
     "xdel hollow 4-4",        "rpush brief x",    "pexpire brief 70000",
 };
+/* Groups with pending entries that were deleted, trimmed, or lie beyond the last ID. */
+static const char *const GROUPS[] = {
+    "xgroup create unused g $ mkstream",
+    "xgroup create jobs a 0 mkstream",
+    "xgroup create jobs b 0 entriesread 0",
+    "xadd jobs 1 f v",
+    "xadd jobs 2 f v",
+    "xadd jobs 3 f v",
+    "xadd jobs 4 f v",
+    "xadd jobs 5 f v",
+    "xreadgroup group a alice count 3 streams jobs >",
+    "xreadgroup group a bob streams jobs >",
+    "xreadgroup group b alice count 2 streams jobs >",
+    "xgroup createconsumer jobs b idle",
+    "xclaim jobs a bob 0 2 time 7 retrycount 9",
+    "xdel jobs 3 5",
+    "xtrim jobs minid 2",
+    "xsetid jobs 4-7",
+};
 static const char *const READS[] = {
+    "xinfo stream unused full",
+    "xinfo stream jobs full",
+    "xinfo stream cut",
+    "xinfo stream hollow",
     "get plain",
     "get empty",
     "get edited",
@@ -52,7 +76,7 @@ static void on_command(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_
         args[i].p = line + 2;
         p = args[i].p + args[i].n + 2;
     }
-    CHECK(p == text.p + text.n && args[1].n == key.n && !memcmp(args[1].p, key.p, key.n));
+    CHECK(p == text.p + text.n && fc_slice_equal(args[fc_command_find(args[0])->first_key], key));
     CHECK(run_words(r->to, args, argc)[0] != '-');
     r->commands++;
     r->longest = text.n > r->longest ? text.n : r->longest;
@@ -72,6 +96,8 @@ static void fill(calls *c)
 {
     for (size_t i = 0; i < FC_ARRAY_LEN(SETUP); i++)
         run(c, SETUP[i]);
+    for (size_t i = 0; i < FC_ARRAY_LEN(GROUPS); i++)
+        CHECK(run(c, GROUPS[i])[0] != '-');
     run_many(c, "rpush large item:%d", 20000);
     run_many(c, "sadd many member:%d", 20000);
     run_many(c, "zadd scores %d.25 m%d", 10000);

@@ -2,6 +2,7 @@
  * in between. They must stay equal byte for byte, and so must the snapshots that both write meanwhile. */
 #include "keyspace_calls.h"
 #include "kv/keyspace/entry.h"
+#include "kv/keyspace/stream.h"
 
 #define KEYS 4u /* Keys per type. */
 #define DATABASES 3u
@@ -44,6 +45,15 @@ static const char *const COMMANDS[] = {
     "xadd $x * f @",
     "xadd $x maxlen # * f @",
     "xtrim $x maxlen #",
+    "xgroup create $x g 0 mkstream",
+    "xgroup create $x ~ 0",
+    "xreadgroup group g ~ count # streams $x >",
+    "xreadgroup group g ~ count 3 streams $x 0",
+    "xack $x g 1000000000000-# 1000000000000-#",
+    "xdel $x 1000000000000-#",
+    "xautoclaim $x g ~ 0 1000000000000-#",
+    "xgroup delconsumer $x g ~",
+    "xgroup destroy $x ~",
     "persist $*",
     "keyrange - +",
     "move $* %",
@@ -106,6 +116,8 @@ static void serialize(const entry *e, fc_grow *out)
         CHECK(fc_grow_add(out, string_of(e).p, string_of(e).n));
     else
         CHECK(ks_ops_of(e->type)->write(e->value, out) == 0);
+    if (e->type == KV_STREAM)
+        CHECK(fc_grow_add(out, (const char *)&((const stream *)e->value)->counters, sizeof(stream_counters)));
 }
 
 static void compare_selected(fc_keyspace *a, fc_keyspace *b, uint32_t one_in)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from tests.support.kv.command_generator import Command, CommandGenerator, Spec
+from tests.support.kv.command_generator import STREAM_ID_NAMES, Command, CommandGenerator, Spec
 from tests.support.kv.redis_twin import Reply, Word
 
 PRIVATE_KEYS = (b"{a}scratch", b"fastcore:once:")
@@ -31,7 +31,7 @@ IMPLEMENTATION_DEFINED = {"scan", "sscan", "hscan", "zscan", "randomkey", "dbsiz
 TIME_TOLERANCE = {"ttl": 600, "expiretime": 600, "pttl": 600_000, "pexpiretime": 600_000}
 RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3}
 NOT_SHARDED = {"move", "swapdb"}
-FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd", "geoadd"}
+FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd", "xgroup|create", "xreadgroup", "geoadd"}
 
 
 @dataclass
@@ -62,7 +62,7 @@ def _depends_on_timing(command: Command) -> bool:
 
 def _relies_on_c_parsing(command: Command) -> bool:
     """Return whether Redis may accept or reject an argument only because of how C parses numbers."""
-    numbers = command.values("cursor", "id", "start", "end", "stop", "threshold", "min", "max")
+    numbers = command.values("cursor", "stop", "min", "max", *STREAM_ID_NAMES)
     is_id = command.spec.group == "stream" or bool(command.values("cursor"))
     if any(b"\0" in word or (is_id and re.match(rb"[ +]\d|$", word)) for word in numbers):
         return True
@@ -127,10 +127,13 @@ class CaseGenerator:
             return False
         if _relies_on_c_parsing(command):
             return False
-        if wrapper == "multi" and "|" in name and (command.values("extra") or not command.values("key")):
-            return False  # Redis checks the arity of a subcommand when it is queued, and we check it when it runs.
-        if wrapper == "script" and "blocking" in command.spec.flags:  # Redis 7.0 refuses some; 7.2 runs them, as we do.
+        if wrapper in ("multi", "script") and "|" in name and (command.values("extra") or command.is_truncated):
+            return False  # Redis checks the arity of a subcommand beforehand, and we check it when it runs.
+        may_block = "blocking" in command.spec.flags and (command.spec.group != "stream" or command.has_token(b"BLOCK"))
+        if wrapper == "script" and may_block:  # Redis 7.0 refuses some; 7.2 runs them, as we do.
             return False
+        if name == "xautoclaim" and any(count > 10**6 for count in _integers(command.values("count"))):
+            return False  # Redis allocates memory for that many entries, which may fail.
         return name not in RANDOM or all(count > -(10**5) for count in _integers(command.values("count")))
 
     def _is_ordinary(self, command: Command, wrapper: str) -> bool:
@@ -182,11 +185,29 @@ def _with_floats(reply: Reply) -> Any:
     return reply
 
 
+def _without_stream_times(reply: Reply, field: bytes = b"") -> Any:
+    """Mask times and details of the radix tree in a reply to XINFO. `field` is the name that precedes the reply."""
+    kind, value = reply
+    if field in (b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes"):
+        return kind
+    if not isinstance(value, list):
+        return reply
+    if field == b"pending":
+        return kind, [(*row[:-2], row[-2][1] < 10**12, row[-1]) for _, row in value]
+    items = [item for pair in value for item in pair] if kind == "%" else value
+    names = [b"", *(item[1] if item[0] == "$" else b"" for item in items)]
+    return kind, [_without_stream_times(item, name) for item, name in zip(items, names, strict=False)]
+
+
 def normalize(name: str, reply: Reply) -> Any:
     """Remove what Redis leaves open from a successful reply to the command `name`."""
     kind, value = reply
     if not isinstance(value, list):
         return _with_floats(reply) if name.lstrip("b").startswith("z") else reply
+    if name.startswith("xinfo"):
+        return _without_stream_times(reply)
+    if name == "xpending" and value and value[0][0] == "*":
+        return kind, [(entry, owner, idle[1] > 10**8, deliveries) for _, (entry, owner, idle, deliveries) in value]
     if name.startswith("sort"):  # Redis compares with strcoll, which stops at a NUL byte.
         return kind, [item[1] and item[1].partition(b"\0")[0] for item in value]
     if name == "keys":

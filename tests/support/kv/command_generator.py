@@ -58,9 +58,17 @@ VALUES: dict[str, list[Word]] = {
     "longitude": [-179.99, -0.01, 0, 0.02, 2.3522, 13.361389, 179.99],
     "latitude": [-33.8688, -0.01, 0, 0.03, 38.115556, 48.8566],
     **dict.fromkeys(["radius", "width", "height"], LENGTHS),
+    "group": ["g", "g", "g", "g", "streams"],
+    "consumer": ["alice", "alice", "bob", ""],
+    "ms": [0, 10**10],
+    "entries-read": [-1, 0, 3, 50],
+    "entries-added": [0, 50, 1000],
 }
 DATABASES: list[Word] = [0, 1, 15]
 SHORT_TIMEOUTS: list[Word] = [0.001, 0.001, 0.001, -1, "x", ""]
+IDLE_TIMES: list[Word] = [0, 0, 0, 0, -1, 10**9, 2**63 - 1, "x"]
+"""Whether an entry has been idle for these times does not depend on the speed of the test."""
+STREAM_ID_NAMES = ("id", "start", "end", "threshold", "last-id", "max-deleted-id")
 KEY_GROUPS = ["string", "list", "set", "sorted-set", "hash", "stream"]
 
 
@@ -100,6 +108,7 @@ class Command:
     words: list[bytes] = field(default_factory=list)
     roles: list[str] = field(default_factory=list)
     """For each word: "key", "token", or the argument's name."""
+    is_truncated: bool = False
 
     def add(self, role: str, word: Word) -> None:
         self.words += words_of((word,))
@@ -133,6 +142,7 @@ class CommandGenerator:
         command, mutation = self._command, self.random.random()
         if mutation < 0.01 and len(command.words) > 1 and may_block:
             del command.words[-1], command.roles[-1]
+            command.is_truncated = True
         elif mutation < 0.02 and command.roles[-1] != "timeout":  # That would become a key of another slot.
             command.add("extra", self._key())
         return command
@@ -180,7 +190,9 @@ class CommandGenerator:
             return choice(BOUNDARIES if is_boundary else DATABASES) if self._databases else choice([0, 0, "x"])
         if name == "numkeys":  # A slightly larger number would turn an option into a key of another slot.
             return choice([0, -1, 1, "x", 2**31, 2**32 + 1, 2**63 - 1, 2**63]) if is_boundary else self._repeats
-        if spec.group == "stream" and name in ("id", "start", "end", "threshold"):
+        if name == "min-idle-time":
+            return choice(IDLE_TIMES)
+        if spec.group == "stream" and name in STREAM_ID_NAMES:
             return choice(choice([STREAM_IDS, BOUNDARIES])) if is_boundary else self._stream_id(name)
         if spec.group == "bitmap" and name == "offset":  # Large offsets would create strings of up to 512 MB.
             return choice([-1, 2**32, 2**63, "x", "#", "#-1"] if is_boundary else [*range(70), "#0", "#3", 40_000])
@@ -200,6 +212,8 @@ class CommandGenerator:
         if self._command.spec.name == "xadd" and name == "id":
             self._newest_id += self.random.randrange(3)
             return self.random.choice([self._newest_id, f"{self._newest_id}-*", f"{self._newest_id}-1"])
+        if self._command.spec.name == "xreadgroup" and self.random.random() < 0.7:
+            return ">"
         recent = max(0, self._newest_id - self.random.randrange(40))
-        special = {"start": "-", "end": "+", "threshold": 5, "id": 0}[name]
+        special = {"start": "-", "end": "+", "threshold": 5, "last-id": self._newest_id + 1}.get(name, 0)
         return self.random.choice([recent, f"{recent}-1", special, special])

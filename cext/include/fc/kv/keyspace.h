@@ -1,5 +1,4 @@
-/* An in-memory keyspace with the Redis data types: strings, hashes, lists, sets, sorted sets and streams (without
- * consumer groups).
+/* An in-memory keyspace with the Redis data types: strings, hashes, lists, sets, sorted sets and streams.
  *
  * A keyspace is a deterministic state machine. It performs no I/O, and commands take time and randomness from fc_call.
  * It can therefore be driven by a replicated log (fc/raft/raft.h) and tested against a real Redis. The owner parses
@@ -113,6 +112,9 @@ const char *fc_command_check(const fc_command *c, uint32_t argc);
  * argument is invalid. */
 int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);
 
+/* Returns whether a command that has FC_COMMAND_GROWS adds no data with these arguments, as in XGROUP DESTROY. */
+bool fc_command_is_exempt_from_limit(const fc_command *c, const fc_slice *args, uint32_t argc);
+
 /* Creates an empty keyspace, to be freed with fc_keyspace_free. Aborts if memory is exhausted. */
 fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options);
 /* Frees the keyspace, including any open undo log or running snapshot. Accepts NULL. */
@@ -143,6 +145,20 @@ bool fc_keyspace_type_matches(fc_keyspace *k, uint8_t db, const fc_command *c, f
 #define FC_STREAM_ID_TEXT_MAX 42u
 /* Writes a stream's last ID ("$" in XREAD) to `out`, or "0-0" if the key is not a stream. Returns the length. */
 size_t fc_keyspace_last_id(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, char out[FC_STREAM_ID_TEXT_MAX]);
+
+/* The options of XREAD or XREADGROUP. */
+typedef struct fc_stream_read {
+    uint32_t first, keys; /* Index of the first key, and the number of keys. The keys are followed by one ID each. */
+    uint32_t group;       /* Index of the group's name, which the consumer's name follows; 0 for XREAD. */
+    uint64_t count, timeout_ms;
+    bool blocks, no_ack;
+} fc_stream_read;
+/* Parses the arguments of XREAD or XREADGROUP, except for the IDs. Returns NULL, or a static error message. */
+const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_read *r);
+typedef enum fc_group_state { FC_GROUP_MISSING, FC_GROUP_IDLE, FC_GROUP_READY } fc_group_state;
+/* Returns whether a consumer group exists, and whether it has undelivered entries (FC_GROUP_READY). */
+fc_group_state fc_keyspace_group_state(fc_keyspace *k, uint8_t db, fc_slice key, fc_slice group, uint64_t now_ms);
+
 /* Calls `each` for every key that exists at `now_ms`, until it returns false. The callback must not modify the
  * keyspace. */
 void fc_keyspace_each_key(fc_keyspace *k, uint8_t db, uint64_t now_ms, bool (*each)(void *ctx, fc_slice key),
@@ -167,8 +183,9 @@ enum { /* Classes of events, as in Redis's notify-keyspace-events. */
 
 /* None of these callbacks is called during a trial. */
 typedef struct fc_keyspace_ops {
-    /* Called after a command creates a list or sorted set or appends to a stream, so that clients blocked on `key` can
-     * retry. After SWAPDB, key.p is NULL, which stands for every key of the database. */
+    /* Called after a command creates a list or sorted set or changes what readers of a stream would get, so that
+     * clients blocked on `key` can retry. After SWAPDB or a flush, key.p is NULL, which stands for every key of the
+     * database. */
     void (*ready)(void *owner, uint8_t db, fc_slice key);
     /* The remaining callbacks must be enabled with fc_keyspace_observe. They are called in the middle of a command or
      * lookup, so they must not use the keyspace or append to the command's reply. */

@@ -22,38 +22,91 @@
 #define RETRIES_MAX 16u
 #define YIELD_MS 200u /* Time for which data is left to a client of another node that has waited longer. */
 
-/* Returns whether the blocked client is still connected and uses database `db`, in which `key` holds the type of value
- * that its command needs. */
+/* Maximum number of a stream's groups for which only one reader is woken. Of further groups, all readers are. */
+#define GROUPS_MAX 64u
+
+static bool is_listening(const client *c, uint8_t db) { return c->db == db && !c->conn.peer_closed; }
+
+static fc_group_state group_state(const client *c, fc_slice key)
+{
+    return fc_keyspace_group_state(c->blocked->shard->keyspace, c->db, key, c->blocked->group, kvs_clock_ms(c->s));
+}
+
+/* Returns whether a retry would end the client's wait for `key` of database `db`: the key holds the type of value that
+ * the command needs, or the client's consumer group has new entries or is gone. */
 static bool can_serve(const client *c, uint8_t db, fc_slice key)
 {
     const blocked_state *w = c->blocked;
-    return c->db == db && !c->conn.peer_closed &&
-           fc_keyspace_type_matches(w->shard->keyspace, db, w->command, key, kvs_clock_ms(c->s));
+    if (!is_listening(c, db))
+        return false;
+    return w->group.p ? group_state(c, key) != FC_GROUP_IDLE
+                      : fc_keyspace_type_matches(w->shard->keyspace, db, w->command, key, kvs_clock_ms(c->s));
+}
+
+/* Returns whether the blocked client reads from `group`. */
+static bool reads_group(const client *c, fc_slice group)
+{
+    return c->blocked->group.p && fc_slice_equal(c->blocked->group, group);
+}
+
+/* The groups of one stream that need no further reader to be retried. */
+typedef struct handled_groups {
+    fc_slice names[GROUPS_MAX];
+    uint32_t count;
+} handled_groups;
+
+static bool is_handled(const handled_groups *handled, const client *c)
+{
+    for (uint32_t i = 0; i < handled->count; i++)
+        if (reads_group(c, handled->names[i]))
+            return true;
+    return false;
+}
+
+static void mark_handled(handled_groups *handled, const client *c)
+{
+    if (c->blocked->group.p && handled->count < GROUPS_MAX)
+        handled->names[handled->count++] = c->blocked->group;
 }
 
 /* Returns whether the blocked command consumes nothing, so that one write can serve all such clients. */
 static bool only_reads(const client *c) { return !(c->blocked->command->flags & FC_COMMAND_WRITES); }
 
-bool kvs_keys_missing(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
+static bool is_follower(const shard *sh) { return sh->s->host && !sh->replica.is_leader; }
+
+/* Returns whether XREADGROUP asks only for new entries, and there are none. A request with BLOCK may rely on a stale
+ * replica, because it is woken when the replica catches up, and its timeout is confirmed. One without BLOCK may not. */
+static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t argc)
+{
+    fc_stream_read r;
+    if (fc_stream_read_parse(args, argc, &r) != NULL)
+        return false;
+    for (const fc_slice *key = args + r.first; key < args + r.first + r.keys; key++)
+        if (!arg_is(key[r.keys], ">") ||
+            fc_keyspace_group_state(sh->keyspace, c->db, *key, args[r.group], kvs_clock_ms(c->s)) != FC_GROUP_IDLE ||
+            (!r.blocks && (is_follower(sh) || exec_mode_of(c, sh, false, kvs_levels_of(c, *key).read) != EXEC_LOCAL)))
+            return false;
+    return true;
+}
+
+bool kvs_finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
+    if (command->keys_keyword)
+        return groups_are_idle(c, sh, args, argc);
+    if (is_follower(sh)) /* Its replica may be stale, so only the log can tell that the keys are missing. */
+        return false;
     int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++)
-        if (fc_keyspace_version(sh->keyspace, db, args[at[i]], kvs_shard_read_time(sh)))
+        if (fc_keyspace_version(sh->keyspace, c->db, args[at[i]], kvs_shard_read_time(sh)))
             return false;
     return n >= 0 && n < (int)KEYS_MAX;
 }
 
 /* Returns the timeout of a validated command; 0 means none. It is given in seconds as the last argument, or as the
- * first for BLMPOP and BZMPOP. XREAD gives it in milliseconds after BLOCK. */
+ * first for BLMPOP and BZMPOP. */
 static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    int64_t ms = 0;
-    for (uint32_t i = 1; command->keys_keyword && !arg_is(args[i], command->keys_keyword); i += 2)
-        if (arg_is(args[i], "block"))
-            arg_number(args[i + 1], &ms);
-    if (command->keys_keyword)
-        return (uint64_t)ms;
     fc_slice text = args[command->count_at > 0 ? 1 : argc - 1];
     char digits[64];
     size_t n = text.n < sizeof digits - 1 ? text.n : sizeof digits - 1;
@@ -75,17 +128,18 @@ static void resolve_last_ids(shard *sh, uint8_t db, const uint32_t *keys, uint32
     }
 }
 
-static void queue_retry(client *c)
+static void queue_retry_as(client *c, const fc_command *command)
 {
     blocked_state *w = c->blocked;
     batch *b = w->retry_pending ? NULL : kvs_shard_open_batch(w->shard);
-    if (!b || !kvs_batch_add_retry(b, c, w->command, (fc_slice){w->args.p, w->args.len}))
+    if (!b || !kvs_batch_add_retry(b, c, command, (fc_slice){w->args.p, w->args.len}))
         return;
     fc_kv_write write = kvs_levels_of(c, registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry)).write;
     /* Apply the blocked client's durability level, because its retry may be the only write in the log entry. */
-    if (is_logged(w->command) && write < b->write)
+    if (is_logged(command) && write < b->write)
         b->write = write;
     w->retry_pending = true;
+    w->confirming = command != w->command;
     c->written_groups |= group_bit(w->shard);
     kvs_client_add_pending(c, w->shard);
     kvs_shard_propose_soon(w->shard);
@@ -106,21 +160,38 @@ static bool must_yield(const membership *m)
     return false;
 }
 
-static void retry_in_turn(const membership *m)
+static void queue_retry(client *c) { queue_retry_as(c, c->blocked->command); }
+
+/* Retries clients that were chosen beforehand, because a retry may run at once and change the registry. */
+static void queue_retries(client *const *clients, size_t count)
 {
-    if (!must_yield(m))
-        queue_retry(m->client);
+    for (size_t i = 0; i < count; i++)
+        if (clients[i]->blocked)
+            queue_retry(clients[i]);
 }
 
-/* Handles the timeout of a blocked client. A cluster node first retries the command through the Raft log: if it has
- * been deposed without noticing, the new leader may have data, and a timeout reply would be wrong. */
+static int keep_blocking(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)k, (void)args, (void)argc, (void)call, (void)out;
+    return 1;
+}
+
+/* Stands in for an XREADGROUP that has timed out. As a read, it confirms leadership without a log entry. */
+static const fc_command confirm_idle_group = {.name = "xreadgroup",
+                                              .flags = FC_COMMAND_READS | FC_COMMAND_BLOCKS,
+                                              .run = keep_blocking,
+                                              .keys_keyword = "streams"};
+
+/* Handles the timeout of a blocked client. A cluster node first retries the command through Raft: if it has been
+ * deposed without noticing, the new leader may have data, and a timeout reply would be wrong. */
 static void on_timeout(fc_timer *timer, void *ctx)
 {
     (void)ctx;
     client *c = FC_CONTAINER_OF(timer, blocked_state, timer)->client;
     if (c->s->host)
-        queue_retry(c);
-    kvs_unblock_client(c, NULL);
+        queue_retry_as(c, c->blocked->group.p ? &confirm_idle_group : c->blocked->command);
+    if (c->blocked)
+        kvs_unblock_client(c, NULL);
 }
 
 void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
@@ -141,10 +212,16 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     }
     if (command->keys_keyword && keys < (int)KEYS_MAX)
         resolve_last_ids(sh, c->db, at, (uint32_t)keys, args, ids);
-    blocked_state *w = calloc(1, sizeof *w);
+    fc_stream_read stream = {0};
+    if (command->keys_keyword)
+        fc_stream_read_parse(args, argc, &stream);
+    size_t group_n = stream.group ? args[stream.group].n : 0;
+    blocked_state *w = calloc(1, sizeof *w + group_n);
     if (w) {
         *w = (blocked_state){.client = c, .shard = sh, .command = command, .timer.fn = on_timeout};
         fc_grow_init(&w->args, ARGS_MAX);
+        if (stream.group)
+            w->group = (fc_slice){memcpy(w + 1, args[stream.group].p, group_n), group_n};
     }
     bool ok = w && keys < (int)KEYS_MAX && kvs_args_pack(&w->args, c->db, args, argc);
     for (int i = 0; ok && i < keys; i++)
@@ -164,9 +241,34 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     fc_conn_resume(&c->conn);
     if (c->conn.readable)
         fc_conn_schedule_read(&c->conn);
-    uint64_t timeout = timeout_ms(command, args, argc);
+    uint64_t timeout = command->keys_keyword ? stream.timeout_ms : timeout_ms(command, args, argc);
     if (timeout)
         fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + timeout);
+}
+
+/* Returns the client that should be served after `link->client`, or NULL. */
+static client *next_client(const membership *link)
+{
+    const client *c = link->client;
+    fc_slice key = registry_entry_name(link->entry);
+    fc_group_state state = c->blocked->group.p ? group_state(c, key) : FC_GROUP_MISSING;
+    if (state == FC_GROUP_IDLE)
+        return NULL;
+    for (const membership *m = link->next; m; m = m->next)
+        if (state == FC_GROUP_READY ? is_listening(m->client, c->db) && reads_group(m->client, c->blocked->group)
+                                    : can_serve(m->client, c->db, key))
+            return must_yield(m) ? NULL : m->client;
+    return NULL;
+}
+
+/* Chooses the next blocked client on each key that still has data. Nothing else would wake that client, because a key
+ * that stays non-empty triggers no new notification. Returns the number of clients. */
+static uint32_t choose_next_clients(const client *c, client *chosen[KEYS_MAX])
+{
+    uint32_t count = 0;
+    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link && !only_reads(c); link = link->client_next)
+        count += (chosen[count] = next_client(link)) != NULL;
+    return count;
 }
 
 void kvs_clear_blocked(client *c)
@@ -174,12 +276,16 @@ void kvs_clear_blocked(client *c)
     blocked_state *w = c->blocked;
     if (!w)
         return;
+    /* If the client disconnects during a retry, the end of that retry cannot wake the next clients. */
+    client *next[KEYS_MAX];
+    uint32_t count = w->retry_pending ? choose_next_clients(c, next) : 0;
     c->blocked = NULL;
     kvs_registry_remove_all(c, BLOCKING_KEYS);
     fc_loop_timer_cancel(c->s->loop, &w->timer);
     free(w->args.p);
     free(w);
     c->s->stats.blocked--;
+    queue_retries(next, count);
 }
 
 static void put_unblock_reply(fc_resp_out *out, const char *error)
@@ -256,12 +362,25 @@ void kvs_on_key_ready(void *owner, uint8_t db, fc_slice key)
         return;
     }
     const registry_entry *p = kvs_registry_find(owner, BLOCKING_KEYS, key);
-    for (const membership *m = p ? p->first : NULL; m; m = m->next)
-        if (can_serve(m->client, db, key)) {
-            retry_in_turn(m);
-            if (!only_reads(m->client))
-                return;
-        }
+    handled_groups handled;
+    fc_grow chosen;
+    handled.count = 0;
+    fc_grow_init(&chosen, SIZE_MAX);
+    for (const membership *m = p ? p->first : NULL; m; m = m->next) {
+        const client *c = m->client;
+        if (!is_listening(c, db) || is_handled(&handled, c))
+            continue;
+        if (c->blocked->group.p && group_state(c, key) != FC_GROUP_MISSING)
+            mark_handled(&handled, c);
+        if (!can_serve(c, db, key))
+            continue;
+        if (!must_yield(m) && !fc_grow_add(&chosen, (const char *)&m->client, sizeof m->client))
+            fc_out_of_memory(0);
+        if (!only_reads(c) && !c->blocked->group.p)
+            break;
+    }
+    queue_retries((client **)(void *)chosen.p, chosen.len / sizeof(client *));
+    free(chosen.p);
 }
 
 void kvs_on_remote_waiter_changed(server *s, fc_slice key)
@@ -310,27 +429,30 @@ void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const f
     int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++) {
         registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, args[at[i]]);
-        /* Retry at most one blocked client per element that the write can add (its arguments after the key). */
-        uint32_t limit = argc - 2 < RETRIES_MAX ? argc - 2 : RETRIES_MAX;
+        /* Retry at most one blocked client per element that the write can add (its arguments after the key), and one
+         * per consumer group. */
+        uint32_t limit = argc - 2 < RETRIES_MAX ? argc - 2 : RETRIES_MAX, count = 0;
+        client *chosen[RETRIES_MAX];
+        handled_groups handled;
+        handled.count = 0;
         for (membership *m = p ? p->first : NULL; m && limit; m = m->next)
-            if (m->client->db == db && !m->client->conn.peer_closed &&
-                !strcmp(m->client->blocked->command->group, command->group)) {
-                retry_in_turn(m);
+            if (is_listening(m->client, db) && !strcmp(m->client->blocked->command->group, command->group) &&
+                !is_handled(&handled, m->client)) {
+                mark_handled(&handled, m->client);
+                if (!must_yield(m))
+                    chosen[count++] = m->client;
                 limit--;
             }
+        queue_retries(chosen, count);
     }
 }
 
-/* Retries the next blocked client on each key that still has data. Nothing else would wake that client, because a key
- * that stays non-empty triggers no new notification. */
-static void retry_next_clients(client *c)
+static bool can_serve_any_key(const client *c)
 {
-    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link && !only_reads(c); link = link->client_next)
-        for (const membership *m = link->next; m; m = m->next)
-            if (can_serve(m->client, c->db, registry_entry_name(m->entry))) {
-                retry_in_turn(m);
-                break;
-            }
+    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link; link = link->client_next)
+        if (can_serve(c, c->db, registry_entry_name(link->entry)))
+            return true;
+    return false;
 }
 
 void kvs_blocked_retry_done(client *c, bool served)
@@ -339,7 +461,13 @@ void kvs_blocked_retry_done(client *c, bool served)
     if (!w)
         return; /* The client disconnected during the retry. */
     w->retry_pending = false;
-    retry_next_clients(c);
+    if (!served && w->confirming && can_serve_any_key(c)) {
+        queue_retry(c);
+        if (c->blocked != w || w->retry_pending)
+            return;
+    }
+    client *next[KEYS_MAX];
+    queue_retries(next, choose_next_clients(c, next));
     if (!served && !w->last_retry)
         return;
     if (!served)

@@ -7,8 +7,8 @@
 
 /* Blocks the client on the keys of a command that found no data. */
 void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc);
-/* Returns whether none of a blocking command's keys exist. Such a command changes nothing and need not be logged. */
-bool kvs_keys_missing(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Returns whether a blocking write would find no data now. Such a command changes nothing and need not be logged. */
+bool kvs_finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Called after a blocked client's command (such as BLPOP) was retried; `served` is true if it found data. The client is
  * unblocked if it was served, or if its wait ended during the retry. */
 void kvs_blocked_retry_done(client *c, bool served);

@@ -1,4 +1,4 @@
-/* The subcommands of MEMORY and OBJECT that take no key. The keyspace implements the others. */
+/* The subcommands of MEMORY, OBJECT, XGROUP and XINFO that take no key. The keyspace implements the others. */
 #include <malloc.h>
 #include <stdio.h>
 #include <unistd.h>
@@ -66,7 +66,7 @@ static void memory(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
-static void object(client *c, const fc_slice *args, uint32_t argc)
+static void reject_subcommand(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
     kvs_reply_subcommand_error(c, args);
@@ -75,7 +75,13 @@ static void object(client *c, const fc_slice *args, uint32_t argc)
 const server_command kvs_keyless_commands[] = {
     {COMMAND("memory", -2, "server", "4.0.0", "Reports memory usage."), .run = memory,
      .subcommands = "DOCTOR\nMALLOC-STATS\nPURGE\nSTATS\nUSAGE key [SAMPLES count]"},
-    {COMMAND("object", -2, "generic", "2.2.3", "Returns internal details of a key's value."), .run = object,
+    {COMMAND("object", -2, "generic", "2.2.3", "Returns internal details of a key's value."), .run = reject_subcommand,
      .subcommands = "ENCODING key\nFREQ key\nIDLETIME key\nREFCOUNT key"},
+    {COMMAND("xgroup", -2, "stream", "5.0.0", "Manages consumer groups."), .run = reject_subcommand,
+     .subcommands = "CREATE key group (id|$) [MKSTREAM] [ENTRIESREAD entries-read]\nCREATECONSUMER key group consumer\n"
+                    "DELCONSUMER key group consumer\nDESTROY key group\n"
+                    "SETID key group (id|$) [ENTRIESREAD entries-read]"},
+    {COMMAND("xinfo", -2, "stream", "5.0.0", "Inspects a stream."), .run = reject_subcommand,
+     .subcommands = "CONSUMERS key group\nGROUPS key\nSTREAM key [FULL [COUNT count]]"},
     {.c = {0}},
 };

@@ -38,7 +38,7 @@ READ_ALL: dict[bytes, list[Word]] = {
     b"set": ["smembers"],
     b"zset": ["zrange", 0, -1, "WITHSCORES"],
     b"hash": ["hgetall"],
-    b"stream": ["xrange", "-", "+"],
+    b"stream": ["xinfo stream", "FULL", "COUNT", 0],
     b"none": ["get"],
 }
 
@@ -93,7 +93,7 @@ def dump(port: int, keep_until_ms: int, is_redis: bool = False) -> dict[bytes, t
     commands: list[list[Word]] = []
     for key, kind in zip(keys, types, strict=True):
         name, *rest = READ_ALL.get(kind, ["get"])
-        commands += [[name, key, *rest], ["PEXPIRETIME", key], ["MEMORY", "USAGE", key]]
+        commands += [[*str(name).split(), key, *rest], ["PEXPIRETIME", key], ["MEMORY", "USAGE", key]]
     replies = iter(read(commands))
     found = {key: (kind, *islice(replies, 3)) for key, kind in zip(keys, types, strict=True)}
     return {key: row for key, row in found.items() if row[2][0] != ":" or row[2][1] == -1 or row[2][1] > keep_until_ms}

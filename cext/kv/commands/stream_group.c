@@ -1,0 +1,425 @@
+/* Commands that change consumer groups: XGROUP, XACK, XCLAIM and XAUTOCLAIM. */
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "kv/keyspace/edit.h"
+#include "stream.h"
+
+/* --- errors and subcommands --------------------------------------------------------------------------------------- */
+
+#define QUOTED_MAX 5000 /* An error quotes at most this many bytes of an argument. */
+#define QUOTED(text, max) (int)((text).n < (max) ? (text).n : (max)), (text).p
+
+static __attribute__((format(printf, 2, 3))) bool reply_errorf(fc_resp_out *out, const char *format, ...)
+{
+    char text[2 * QUOTED_MAX + 128];
+    va_list values;
+    va_start(values, format);
+    vsnprintf(text, sizeof text, format, values);
+    va_end(values);
+    return ks_reply_error(out, text);
+}
+
+void ks_reply_no_such_key(fc_resp_out *out) { ks_reply_error(out, "ERR no such key"); }
+
+bool ks_reply_no_group(fc_resp_out *out, fc_slice key, fc_slice group)
+{
+    return reply_errorf(out, "NOGROUP No such consumer group '%.*s' for key name '%.*s'", QUOTED(group, QUOTED_MAX),
+                        QUOTED(key, QUOTED_MAX));
+}
+
+bool ks_reply_no_key_or_group(fc_resp_out *out, fc_slice key, fc_slice group, const char *context)
+{
+    return reply_errorf(out, "NOGROUP No such key '%.*s' or consumer group '%.*s'%s", QUOTED(key, QUOTED_MAX),
+                        QUOTED(group, QUOTED_MAX), context);
+}
+
+static const char *upper_case(const char *command) { return strcmp(command, "xgroup") == 0 ? "XGROUP" : "XINFO"; }
+
+bool ks_reply_subcommand_syntax(fc_resp_out *out, const char *command, fc_slice name)
+{
+    return reply_errorf(out, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try %s HELP.",
+                        QUOTED(name, 128), upper_case(command));
+}
+
+int ks_run_stream_subcommand(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                             const char *command, const stream_subcommand *table)
+{
+    const stream_subcommand *c = table;
+    while (c->name && !fc_arg_is(args[1], c->name))
+        c++;
+    if (c->name && (c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity))
+        return c->run(k, args, argc, call, out);
+    if (c->name || fc_arg_is(args[1], "help")) /* The server handles HELP, unless it has arguments. */
+        return reply_errorf(out, "ERR wrong number of arguments for '%s|%s' command", command,
+                            c->name ? c->name : "help");
+    return reply_errorf(out, "ERR unknown subcommand '%.*s'. Try %s HELP.", QUOTED(args[1], 128), upper_case(command));
+}
+
+entry *ks_find_stream_group(fc_keyspace *k, const fc_slice *args, const fc_call *call, stream_group *g,
+                            fc_resp_out *out)
+{
+    entry *e = ks_find(k, args[1], call);
+    if (!ks_check_type(e, KV_STREAM, out))
+        return NULL;
+    if (e && stream_group_find(entry_value(e), args[2], g))
+        return e;
+    ks_reply_no_key_or_group(out, args[1], args[2], "");
+    return NULL;
+}
+
+/* --- XGROUP ------------------------------------------------------------------------------------------------------- */
+
+static void reply_key_required(fc_resp_out *out)
+{
+    ks_reply_error(out, "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
+                        "the MKSTREAM option to create an empty stream automatically.");
+}
+
+/* Returns the entry of the stream args[2] and stores its group args[3] in *g, or returns NULL after an error reply. */
+static entry *find_group(fc_keyspace *k, const fc_slice *args, const fc_call *call, stream_group *g, fc_resp_out *out)
+{
+    entry *e = ks_find_typed(k, args[2], KV_STREAM, call, out, reply_key_required);
+    if (e == NULL || stream_group_find(entry_value(e), args[3], g))
+        return e;
+    ks_reply_no_group(out, args[2], args[3]);
+    return NULL;
+}
+
+/* Parses the options of CREATE, or of SETID if `make_stream` is NULL. */
+static bool read_group_options(const fc_slice *args, uint32_t argc, bool *make_stream, int64_t *entries_read,
+                               fc_resp_out *out)
+{
+    *entries_read = STREAM_READ_UNKNOWN;
+    for (uint32_t i = 5; i < argc; i++) {
+        if (make_stream && fc_arg_is(args[i], "mkstream"))
+            *make_stream = true;
+        else if (i + 1 == argc || !fc_arg_is(args[i], "entriesread"))
+            return ks_reply_subcommand_syntax(out, "xgroup", args[1]);
+        else if (!ks_read_integer_or_reply(args[++i], entries_read, out))
+            return false;
+        else if (*entries_read < STREAM_READ_UNKNOWN)
+            return ks_reply_error(out, "ERR value for ENTRIESREAD must be positive or -1");
+    }
+    return true;
+}
+
+static int create(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    bool make_stream = false;
+    int64_t entries_read;
+    stream_group g;
+    if (!read_group_options(args, argc, &make_stream, &entries_read, out))
+        return 0;
+    const entry *e = ks_find(k, args[2], call);
+    if (!ks_check_type(e, KV_STREAM, out))
+        return 0;
+    if (e == NULL && !make_stream) {
+        reply_key_required(out);
+        return 0;
+    }
+    if (argc > 8)
+        return ks_reply_subcommand_syntax(out, "xgroup", args[1]);
+    stream_id id = e ? stream_last(entry_value(e)) : STREAM_ID_MIN;
+    if (!is_symbol(args[4], '$') && !ks_read_stream_id(args[4], &id, out))
+        return 0;
+    if (e && stream_group_find(entry_value(e), args[3], &g))
+        return ks_reply_error(out, "BUSYGROUP Consumer Group name already exists");
+    edit x = edit_begin(k, args[2], KV_STREAM, call, out);
+    stream_group_create(x.value, args[3], id, entries_read);
+    edit_end(&x, true);
+    ks_notify(k, FC_NOTIFY_STREAM, "xgroup-create", args[2]);
+    ks_reply_ok(out);
+    return 0;
+}
+
+static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    int64_t entries_read;
+    stream_group g;
+    entry *e = read_group_options(args, argc, NULL, &entries_read, out) ? find_group(k, args, call, &g, out) : NULL;
+    if (e == NULL)
+        return 0;
+    if (argc > 7)
+        return ks_reply_subcommand_syntax(out, "xgroup", args[1]);
+    if (is_symbol(args[4], '$'))
+        g.last_id = stream_last(entry_value(e));
+    else if (is_symbol(args[4], '-') || is_symbol(args[4], '+'))
+        ks_read_stream_bound(args[4], false, &g.last_id, out);
+    else if (!ks_read_stream_id(args[4], &g.last_id, out))
+        return 0;
+    g.entries_read = entries_read;
+    edit x = edit_entry(k, e, KV_STREAM, call, out);
+    stream_group_save(x.value, &g);
+    edit_end(&x, true);
+    ks_notify(k, FC_NOTIFY_STREAM, "xgroup-setid", args[2]);
+    ks_signal_ready(k, args[2]);
+    ks_reply_ok(out);
+    return 0;
+}
+
+static int destroy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    stream_group g;
+    entry *e = ks_find_typed(k, args[2], KV_STREAM, call, out, reply_key_required);
+    if (e == NULL)
+        return 0;
+    bool exists = stream_group_find(entry_value(e), args[3], &g);
+    if (exists) {
+        edit x = edit_entry(k, e, KV_STREAM, call, out);
+        stream_group_destroy(x.value, &g, args[3]);
+        edit_end(&x, true);
+        ks_notify(k, FC_NOTIFY_STREAM, "xgroup-destroy", args[2]);
+        ks_signal_ready(k, args[2]);
+    }
+    fc_resp_put_integer(out, exists);
+    return 0;
+}
+
+static int create_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    stream_group g;
+    stream_consumer c;
+    entry *e = find_group(k, args, call, &g, out);
+    if (e == NULL)
+        return 0;
+    bool is_new = !stream_consumer_find(entry_value(e), &g, args[4], &c);
+    if (is_new) {
+        edit x = edit_entry(k, e, KV_STREAM, call, out);
+        stream_consumer_create(x.value, &g, args[4], call->now_ms);
+        edit_end(&x, true);
+        ks_notify(k, FC_NOTIFY_STREAM, "xgroup-createconsumer", args[2]);
+    }
+    fc_resp_put_integer(out, is_new);
+    return 0;
+}
+
+static int delete_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    stream_group g;
+    stream_consumer c = {0};
+    entry *e = find_group(k, args, call, &g, out);
+    if (e == NULL)
+        return 0;
+    if (stream_consumer_find(entry_value(e), &g, args[4], &c)) {
+        edit x = edit_entry(k, e, KV_STREAM, call, out);
+        stream_consumer_delete(x.value, &g, &c, args[4]);
+        stream_group_save(x.value, &g);
+        edit_end(&x, true);
+        ks_notify(k, FC_NOTIFY_STREAM, "xgroup-delconsumer", args[2]);
+    }
+    fc_resp_put_integer(out, (int64_t)c.pending);
+    return 0;
+}
+
+static const stream_subcommand XGROUP[] = {
+    {"create", -5, create},
+    {"createconsumer", 5, create_consumer},
+    {"delconsumer", 5, delete_consumer},
+    {"destroy", 4, destroy},
+    {"setid", -5, set_id},
+    {0},
+};
+KS_VARIANT(ks_cmd_xgroup, ks_run_stream_subcommand, "xgroup", XGROUP);
+
+/* --- XACK --------------------------------------------------------------------------------------------------------- */
+
+int ks_cmd_xack(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    stream_id id;
+    stream_group g;
+    int64_t removed = 0;
+    entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_zero);
+    if (e == NULL)
+        return 0;
+    if (!stream_group_find(entry_value(e), args[2], &g)) {
+        ks_reply_zero(out);
+        return 0;
+    }
+    for (uint32_t i = 3; i < argc; i++)
+        if (!ks_read_stream_id(args[i], &id, out))
+            return 0;
+    edit x = edit_entry(k, e, KV_STREAM, call, out);
+    for (uint32_t i = 3; i < argc; i++)
+        removed += ks_parse_stream_id(args[i], &id) && stream_pending_remove(x.value, &g, id);
+    if (removed > 0)
+        stream_group_save(x.value, &g);
+    edit_end(&x, removed > 0);
+    fc_resp_put_integer(out, removed);
+    return 0;
+}
+
+/* --- XCLAIM and XAUTOCLAIM ---------------------------------------------------------------------------------------- */
+
+/* The options and the progress of a command that transfers pending entries to a consumer. */
+typedef struct claim {
+    edit x;
+    stream_group group;
+    fc_slice name;
+    uint64_t consumer; /* 0 until the first entry is claimed, because only then is the consumer created. */
+    int64_t min_idle_ms;
+    int64_t delivered_ms, deliveries; /* New values for the claimed entries; negative for the default. */
+    bool force, just_ids;
+    bool changed;
+    uint64_t count;
+    fc_resp_out claimed;
+} claim;
+
+static claim claim_new(const fc_slice *args, const fc_resp_out *out)
+{
+    return (claim){.name = args[3], .delivered_ms = -1, .deliveries = -1, .claimed = reply_buffer_for(out)};
+}
+
+static bool is_idle_enough(const claim *c, const stream_pending *p)
+{
+    return c->min_idle_ms <= 0 || (int64_t)(c->x.call->now_ms - p->delivered_ms) >= c->min_idle_ms;
+}
+
+/* Transfers the pending entry `p`, whose stream entry is at `at`. */
+static void transfer(claim *c, stream_pending p, list_pos at)
+{
+    bool created = false;
+    uint64_t now_ms = c->x.call->now_ms;
+    if (c->consumer == 0)
+        c->consumer = stream_consumer_touch(c->x.value, &c->group, c->name, now_ms, &created);
+    if (created)
+        ks_notify(c->x.k, FC_NOTIFY_STREAM, "xgroup-createconsumer", entry_key(c->x.e));
+    p.consumer = c->consumer;
+    p.delivered_ms = c->delivered_ms >= 0 && (uint64_t)c->delivered_ms < now_ms ? (uint64_t)c->delivered_ms : now_ms;
+    p.deliveries = c->deliveries >= 0 ? (uint64_t)c->deliveries : p.deliveries + !c->just_ids;
+    stream_pending_put(c->x.value, &c->group, &p);
+    if (c->just_ids)
+        stream_reply_id(p.id, &c->claimed);
+    else
+        stream_reply(c->x.value, at, &c->claimed);
+    c->count++;
+    c->changed = true;
+}
+
+static void finish_claim(claim *c, fc_resp_out *out)
+{
+    if (c->changed)
+        stream_group_save(c->x.value, &c->group);
+    edit_end(&c->x, c->changed);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, c->count);
+    ks_reply_buffered(out, &c->claimed);
+}
+
+static bool read_claim_number(fc_slice text, const char *option, int64_t *v, fc_resp_out *out)
+{
+    return ks_read_integer(text, v) || reply_errorf(out, "ERR Invalid %s argument for XCLAIM", option);
+}
+
+/* Parses the option of XCLAIM at args[*i], leaving *i on its last argument. */
+static bool read_claim_option(const fc_slice *args, uint32_t argc, uint32_t *i, const fc_call *call, claim *c,
+                              stream_id *last_id, fc_resp_out *out)
+{
+    fc_slice option = args[*i];
+    bool has_value = *i + 1 < argc;
+    if (fc_arg_is(option, "force"))
+        return c->force = true;
+    if (fc_arg_is(option, "justid"))
+        return c->just_ids = true;
+    if (has_value && fc_arg_is(option, "time"))
+        return read_claim_number(args[++*i], "TIME option", &c->delivered_ms, out);
+    if (has_value && fc_arg_is(option, "retrycount"))
+        return read_claim_number(args[++*i], "RETRYCOUNT option", &c->deliveries, out);
+    if (has_value && fc_arg_is(option, "lastid"))
+        return ks_read_stream_id(args[++*i], last_id, out);
+    if (!has_value || !fc_arg_is(option, "idle"))
+        return reply_errorf(out, "ERR Unrecognized XCLAIM option '%.*s'", QUOTED(option, QUOTED_MAX));
+    if (!read_claim_number(args[++*i], "IDLE option", &c->delivered_ms, out))
+        return false;
+    c->delivered_ms = (int64_t)(call->now_ms - (uint64_t)c->delivered_ms);
+    return true;
+}
+
+static void claim_id(claim *c, stream_id id)
+{
+    list_pos at;
+    stream_pending p = {.id = id, .deliveries = 1};
+    if (!stream_find(c->x.value, id, &at))
+        c->changed |= stream_pending_remove(c->x.value, &c->group, id);
+    else if (stream_pending_find(c->x.value, &c->group, id, &p) ? is_idle_enough(c, &p) : c->force)
+        transfer(c, p, at);
+}
+
+int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    claim c = claim_new(args, out);
+    stream_id id, last_id = STREAM_ID_MIN;
+    uint32_t options = 5;
+    entry *e = ks_find_stream_group(k, args, call, &c.group, out);
+    if (e == NULL || !read_claim_number(args[4], "min-idle-time", &c.min_idle_ms, out))
+        return 0;
+    while (options < argc && ks_parse_stream_id(args[options], &id))
+        options++;
+    for (uint32_t i = options; i < argc; i++)
+        if (!read_claim_option(args, argc, &i, call, &c, &last_id, out))
+            return 0;
+    c.x = edit_entry(k, e, KV_STREAM, call, out);
+    c.changed = stream_compare(last_id, c.group.last_id) > 0;
+    if (c.changed)
+        c.group.last_id = last_id;
+    for (uint32_t i = 5; i < options; i++)
+        if (ks_parse_stream_id(args[i], &id))
+            claim_id(&c, id);
+    finish_claim(&c, out);
+    return 0;
+}
+
+#define AUTOCLAIM_SCAN_FACTOR 10 /* XAUTOCLAIM examines at most this many times COUNT pending entries. */
+
+static bool first_pending_from(const claim *c, stream_id from, stream_pending *p)
+{
+    stream_iter it = stream_pending_from(c->x.value, &c->group, 0, from);
+    return stream_next_pending(&it, p);
+}
+
+int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    claim c = claim_new(args, out);
+    stream_id from;
+    stream_pending p;
+    int64_t limit = 100;
+    if (!ks_read_integer(args[4], &c.min_idle_ms))
+        return ks_reply_error(out, "ERR Invalid min-idle-time argument for XAUTOCLAIM");
+    if (!ks_read_stream_bound(args[5], false, &from, out))
+        return 0;
+    for (uint32_t i = 6; i < argc; i++) {
+        if (fc_arg_is(args[i], "justid"))
+            c.just_ids = true;
+        else if (i + 1 == argc || !fc_arg_is(args[i], "count"))
+            return ks_reply_syntax(out);
+        else if (!ks_read_integer(args[++i], &limit) || limit < 1 || limit > INT64_MAX / 16)
+            return ks_reply_error(out, "ERR COUNT must be > 0");
+    }
+    entry *e = ks_find_stream_group(k, args, call, &c.group, out);
+    if (e == NULL)
+        return 0;
+    c.x = edit_entry(k, e, KV_STREAM, call, out);
+    fc_resp_out deleted = reply_buffer_for(out);
+    uint64_t deleted_count = 0;
+    bool more = first_pending_from(&c, from, &p);
+    for (int64_t left = limit * AUTOCLAIM_SCAN_FACTOR; more && left > 0 && c.count + deleted_count < (uint64_t)limit;
+         left--) {
+        list_pos at;
+        if (!stream_find(c.x.value, p.id, &at)) {
+            c.changed |= stream_pending_remove(c.x.value, &c.group, p.id);
+            stream_reply_id(p.id, &deleted);
+            deleted_count++;
+        } else if (is_idle_enough(&c, &p)) {
+            transfer(&c, p, at);
+        }
+        more = stream_id_increment(&p.id) && first_pending_from(&c, p.id, &p);
+    }
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 3);
+    stream_reply_id(more ? p.id : STREAM_ID_MIN, out);
+    finish_claim(&c, out);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, deleted_count);
+    ks_reply_buffered(out, &deleted);
+    return 0;
+}

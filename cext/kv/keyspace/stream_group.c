@@ -1,0 +1,459 @@
+/* All groups of a stream are stored as records in one sorted list, after an empty header item. They thereby share the
+ * list's undo log, copy-on-write snapshots and lazy freeing, which work on one node at a time.
+ *
+ * A record's key starts with a scope and a kind. Scope 0 holds the groups. The scope with a group's number holds its
+ * consumers and pending entries, so that destroying a group removes one range.
+ *
+ *     kind      rest of the key       value
+ *     NUMBER    name                  number of the group or consumer
+ *     NAME      number                name of a consumer
+ *     OWNED     consumer number, ID   none; indexes the pending entries by consumer
+ *     PENDING   ID                    consumer number, delivery time, delivery count
+ *     STATE     number                group: last ID, pending count, entries read; consumer: seen time, pending count
+ *
+ * Numbers are 8 bytes and big-endian, so that keys sort bytewise. Names have records of their own, because they can be
+ * long and must not be copied for each pending entry. */
+#include "stream_group.h"
+
+#include <stdlib.h>
+
+#include "fc/base/bytes.h"
+
+enum { NUMBER = 1, NAME, OWNED, PENDING, STATE };
+
+#define WORD 8u
+#define PREFIX_BYTES (WORD + 1)
+#define GROUP_STATE_BYTES (PREFIX_BYTES + 5 * WORD)
+
+/* --- records ------------------------------------------------------------------------------------------------------ */
+
+/* A key or a whole record. Its bytes are `head` followed by `name`. */
+typedef struct record {
+    char head[PREFIX_BYTES + 5 * WORD];
+    size_t n;
+    fc_slice name;
+} record;
+
+static record with_word(record r, uint64_t word)
+{
+    fc_store_be64(r.head + r.n, word);
+    r.n += WORD;
+    return r;
+}
+
+static record with_id(record r, stream_id id) { return with_word(with_word(r, id.ms), id.seq); }
+
+static record with_name(record r, fc_slice name)
+{
+    r.name = name;
+    return r;
+}
+
+static record prefix(uint64_t scope, char kind)
+{
+    record r = with_word((record){.name = {"", 0}}, scope);
+    r.head[r.n++] = kind;
+    return r;
+}
+
+static uint64_t word_at(fc_slice item, size_t i) { return fc_load_be64(item.p + PREFIX_BYTES + i * WORD); }
+static stream_id id_at(fc_slice item, size_t i) { return (stream_id){word_at(item, i), word_at(item, i + 1)}; }
+
+/* Returns the sorted part of an item. Keys other than names have a fixed size, so their values never affect order. */
+static fc_slice sort_key(fc_slice item) { return (fc_slice){item.p, item.n - (item.p[WORD] == NUMBER ? WORD : 0)}; }
+
+static fc_slice name_in(fc_slice item) { return (fc_slice){item.p + PREFIX_BYTES, item.n - PREFIX_BYTES - WORD}; }
+static uint64_t number_in(fc_slice item) { return fc_load_be64(item.p + item.n - WORD); }
+
+static bool is_before(fc_slice item, const void *bound)
+{
+    const record *key = bound;
+    item = sort_key(item);
+    int order = memcmp(item.p, key->head, item.n < key->n ? item.n : key->n);
+    if (order != 0 || item.n < key->n)
+        return order <= 0;
+    return fc_slice_compare((fc_slice){item.p + key->n, item.n - key->n}, key->name) < 0;
+}
+
+static list_pos seek(const list *l, record key) { return stream_search(l, is_before, &key); }
+
+/* Returns the item at `at` if it starts with key.head, or else a slice with a NULL pointer. */
+static fc_slice match(const list *l, list_pos at, record key)
+{
+    fc_slice item = stream_list_ends_at(l, at) ? (fc_slice){NULL, 0} : list_get(l, at);
+    return item.n >= key.n && memcmp(item.p, key.head, key.n) == 0 ? item : (fc_slice){NULL, 0};
+}
+
+static fc_slice get(const list *l, record key) { return match(l, seek(l, key), key); }
+
+static fc_slice bytes_of(const record *r) { return (fc_slice){r->head, r->n}; }
+
+static void insert_named(list *l, record r, const char *suffix, size_t suffix_n)
+{
+    size_t n = r.n + r.name.n + suffix_n;
+    char *item = ks_malloc(n);
+    memcpy(fc_slice_write(fc_slice_write(item, bytes_of(&r)), r.name), suffix, suffix_n);
+    list_insert(l, seek(l, r), (fc_slice){item, n});
+    free(item);
+}
+
+/* Inserts or replaces the record `r`, which starts with `key`. */
+static void put(list *l, record key, record r)
+{
+    list_pos at = seek(l, key);
+    (match(l, at, key).p ? list_set : list_insert)(l, at, bytes_of(&r));
+}
+
+/* --- names of groups and consumers -------------------------------------------------------------------------------- */
+
+static record state_key(uint64_t scope, uint64_t number) { return with_word(prefix(scope, STATE), number); }
+
+/* Returns the number that `name` has in the scope, or 0. */
+static uint64_t find_number(const list *l, uint64_t scope, fc_slice name)
+{
+    fc_slice item = l ? get(l, with_name(prefix(scope, NUMBER), name)) : (fc_slice){NULL, 0};
+    return item.p && fc_slice_equal(name_in(item), name) ? number_in(item) : 0;
+}
+
+/* Gives `name` the number after the highest one in the scope, and returns it. */
+static uint64_t add_number(list *l, uint64_t scope, fc_slice name)
+{
+    char text[WORD];
+    fc_slice last = match(l, list_before(l, seek(l, prefix(scope, STATE + 1))), prefix(scope, STATE));
+    uint64_t number = last.p ? word_at(last, 0) + 1 : 1;
+    fc_store_be64(text, number);
+    insert_named(l, with_name(prefix(scope, NUMBER), name), text, WORD);
+    return number;
+}
+
+static void remove_number(list *l, uint64_t scope, fc_slice name, uint64_t number)
+{
+    list_remove(l, seek(l, with_name(prefix(scope, NUMBER), name)));
+    list_remove(l, seek(l, state_key(scope, number)));
+}
+
+static stream_iter names_in(const list *l, uint64_t scope)
+{
+    return (stream_iter){.records = l, .at = l ? seek(l, prefix(scope, NUMBER)) : (list_pos){0}, .group = scope};
+}
+
+/* Returns the next item if it starts with `key`, and advances the iterator past it. */
+static fc_slice next_item(stream_iter *it, record key)
+{
+    fc_slice item = it->records ? match(it->records, it->at, key) : (fc_slice){NULL, 0};
+    if (item.p)
+        it->at = list_after(it->records, it->at);
+    return item;
+}
+
+uint64_t stream_count_names(stream_iter it)
+{
+    uint64_t count = 0;
+    while (next_item(&it, prefix(it.group, NUMBER)).p)
+        count++;
+    return count;
+}
+
+/* --- groups ------------------------------------------------------------------------------------------------------- */
+
+/* Like the other loaders, returns false for a missing record, which only a corrupt snapshot can cause. */
+static bool load_group(const list *l, uint64_t number, stream_group *g)
+{
+    fc_slice item = get(l, state_key(0, number));
+    if (item.p)
+        *g = (stream_group){number, id_at(item, 1), word_at(item, 3), (int64_t)word_at(item, 4)};
+    return item.p != NULL;
+}
+
+bool stream_group_find(const stream *s, fc_slice name, stream_group *g)
+{
+    uint64_t number = find_number(s->groups, 0, name);
+    return number && load_group(s->groups, number, g);
+}
+
+void stream_group_save(stream *s, const stream_group *g)
+{
+    record key = state_key(0, g->number);
+    put(s->groups, key, with_word(with_word(with_id(key, g->last_id), g->pending), (uint64_t)g->entries_read));
+}
+
+stream_group stream_group_create(stream *s, fc_slice name, stream_id last_id, int64_t entries_read)
+{
+    if (s->groups == NULL) {
+        s->groups = list_new();
+        list_push(s->groups, true, (fc_slice){"", 0});
+    }
+    stream_group g = {.number = add_number(s->groups, 0, name), .last_id = last_id, .entries_read = entries_read};
+    stream_group_save(s, &g);
+    return g;
+}
+
+void stream_group_destroy(stream *s, const stream_group *g, fc_slice name)
+{
+    record scope = prefix(g->number, 0);
+    scope.n = WORD;
+    for (list_pos at = seek(s->groups, scope); match(s->groups, at, scope).p;)
+        at = list_remove(s->groups, at);
+    remove_number(s->groups, 0, name, g->number);
+}
+
+stream_iter stream_groups(const stream *s) { return names_in(s->groups, 0); }
+
+bool stream_next_group(stream_iter *it, fc_slice *name, stream_group *g)
+{
+    fc_slice item = next_item(it, prefix(0, NUMBER));
+    if (item.p)
+        *name = name_in(item);
+    return item.p && load_group(it->records, number_in(item), g);
+}
+
+/* --- lag ---------------------------------------------------------------------------------------------------------- */
+
+/* Returns whether XDEL may have left a gap between the stream's entries, at or after `id`. */
+static bool has_gap_from(const stream *s, stream_id id)
+{
+    stream_id deleted = s->counters.max_deleted;
+    return stream_count(s) > 0 && stream_compare(deleted, stream_first(s)) >= 0 && stream_compare(deleted, id) >= 0;
+}
+
+/* Returns how many entries were ever added up to `id`. That is known only at either end of the stream. */
+static int64_t added_up_to(const stream *s, stream_id id)
+{
+    uint64_t added = s->counters.added;
+    int to_last = stream_compare(id, stream_last(s)), to_first = stream_compare(id, stream_first(s));
+    if (added == 0 || to_last == 0 || (to_last < 0 && stream_count(s) == 0))
+        return (int64_t)added;
+    if (to_last > 0 || to_first > 0 || has_gap_from(s, STREAM_ID_MIN))
+        return STREAM_READ_UNKNOWN;
+    return (int64_t)(added - stream_count(s) + (to_first == 0));
+}
+
+void stream_group_advance(const stream *s, stream_group *g, stream_id id)
+{
+    if (g->entries_read != STREAM_READ_UNKNOWN && !has_gap_from(s, id))
+        g->entries_read = (int64_t)((uint64_t)g->entries_read + 1);
+    else if (s->counters.added > 0)
+        g->entries_read = added_up_to(s, id);
+    g->last_id = id;
+}
+
+bool stream_group_lag(const stream *s, const stream_group *g, int64_t *lag)
+{
+    bool is_exact = s->counters.added > 0 && g->entries_read != STREAM_READ_UNKNOWN && !has_gap_from(s, g->last_id);
+    int64_t read = is_exact ? g->entries_read : added_up_to(s, g->last_id);
+    *lag = (int64_t)(s->counters.added - (uint64_t)read);
+    return read != STREAM_READ_UNKNOWN;
+}
+
+/* --- consumers ---------------------------------------------------------------------------------------------------- */
+
+static record name_key(uint64_t group, uint64_t consumer) { return with_word(prefix(group, NAME), consumer); }
+static record owned_prefix(uint64_t group, uint64_t consumer) { return with_word(prefix(group, OWNED), consumer); }
+static record pending_key(uint64_t group, stream_id id) { return with_id(prefix(group, PENDING), id); }
+
+static bool load_consumer(const list *l, uint64_t group, uint64_t number, stream_consumer *c)
+{
+    fc_slice item = get(l, state_key(group, number));
+    if (item.p)
+        *c = (stream_consumer){number, word_at(item, 1), word_at(item, 2)};
+    return item.p != NULL;
+}
+
+static void save_consumer(list *l, uint64_t group, const stream_consumer *c)
+{
+    record key = state_key(group, c->number);
+    put(l, key, with_word(with_word(key, c->seen_ms), c->pending));
+}
+
+bool stream_consumer_find(const stream *s, const stream_group *g, fc_slice name, stream_consumer *c)
+{
+    uint64_t number = find_number(s->groups, g->number, name);
+    return number && load_consumer(s->groups, g->number, number, c);
+}
+
+uint64_t stream_consumer_create(stream *s, const stream_group *g, fc_slice name, uint64_t seen_ms)
+{
+    stream_consumer c = {.number = add_number(s->groups, g->number, name), .seen_ms = seen_ms};
+    insert_named(s->groups, with_name(name_key(g->number, c.number), name), "", 0);
+    save_consumer(s->groups, g->number, &c);
+    return c.number;
+}
+
+uint64_t stream_consumer_touch(stream *s, const stream_group *g, fc_slice name, uint64_t seen_ms, bool *created)
+{
+    stream_consumer c;
+    *created = !stream_consumer_find(s, g, name, &c);
+    if (*created)
+        return stream_consumer_create(s, g, name, seen_ms);
+    c.seen_ms = seen_ms;
+    save_consumer(s->groups, g->number, &c);
+    return c.number;
+}
+
+void stream_consumer_delete(stream *s, stream_group *g, const stream_consumer *c, fc_slice name)
+{
+    list *l = s->groups;
+    for (fc_slice item; (item = get(l, owned_prefix(g->number, c->number))).p;)
+        stream_pending_remove(s, g, id_at(item, 1));
+    list_remove(l, seek(l, name_key(g->number, c->number)));
+    remove_number(l, g->number, name, c->number);
+}
+
+fc_slice stream_consumer_name(const stream *s, const stream_group *g, uint64_t number)
+{
+    record key = name_key(g->number, number);
+    fc_slice item = get(s->groups, key);
+    return item.p ? (fc_slice){item.p + key.n, item.n - key.n} : item;
+}
+
+stream_iter stream_consumers(const stream *s, const stream_group *g) { return names_in(s->groups, g->number); }
+
+bool stream_next_consumer(stream_iter *it, fc_slice *name, stream_consumer *c)
+{
+    fc_slice item = next_item(it, prefix(it->group, NUMBER));
+    if (item.p)
+        *name = name_in(item);
+    return item.p && load_consumer(it->records, it->group, number_in(item), c);
+}
+
+/* --- pending entries ---------------------------------------------------------------------------------------------- */
+
+static bool read_pending(fc_slice item, stream_pending *p)
+{
+    if (item.p)
+        *p = (stream_pending){id_at(item, 0), word_at(item, 2), word_at(item, 3), word_at(item, 4)};
+    return item.p != NULL;
+}
+
+/* Adds an entry to its consumer's index and count, or removes it from them. */
+static void set_owned(list *l, stream_group *g, const stream_pending *p, bool owned)
+{
+    stream_consumer c = {0};
+    record key = with_id(owned_prefix(g->number, p->consumer), p->id);
+    if (owned)
+        list_insert(l, seek(l, key), bytes_of(&key));
+    else
+        list_remove(l, seek(l, key));
+    load_consumer(l, g->number, p->consumer, &c);
+    c.pending += owned ? 1 : UINT64_MAX;
+    g->pending += owned ? 1 : UINT64_MAX;
+    save_consumer(l, g->number, &c);
+}
+
+bool stream_pending_find(const stream *s, const stream_group *g, stream_id id, stream_pending *p)
+{
+    return read_pending(get(s->groups, pending_key(g->number, id)), p);
+}
+
+void stream_pending_put(stream *s, stream_group *g, const stream_pending *p)
+{
+    stream_pending old = {0};
+    record key = pending_key(g->number, p->id);
+    record r = with_word(with_word(with_word(key, p->consumer), p->delivered_ms), p->deliveries);
+    list_pos at = seek(s->groups, key);
+    bool exists = read_pending(match(s->groups, at, key), &old);
+    (exists ? list_set : list_insert)(s->groups, at, bytes_of(&r));
+    if (old.consumer == p->consumer)
+        return;
+    if (exists)
+        set_owned(s->groups, g, &old, false);
+    set_owned(s->groups, g, p, true);
+}
+
+bool stream_pending_remove(stream *s, stream_group *g, stream_id id)
+{
+    stream_pending p;
+    record key = pending_key(g->number, id);
+    list_pos at = seek(s->groups, key);
+    if (!read_pending(match(s->groups, at, key), &p))
+        return false;
+    list_remove(s->groups, at);
+    set_owned(s->groups, g, &p, false);
+    return true;
+}
+
+stream_iter stream_pending_from(const stream *s, const stream_group *g, uint64_t consumer, stream_id from)
+{
+    record key = consumer ? with_id(owned_prefix(g->number, consumer), from) : pending_key(g->number, from);
+    return (stream_iter){s->groups, seek(s->groups, key), g->number, consumer};
+}
+
+bool stream_next_pending(stream_iter *it, stream_pending *p)
+{
+    if (it->consumer == 0)
+        return read_pending(next_item(it, prefix(it->group, PENDING)), p);
+    fc_slice item = next_item(it, owned_prefix(it->group, it->consumer));
+    return item.p && read_pending(get(it->records, pending_key(it->group, id_at(item, 1))), p);
+}
+
+stream_id stream_pending_last(const stream *s, const stream_group *g)
+{
+    return id_at(list_get(s->groups, list_before(s->groups, seek(s->groups, prefix(g->number, PENDING + 1)))), 0);
+}
+
+/* --- serialization ------------------------------------------------------------------------------------------------ */
+
+static bool is_group_state(fc_slice item) { return item.p[WORD] == STATE && fc_load_be64(item.p) == 0; }
+
+static bool is_well_formed(fc_slice item)
+{
+    if (item.n < PREFIX_BYTES + WORD)
+        return false;
+    switch (item.p[WORD]) {
+    case NUMBER:
+        return number_in(item) > 0 && number_in(item) < INT64_MAX;
+    case NAME:
+        return true;
+    case OWNED:
+        return item.n == PREFIX_BYTES + 3 * WORD;
+    case PENDING:
+        return item.n == PREFIX_BYTES + 5 * WORD;
+    case STATE:
+        return item.n == (is_group_state(item) ? GROUP_STATE_BYTES : PREFIX_BYTES + 3 * WORD);
+    default:
+        return false;
+    }
+}
+
+/* Checks that a group's records refer to each other, and adds their number to *records. */
+static bool is_consistent(const stream *s, const stream_group *g, uint64_t *records)
+{
+    fc_slice name;
+    stream_consumer c;
+    stream_pending p;
+    uint64_t pending = 0;
+    for (stream_iter consumers = stream_consumers(s, g); stream_next_consumer(&consumers, &name, &c);) {
+        uint64_t owned = 0;
+        fc_slice stored = stream_consumer_name(s, g, c.number);
+        for (stream_iter it = stream_pending_from(s, g, c.number, STREAM_ID_MIN); stream_next_pending(&it, &p);)
+            owned += p.consumer == c.number;
+        if (owned != c.pending || stored.p == NULL || !fc_slice_equal(stored, name))
+            return false;
+        pending += owned;
+        *records += 3 + 2 * owned;
+    }
+    *records += 2;
+    return pending == g->pending;
+}
+
+bool stream_groups_are_valid(const stream *s)
+{
+    const list *l = s->groups;
+    fc_slice before = {"", 0}, name;
+    stream_group g;
+    uint64_t records = 1;
+    for (list_pos at = list_after(l, list_seek(l, 0)); !stream_list_ends_at(l, at); at = list_after(l, at)) {
+        if (!is_well_formed(list_get(l, at)) || fc_slice_compare(before, sort_key(list_get(l, at))) >= 0)
+            return false;
+        before = sort_key(list_get(l, at));
+    }
+    for (stream_iter it = stream_groups(s); stream_next_group(&it, &name, &g);)
+        if (!is_consistent(s, &g, &records))
+            return false;
+    return records == l->count; /* Any other record belongs to no group or consumer. */
+}
+
+fc_slice stream_checksummed_part(fc_slice item)
+{
+    return (fc_slice){item.p, item.n - (item.n == GROUP_STATE_BYTES && is_group_state(item) ? WORD : 0)};
+}
