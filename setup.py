@@ -79,6 +79,8 @@ SYSTEM_LIBRARIES = [
     SystemLibrary("libnghttp2-dev", "nghttp2/nghttp2.h", ("nghttp2",), {"proxy", "wsgi"}),
     SystemLibrary("libbrotli-dev", "brotli/encode.h", ("brotlienc", "brotlidec"), {"proxy"}),
     SystemLibrary("liblua5.1-0-dev", "lua5.1/lua.h", ("lua5.1",), {"kvserver"}),
+    SystemLibrary("lua-cjson-dev", "lua5.1/lua-cjson.h", ("lua5.1-cjson",), {"kvserver"}),
+    SystemLibrary("lua-bitop-dev", "lua5.1/lua-bitop.h", ("lua5.1-bitop",), {"kvserver"}),
 ]
 
 # The Cython modules by short name. The main module of a package, such as cache/_cache.pyx, has the package's name.

@@ -38,7 +38,7 @@ FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
 FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
 
 COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
-LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1
+LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1-cjson -llua5.1-bitop -llua5.1
 
 SOURCES := $(shell find . -name '*.c' -not -path './test/*' -not -path './fuzz/*' -printf '%P\n' | sort)
 OBJECTS := $(SOURCES:%.c=$(OUT)/%.o)

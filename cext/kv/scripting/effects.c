@@ -327,8 +327,10 @@ static void run_trial(void *arg)
 
 void kvs_script_yield_if_due(scripts *x)
 {
-    if (x->on_fiber && kvs_coarse_ns() >= x->yield_at_ns)
-        kvs_fiber_yield(x->fiber);
+    if (!x->on_fiber || kvs_coarse_ns() < x->yield_at_ns)
+        return;
+    x->slices++;
+    kvs_fiber_yield(x->fiber);
 }
 
 #define SWAP(a, b)                 \

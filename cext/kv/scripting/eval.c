@@ -54,6 +54,22 @@ void kvs_script_check(lua_State *L)
     lua_error(L);
 }
 
+void kvs_script_out_of_memory(lua_State *L)
+{
+    scripts *x = kvs_script_context(L);
+    if (!x->stop)
+        x->stop = HEAP_FULL;
+    kvs_script_check(L);
+}
+
+static bool can_allocate(const scripts *x, uint64_t bytes) { return x->used <= x->limit && bytes <= x->limit - x->used; }
+
+void kvs_script_require_memory(lua_State *L, uint64_t bytes)
+{
+    if (!can_allocate(kvs_script_context(L), bytes))
+        kvs_script_out_of_memory(L);
+}
+
 /* Lua's allocator, which enforces the script memory limit. It also yields to the event loop, so that garbage collection
  * and C functions that build large values cannot block the server. */
 static void *allocate(void *ctx, void *p, size_t before, size_t n)
@@ -66,7 +82,7 @@ static void *allocate(void *ctx, void *p, size_t before, size_t n)
         x->used -= before;
         return NULL;
     }
-    if (n > before && (x->used > x->limit || n - before > x->limit - x->used))
+    if (n > before && !can_allocate(x, n - before))
         return NULL;
     void *resized = realloc(p, n);
     if (resized)
@@ -212,6 +228,8 @@ static int run_task(lua_State *L)
     set_strings(L, "KEYS", t->args, t->keys);
     set_strings(L, "ARGV", t->args + t->keys, t->argc - t->keys);
     lua_pop(L, 1);
+    if (kvs_script_context(L)->json_configured)
+        kvs_script_reset_cjson(L);
     on_hook(L, NULL);
     t->started = true;
     int status = lua_pcall(L, 0, 1, 0);

@@ -5,7 +5,8 @@
  * redis_api.c   the `redis` table
  * values.c      conversions between replies and Lua values
  * sandbox.c     the standard library that scripts see
- * patterns.c    interruptible pattern matching */
+ * patterns.c    interruptible pattern matching
+ * lib_*.c       the libraries cjson, cmsgpack and struct */
 #ifndef FC_KV_SCRIPTING_INTERPRETER_H
 #define FC_KV_SCRIPTING_INTERPRETER_H
 
@@ -27,6 +28,7 @@ struct scripts {
     /* Lua heap size in bytes at which the hook that interrupts scripts is reinstalled with a shorter interval. */
     size_t rehook_at;
     uint32_t allocations;
+    bool json_configured; /* A script may have changed the settings of cjson. */
 
     /* State of the batch of scripts that is currently running. server.scripting points to its shard. */
     fiber *fiber;
@@ -38,6 +40,7 @@ struct scripts {
     /* The shard's count of applied writes (shard.applied), plus the script writes recorded so far. */
     uint64_t applied;
     uint64_t yield_at_ns;
+    uint64_t slices; /* Number of time slices that scripts have used up. */
     fc_memory_limits batch_memory;
     bool has_plain_reads;
     /* The script fiber's own reply and argument buffers (out, args, args_max). They are swapped with the server's while
@@ -96,6 +99,10 @@ scripts *kvs_script_context(lua_State *L);
 /* Yields to the event loop if the time slice is used up, and raises a Lua error if the script was aborted. Every C loop
  * whose length a script controls must call this. */
 void kvs_script_check(lua_State *L);
+/* Aborts the script because it exceeds scripting.memory. Does not return. */
+void kvs_script_out_of_memory(lua_State *L);
+/* Aborts the script unless its heap may grow by `bytes`. */
+void kvs_script_require_memory(lua_State *L, uint64_t bytes);
 void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES]);
 
 /* --- redis_api.c, sandbox.c, patterns.c. All of these may raise Lua errors. */
@@ -106,6 +113,14 @@ void kvs_script_open_api(lua_State *L);
 void kvs_script_open_sandbox(lua_State *L);
 /* The functions of the `string` table that match patterns. */
 extern const luaL_Reg kvs_script_pattern_functions[];
+
+/* --- lib_*.c. Each kvs_script_open function creates the global table of its library. ------------------------------ */
+
+int kvs_script_open_cjson(lua_State *L);
+int kvs_script_open_cmsgpack(lua_State *L);
+int kvs_script_open_struct(lua_State *L);
+/* Restores the default settings of cjson, so that those of one script do not affect the next. */
+void kvs_script_reset_cjson(lua_State *L);
 
 /* --- values.c ----------------------------------------------------------------------------------------------------- */
 

@@ -7,6 +7,8 @@
  * Lua's hook cannot interrupt a C function. Each function whose running time is not bounded by the size of the heap is
  * therefore wrapped or replaced here, or in patterns.c. */
 #include <lua5.1/lualib.h>
+/* This header needs lua_State. */
+#include <lua5.1/lua-bitop.h>
 
 #include "interpreter.h"
 
@@ -32,7 +34,8 @@ static const char PRELUDE[] =
     "local globals = {assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next,\n"
     "    pairs = pairs, pcall = pcall, rawequal = rawequal, select = select, setmetatable = setmetatable,\n"
     "    tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, xpcall = xpcall,\n"
-    "    math = read_only(math), redis = read_only(redis), string = read_only(string), table = read_only(table)}\n"
+    "    math = read_only(math), redis = read_only(redis), string = read_only(string), table = read_only(table),\n"
+    "    bit = read_only(bit), cjson = read_only(cjson), cmsgpack = read_only(cmsgpack), struct = read_only(struct)}\n"
     "setmetatable(globals, {__index = function(_, name)\n"
     "    error('Script attempted to access nonexistent global variable \\'' .. tostring(name) .. '\\'', 2)\n"
     "end})\n"
@@ -171,7 +174,7 @@ static int table_sort(lua_State *L)
     return call_original(L);
 }
 
-/* --- string and math ---------------------------------------------------------------------------------------------- */
+/* --- string, math and bit ----------------------------------------------------------------------------------------- */
 
 static int string_rep(lua_State *L)
 {
@@ -208,6 +211,17 @@ static int math_randomseed(lua_State *L)
     return 0;
 }
 
+/* Wraps bit.tohex, which overflows a buffer if the number of digits is -2^31 (CVE-2024-31449). */
+static int bit_tohex(lua_State *L)
+{
+    if (lua_gettop(L) >= 2) {
+        lua_Number digits = luaL_checknumber(L, 2);
+        lua_pushnumber(L, digits < -8 ? -8 : digits < 8 ? digits : 8);
+        lua_replace(L, 2);
+    }
+    return call_original(L);
+}
+
 /* --- the environment ---------------------------------------------------------------------------------------------- */
 
 static void open_library(lua_State *L, lua_CFunction open, const char *name, const luaL_Reg *replacements)
@@ -231,11 +245,16 @@ void kvs_script_open_sandbox(lua_State *L)
         base[] = {{"unpack", base_unpack}, {"pcall", base_pcall}, {"xpcall", base_xpcall}, {NULL, NULL}},
         table[] = {{"insert", table_insert}, {"remove", table_remove}, {"sort", table_sort}, {NULL, NULL}},
         string[] = {{"rep", string_rep}, {NULL, NULL}},
-        math[] = {{"random", math_random}, {"randomseed", math_randomseed}, {NULL, NULL}};
+        math[] = {{"random", math_random}, {"randomseed", math_randomseed}, {NULL, NULL}},
+        bit[] = {{"tohex", bit_tohex}, {NULL, NULL}};
     open_library(L, luaopen_base, "_G", base);
     open_library(L, luaopen_table, "table", table);
     open_library(L, luaopen_string, "string", string);
     open_library(L, luaopen_math, "math", math);
+    open_library(L, luaopen_bit, "bit", bit);
+    kvs_script_open_cjson(L);
+    kvs_script_open_cmsgpack(L);
+    kvs_script_open_struct(L);
     kvs_script_open_api(L);
     if (luaL_loadbuffer(L, PRELUDE, sizeof PRELUDE - 1, "=sandbox"))
         lua_error(L);

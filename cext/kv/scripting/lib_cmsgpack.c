@@ -1,0 +1,273 @@
+/* The `cmsgpack` library: MessagePack (https://msgpack.org) without the binary and extension types, as in Redis. */
+#include <float.h>
+#include <math.h>
+
+#include "interpreter.h"
+
+#define PACK_DEPTH_MAX 16 /* As in Redis, more deeply nested tables are packed as nil, which also ends cycles. */
+#define CHECK_VALUES 1024u
+
+enum { /* The first byte of an encoded value. Wider variants of a type follow it, each twice as wide. */
+       FIXMAP = 0x80,
+       FIXARRAY = 0x90,
+       FIXSTR = 0xa0,
+       NIL = 0xc0,
+       BOOLEAN = 0xc2,
+       FLOAT32 = 0xca,
+       FLOAT64 = 0xcb,
+       UINT8 = 0xcc,
+       INT8 = 0xd0,
+       STR8 = 0xd9,
+       ARRAY16 = 0xdc,
+       MAP16 = 0xde,
+       NEGATIVE_FIXINT = 0xe0,
+};
+
+typedef union float_bits {
+    float single;
+    uint32_t bits32;
+    double full;
+    uint64_t bits64;
+} float_bits;
+
+/* --- packing ------------------------------------------------------------------------------------------------------ */
+
+/* The output is a userdata at stack index `slot`, so it counts towards the script's memory and cannot leak. */
+typedef struct packer {
+    lua_State *L;
+    int slot;
+    char *p;
+    size_t n, capacity;
+} packer;
+
+static void put_bytes(packer *w, const void *p, size_t n)
+{
+    if (n > w->capacity - w->n) {
+        w->capacity += w->capacity + n;
+        w->p = memcpy(lua_newuserdata(w->L, w->capacity), w->p, w->n);
+        lua_replace(w->L, w->slot);
+    }
+    memcpy(w->p + w->n, p, n);
+    w->n += n;
+}
+
+/* Writes a type byte, followed by `value` as a big-endian integer of `width` bytes. */
+static void put_head(packer *w, unsigned type, uint64_t value, unsigned width)
+{
+    uint8_t bytes[9] = {(uint8_t)type};
+    for (unsigned i = width; i > 0; i--, value >>= 8)
+        bytes[i] = (uint8_t)value;
+    put_bytes(w, bytes, 1 + width);
+}
+
+/* Writes `value` in the narrowest variant of `type`, starting at `width` bytes, that can hold `magnitude`. */
+static void put_narrowest(packer *w, unsigned type, unsigned width, uint64_t value, uint64_t magnitude)
+{
+    for (; width < 8 && magnitude >> (8 * width); width *= 2)
+        type++;
+    put_head(w, type, value, width);
+}
+
+/* Writes a size. One below `fixed_end` is part of the type byte `fixed`. */
+static void put_size(packer *w, uint64_t n, unsigned fixed, unsigned fixed_end, unsigned type, unsigned width)
+{
+    if (n < fixed_end)
+        put_head(w, fixed | (unsigned)n, 0, 0);
+    else
+        put_narrowest(w, type, width, n, n);
+}
+
+static void pack_number(packer *w, double v)
+{
+    if (v >= -0x1p63 && v < 0x1p63 && v == floor(v)) {
+        uint64_t bits = (uint64_t)(int64_t)v;
+        if (v >= -32 && v < 128)
+            put_head(w, (uint8_t)bits, 0, 0);
+        else
+            put_narrowest(w, v < 0 ? INT8 : UINT8, 1, bits, v < 0 ? ~bits << 1 : bits);
+    } else if (isinf(v) || (fabs(v) <= FLT_MAX && (double)(float)v == v)) {
+        put_head(w, FLOAT32, (float_bits){.single = (float)v}.bits32, 4);
+    } else {
+        put_head(w, FLOAT64, (float_bits){.full = v}.bits64, 8);
+    }
+}
+
+static void pack_value(packer *w, int depth);
+
+/* Packs the table on top of the stack: as an array if its keys are 1 to n, and otherwise as a map. */
+static void pack_table(packer *w, int depth)
+{
+    lua_State *L = w->L;
+    int count = 0;
+    lua_Number highest = 0;
+    kvs_script_check(L);
+    luaL_checkstack(L, 5, "too many arguments");
+    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), count++) {
+        lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
+        highest = fmax(highest, key >= 1 && key == floor(key) ? key : HUGE_VAL);
+    }
+    if (highest == count) {
+        put_size(w, (uint64_t)count, FIXARRAY, 16, ARRAY16, 2);
+        for (int i = 1; i <= count; i++) {
+            lua_rawgeti(L, -1, i);
+            pack_value(w, depth + 1);
+        }
+        return;
+    }
+    put_size(w, (uint64_t)count, FIXMAP, 16, MAP16, 2);
+    for (lua_pushnil(L); lua_next(L, -2);) {
+        lua_pushvalue(L, -2);
+        pack_value(w, depth + 1);
+        pack_value(w, depth + 1);
+    }
+}
+
+/* Pops a value and packs it. */
+static void pack_value(packer *w, int depth)
+{
+    lua_State *L = w->L;
+    int type = lua_type(L, -1);
+    if (type == LUA_TSTRING) {
+        size_t n;
+        const char *p = lua_tolstring(L, -1, &n);
+        put_size(w, n, FIXSTR, 32, STR8, 1);
+        put_bytes(w, p, n);
+    } else if (type == LUA_TNUMBER) {
+        pack_number(w, lua_tonumber(L, -1));
+    } else if (type == LUA_TTABLE && depth < PACK_DEPTH_MAX) {
+        pack_table(w, depth);
+    } else {
+        put_head(w, type == LUA_TBOOLEAN ? BOOLEAN + (unsigned)lua_toboolean(L, -1) : NIL, 0, 0);
+    }
+    lua_pop(L, 1);
+}
+
+static int msgpack_pack(lua_State *L)
+{
+    char first[256];
+    int argc = lua_gettop(L);
+    packer w = {.L = L, .slot = argc + 1, .p = first, .capacity = sizeof first};
+    luaL_argcheck(L, argc > 0, 0, "MessagePack pack needs input.");
+    lua_pushnil(L);
+    for (int i = 1; i <= argc; i++) {
+        lua_pushvalue(L, i);
+        pack_value(&w, 0);
+    }
+    lua_pushlstring(L, w.p, w.n);
+    return 1;
+}
+
+/* --- unpacking ---------------------------------------------------------------------------------------------------- */
+
+typedef struct unpacker {
+    lua_State *L;
+    const char *p, *end;
+    uint32_t values;
+} unpacker;
+
+static const char *take(unpacker *r, uint64_t n)
+{
+    if (n > (uint64_t)(r->end - r->p))
+        luaL_error(r->L, "Missing bytes in input.");
+    r->p += n;
+    return r->p - n;
+}
+
+static uint64_t take_integer(unpacker *r, unsigned width)
+{
+    uint64_t value = 0;
+    for (const char *p = take(r, width); width > 0; width--)
+        value = value << 8 | (uint8_t)*p++;
+    return value;
+}
+
+static void unpack_value(unpacker *r);
+
+/* The table is not presized, because `count` is untrusted. */
+static void unpack_table(unpacker *r, uint64_t count, bool is_map)
+{
+    lua_newtable(r->L);
+    for (uint64_t i = 1; i <= count; i++) {
+        if (is_map)
+            unpack_value(r);
+        else
+            lua_pushnumber(r->L, (lua_Number)i);
+        unpack_value(r);
+        lua_rawset(r->L, -3);
+    }
+}
+
+static void unpack_string(unpacker *r, uint64_t n) { lua_pushlstring(r->L, take(r, n), n); }
+
+/* Pushes the next value. Each level of nesting takes space on the Lua stack, whose limit bounds the recursion. */
+static void unpack_value(unpacker *r)
+{
+    lua_State *L = r->L;
+    if (++r->values % CHECK_VALUES == 0)
+        kvs_script_check(L);
+    unsigned type = (unsigned)take_integer(r, 1);
+    luaL_checkstack(L, 2, "too many return values at once; use unpack_one or unpack_limit instead.");
+    if (type < FIXMAP || type >= NEGATIVE_FIXINT) {
+        lua_pushnumber(L, (int8_t)type);
+    } else if (type < FIXSTR) {
+        unpack_table(r, type & 15, type < FIXARRAY);
+    } else if (type < NIL) {
+        unpack_string(r, type & 31);
+    } else if (type == NIL) {
+        lua_pushnil(L);
+    } else if ((type & ~1u) == BOOLEAN) {
+        lua_pushboolean(L, type & 1);
+    } else if (type == FLOAT32) {
+        lua_pushnumber(L, (float_bits){.bits32 = (uint32_t)take_integer(r, 4)}.single);
+    } else if (type == FLOAT64) {
+        lua_pushnumber(L, (float_bits){.bits64 = take_integer(r, 8)}.full);
+    } else if (type >= UINT8 && type < INT8 + 4) { /* As in Redis, an unsigned integer wraps at 2^63. */
+        unsigned width = 1u << (type & 3), unused = type >= INT8 ? 64 - 8 * width : 0;
+        lua_pushnumber(L, (lua_Number)((int64_t)(take_integer(r, width) << unused) >> unused));
+    } else if (type >= ARRAY16) {
+        unpack_table(r, take_integer(r, 2u << (type & 1)), type >= MAP16);
+    } else if (type >= STR8) {
+        unpack_string(r, take_integer(r, 1u << (type - STR8)));
+    } else {
+        luaL_error(L, "Bad data format in input.");
+    }
+}
+
+/* Returns the offset at which to continue (-1 at the end), followed by up to `limit` values of Lua argument 1. If
+ * `limit` and `offset` are both 0, returns all values and no offset. */
+static int unpack_values(lua_State *L, int limit, int offset)
+{
+    size_t n;
+    const char *text = luaL_checklstring(L, 1, &n);
+    bool all = !limit && !offset;
+    if (offset < 0 || limit < 0) /* Redis reports the input's length as the limit. */
+        return luaL_error(L, "Invalid request to unpack with offset of %d and limit of %d.", offset, (int)n);
+    if ((size_t)offset > n)
+        return luaL_error(L, "Start offset %d greater than input length %d.", offset, (int)n);
+    unpacker r = {.L = L, .p = text + offset, .end = text + n};
+    int count = 0;
+    for (lua_settop(L, 2); r.p < r.end && (all || count < limit); count++)
+        unpack_value(&r);
+    lua_pushinteger(L, r.p < r.end ? r.p - text : -1);
+    lua_replace(L, 2);
+    return count + !all;
+}
+
+static int msgpack_unpack(lua_State *L) { return unpack_values(L, 0, 0); }
+static int msgpack_unpack_one(lua_State *L) { return unpack_values(L, 1, luaL_optint(L, 2, 0)); }
+static int msgpack_unpack_limit(lua_State *L)
+{
+    int limit = luaL_checkint(L, 2);
+    return unpack_values(L, limit, luaL_optint(L, 3, 0));
+}
+
+int kvs_script_open_cmsgpack(lua_State *L)
+{
+    static const luaL_Reg functions[] = {{"pack", msgpack_pack},
+                                         {"unpack", msgpack_unpack},
+                                         {"unpack_one", msgpack_unpack_one},
+                                         {"unpack_limit", msgpack_unpack_limit},
+                                         {NULL, NULL}};
+    luaL_register(L, "cmsgpack", functions);
+    return 0;
+}
