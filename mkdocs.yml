@@ -145,6 +145,7 @@ nav:
       - kv/index.md
       - Tutorial: kv/tutorial.md
       - How-to guides:
+          - kv/replicated.md
           - kv/cluster.md
           - kv/consistency.md
           - kv/leaderless.md

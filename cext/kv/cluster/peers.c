@@ -5,6 +5,7 @@
  *     PEER_PUBLISH, PEER_SPUBLISH   the channel's length (varint), the channel and the message
  *     PEER_CLOCK                    the sender's system clock in milliseconds (8 bytes)
  *     PEER_FORWARD, PEER_REGISTRY   see forward.h and shared_registry.c
+ *     PEER_REPLICATION_ID           in replicated mode, the leader's Redis replication ID (40 hex digits)
  *     PEER_AGENT, PEER_LEADERLESS   opaque data for the cluster agent or the store of leaderless keys */
 #include <stdio.h>
 #include <string.h>
@@ -152,6 +153,8 @@ static void send_leadership(server *s)
         }
     s->peer_message.len = (size_t)(p - s->peer_message.p);
     send_buffer(s, 0);
+    if (s->settings.replicated && kvs_leader_of(s, FC_KV_REPLICATED_GROUP) == s->settings.id)
+        kvs_peers_send(s, PEER_REPLICATION_ID, 0, (fc_slice){s->replication_id, sizeof s->replication_id - 1});
 }
 
 void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &s->announce); }
@@ -244,6 +247,12 @@ static void on_leadership(server *s, uint64_t from, fc_slice text)
     }
 }
 
+static void on_replication_id(server *s, uint64_t from, fc_slice text)
+{
+    if (text.n == sizeof s->replication_id - 1 && from == kvs_leader_of(s, FC_KV_REPLICATED_GROUP))
+        memcpy(s->replication_id, text.p, text.n);
+}
+
 static void on_publish(server *s, bool shard, fc_slice text)
 {
     fc_slice channel;
@@ -267,6 +276,9 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
         break;
     case PEER_LEADERSHIP:
         on_leadership(s, from, rest);
+        break;
+    case PEER_REPLICATION_ID:
+        on_replication_id(s, from, rest);
         break;
     case PEER_PUBLISH:
     case PEER_SPUBLISH:

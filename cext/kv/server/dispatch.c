@@ -27,7 +27,7 @@ static const server_command *const SERVER_COMMANDS[] = {
     kvs_connection_commands, kvs_transaction_commands, kvs_pubsub_commands,  kvs_introspection_commands,
     kvs_config_commands,     kvs_admin_commands,       kvs_slowlog_commands, kvs_cluster_commands,
     kvs_script_commands,     kvs_consistency_commands, kvs_acl_commands,     kvs_backup_commands,
-    kvs_database_commands};
+    kvs_database_commands,   kvs_sentinel_commands};
 
 /* Commands that have keys but are not implemented by the keyspace. */
 static const fc_command *const KEYED[] = {&kvs_eval_command, &kvs_evalsha_command, &kvs_eval_ro_command,

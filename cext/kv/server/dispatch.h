@@ -35,7 +35,7 @@ enum {
 extern const server_command kvs_connection_commands[], kvs_transaction_commands[], kvs_pubsub_commands[],
     kvs_introspection_commands[], kvs_config_commands[], kvs_admin_commands[], kvs_slowlog_commands[],
     kvs_cluster_commands[], kvs_script_commands[], kvs_consistency_commands[], kvs_acl_commands[],
-    kvs_backup_commands[], kvs_database_commands[];
+    kvs_backup_commands[], kvs_database_commands[], kvs_sentinel_commands[];
 /* Handlers for those subcommands of keyspace commands that take no key, such as MEMORY STATS. */
 extern const server_command kvs_keyless_commands[];
 /* Returns the handler for those subcommands of `c` that take no key (such as MEMORY STATS), or NULL if there is

@@ -33,11 +33,11 @@
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
-/* Formats the node's name: the zero-padded ID in a cluster, and 160 random bits on a standalone node. */
-static int make_name(const server *s, char name[41])
+/* Formats a name of 40 hex digits: the zero-padded `id`, or 160 random bits if it is 0. */
+static int make_name(uint64_t id, char name[41])
 {
-    uint64_t entropy[3] = {0, 0, s->settings.id};
-    if (!s->settings.id && getrandom(entropy, sizeof entropy, 0) != sizeof entropy)
+    uint64_t entropy[3] = {0, 0, id};
+    if (!id && getrandom(entropy, sizeof entropy, 0) != sizeof entropy)
         return -EIO;
     snprintf(name, 41, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)entropy[0], entropy[1], entropy[2]);
     return 0;
@@ -76,7 +76,7 @@ static int read_node_file(server *s, fc_kv_diagnostic *diagnostic)
 static int create_node_file(server *s)
 {
     fc_file *file;
-    int name_error = make_name(s, s->node);
+    int name_error = make_name(s->settings.id, s->node);
     if (name_error)
         return name_error;
     fc_disk_remove(s->disk, "node~");
@@ -257,7 +257,9 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     disable_fastbins();
     s->loop = loop;
     fc_loop_touch(loop);
-    int error = s->host ? fc_raft_host_start(s->host, loop) : make_name(s, s->replication_id);
+    int error = make_name(0, s->replication_id);
+    if (!error && s->host)
+        error = fc_raft_host_start(s->host, loop);
     if (error)
         return error;
     if (s->standalone && s->settings.write != FC_KV_MEMORY &&
@@ -407,6 +409,7 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     }
     if (s->host) {
         kvs_peers_tick(s);
+        kvs_sentinel_tick(s);
         if (s->draining_ms && fc_loop_now_ms(loop) >= s->draining_ms + s->settings.election_ms)
             stop_accepting(s);
         if (s->draining_ms || s->stats.error)

@@ -18,6 +18,7 @@
 #include "client.h"
 #include "clock.h"
 #include "command_stats.h"
+#include "commands/sentinel.h"
 #include "fc/base/crc16.h"
 #include "fc/base/hash.h"
 #include "kv/cluster/peers.h"
@@ -44,8 +45,8 @@ struct fc_kvserver {
     fc_kv_stats stats;
     uint64_t started_ms; /* Event loop time at which the server started. */
     char node[41];
-    /* Redis replication ID of a standalone node. It changes at every start, because the data may have been rolled
-     * back. */
+    /* Redis replication ID. It changes at every start, because the data may have been rolled back. In replicated mode
+     * followers adopt the leader's, so it survives failovers and changes only after all nodes have stopped. */
     char replication_id[41];
 
     listener *listeners;
@@ -91,6 +92,7 @@ struct fc_kvserver {
     uint64_t draining_ms;     /* Loop time at which draining began, or 0. */
     bool stopped;
     char redirect[FC_KV_HOST_MAX + 64];
+    known_master master;
 
     bool over_memory;           /* Whether the total memory use of all shards exceeds the memory limit. */
     uint32_t snapshot_failures; /* Number of failed attempts to write a snapshot. */

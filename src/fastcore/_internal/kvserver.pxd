@@ -90,6 +90,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         FC_KV_GROUPS_MAX
         FC_KV_REPLICAS_MAX
         FC_KV_HOST_MAX
+        FC_KV_MASTER_NAME_MAX
 
     ctypedef struct fc_kv_ops:
         void (*on_message)(void *owner, uint64_t from_, fc_slice text) noexcept
@@ -147,6 +148,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint64_t script_memory_bytes
         uint16_t port
         char *host
+        char *master_name
         char *password
         fc_leaderless_space *spaces
         uint32_t spaces_count

@@ -102,6 +102,7 @@ class Node:
         script_busy: Seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
         script_memory_bytes: Limits a script's Lua heap and, separately, the data that it adds. 0: no limit.
         host: The host announced to clients.
+        master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
         password: The password for AUTH.
         id: The node's permanent ID in a cluster. 0 means standalone.
@@ -143,6 +144,7 @@ class Node:
         host: str = "",
         port: int = 6380,
         password: str | None = None,
+        master_name: str = "mymaster",
         id: int = 0,
         secret: str | None = None,
         alternate_secret: str | None = None,

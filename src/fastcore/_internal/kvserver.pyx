@@ -214,6 +214,7 @@ cdef class Node:
         script_busy: Seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
         script_memory_bytes: Limits a script's Lua heap and, separately, the data that it adds. 0: no limit.
         host: The host announced to clients.
+        master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
         password: The password for AUTH.
         id: The node's permanent ID in a cluster. 0 means standalone.
@@ -241,7 +242,7 @@ cdef class Node:
                  uint64_t output_bytes=256 << 20, uint64_t memory_bytes=0, double idle=0, double auth_timeout=10,
                  uint64_t segment_bytes=64 << 20, uint64_t snapshot_log_bytes=64 << 20, double snapshot_interval=300,
                  double slowlog_threshold=0.01, uint32_t slowlog_max_len=128,
-                 str host="", uint16_t port=6380, password=None,
+                 str host="", uint16_t port=6380, password=None, str master_name="mymaster",
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
                  double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
@@ -280,6 +281,7 @@ cdef class Node:
         settings.script_memory_bytes = script_memory_bytes
         settings.port = port
         copy_string(settings.host, host, FC_KV_HOST_MAX, "a host")
+        copy_string(settings.master_name, master_name, FC_KV_MASTER_NAME_MAX, "a master name")
         copy_string(settings.password, password, FC_KV_PASSWORD_MAX, "a password")
         copy_string(settings.secret, secret, FC_KV_PASSWORD_MAX, "a secret")
         copy_string(settings.alternate_secret, alternate_secret, FC_KV_PASSWORD_MAX, "a secret")

@@ -78,6 +78,7 @@ typedef struct fc_kv_rule {
 #define FC_KV_REPLICAS_MAX FC_RAFT_MEMBERS
 #define FC_KV_METADATA_KEY "cluster"
 #define FC_KV_HOST_MAX 256u
+#define FC_KV_MASTER_NAME_MAX 65u
 
 /* Callbacks from the server to the cluster management code. They run on the event loop. */
 typedef struct fc_kv_ops {
@@ -120,6 +121,8 @@ typedef struct fc_kv_settings {
     uint16_t port;                     /* Port advertised to clients. */
     char host[FC_KV_HOST_MAX];         /* Host advertised to clients. Empty: the address that they connected to. */
     char password[FC_KV_PASSWORD_MAX]; /* NUL-terminated. Empty disables authentication. */
+    /* The name under which SENTINEL reports the leader. */
+    char master_name[FC_KV_MASTER_NAME_MAX];
 
     fc_leaderless_space spaces[FC_LEADERLESS_SPACES];
     uint32_t spaces_count;

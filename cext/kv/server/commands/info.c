@@ -138,6 +138,27 @@ static roles roles_of(server *s)
     return r;
 }
 
+/* Returns whether the settings acknowledge some writes that a failover can lose. */
+static bool has_weak_writes(const fc_kv_settings *settings)
+{
+    bool found = settings->write != FC_KV_FLUSHED;
+    for (uint32_t i = 0; i < settings->rules_count; i++)
+        found |= settings->rules[i].write > FC_KV_FLUSHED;
+    return found;
+}
+
+/* Clients take a new replication ID to mean that writes may have been lost. If a failover can lose some, the ID
+ * therefore includes the Raft term. */
+static void append_replication_id(server *s, info_buffer *t, const roles *r)
+{
+    const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : NULL;
+    if (sh && sh->replica.group && has_weak_writes(&s->settings))
+        kvs_info_append(t, "master_replid:%.24s%016llx\r\n", s->replication_id,
+                        (unsigned long long)fc_raft_group_status_of(sh->replica.group).raft.term);
+    else
+        kvs_info_append(t, "master_replid:%s\r\n", is_sharded(s) ? r->master->name : s->replication_id);
+}
+
 static void append_replication(server *s, info_buffer *t)
 {
     roles r = roles_of(s);
@@ -152,12 +173,12 @@ static void append_replication(server *s, info_buffer *t)
         kvs_info_append(
             t,
             "role:slave\r\nmaster_host:%s\r\nmaster_port:%u\r\nmaster_link_status:%s\r\nslave_repl_offset:%llu\r\n"
-            "slave_read_only:1\r\nconnected_slaves:0\r\n",
+            "master_sync_in_progress:0\r\nslave_read_only:%d\r\nconnected_slaves:0\r\n",
             r.master->is_self ? "" : r.master->host, r.master->is_self ? 0 : r.master->port,
-            !r.master->is_self && r.master->up ? "up" : "down", offset);
+            !r.master->is_self && r.master->up ? "up" : "down", offset, is_sharded(s));
     }
-    kvs_info_append(t, "master_replid:%s\r\nmaster_repl_offset:%llu\r\n", s->host ? r.master->name : s->replication_id,
-                    offset);
+    append_replication_id(s, t, &r);
+    kvs_info_append(t, "master_repl_offset:%llu\r\n", offset);
 }
 
 static void append_cpu(server *s, info_buffer *t)

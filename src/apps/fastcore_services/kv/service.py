@@ -208,6 +208,7 @@ def open_node(
         script_memory_bytes=settings.scripting.memory,
         host=announced.host,
         port=announced.port,
+        master_name=settings.master_name,
         password=settings.password.get_secret_value() if settings.password else None,
         id=identity.node if identity else 0,
         cluster_id=identity.cluster_id if identity else "",

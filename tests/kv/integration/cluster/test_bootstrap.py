@@ -213,7 +213,7 @@ def test_node_that_created_the_cluster_rejoins_after_a_disk_wipe_instead_of_acce
         return nodes[-1]
 
     try:
-        first = add_node("init")
+        first = add_node("init", "--mode", "sharded")
         with first.client() as client:
             eventually(lambda: first.get("/status")["led_groups"] == 2)
             client.set("key", "kept")

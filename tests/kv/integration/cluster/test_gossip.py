@@ -100,7 +100,7 @@ def test_message_to_an_unresolvable_host_is_counted_as_unsent(started, monkeypat
 def test_node_outside_any_cluster_responds_only_to_probes_with_the_right_secret(started):
     started.append(member := ObservedGossip(1, []))
     pool = gevent.get_hub().threadpool
-    assert pool.apply(probe_node, (("localhost", member.port), SECRET)) == (0, "127.0.0.1")
+    assert pool.apply(probe_node, (("localhost", member.port), SECRET)) == (None, "127.0.0.1")
     with pytest.raises(TimeoutError):
         pool.apply(probe_node, (("localhost", member.port), b"another secret that is long"))
 

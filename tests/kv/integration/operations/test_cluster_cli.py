@@ -92,6 +92,7 @@ def test_init_writes_a_config_file_and_refuses_a_directory_that_is_already_initi
     assert f"fastcore kv -c {file}" in out and "fastcore kv join" in out
     settings = checked(str(file)).settings
     assert settings and settings.peers[0].address == settings.peer_listen and settings.node == 1
+    assert settings.is_replicated
     assert (tmp_path / "a" / "peers.secret").stat().st_mode & 0o077 == 0
     assert run("init", "--dir", str(tmp_path / "a")) == 78
     assert "already contains a node" in capsys.readouterr().err
@@ -112,6 +113,7 @@ def test_join_writes_settings_only_with_the_correct_secrets(
     assert run("join", address, "--dir", str(tmp_path / "b"), "--secrets", str(tmp_path), "--zone", "z") == 0
     settings = checked(str(tmp_path / "b" / "kv.yaml")).settings
     assert settings and str(settings.join[0]) == address and settings.zone == "z"
+    assert settings.mode == "sharded"
     assert settings.password and settings.password.get_secret_value() == "password"
     assert settings.peer_listen.host == "127.0.0.1"
     (tmp_path / "clients.secret").unlink()

@@ -4,7 +4,7 @@ import argparse
 
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.service import run_service
-from fastcore_services.cli.kv import backup, bench, bootstrap, cluster, remove, repair, setup, status, verify
+from fastcore_services.cli.kv import backup, bench, bootstrap, cluster, convert, remove, repair, setup, status, verify
 from fastcore_services.kv.config import CONFIG_VARIABLE
 from fastcore_services.kv.serving import SERVICE
 
@@ -14,6 +14,7 @@ EXAMPLES = """\
   fastcore kv --write memory               no log: a crash loses all writes since the last snapshot
   fastcore kv cluster --nodes 3            run a local test cluster
   fastcore kv init --host 10.0.0.1         prepare the first node of a cluster; others `join` it
+  fastcore kv convert --data /srv/kv       make a stopped standalone node the first node of a cluster
   fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
   fastcore kv bench                        measure throughput and latency
   fastcore kv backup DIR                   back up a running node or cluster; see also `restore`
@@ -43,7 +44,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     )
     parser.set_defaults(run=run)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
-    for subcommand in (setup, bootstrap, status, verify, repair, remove, cluster, bench, backup):
+    for subcommand in (setup, convert, bootstrap, status, verify, repair, remove, cluster, bench, backup):
         subcommand.add(commands)
 
 

@@ -8,12 +8,21 @@ from typing import Any
 from fastcore import logstream
 from fastcore_services.cli import supervisor
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.node_directory import PEERS_SECRET, create_cluster, free_ports, preparing, write_secret
+from fastcore_services.cli.kv.node_directory import (
+    DEFAULT_MODE,
+    PEERS_SECRET,
+    add_mode_flag,
+    create_cluster,
+    free_ports,
+    preparing,
+    write_secret,
+)
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.supervisor import Child
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CONFIG, CommandError
 from fastcore_services.common.runtime.helper_process import helper_command
+from fastcore_services.kv.cluster.metadata.state import REPLICAS_MAX
 from fastcore_services.kv.config import Kv, checked
 
 CONFIG_FILES = "node-*.yaml"
@@ -24,7 +33,8 @@ SMALL_LIMITS = {"request": "4MB", "segment": "16MB"}
 """These limits reduce each node's initial disk usage from 430 MB to 150 MB."""
 EXAMPLES = """\
   fastcore kv cluster                          three nodes under var/kv-cluster, each with a config file
-  fastcore kv cluster --nodes 5 --data DIR     five nodes under DIR"""
+  fastcore kv cluster --nodes 5 --data DIR     five nodes under DIR
+  fastcore kv cluster --mode sharded           for Redis Cluster clients"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -34,6 +44,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.add_argument(
         "--data", metavar="DIR", default="var/kv-cluster", help="directory for all nodes (var/kv-cluster)"
     )
+    add_mode_flag(parser)
     parser.set_defaults(run=run)
 
 
@@ -42,7 +53,7 @@ def run(arguments: argparse.Namespace) -> int:
     directory = Path(arguments.data)
     if arguments.nodes is not None and not 1 <= arguments.nodes <= NODES_MAX:
         raise CommandError(f"--nodes must be between 1 and {NODES_MAX}, not {arguments.nodes}", CONFIG)
-    files = write_settings(directory, arguments.nodes or 3)
+    files = write_settings(directory, arguments.nodes or 3, arguments.mode or DEFAULT_MODE)
     if arguments.nodes not in (None, len(files)):
         raise CommandError(
             f"the existing cluster in {directory} has {len(files)} nodes, not {arguments.nodes}; omit --nodes, "
@@ -51,6 +62,12 @@ def run(arguments: argparse.Namespace) -> int:
         )
     with translate_settings_errors():
         nodes = [settings for file in files if (settings := checked(str(file)).settings)]
+    if arguments.mode not in (None, nodes[0].mode):
+        raise CommandError(
+            f"the existing cluster in {directory} is {nodes[0].mode}, not {arguments.mode}; omit --mode, or choose "
+            "another directory with --data",
+            CONFIG,
+        )
     listeners.probe(address for node in nodes for address in node.addresses())
     logstream.install()
     return supervisor.run(
@@ -72,18 +89,20 @@ def run(arguments: argparse.Namespace) -> int:
     )
 
 
-def write_settings(directory: Path, count: int) -> list[Path]:
+def write_settings(directory: Path, count: int, mode: str = "sharded") -> list[Path]:
     """Return the paths of the node config files in `directory`.
 
     If the directory has no node config files yet, first create a new cluster of `count` nodes there.
     """
     with preparing(directory, CONFIG_FILES, "node-*"):
         if not any(directory.glob(CONFIG_FILES)):
-            create_cluster(_make_settings(directory, count))
+            create_cluster(_make_settings(directory, count, mode))
         return sorted(directory.glob(CONFIG_FILES))
 
 
-def _make_settings(directory: Path, count: int) -> dict[Path, dict[str, Any]]:
+def _make_settings(directory: Path, count: int, mode: str) -> dict[Path, dict[str, Any]]:
+    if mode == "replicated" and count > REPLICAS_MAX:
+        raise CommandError(f"--nodes must be at most {REPLICAS_MAX}, not {count}, unless --mode is sharded", CONFIG)
     secret = write_secret(directory / PEERS_SECRET)
     ports = free_ports("127.0.0.1", 3 * count)
     peers = [f"{i + 1}=127.0.0.1:{ports[3 * i + 2]}" for i in range(count)]
@@ -91,6 +110,7 @@ def _make_settings(directory: Path, count: int) -> dict[Path, dict[str, Any]]:
     for i in range(count):
         client, control, peer = (f"127.0.0.1:{port}" for port in ports[3 * i : 3 * i + 3])
         nodes[directory / f"node-{i + 1:02}.yaml"] = {
+            "mode": mode,
             "node": i + 1,
             "peers": peers,
             "peer_listen": peer,
@@ -105,7 +125,7 @@ def _make_settings(directory: Path, count: int) -> dict[Path, dict[str, Any]]:
 
 def format_banner(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
     """Return the startup banner, with the nodes' addresses and example commands."""
-    lines = ["", f"A cluster of {len(nodes)} nodes is running.", ""]
+    lines = ["", f"A cluster of {len(nodes)} nodes is running in {nodes[0].mode} mode.", ""]
     for node, file in zip(nodes, files, strict=True):
         scheme = "https" if node.control_tls else "http"
         lines.append(f"  node {node.node}   {node.listen[0]}   web UI {scheme}://{node.control}/   settings {file}")
@@ -113,7 +133,7 @@ def format_banner(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
     lines += [
         "",
         "Try:",
-        f"  redis-cli -c -p {port} set greeting hello",
+        f"  redis-cli {'' if nodes[0].is_replicated else '-c '}-p {port} set greeting hello",
         f"  fastcore kv status -c {files[0]}",
         "",
         "Press Ctrl-C to stop all nodes. A node that exits is restarted.",

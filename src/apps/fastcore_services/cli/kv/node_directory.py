@@ -1,5 +1,6 @@
 """Writes the config file, secrets and data directory of a node for `fastcore kv init`, `join` and `cluster`."""
 
+import argparse
 import fcntl
 import json
 import os
@@ -23,6 +24,7 @@ from fastcore_services.kv.config import CONFIG_VARIABLE, Flags, Kv, checked
 # These are file names, not secrets.
 PEERS_SECRET = "peers.secret"  # noqa: S105
 CLIENTS_SECRET = "clients.secret"  # noqa: S105
+DEFAULT_MODE = "replicated"
 STAGED = ".staged"
 COMMENT = "# Written by `fastcore kv`; all keys: docs/kv/configuration.md\n"
 
@@ -71,6 +73,16 @@ def _recover(directory: Path, configs: str, data: str) -> None:
             durable.remove(file)
 
 
+def add_mode_flag(parser: argparse.ArgumentParser) -> None:
+    """Add the --mode flag of the commands that create a cluster. It is None if the flag is absent."""
+    parser.add_argument(
+        "--mode",
+        choices=["replicated", "sharded"],
+        help="replicated: every node has all keys and serves any Redis client. sharded: the keys are divided among the "
+        f"nodes, for Redis Cluster clients ({DEFAULT_MODE})",
+    )
+
+
 def read_settings(file: str | None, flags: Flags | None = None) -> Kv:
     """Load a node's settings from `file`, which defaults to $FASTCORE_KV_CONFIG. Raises CommandError on failure."""
     with translate_settings_errors():
@@ -79,10 +91,10 @@ def read_settings(file: str | None, flags: Flags | None = None) -> Kv:
     return settings
 
 
-def write_settings(file: Path, settings: Mapping[str, Any]) -> None:
+def write_settings(file: Path, settings: Mapping[str, Any], permissions: int = 0o666) -> None:
     """Write a config file. The values are in JSON, which is valid YAML."""
     lines = "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items())
-    durable.write(file, with_end_marker(COMMENT + lines).encode(), 0o666)
+    durable.write(file, with_end_marker(COMMENT + lines).encode(), permissions)
 
 
 def bootstrap_nodes(files: Sequence[Path]) -> str:

@@ -8,7 +8,7 @@ from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
 from fastcore_services.cli.kv.status import find_node
 from fastcore_services.common.runtime.exits import FAILED, OK, CommandError
-from fastcore_services.kv.cluster.view import NodeView
+from fastcore_services.kv.cluster.view import ClusterView, NodeView
 
 POLL_SECONDS = 0.5
 STUCK_SECONDS = 10.0
@@ -19,7 +19,8 @@ EXAMPLES = """\
   fastcore kv remove 4 -c kv.yaml         through the node with these settings
 
 The node keeps serving until its data has moved. A node that is down is marked as failed immediately. After Ctrl-C the
-node continues draining; run the command again to finish the removal."""
+node continues draining; run the command again to finish the removal. In replicated mode, removing a node lowers
+the number of replicas."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -36,6 +37,10 @@ def run(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv remove` and return its exit status."""
     control = ControlClient(arguments)
     node = _fetch_node(control, arguments.node)
+    if (cluster := control.cluster()).replicated:
+        _check_majority_remains(cluster, node)
+        # Only draining lowers the number of replicas. A node that has merely failed keeps its replica.
+        control.request("POST", f"/cluster/nodes/{node.id}/drain")
     if node.state in ("up", "down"):
         control.request("POST", f"/cluster/nodes/{node.id}/{'drain' if node.state == 'up' else 'fail'}")
     try:
@@ -53,6 +58,17 @@ def _fetch_node(control: ControlClient, name: str) -> NodeView:
     if node is None:
         raise CommandError(f"there is no node {name}; `fastcore kv status` lists the nodes", FAILED)
     return node
+
+
+def _check_majority_remains(cluster: ClusterView, node: NodeView) -> None:
+    others = [other for other in cluster.nodes if other.id != node.id and other.replicas]
+    down = [str(other.id) for other in others if other.state in ("down", "failed")]
+    if down and node.replicas and 2 * len(down) >= len(others):
+        raise CommandError(
+            f"cannot remove node {node.id}: the remaining nodes would have no majority; first start or remove node "
+            f"{', '.join(down)}",
+            FAILED,
+        )
 
 
 def _wait_until_empty(control: ControlClient, name: str) -> None:
@@ -75,11 +91,11 @@ def _wait_until_empty(control: ControlClient, name: str) -> None:
 
 
 def _check_can_drain(control: ControlClient, node: NodeView) -> None:
+    cluster = control.cluster()
     if node.replicas or node.state == "up":
-        raise CommandError(
-            f"no other node can take over the replicas of node {node.id}: add a node or lower the replica count", FAILED
-        )
-    for other in control.cluster().nodes:
+        advice = "remove the failed nodes first" if cluster.replicated else "add a node or lower the replica count"
+        raise CommandError(f"no other node can take over the replicas of node {node.id}: {advice}", FAILED)
+    for other in cluster.nodes:
         if other.state in ("down", "failed"):
             raise CommandError(
                 f"cannot move the leaderless keys off node {node.id} while node {other.id} is down; "

@@ -14,7 +14,9 @@ from fastcore import directories
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.node_directory import (
     CLIENTS_SECRET,
+    DEFAULT_MODE,
     PEERS_SECRET,
+    add_mode_flag,
     create_cluster,
     free_ports,
     preparing,
@@ -24,6 +26,7 @@ from fastcore_services.cli.kv.node_directory import (
 )
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
+from fastcore_services.kv.cluster.gossip.authentication import Greeting
 from fastcore_services.kv.cluster.probe import probe_node
 from fastcore_services.kv.config import SECRET_MIN
 
@@ -33,32 +36,35 @@ PORTS = (6380, 6381, 6382)
 INIT = f"""\
   fastcore kv init                                  in {DEFAULT_DIR}, for other nodes on this machine
   fastcore kv init --host 10.0.0.1 --dir /srv/kv    reachable from other machines at 10.0.0.1
+  fastcore kv init --mode sharded                   for more data than one node can hold
 
 It writes settings and secrets, bootstraps a cluster of one node in the data directory, and prints how to start the
-node and how others join it."""
+node and how others join it. To start with the keys of a standalone node, use `fastcore kv convert` instead."""
 JOIN = f"""\
   fastcore kv join 127.0.0.1:6382 --secrets {DEFAULT_DIR} --dir {DEFAULT_DIR}-2      on the same machine
   fastcore kv join 10.0.0.1:6382 --dir /srv/kv                             with the secrets in /srv/kv
 
 Copy *.secret from the directory of a running node first. If {PEERS_SECRET} is missing, you are prompted for it.
-Once started, the node receives its share of the keys automatically; see `fastcore kv status --watch`."""
+The node takes the cluster's mode. Once started, it receives the keys; see `fastcore kv status --watch`."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `init` and `join` subcommands."""
     parser = command(subparsers, "init", "Prepare the first node of a cluster that others will join.", INIT)
     parser.add_argument("--host", default="127.0.0.1", help="address for other nodes and clients (127.0.0.1)")
-    _add_common(parser)
+    add_mode_flag(parser)
+    add_directory_flags(parser)
     parser.set_defaults(run=init)
     parser = command(subparsers, "join", "Prepare a node that will join a running cluster.", JOIN)
     parser.add_argument("address", nargs="+", metavar="ADDRESS", help="peer address of a node in the cluster")
     parser.add_argument("--host", help="address for other nodes and clients (the local address that reaches ADDRESS)")
     parser.add_argument("--secrets", metavar="DIR", help="directory with the cluster's secrets (same as --dir)")
-    _add_common(parser)
+    add_directory_flags(parser)
     parser.set_defaults(run=join)
 
 
-def _add_common(parser: argparse.ArgumentParser) -> None:
+def add_directory_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the --dir and --zone flags of the commands that write a node's config file."""
     parser.add_argument("--dir", metavar="DIR", default=DEFAULT_DIR, help=f"the node's directory ({DEFAULT_DIR})")
     parser.add_argument("--zone", default="", help="failure domain, such as a rack or a data centre")
 
@@ -70,18 +76,24 @@ def init(arguments: argparse.Namespace) -> int:
         secret, file = write_secret(directory / PEERS_SECRET), directory / CONFIG_FILE
         if not address.is_loopback:
             write_secret(directory / CLIENTS_SECRET)
-        peer, settings = _make_settings(directory, arguments, arguments.host, secret, {"node": 1})
+        membership = {"mode": arguments.mode or DEFAULT_MODE, "node": 1}
+        peer, settings = _make_settings(directory, arguments, arguments.host, secret, membership)
         cluster_id = create_cluster({file: settings})
-    quoted = shlex.quote(str(directory))
-    print(f"Bootstrapped cluster {cluster_id}. Start its first node:")
+    print(f"Bootstrapped cluster {cluster_id} in {settings['mode']} mode. Start its first node:")
     print(f"  fastcore kv -c {shlex.quote(str(file))}")
+    print_join_instructions(directory, peer)
+    return OK
+
+
+def print_join_instructions(directory: Path, peer: Address) -> None:
+    """Print how other nodes join the node that listens for them at `peer` and has its secrets in `directory`."""
+    quoted = shlex.quote(str(directory))
     print("\nPrepare each additional node:")
-    if address.is_loopback:
+    if peer.is_loopback:
         print(f"  fastcore kv join {peer} --secrets {quoted} --dir {quoted}-2")
     else:
         print(f"  scp {quoted}/*.secret MACHINE:DIR/")
         print(f"  fastcore kv join {peer} --dir DIR")
-    return OK
 
 
 def join(arguments: argparse.Namespace) -> int:
@@ -92,7 +104,7 @@ def join(arguments: argparse.Namespace) -> int:
         raise CommandError(str(error), CONFIG) from None
     secrets = Path(arguments.secrets or arguments.dir)
     secret = _read_peer_secret(secrets)
-    members_up, local_ip = _probe_seeds(addresses, secret)
+    greeting, local_ip = _probe_seeds(addresses, secret)
     if not Address(arguments.host or local_ip, 0).is_loopback and not (secrets / CLIENTS_SECRET).is_file():
         raise CommandError(
             f"{secrets / CLIENTS_SECRET} is missing: a node that other machines can reach needs this password file; "
@@ -104,10 +116,13 @@ def join(arguments: argparse.Namespace) -> int:
         secret_file = write_secret(directory / PEERS_SECRET, secret)
         if password is not None:
             write_secret(directory / CLIENTS_SECRET, password)
-        seeds = {"join": [str(address) for address in addresses]}
+        seeds = {
+            "mode": "replicated" if greeting.replicated else "sharded",
+            "join": [str(address) for address in addresses],
+        }
         _, settings = _make_settings(directory, arguments, arguments.host or local_ip, secret_file, seeds)
         write_settings(directory / CONFIG_FILE, settings)
-    print(f"The cluster is reachable; nodes that are up: {members_up}. Start the new node:")
+    print(f"The cluster is reachable; nodes that are up: {greeting.members_up}. Start the new node:")
     print(f"  fastcore kv -c {shlex.quote(str(directory / CONFIG_FILE))}")
     return OK
 
@@ -160,15 +175,15 @@ def _read_peer_secret(directory: Path) -> str:
     return secret
 
 
-def _probe_seeds(addresses: list[Address], secret: str) -> tuple[int, str]:
+def _probe_seeds(addresses: list[Address], secret: str) -> tuple[Greeting, str]:
     """Contact the existing nodes at `addresses` in turn, until a cluster member responds.
 
-    Return the number of live nodes that it reports, and the local IP address from which it was reached.
+    Return its greeting, and the local IP address from which it was reached.
     """
     errors = []
     for address in addresses:
         try:
-            members_up, local_ip = probe_node((address.host, address.port), secret.encode())
+            greeting, local_ip = probe_node((address.host, address.port), secret.encode())
         except socket.gaierror as error:
             errors.append(f"{address}: {error.strerror}")
         except OSError:
@@ -177,7 +192,7 @@ def _probe_seeds(addresses: list[Address], secret: str) -> tuple[int, str]:
                 "and that the peer secret matches"
             )
         else:
-            if members_up:
-                return members_up, local_ip
+            if greeting and greeting.members_up:
+                return greeting, local_ip
             errors.append(f"{address}: that node does not belong to a cluster yet")
     raise CommandError("\n".join(errors), UNAVAILABLE)

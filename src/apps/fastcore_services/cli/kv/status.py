@@ -24,7 +24,8 @@ EXAMPLES = """\
   fastcore kv status -c kv.yaml --watch  query the node with these settings every second
   fastcore kv status --json | jq '.nodes[] | select(.state != "up")'
 
-leads: groups that the node leads. replicas: groups that it stores. lag: log entries that it has not applied yet.
+lag: log entries that the node has not applied yet. A learner is receiving the data and does not vote yet. In sharded
+mode, leads: groups that the node leads. replicas: groups that it stores.
 
 The exit status is 0 if the cluster is healthy, 1 if it is degraded or unavailable (a node is down, a replica lags, is
 missing or has diverged, or a group has no leader), and 69 if the node does not respond. Warnings do not change it."""
@@ -61,7 +62,7 @@ def assess_health(cluster: ClusterView) -> str:
     It is unavailable if the queried node is not a working member of the cluster, or if some hash slots have no leader.
     It is degraded if, for example, a node is down or a replica is lagging, missing or diverged.
     """
-    if cluster.membership_error or not all(group.leader for group in cluster.groups if group.slots):
+    if cluster.membership_error or not all(group.leader for group in cluster.data_groups):
         return "unavailable"
     if any(diagnostic.severe or diagnostic.degraded for diagnostic in diagnose_cluster(cluster)):
         return "degraded"
@@ -71,13 +72,8 @@ def assess_health(cluster: ClusterView) -> str:
 def format_status(cluster: ClusterView) -> Iterator[str]:
     """Yield the lines of the text report."""
     if cluster.groups:
-        groups = [group for group in cluster.groups if group.slots]
         yield f"Cluster {cluster.cluster_id}"
-        yield f"{len(cluster.nodes)} nodes, {len(groups)} groups of keys, {cluster.replicas} replicas of each"
-        yield ""
-        yield from format_table([HEADER, *(format_row(node) for node in cluster.nodes)], text_columns=4)
-        yield ""
-    yield from _describe_moves(cluster)
+        yield from _describe_replicated(cluster) if cluster.replicated else _describe_sharded(cluster)
     for diagnostic in diagnose_cluster(cluster):
         yield diagnostic.problem if diagnostic.severe or diagnostic.degraded else f"Warning: {diagnostic.problem}"
         yield f"  {diagnostic.advice}"
@@ -88,21 +84,48 @@ def format_status(cluster: ClusterView) -> Iterator[str]:
     )
 
 
-HEADER = ("node", "address", "zone", "state", "leads", "replicas", "keys", "memory", "lag", "load")
+def _describe_replicated(cluster: ClusterView) -> Iterator[str]:
+    [group] = cluster.data_groups
+    yield f"Replicated mode, {len(cluster.nodes)} node(s), each with all keys"
+    yield ""
+    rows = [_format_row(node, _role(group, node.id)) for node in cluster.nodes]
+    yield from format_table([_format_header("role"), *rows], text_columns=5)
+    yield ""
 
 
-def format_row(node: NodeView) -> tuple[str, ...]:
-    """Return a node's cells for the status table."""
-    state = f"{node.state}, overloaded" if node.stalled else node.state
+def _role(group: GroupView, node: int) -> str:
+    if node in group.voters:
+        return "leader" if node == group.leader else "follower"
+    return "learner" if node in group.goal else "-"
+
+
+def _describe_sharded(cluster: ClusterView) -> Iterator[str]:
+    yield f"{len(cluster.nodes)} nodes, {len(cluster.data_groups)} groups of keys, {cluster.replicas} replicas of each"
+    yield ""
+    rows = [_format_row(node, str(node.led_groups), _format_replicas(node)) for node in cluster.nodes]
+    yield from format_table([_format_header("leads", "replicas"), *rows], text_columns=4)
+    yield ""
+    yield from _describe_moves(cluster)
+
+
+def _format_replicas(node: NodeView) -> str:
     incoming = f" +{node.incoming_replicas}" if node.incoming_replicas else ""
     outgoing = f" -{node.outgoing_replicas}" if node.outgoing_replicas else ""
+    return f"{node.replicas}{incoming}{outgoing}"
+
+
+def _format_header(*replication: str) -> tuple[str, ...]:
+    return "node", "address", "zone", "state", *replication, "keys", "memory", "lag", "load"
+
+
+def _format_row(node: NodeView, *replication: str) -> tuple[str, ...]:
+    state = f"{node.state}, overloaded" if node.stalled else node.state
     return (
         str(node.id),
         node.clients or "-",
         node.zone or "-",
         state,
-        str(node.led_groups),
-        f"{node.replicas}{incoming}{outgoing}",
+        *replication,
         f"{node.keys:,}",
         readable_bytes(node.bytes),
         f"{node.lag:,}",

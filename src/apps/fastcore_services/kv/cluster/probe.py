@@ -9,10 +9,10 @@ ATTEMPTS = 5
 RESPONSE_TIMEOUT = 0.6
 
 
-def probe_node(target: Address, secret: bytes) -> tuple[int, str]:
-    """Ping the gossip port at `target`, and return (live nodes in its cluster, local IP address used to reach it).
+def probe_node(target: Address, secret: bytes) -> tuple[Greeting | None, str]:
+    """Ping the gossip port at `target`, and return (its greeting, local IP address used to reach it).
 
-    The count is 0 if the target node has no cluster yet.
+    The greeting is None if the target node has no cluster yet.
 
     Raises:
         OSError: There was no response. A node with a different peer secret does not respond.
@@ -28,6 +28,6 @@ def probe_node(target: Address, secret: bytes) -> tuple[int, str]:
             except TimeoutError:
                 continue
             if response:
-                members_up = response.message.members_up if isinstance(response.message, Greeting) else 0
-                return members_up, str(sock.getsockname()[0])
+                greeting = response.message if isinstance(response.message, Greeting) else None
+                return greeting, str(sock.getsockname()[0])
     raise TimeoutError("the node did not respond to the gossip probe")

@@ -197,7 +197,8 @@ class ClusterRuntime:
                 return
         known, members_up = agent.cluster.nodes.get(message.sender), sum(member.up for member in self.members.values())
         directory_id = known.directory_id if known else ""
-        self._gossip.send(source, Greeting(agent.me.id, members_up, directory_id, isinstance(message, Greeting)))
+        is_final = isinstance(message, Greeting)
+        self._gossip.send(source, Greeting(agent.me.id, members_up, directory_id, is_final, agent.cluster.replicated))
 
     # --- periodic work ---
 

@@ -98,6 +98,13 @@ class ClusterView(Struct, frozen=True):
     """An error message for each key prefix that this node rejects because its `leaderless` setting differs from other
     nodes'.
     """
+    replicated: bool = False
+    """Whether the cluster is in replicated mode, in which every node has a replica of the only data group."""
+
+    @property
+    def data_groups(self) -> list[GroupView]:
+        """The groups that store keys."""
+        return [group for group in self.groups if group.slots]
 
 
 def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) -> ClusterView:
@@ -128,6 +135,7 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
         agent.record.cluster_id,
         agent.foreign.list_recent(),
         [policy.refusal for policy in reconcile_prefixes(cluster, agent.me) if policy.refusal],
+        cluster.replicated,
     )
 
 

@@ -198,9 +198,11 @@ class Kv(ProcessSettings):
     peer_tls: PeerTls | None = None
     """Mutual TLS between nodes; set it on all of them. It requires `ca_file`, whose CA should sign only for nodes."""
     announce: SocketAddress | None = None
-    """In a cluster: the address to which clients are redirected for this node's keys. The default is the host announced
-    to other nodes, with the port of `listen`.
+    """This node's address for clients, as `SENTINEL` and redirects report it. The default is the host announced to
+    other nodes, with the port of `listen`.
     """
+    master_name: Annotated[str, Field(pattern=r"^[0-9A-Za-z._-]{1,64}$")] = "mymaster"
+    """The name under which Redis Sentinel clients find the leader. Use the same name on all nodes."""
     read: ReadConsistency = "linearizable"
     """In a cluster: the consistency of reads. `linearizable`: a read sees every acknowledged write; the leader confirms
     its leadership with a quorum once per batch of reads (ReadIndex). `lease`: the same guarantee, provided that the

@@ -19,6 +19,8 @@ STATISTICS = (
     "Time series of equal length: clients, keys, memory, rates per second, and fsync latency in seconds (null if "
     "there was no fsync)."
 )
+NO_LEADER = "there is no leader: an election is in progress, or a majority of the nodes is unreachable"
+NO_GROUP_LEADER = "some groups have no leader: a majority of their replicas is unreachable"
 
 
 def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
@@ -55,7 +57,7 @@ class Plane:
             *(["stopping"] if self._service.draining else []),
             *([error] if error else []),
             *(["the node is read-only because the log cannot be written"] if has_failed(stats) else []),
-            *(["some groups have no leader: a majority of their replicas is unreachable"] if lacks_leader else []),
+            *([NO_LEADER if self.settings.is_replicated else NO_GROUP_LEADER] if lacks_leader else []),
         ]
 
     def status(self) -> dict[str, Any]:
@@ -66,7 +68,8 @@ class Plane:
         shown = ["clients", "blocked", "subscribers", "keys", "expires", "bytes", "log_bytes", "commands"]
         if self._service.settings.is_clustered:
             shown += ["groups", "led_groups", "groups_without_leader", "connected"]
-        return {"node": node.id} | {name: stats[name] for name in shown}
+        mode = self.settings.mode if self.settings.is_clustered else "standalone"
+        return {"node": node.id, "mode": mode} | {name: stats[name] for name in shown}
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._service.node_metrics.publish()

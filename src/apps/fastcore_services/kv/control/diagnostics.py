@@ -13,6 +13,7 @@ from fastcore_services.kv.storage_errors import has_failed
 
 LISTED_MAX = 5
 """Maximum number of nodes or prefixes that are listed individually."""
+FAULT_TOLERANT_NODES = 3
 
 
 class Diagnostic(Struct, frozen=True):
@@ -48,7 +49,7 @@ def diagnose_node(stats: Mapping[str, int], memory_max: int) -> Iterator[Diagnos
     if memory_max and stats["bytes"] > 0.9 * memory_max:
         yield Diagnostic(
             f"Keys take {stats['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
-            "Raise the limit, delete keys, or set TTLs with EXPIRE. In a cluster, add a node.",
+            "Raise the limit, delete keys, or set TTLs with EXPIRE. In a sharded cluster, add a node.",
         )
     if error := stats["clock_error_ms"]:
         yield Diagnostic(
@@ -74,12 +75,14 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
         return
     if not cluster.nodes:
         return
-    yield from _check_leaders(cluster.groups)
+    yield from _check_leaders(cluster)
     yield from _check_checksums(cluster.groups)
     yield from _check_liveness(cluster)
     if groups := find_degraded_groups(cluster):
         yield Diagnostic(
-            f"{len(groups)} of {len(cluster.groups)} groups are degraded: a replica is down, lagging or missing.",
+            "A replica is down, lagging or missing."
+            if cluster.replicated
+            else f"{len(groups)} of {len(cluster.groups)} groups are degraded: a replica is down, lagging or missing.",
             "Do not stop another node. Replicas catch up automatically once their nodes are up.",
             degraded=True,
         )
@@ -130,9 +133,17 @@ def _check_capacity(cluster: ClusterView) -> Iterator[Diagnostic]:
     ]:
         yield Diagnostic(
             f"{_names(nodes)} cannot be drained, because no other node can take the replicas.",
-            "Add a node, or lower the number of replicas.",
+            "Start or remove the failed nodes."
+            if cluster.replicated
+            else "Add a node, or lower the number of replicas.",
         )
-    if (usable := sum(node.state in ("up", "down") for node in cluster.nodes)) < cluster.replicas:
+    if cluster.replicated:
+        if cluster.replicas < FAULT_TOLERANT_NODES:
+            yield Diagnostic(
+                f"With {cluster.replicas} node(s), the loss of any node makes the keys unavailable.",
+                f"Add nodes with `fastcore kv join` until there are {FAULT_TOLERANT_NODES}.",
+            )
+    elif (usable := sum(node.state in ("up", "down") for node in cluster.nodes)) < cluster.replicas:
         yield Diagnostic(
             f"There are only {usable} usable node(s) for {cluster.replicas} replicas of each key.",
             "Add nodes with `fastcore kv join`.",
@@ -147,14 +158,16 @@ def _check_checksums(groups: Collection[GroupView]) -> Iterator[Diagnostic]:
         yield Diagnostic(f"{problem} Diverged node(s): {nodes}.", checksums.ADVICE, True)
 
 
-def _check_leaders(groups: Collection[GroupView]) -> Iterator[Diagnostic]:
-    without_leader = [group for group in groups if not group.leader]
+def _check_leaders(cluster: ClusterView) -> Iterator[Diagnostic]:
+    without_leader = [group for group in cluster.groups if not group.leader]
     slots = sum(group.slots[1] - group.slots[0] + 1 for group in without_leader if group.slots)
     if slots:
         yield Diagnostic(
-            f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: "
+            "There is no leader, so keys can be neither read nor written."
+            if cluster.replicated
+            else f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: "
             f"{len(without_leader)} groups have no leader.",
-            "Unless this is an election, which takes seconds, a majority of their nodes is down: start them again. "
+            "Unless this is an election, which takes seconds, a majority of the replicas is down: start them again. "
             "If they are lost for good, stop all survivors and run `fastcore kv repair --force-new-cluster` on one.",
             True,
         )
@@ -166,21 +179,21 @@ def _check_leaders(groups: Collection[GroupView]) -> Iterator[Diagnostic]:
 
 def _check_liveness(cluster: ClusterView) -> Iterator[Diagnostic]:
     if nodes := [node for node in cluster.nodes if node.state == "down"]:
+        rebuilding = "" if cluster.replicated else "After five minutes its replicas are rebuilt on other nodes. "
         yield Diagnostic(
             f"{_names(nodes)} {_conjugate('is', nodes)} down.",
-            "Start it again; if its disk is lost, with an empty data directory. After five minutes its replicas are "
-            "rebuilt on other nodes. If it will not return, run `fastcore kv remove`.",
+            f"Start it again; if its disk is lost, with an empty data directory. {rebuilding}If it will not return, "
+            "run `fastcore kv remove`.",
             degraded=True,
         )
     if nodes := [node for node in cluster.nodes if node.state == "failed"]:
-        left = sum(node.replicas for node in nodes)
-        yield Diagnostic(
-            f"{_names(nodes)} {_conjugate('has', nodes)} been marked as failed.",
-            f"{left} replicas remain to be rebuilt. If there are fewer other nodes than replicas, add a node."
-            if left
-            else "Its replicas have been rebuilt. Start it again, or run `fastcore kv remove`.",
-            degraded=True,
-        )
+        if cluster.replicated:
+            advice = "Start it again. If it will not return, run `fastcore kv remove` and add another node."
+        elif left := sum(node.replicas for node in nodes):
+            advice = f"{left} replicas remain to be rebuilt. If there are fewer other nodes than replicas, add a node."
+        else:
+            advice = "Its replicas have been rebuilt. Start it again, or run `fastcore kv remove`."
+        yield Diagnostic(f"{_names(nodes)} {_conjugate('has', nodes)} been marked as failed.", advice, degraded=True)
 
 
 def _names(nodes: Collection[NodeView]) -> str:

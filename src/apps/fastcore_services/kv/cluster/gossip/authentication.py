@@ -27,6 +27,8 @@ class Greeting(Struct, tag=5, frozen=True, array_like=True):
     """The ID of the data directory that the cluster has registered for the recipient's node ID, or ""."""
     is_final: bool = False
     """Whether this greeting responds to another one, and therefore needs no response."""
+    replicated: bool = False
+    """Whether the cluster is in replicated mode."""
 
 
 class Datagram(Struct, frozen=True, array_like=True):

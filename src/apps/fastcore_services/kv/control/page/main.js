@@ -17,7 +17,7 @@ start("fastcore kv", PAGES, (status, at) => {
   const link = (to, name, more = {}) => ({ to, name, here: at.name === to, ...more });
   return [
     link("overview", "Overview"),
-    ...("groups" in status ? [link("groups", "Groups", { count: status.groups_without_leader, bad: true })] : []),
+    ...(status.mode === "sharded" ? [link("groups", "Groups", { count: status.groups_without_leader, bad: true })] : []),
     link("slow", "Slow commands"),
     link("clients", "Clients", { count: status.clients }),
   ];

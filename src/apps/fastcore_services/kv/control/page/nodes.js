@@ -10,7 +10,7 @@ const KINDS = { up: "good", down: "bad", failed: "bad", draining: "warn", draine
 
 export const nodes = (cluster) =>
   table(
-    ["Node", "Zone", "Groups led", "Replicas", "Keys", "Memory", "Lag", "Load", ""],
+    ["Node", "Zone", ...(cluster.replicated ? ["Role"] : ["Groups led", "Replicas"]), "Keys", "Memory", "Lag", "Load", ""],
     cluster.nodes.map((node) => ({
       key: String(node.id),
       cells: [
@@ -21,21 +21,28 @@ export const nodes = (cluster) =>
           h("small", { class: "soft" }, node.clients || node.address),
         ],
         node.zone || "–",
-        number(node.led_groups),
-        [
-          number(node.replicas),
-          node.incoming_replicas > 0 && ` +${node.incoming_replicas}`,
-          node.outgoing_replicas > 0 && ` −${node.outgoing_replicas}`,
-        ],
+        ...(cluster.replicated ? [role(cluster, node)] : [number(node.led_groups), replicas(node)]),
         number(node.keys),
         `${short(node.bytes)}B`,
         number(node.lag),
         `${node.load} %`,
-        buttons(node),
+        buttons(node, cluster.replicated),
       ],
     })),
     "number",
   );
+
+const replicas = (node) => [
+  number(node.replicas),
+  node.incoming_replicas > 0 && ` +${node.incoming_replicas}`,
+  node.outgoing_replicas > 0 && ` −${node.outgoing_replicas}`,
+];
+
+function role({ groups }, { id }) {
+  const { leader, voters, goal } = groups.find((group) => group.slots);
+  if (voters.includes(id)) return id === leader ? "leader" : "follower";
+  return goal.includes(id) ? "learner" : "–";
+}
 
 const change = (node, action) => post(["cluster", "nodes", String(node.id), action]);
 
@@ -43,7 +50,7 @@ const change = (node, action) => post(["cluster", "nodes", String(node.id), acti
 const confirmButton = (dialog) =>
   h("button", { class: dialog.danger && "danger", onclick: () => openDialog(dialog) }, `${dialog.action}…`);
 
-function buttons(node) {
+function buttons(node, replicated) {
   const isLeaving = node.state === "draining" || node.state === "drained";
   const isEmpty = node.replicas + node.incoming_replicas === 0;
   const name = `node ${node.id}`;
@@ -52,10 +59,12 @@ function buttons(node) {
     { class: "buttons" },
     isLeaving &&
       h("button", { onclick: () => act(() => change(node, "resume").then(() => `Resumed ${name}.`)) }, "Resume"),
-    node.state === "up" &&
+    (node.state === "up" || (replicated && node.state === "failed" && !isEmpty)) &&
       confirmButton({
         title: `Drain ${name}?`,
-        text: "Its data moves to other nodes. It serves until then, and can be removed afterwards.",
+        text: replicated
+          ? "It gives up its replica and its vote, and can be removed afterwards."
+          : "Its data moves to other nodes. It serves until then, and can be removed afterwards.",
         action: "Drain",
         run: () => change(node, "drain").then(() => `Draining ${name}.`),
       }),
@@ -63,9 +72,11 @@ function buttons(node) {
       confirmButton({
         title: `Mark ${name} as failed?`,
         danger: true,
-        text: "Its replicas are rebuilt on other nodes immediately. If it returns, it receives replicas again.",
+        text: replicated
+          ? "It can then be drained and removed. If it returns before that, it remains a member."
+          : "Its replicas are rebuilt on other nodes immediately. If it returns, it receives replicas again.",
         action: "Mark as failed",
-        run: () => change(node, "fail").then(() => `Rebuilding the replicas of ${name}.`),
+        run: () => change(node, "fail").then(() => (replicated ? `Marked ${name} as failed.` : `Rebuilding the replicas of ${name}.`)),
       }),
     (node.state === "drained" || node.state === "failed") &&
       isEmpty &&

@@ -16,10 +16,11 @@ export async function overview({ query }) {
     get(["statistics"], { span: span.name }),
   ]);
   const cluster = "groups" in status ? await get(["cluster"]) : null;
+  const isSharded = cluster && status.mode !== "replicated";
   return () => [
-    h("div", { class: "head" }, h("h1", {}, cluster ? "Cluster" : "Overview"), cluster && replicasButton(cluster)),
+    h("div", { class: "head" }, h("h1", {}, cluster ? "Cluster" : "Overview"), isSharded && replicasButton(cluster)),
     diagnostics.map(diagnostic),
-    cluster && [nodes(cluster), moving(cluster)],
+    cluster && [nodes(cluster), isSharded && moving(cluster)],
     h("div", { class: "head" }, h("h2", {}, cluster ? `Node ${cluster.node}` : "Activity"), spans("#/overview", span)),
     tiles(status),
     charts(history, span.seconds),

@@ -1,0 +1,138 @@
+"""`fastcore kv convert`: make a stopped standalone node the first node of a cluster in replicated mode."""
+
+import argparse
+import json
+import os
+import shlex
+from pathlib import Path
+from typing import Any
+
+from fastcore_services.cli.commands.common import command, flags
+from fastcore_services.cli.kv import setup
+from fastcore_services.cli.kv.node_directory import (
+    CLIENTS_SECRET,
+    PEERS_SECRET,
+    free_ports,
+    preparing,
+    read_settings,
+    write_secret,
+    write_settings,
+)
+from fastcore_services.cli.settings_errors import translate_settings_errors
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_services.kv.cluster.metadata.state import Node
+from fastcore_services.kv.cluster.startup import describe_node, peer_address
+from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked, load_settings
+
+EXAMPLES = f"""\
+  fastcore kv convert -c kv.yaml --host 10.0.0.1 --dir /srv/kv    for nodes on other machines
+  fastcore kv convert --data var/kv                               for other nodes on this machine
+
+Stop the node first. Its data directory is converted in place. Its settings, with those of a cluster added, are written
+to {setup.CONFIG_FILE} in --dir. If they already have `mode: replicated` and only this node in `peers`, only the data is
+converted. If the command is interrupted, run it again. See docs/kv/replicated.md."""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `convert` subcommand."""
+    parser = command(subparsers, "convert", "Make a standalone node the first node of a replicated cluster.", EXAMPLES)
+    # SUPPRESS keeps the values of the same flags before the subcommand, as in `fastcore kv --data DIR convert`.
+    parser.add_argument("-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="the node's settings")
+    parser.add_argument("--data", metavar="DIR", default=argparse.SUPPRESS, help="its data directory (var/kv)")
+    parser.add_argument("--host", help="address for other nodes and clients (127.0.0.1)")
+    setup.add_directory_flags(parser)
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run `fastcore kv convert` and return its exit status."""
+    from fastcore_services.kv.repair.conversion import BACKUP, convert
+    from fastcore_services.kv.repair.directory import RepairError
+
+    with translate_settings_errors():
+        given = arguments.config or os.environ.get(CONFIG_VARIABLE)
+        loaded = checked(given, flags(arguments, "data", "write", "read"))
+    old = loaded.settings
+    assert old is not None
+    path, file = Path(old.data), Path(arguments.dir) / setup.CONFIG_FILE
+    if not path.is_dir():
+        raise CommandError(f"cannot convert: there is no data directory at {path}", NO_INPUT)
+    if old.is_clustered:
+        _check_cluster_settings(old, arguments)
+
+    def prepare_node() -> Node:
+        if not old.is_clustered:
+            overrides = {str(name): value for (name,), (_, value) in flags(arguments, "write", "read").items()}
+            _write_cluster_settings(file, old, {**(loaded.document.data or {}), **overrides}, arguments)
+        return describe_node(old if old.is_clustered else _read_cluster_settings(file, path))
+
+    try:
+        record = convert(path, prepare_node)
+    except RepairError as error:
+        raise CommandError(f"cannot convert {path}: {error}", FAILED) from None
+    except OSError as error:
+        message = f"{error.filename or path}: {error.strerror or error}. Remove the cause and run the command again"
+        raise CommandError(message, FAILED) from None
+    print(f"{path} belongs to cluster {record.cluster_id}, in replicated mode.")
+    for backup in sorted(path.glob(f"{BACKUP}*")):
+        print(f"The standalone node's files are in {backup}; delete them once you have checked the data.")
+    if old.is_clustered:
+        print("Start the node. Other nodes then join it with `fastcore kv join`.")
+    else:
+        _print_next_steps(file, old, _read_cluster_settings(file, path))
+    return OK
+
+
+def _check_cluster_settings(settings: Kv, arguments: argparse.Namespace) -> None:
+    if not settings.is_replicated or len(settings.peers) != 1:
+        raise CommandError(
+            "cannot convert: the settings must be those of a standalone node, or have `mode: replicated` and only this "
+            "node in `peers`. The other nodes use `join`",
+            CONFIG,
+        )
+    if arguments.host or arguments.zone or arguments.dir != setup.DEFAULT_DIR:
+        raise CommandError("--host, --dir and --zone must not be used with the settings of a cluster node", USAGE)
+
+
+def _read_cluster_settings(file: Path, data: Path) -> Kv:
+    settings = read_settings(str(file))
+    if not (settings.is_replicated and len(settings.peers) == 1 and Path(settings.data).resolve() == data.resolve()):
+        raise CommandError(f"{file} already exists with other settings; choose another directory with --dir", CONFIG)
+    return settings
+
+
+def _write_cluster_settings(file: Path, old: Kv, values: dict[str, Any], arguments: argparse.Namespace) -> None:
+    """Write the standalone node's settings `values`, extended for a cluster, unless an earlier attempt has done so."""
+    directory, host = file.parent, arguments.host or "127.0.0.1"
+    with preparing(directory, file.name, "data"):
+        if file.exists():
+            return
+        try:
+            peer = Address(host, free_ports(host, 1, setup.PORTS[2:])[0])
+        except OSError:
+            raise CommandError(f"--host must be an address of this machine, not {host}", UNAVAILABLE) from None
+        values |= {"mode": "replicated", "node": 1, "peers": [f"1={peer}"], "peer_listen": str(peer)}
+        values |= {"data": str(Path(old.data).resolve()), **({"zone": arguments.zone} if arguments.zone else {})}
+        secret = write_secret(directory / PEERS_SECRET, old.peer_secret.get_secret_value() if old.peer_secret else "")
+        if not old.peer_secret:
+            values["peer_secret_file"] = str(secret)
+        if old.password:
+            write_secret(directory / CLIENTS_SECRET, old.password.get_secret_value())
+        elif not peer.is_loopback:
+            values["password_file"] = str(write_secret(directory / CLIENTS_SECRET))
+        # Sentinel clients are sent to `host`, at the port of the first TCP address.
+        clients = Address(host, next((address.port for address in old.listen if not address.path), setup.PORTS[0]))
+        if not old.announce and not any(address.is_any or address == clients for address in old.listen):
+            values["listen"] = [str(address) for address in (*old.listen, clients)]
+        if problems := load_settings(text=json.dumps(values)).problems:
+            reasons = "; ".join(f"{'.'.join(map(str, problem.path))}: {problem.message}" for problem in problems)
+            raise CommandError(f"cannot convert: the settings do not suit a cluster: {reasons}", CONFIG)
+        write_settings(file, values, 0o600)  # The old settings may include secrets.
+
+
+def _print_next_steps(file: Path, old: Kv, new: Kv) -> None:
+    if new.password and not old.password:
+        print(f"Other machines can now reach the node, so clients need the password in {new.password_file}.")
+    print(f"\nStart the node with its new settings:\n  fastcore kv -c {shlex.quote(str(file))}")
+    setup.print_join_instructions(file.parent, peer_address(new))
