@@ -1,4 +1,4 @@
-"""The job functions of test_rq.py."""
+"""The job functions of test_applications.py."""
 
 from rq import get_current_job
 

@@ -3,12 +3,14 @@
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from redis.cluster import RedisCluster
 
 from tests.support import node
 from tests.support.kv.cluster import KvCluster
+from tests.support.kv.process import KvProcess
 from tests.support.kv.redis_programs import run
 from tests.support.waiting import SECONDS, eventually
 
@@ -109,3 +111,14 @@ def test_nodejs_clients_work_in_cluster_mode(port: int, library: str) -> None:
     command = node.command("redis_clients.js", library, "cluster", str(port))
     done = subprocess.run(command, env=node.environment(), capture_output=True, text=True, timeout=SECONDS)
     assert done.returncode == 0, done.stderr
+
+
+def test_cluster_client_sees_a_standalone_node_as_owner_of_all_slots(tmp_path: Path) -> None:
+    kv = KvProcess(tmp_path)
+    try:
+        with RedisCluster(host="127.0.0.1", port=kv.port, decode_responses=True) as client:
+            assert client.set("a", 1) and client.mget_nonatomic("a", "b") == ["1", None]
+            assert client.keyslot("a") == client.cluster_keyslot("a")
+            assert [node.port for node in client.get_primaries()] == [kv.port]
+    finally:
+        kv.stop()

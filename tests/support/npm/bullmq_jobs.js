@@ -1,0 +1,35 @@
+// The BullMQ producer and worker of perf/load/kv/job_failover.py, with default settings. KV_URL is the server.
+//
+//     node bullmq_jobs.js producer     adds a job for each number on standard input, and retries until that succeeds
+//     node bullmq_jobs.js worker
+
+const readline = require("node:readline");
+const { setTimeout: sleep } = require("node:timers/promises");
+const { Queue, Worker } = require("bullmq");
+
+const RETRY_MS = 100;
+const options = { connection: { url: process.env.KV_URL } };
+const logConnectionError = (error) => console.log(`connection: ${error.message}`);
+
+async function enqueue(queue, number) {
+  for (;;) {
+    try {
+      return await queue.add("job", number);
+    } catch (error) {
+      console.log(`error ${error.message}`);
+      await sleep(RETRY_MS);
+    }
+  }
+}
+
+async function produce() {
+  const queue = new Queue("jobs", options).on("error", logConnectionError);
+  for await (const line of readline.createInterface({ input: process.stdin })) {
+    const began = performance.now();
+    await enqueue(queue, Number(line));
+    console.log(`accepted ${line} ${(performance.now() - began) / 1000}`);
+  }
+}
+
+if (process.argv[2] === "producer") produce();
+else new Worker("jobs", async (job) => console.log(`ran ${job.data}`), options).on("error", logConnectionError);
