@@ -86,6 +86,8 @@ static batch *lock_holder(const shard *sh) { return sh->replica.forwarder.lock_e
 
 static void send_lock(shard *sh, const batch *request)
 {
+    /* Scripts can read the replication ID, and a follower that has just started does not have it yet. */
+    kvs_peers_send_replication_id(sh->s, request->origin);
     kvs_forward_send(sh->s, request->origin,
                      &(forward_message){.type = FORWARD_LOCKED,
                                         .session = request->session,

@@ -140,6 +140,11 @@ static void send_clock(server *s)
     fc_raft_host_send(s->host, 0, (fc_slice){text, sizeof text});
 }
 
+void kvs_peers_send_replication_id(server *s, uint64_t to)
+{
+    kvs_peers_send(s, PEER_REPLICATION_ID, to, (fc_slice){s->replication_id, sizeof s->replication_id - 1});
+}
+
 static void send_leadership(server *s)
 {
     if (!fc_grow_reserve(&s->peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
@@ -154,7 +159,7 @@ static void send_leadership(server *s)
     s->peer_message.len = (size_t)(p - s->peer_message.p);
     send_buffer(s, 0);
     if (s->settings.replicated && kvs_leader_of(s, FC_KV_REPLICATED_GROUP) == s->settings.id)
-        kvs_peers_send(s, PEER_REPLICATION_ID, 0, (fc_slice){s->replication_id, sizeof s->replication_id - 1});
+        kvs_peers_send_replication_id(s, 0);
 }
 
 void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &s->announce); }

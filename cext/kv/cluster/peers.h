@@ -59,6 +59,8 @@ typedef enum peer_message_type {
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text);
 /* Like kvs_peers_send, for a message in two parts. */
 void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest);
+/* Sends the leader's Redis replication ID to node `to`, or to all connected nodes if `to` is 0. */
+void kvs_peers_send_replication_id(server *s, uint64_t to);
 /* Forwards a Pub/Sub message to all connected nodes of a sharded cluster. */
 void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text);
 

@@ -7,7 +7,7 @@ const Redis = require("ioredis");
 async function portOf(role) {
   const [name, port] = process.argv.slice(2);
   const client = new Redis({ name, role, sentinels: [{ host: "127.0.0.1", port }], sentinelRetryStrategy: null });
-  await client.ping();
+  await client.set("ioredis", role);
   const reached = client.stream.remotePort;
   client.disconnect();
   return reached;

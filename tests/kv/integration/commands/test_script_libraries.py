@@ -27,7 +27,9 @@ TRY = """
     local results = {}
     local function try(f, ...) results[#results + 1] = show({pcall(f, ...)}) end
 """
-NUMBERS = [sign * 2**bits + step for sign in (1, -1) for bits in (0, 5, 7, 8, 15, 16, 31, 32, 52) for step in (-1, 0, 1)]
+NUMBERS = [
+    sign * 2**bits + step for sign in (1, -1) for bits in (0, 5, 7, 8, 15, 16, 31, 32, 52) for step in (-1, 0, 1)
+]
 FRACTIONS = [0.5, -0.1, 1e-310, 3.5e38, 1e300, 2.0**63, -(2.0**63), 2.0**64]
 
 

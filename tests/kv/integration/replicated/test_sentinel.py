@@ -51,6 +51,12 @@ def replication_ids(cluster: KvCluster) -> set[str]:
     return {reply.partition(b"master_replid:")[2][:40].decode() for reply in replies}
 
 
+def info_in_script(node: KvProcess) -> str:
+    with node.client() as client, contextlib.suppress(redis.RedisError):
+        return client.eval("return redis.call('INFO', 'replication')", 0)
+    return ""
+
+
 def agreed_replication_id(cluster: KvCluster) -> str:
     cluster.retry("SET", "key", "value")
     return eventually(lambda: len(ids := replication_ids(cluster)) == 1 and ids.pop(), "one replication ID")
@@ -120,7 +126,12 @@ def test_failover_is_announced_and_keeps_the_replication_id_which_changes_once_a
         assert agreed_replication_id(cluster) == before
         assert old.port not in [port for _, port in sentinel.discover_slaves(NAME)]
 
-        next(node for node in cluster.running if node is not observer).kill()
+        old.launch()
+        assert before in eventually(lambda: info_in_script(old), "the restarted node runs a script")
+
+        for node in cluster.running:
+            if node is not observer:
+                node.kill()
         eventually(lambda: sentinel.sentinels[0].sentinel_masters()[NAME]["is_sdown"], "the master is reported down")
         with pytest.raises(redis.ResponseError, match="NOQUORUM 1 usable"):
             client.execute_command("SENTINEL", "CKQUORUM", NAME)
