@@ -151,6 +151,7 @@ nav:
           - kv/leaderless.md
           - kv/monitoring.md
           - kv/operations.md
+          - kv/migrate.md
           - kv/backup.md
           - kv/repair.md
       - Reference:

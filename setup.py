@@ -60,7 +60,18 @@ CYTHON_CFLAGS = ["-Wno-unused-function", "-Wno-unused-parameter", "-Wno-missing-
 # tenth of the compile time. clang ignores the attribute.
 CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "-Wno-attributes"]
 # These modules configure code in the C library, which does the per-request work. At -O1 they compile 40% faster.
-CONFIGURING_MODULES = {"disk", "filewatch", "kvserver", "kvsnapshot", "limits", "loadgen", "proxy", "respload", "tls"}
+CONFIGURING_MODULES = {
+    "disk",
+    "filewatch",
+    "kvrdb",
+    "kvserver",
+    "kvsnapshot",
+    "limits",
+    "loadgen",
+    "proxy",
+    "respload",
+    "tls",
+}
 
 
 class SystemLibrary(NamedTuple):

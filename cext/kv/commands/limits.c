@@ -9,6 +9,8 @@
 
 /* Maximum bytes that a command may rescan because it names the same key several times. */
 #define REPEATED_BYTES_MAX (256u << 20)
+/* A RESTORE payload may be compressed. This is an eighth of the worst case that rdb_work_limit admits. */
+#define RESTORE_COST_PER_BYTE 256u
 
 bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
 {
@@ -96,6 +98,8 @@ uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const
         bytes += e != NULL ? entry_bytes(e) : 0;
     }
     free(at);
+    if (strncmp(c->name, "restore", 7) == 0)
+        return bytes + args[3].n * RESTORE_COST_PER_BYTE;
     if (!pads_string(c, args, argc, &length))
         return bytes;
     return length > bytes && length <= FC_STRING_MAX ? length - bytes : 0;

@@ -64,6 +64,12 @@ bool ks_system_delete(fc_keyspace *k, fc_slice key);
  * "keymiss" are reported by the keyspace itself. */
 void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key);
 
+/* --- checksum.c --------------------------------------------------------------------------------------------------- */
+
+/* Returns a 63-bit checksum of a value (`string` or `collection`, by `type`) and its expiry time. It does not depend on
+ * the encoding, or on the order in which the members of a hash or set were added. */
+uint64_t ks_checksum_value(kv_type type, fc_slice string, const void *collection, uint64_t expires_ms);
+
 /* --- limits.c: bounds on the memory and work of one command ------------------------------------------------------- */
 
 /* Checks that a result of `bytes` bytes fits within the hard memory limit; otherwise replies with OOM and returns
@@ -176,8 +182,8 @@ void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items);
 #define ALL_KEYS .first_key = 1, .last_key = -1, .key_step = 1
 extern const fc_command ks_string_commands[], ks_string_range_commands[], ks_number_commands[], ks_lcs_commands[],
     ks_key_commands[], ks_expire_commands[], ks_scan_commands[], ks_keyrange_commands[], ks_sort_commands[],
-    ks_hash_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[], ks_stream_commands[],
-    ks_bitmap_commands[], ks_hyperloglog_commands[], ks_geo_commands[], ks_database_commands[];
+    ks_dump_commands[], ks_hash_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[],
+    ks_stream_commands[], ks_bitmap_commands[], ks_hyperloglog_commands[], ks_geo_commands[], ks_database_commands[];
 
 /* One row of a command table. The remaining arguments initialize other fields of fc_command, such as the flags. */
 #define KS_COMMAND(name_, arity_, run_, since_, syntax_, summary_, ...) \

@@ -14,7 +14,8 @@ enum { LENGTH_32 = 0x80, LENGTH_64 = 0x81, STRING_INT8 = 0xC0, STRING_INT32 = 0x
 /* The longest LZF back reference takes 3 bytes and produces 264. */
 #define LZF_RATIO_MAX 88u
 
-const char RDB_TOO_LARGE[] = "the value does not fit in memory";
+static const char TOO_LONG[] = "a string is longer than 512 MB";
+const char RDB_TOO_LARGE[] = "the value does not fit in memory", RDB_TRUNCATED[] = "the data ends too early";
 
 /* --- checksum ----------------------------------------------------------------------------------------------------- */
 
@@ -50,9 +51,18 @@ uint64_t rdb_crc64(uint64_t crc, const char *p, size_t n)
 
 bool rdb_is_known_version(uint64_t version) { return version <= NEWEST_REDIS_VERSION || version == VALKEY_VERSION; }
 
+/* The first bound admits anything that LZF can produce, but keeps a small payload cheap. The second keeps a large one
+ * from stalling every replica for much longer than an uncompressed payload would. */
+uint64_t rdb_work_limit(size_t n)
+{
+    uint64_t small = 2048 * (uint64_t)n, large = FC_STRING_MAX + 64 * (uint64_t)n;
+    return small < large ? small : large;
+}
+
 rdb_reader rdb_open_payload(fc_slice payload)
 {
     rdb_reader r = rdb_reader_of(payload);
+    r.work_max = rdb_work_limit(payload.n);
     if (payload.n < RDB_FOOTER_BYTES) {
         rdb_fail(&r, r.end, "the payload ends before its version and checksum");
         return r;
@@ -83,15 +93,24 @@ bool rdb_fail_unsupported(rdb_reader *r, const char *at, const char *error)
 
 bool rdb_check_size(rdb_reader *r, uint64_t bytes)
 {
-    if (r->error == NULL && r->fits != NULL && !r->fits(r->owner, bytes))
-        rdb_fail_unsupported(r, r->p, RDB_TOO_LARGE);
+    if (r->error != NULL || r->fits == NULL || bytes <= r->allowed)
+        return r->error == NULL;
+    r->allowed = bytes + bytes / 16;
+    return r->fits(r->owner, bytes) || rdb_fail_unsupported(r, r->p, RDB_TOO_LARGE);
+}
+
+bool rdb_add_work(rdb_reader *r, uint64_t bytes)
+{
+    r->work += bytes;
+    if (r->work_max != 0 && r->work > r->work_max)
+        rdb_fail_unsupported(r, r->p, "the payload expands to too much data; use `fastcore kv import` for this key");
     return r->error == NULL;
 }
 
 fc_slice rdb_read_bytes(rdb_reader *r, uint64_t n)
 {
     if (n > (uint64_t)(r->end - r->p)) {
-        rdb_fail(r, r->p, "the data ends in the middle of an item");
+        rdb_fail(r, r->p, RDB_TRUNCATED);
         n = 0;
     }
     r->p += n;
@@ -169,12 +188,12 @@ static const char *expand_lzf(fc_slice packed, char *out, size_t n)
 static fc_slice read_compressed(rdb_reader *r, const char *at, fc_grow *buffer)
 {
     uint64_t packed_n = rdb_read_length(r), n = rdb_read_length(r);
-    fc_slice packed = rdb_read_bytes(r, packed_n);
-    if (n == 0 || n > packed.n * LZF_RATIO_MAX)
+    if (n > FC_STRING_MAX || packed_n > FC_STRING_MAX)
+        rdb_fail(r, at, TOO_LONG);
+    else if (n == 0 || n > packed_n * LZF_RATIO_MAX)
         rdb_fail(r, at, "a compressed string has an impossible length");
-    else if (n > FC_STRING_MAX)
-        rdb_fail_unsupported(r, at, "a string is longer than 512 MB");
-    if (rdb_check_size(r, n) && (at = expand_lzf(packed, resize(buffer, n), n)) != NULL)
+    fc_slice packed = rdb_read_bytes(r, packed_n);
+    if (rdb_add_work(r, n) && rdb_check_size(r, n) && (at = expand_lzf(packed, resize(buffer, n), n)) != NULL)
         rdb_fail(r, at, "the LZF data of a compressed string is invalid");
     return r->error == NULL ? (fc_slice){buffer->p, n} : (fc_slice){"", 0};
 }
@@ -184,10 +203,10 @@ fc_slice rdb_read_string(rdb_reader *r, fc_grow *buffer)
     const char *at = r->p;
     uint8_t first = at < r->end ? (uint8_t)*at : 0;
     if (first < STRING_INT8 || first > STRING_LZF) {
-        fc_slice text = rdb_read_bytes(r, rdb_read_length(r));
-        if (text.n > FC_STRING_MAX)
-            text.n = rdb_fail_unsupported(r, at, "a string is longer than 512 MB");
-        return text;
+        uint64_t n = rdb_read_length(r);
+        if (n > FC_STRING_MAX)
+            rdb_fail(r, at, TOO_LONG);
+        return rdb_read_bytes(r, n);
     }
     r->p++;
     if (first == STRING_LZF)

@@ -56,7 +56,7 @@ def _depends_on_timing(command: Command) -> bool:
     """Return whether the key may expire during the test, or two relative TTLs are compared."""
     if command.spec.group == "stream":
         return False
-    ttls = _integers(command.values("seconds", "milliseconds"))
+    ttls = _integers(command.values("seconds", "milliseconds", "ttl"))
     return any(0 < ttl < 10**7 or command.has_token(b"GT", b"LT") for ttl in ttls)
 
 
@@ -68,6 +68,8 @@ def _relies_on_c_parsing(command: Command) -> bool:
         return True
     if command.spec.name == "scan" and any(not 0 <= cursor < 2**63 for cursor in _integers(numbers)):
         return True  # A cluster never returns such a cursor, and rejects it.
+    if any(ttl > 2**63 - 2**43 for ttl in _integers(command.values("ttl"))):
+        return True  # In Redis, RESTORE overflows and drops the key. We reject such a TTL.
     with suppress(ValueError):  # Redis overflows and calls such a timeout negative.
         return any(float(word) * 1000 >= 2**63 for word in command.values("timeout"))
     return False
@@ -223,6 +225,10 @@ def replies_match(command: Command, actual: Reply, expected: Reply) -> bool:
     name = command.spec.name
     if actual == expected:
         return True
+    if name == "dump":  # The encodings differ; test_dump_restore.py checks that each server accepts the other's.
+        return _shape(actual) == _shape(expected) and actual[0] != "-"
+    if name.startswith("restore") and actual[0] == expected[0] == "-":  # We add the reason and the offset.
+        return bool(actual[1].startswith(expected[1] + b": "))
     if name.partition("|")[0] in IMPLEMENTATION_DEFINED:
         return (actual[0] == "-") == (expected[0] == "-") or name in ("object|freq", "object|idletime")
     if "-" in (actual[0], expected[0]):  # SORT parses weights as C does.

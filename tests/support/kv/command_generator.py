@@ -7,6 +7,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
+from tests.support.kv.rdb import listpack, payload, repeated, string
 from tests.support.kv.redis_twin import Reply, Word, words_of
 
 INTEGERS: list[Word] = [
@@ -37,6 +38,11 @@ LEX_BOUNDS: list[Word] = ["-", "+", "-", "+", "[1", "(1", "[5", "(a", "[c", "[",
 LENGTHS: list[Word] = [0, 1, 7.5, 300, 5000, 100_000]
 PATTERNS: list[Word] = ["*", "1*", "?", "*[a-c]", "[^1]*", "{a}s*", "*\\", "[b", "[c-a]", "*a*1*", "{a}string*", "#"]
 PATTERNS += ["{a}hash*->1", "nosort"]
+PAYLOADS: list[Word] = [
+    *map(payload, [b"\0" + string(b"12"), b"\0" + repeated(b"ab", 2, 1), b"\x12\1\2" + listpack(1, b"a")]),
+    *map(payload, [b"\2\1\1a", b"\x10" + listpack(b"a", 1), b"\x11" + listpack(b"a", 1, b"b", 2), b"\x13" + bytes(10)]),
+    *map(payload, [b"\2\2\1a\1a", b"\2\0", b"\x63"]),
+]
 VALUES: dict[str, list[Word]] = {
     **dict.fromkeys(["member", "element", "field", "value", "pivot", "comparison-value"], MEMBERS),
     **dict.fromkeys(["start", "stop", "end", "index", "offset", "rank", "increment", "decrement"], INDEXES),
@@ -48,6 +54,9 @@ VALUES: dict[str, list[Word]] = {
     "milliseconds": [10**10, 10**11, 10**12, 1, 3],
     "unix-time-seconds": [5 * 10**9, 6 * 10**9, 1000],
     "unix-time-milliseconds": [5 * 10**12, 5 * 10**12 + 499, 5 * 10**12 + 500, 1000],
+    "ttl": [0, 0, 0, 10**10, 5 * 10**12, 2],
+    "serialized-value": PAYLOADS,
+    "frequency": [0, 5, 255],
     "timeout": [0, 0.5, 10],
     "cursor": [0, 0, 0, 5],
     "pattern": PATTERNS,

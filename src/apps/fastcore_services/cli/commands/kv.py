@@ -4,7 +4,19 @@ import argparse
 
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.service import run_service
-from fastcore_services.cli.kv import backup, bench, bootstrap, cluster, convert, remove, repair, setup, status, verify
+from fastcore_services.cli.kv import (
+    backup,
+    bench,
+    bootstrap,
+    cluster,
+    convert,
+    importer,
+    remove,
+    repair,
+    setup,
+    status,
+    verify,
+)
 from fastcore_services.kv.config import CONFIG_VARIABLE
 from fastcore_services.kv.serving import SERVICE
 
@@ -18,6 +30,7 @@ EXAMPLES = """\
   fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
   fastcore kv bench                        measure throughput and latency
   fastcore kv backup DIR                   back up a running node or cluster; see also `restore`
+  fastcore kv import dump.rdb              import the data of a Redis, from a file or a redis:// URL
   fastcore kv repair --data /srv/kv        recover a stopped node that no longer starts
   fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password_file` in the file
 
@@ -44,7 +57,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     )
     parser.set_defaults(run=run)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
-    for subcommand in (setup, convert, bootstrap, status, verify, repair, remove, cluster, bench, backup):
+    for subcommand in (setup, convert, bootstrap, status, verify, repair, remove, cluster, bench, backup, importer):
         subcommand.add(commands)
 
 

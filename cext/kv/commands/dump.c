@@ -1,0 +1,222 @@
+/* DUMP and RESTORE, and the two commands that `fastcore kv import` needs besides: RESTOREFROM and CHECKSUM. */
+#include <stdio.h>
+
+#include "commands.h"
+#include "expire.h"
+#include "fc/base/event.h"
+#include "kv/keyspace/edit.h"
+#include "kv/keyspace/entry.h"
+#include "kv/keyspace/list.h"
+#include "kv/rdb/value.h"
+
+/* Returns a view of the entry's value, which must not be freed. */
+static rdb_value value_of(const entry *e)
+{
+    if (entry_type(e) == KV_STRING)
+        return (rdb_value){.type = KV_STRING, .string = string_of(e)};
+    return (rdb_value){.type = entry_type(e), .collection = entry_value(e)};
+}
+
+static int dump(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    const entry *e = ks_find(k, args[1], call);
+    if (e == NULL) {
+        fc_resp_put_null(out);
+        return 0;
+    }
+    rdb_value v = value_of(e);
+    rdb_writer w = rdb_writer_of(out->max > 0 ? out->max : out->capacity);
+    rdb_write_payload(&w, &v);
+    if (w.failed)
+        out->failed = true; /* Like any other reply that exceeds the output limit. */
+    else
+        fc_resp_put_blob(out, w.out.p, w.out.len);
+    fc_grow_reset(&w.out, 0);
+    return 0;
+}
+
+static int checksum(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    const entry *e = ks_find(k, args[1], call);
+    if (e == NULL) {
+        fc_resp_put_null(out);
+        return 0;
+    }
+    rdb_value v = value_of(e);
+    fc_resp_put_integer(out, (int64_t)ks_checksum_value(v.type, v.string, v.collection, entry_expires(e)));
+    return 0;
+}
+
+/* --- RESTORE ------------------------------------------------------------------------------------------------------ */
+
+typedef struct restore_request {
+    fc_keyspace *k;
+    const fc_call *call;
+    fc_resp_out *out;
+    fc_slice key;
+    bool replace, expires;
+    int64_t expires_ms;
+    int64_t idle_seconds, frequency; /* -1 if the option is absent. */
+} restore_request;
+
+static bool read_options(restore_request *q, const fc_slice *args, uint32_t argc, bool *absolute)
+{
+    for (uint32_t i = 4; i < argc; i++) {
+        if (fc_arg_is(args[i], "replace")) {
+            q->replace = true;
+        } else if (fc_arg_is(args[i], "absttl")) {
+            *absolute = true;
+        } else if (fc_arg_is(args[i], "idletime") && i + 1 < argc && q->frequency < 0) {
+            if (!ks_read_integer_or_reply(args[++i], &q->idle_seconds, q->out))
+                return false;
+            if (q->idle_seconds < 0)
+                return ks_reply_error(q->out, "ERR Invalid IDLETIME value, must be >= 0");
+        } else if (fc_arg_is(args[i], "freq") && i + 1 < argc && q->idle_seconds < 0) {
+            if (!ks_read_integer_or_reply(args[++i], &q->frequency, q->out))
+                return false;
+            if (q->frequency < 0 || q->frequency > 255)
+                return ks_reply_error(q->out, "ERR Invalid FREQ value, must be >= 0 and <= 255");
+        } else {
+            return ks_reply_syntax(q->out);
+        }
+    }
+    return true;
+}
+
+/* Checks everything but the payload, in the order in which Redis reports errors. */
+static bool read_request(restore_request *q, const fc_slice *args, uint32_t argc)
+{
+    bool absolute = false;
+    int64_t ttl;
+    q->key = args[1];
+    q->idle_seconds = q->frequency = -1;
+    if (!read_options(q, args, argc, &absolute))
+        return false;
+    if (!q->replace && ks_find(q->k, q->key, q->call) != NULL)
+        return ks_reply_error(q->out, "BUSYKEY Target key name already exists.");
+    if (!ks_read_integer_or_reply(args[2], &ttl, q->out))
+        return false;
+    if (ttl < 0)
+        return ks_reply_error(q->out, "ERR Invalid TTL value, must be >= 0");
+    q->expires = ttl > 0;
+    return ks_read_expiry(args[2], MILLISECONDS, !absolute, "restore", q->call, &q->expires_ms, q->out);
+}
+
+static bool fits(void *owner, uint64_t bytes)
+{
+    const restore_request *q = owner;
+    return ks_reserve_memory(q->k, bytes, q->call, q->out);
+}
+
+/* Replies with `prefix`, which is Redis's whole message, and with what is wrong and where. */
+static bool reply_invalid(const restore_request *q, const char *prefix, const rdb_reader *r)
+{
+    char text[400];
+    snprintf(text, sizeof text, "%s: %s (key '%.*s', offset %zu)", prefix, r->error,
+             (int)(q->key.n < 128 ? q->key.n : 128), q->key.p, r->error_at);
+    return ks_reply_error(q->out, text);
+}
+
+/* Returns false after an error reply. Either way, the caller must free *v. */
+static bool decode(restore_request *q, fc_slice payload, rdb_value *v)
+{
+    rdb_reader r = rdb_open_payload(payload);
+    if (r.error != NULL)
+        return reply_invalid(q, "ERR DUMP payload version or checksum are wrong", &r);
+    r.fits = fits;
+    r.owner = q;
+    rdb_read_byte(&r);
+    *v = rdb_read_value(&r, r.start, ks_hash_key(q->k));
+    if (r.p != r.end)
+        rdb_fail(&r, r.p, "there is data after the value");
+    if (rdb_value_is_empty(v))
+        rdb_fail(&r, r.start, "the collection is empty");
+    if (r.error != NULL && r.error != RDB_TOO_LARGE)
+        reply_invalid(q, "ERR Bad data format", &r);
+    return r.error == NULL;
+}
+
+static void store(const restore_request *q, rdb_value *v)
+{
+    fc_keyspace *k = q->k;
+    entry *e = ks_find(k, q->key, q->call);
+    if (e != NULL)
+        ks_remove_entry(k, e);
+    ks_reply_ok(q->out);
+    if (q->expires && q->expires_ms <= (int64_t)q->call->now_ms) {
+        if (e != NULL)
+            ks_notify(k, FC_NOTIFY_GENERIC, "del", q->key);
+        return;
+    }
+    if (v->type == KV_STRING) {
+        e = ks_put_string(k, q->key, NULL, v->string, false, q->call);
+    } else {
+        e = ks_add_collection(k, q->key, v->type, v->collection, q->call);
+        v->collection = NULL;
+    }
+    if (q->expires)
+        ks_set_expiry(k, e, (uint64_t)q->expires_ms);
+    if (v->type == KV_LIST || v->type == KV_ZSET || v->type == KV_STREAM)
+        ks_signal_ready(k, q->key);
+    ks_notify(k, FC_NOTIFY_GENERIC, "restore", q->key);
+}
+
+static int restore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    restore_request q = {.k = k, .call = call, .out = out};
+    rdb_value v = {0};
+    if (read_request(&q, args, argc) && decode(&q, args[3], &v))
+        store(&q, &v);
+    rdb_value_free(&v);
+    return 0;
+}
+
+static void reply_no_such_key(fc_resp_out *out) { ks_reply_error(out, "ERR no such key"); }
+
+/* Takes the payload from the items of a list, and deletes the list. This allows a payload that exceeds the size limit
+ * of a request, and still creates the key in one step. */
+static int restorefrom(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    restore_request q = {.k = k, .call = call, .out = out};
+    if (!read_request(&q, args, argc))
+        return 0;
+    const entry *e = ks_find_typed(k, args[3], KV_LIST, call, out, reply_no_such_key);
+    if (e == NULL || !ks_reserve_memory(k, entry_bytes(e), call, out))
+        return 0;
+    const list *parts = entry_value(e);
+    rdb_writer payload = rdb_writer_of(SIZE_MAX);
+    list_pos at = list_seek(parts, 0);
+    for (uint64_t n = ks_collection_count(KV_LIST, parts); n > 0; n--, at = list_after(parts, at))
+        rdb_write_bytes(&payload, list_get(parts, at).p, list_get(parts, at).n);
+    if (payload.failed)
+        fc_out_of_memory(payload.out.len);
+    rdb_value v = {0};
+    if (decode(&q, (fc_slice){payload.out.len > 0 ? payload.out.p : "", payload.out.len}, &v)) {
+        ks_remove_entry(k, ks_find(k, args[3], call));
+        ks_notify(k, FC_NOTIFY_GENERIC, "del", args[3]);
+        store(&q, &v);
+    }
+    rdb_value_free(&v);
+    fc_grow_reset(&payload.out, 0);
+    return 0;
+}
+
+#define READS .flags = FC_COMMAND_READS, .group = "generic"
+#define RESTORES .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, .group = "generic"
+#define OPTIONS " [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
+
+const fc_command ks_dump_commands[] = {
+    KS_COMMAND("checksum", 2, checksum, "fastcore", "key", "Get a checksum of a key's type, value and expiry time",
+               READS, ONE_KEY),
+    KS_COMMAND("dump", 2, dump, "2.6.0", "key", "Serialize a key's value in Redis's format", READS, ONE_KEY),
+    KS_COMMAND("restore", -4, restore, "2.6.0", "key ttl serialized-value" OPTIONS,
+               "Create a key from the output of DUMP", RESTORES, ONE_KEY),
+    KS_COMMAND("restore-asking", -4, restore, "3.0.0", "key ttl serialized-value" OPTIONS,
+               "Same as RESTORE; a Redis Cluster node sends it for MIGRATE", RESTORES, ONE_KEY),
+    KS_COMMAND("restorefrom", -4, restorefrom, "fastcore", "key ttl source" OPTIONS,
+               "Create a key from the output of DUMP, stored in parts in a list", RESTORES, .first_key = 1,
+               .last_key = 3, .key_step = 2),
+    {0},
+};

@@ -1,0 +1,134 @@
+"""Downloads the data of a running Redis as RDB files, one for each primary.
+
+SYNC yields a point-in-time snapshot. Where it is not allowed, as on most managed services, the file is assembled from
+the replies to SCAN and DUMP.
+"""
+
+import re
+import ssl
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import IO
+
+from fastcore.resp import ReplyError, pack
+from fastcore_services.kv.backup.client import SLOTS, Address, Connection
+from fastcore_services.kv.backup.manifest import Progress
+from fastcore_services.kv.importer.errors import ImportFailedError
+
+CHUNK_BYTES = 1 << 20
+SCAN_COUNT = 200
+PAYLOAD_FOOTER_BYTES = 10
+RDB_HEADER, RDB_DATABASE, RDB_EXPIRES = b"REDIS0010", b"\xfe", b"\xfc"
+RDB_END = b"\xff" + bytes(8)  # A checksum of 0 is not verified.
+
+
+@dataclass(frozen=True)
+class RedisSource:
+    """A Redis server, or any node of a Redis Cluster. The methods raise OSError, RespError and ImportFailedError."""
+
+    address: Address
+    username: str = ""
+    password: str = ""
+    tls: ssl.SSLContext | None = None
+
+    def find_servers(self) -> list[Address]:
+        """Return the servers that together hold all keys."""
+        with self._connect(self.address) as server:
+            info = server.read_info()
+            if info.get("redis_mode", info.get("server_mode")) == "sentinel":
+                raise ImportFailedError("the source is a Sentinel; give the address of the primary that it monitors")
+            if info.get("cluster_enabled") != "1":
+                if info.get("master_link_status", "up") != "up":
+                    raise ImportFailedError("the source is a replica that has lost its primary; import the primary")
+                return [self.address]
+            ranges = server.execute("CLUSTER", "SLOTS")
+        if missing := SLOTS - sum(last - first + 1 for first, last, *_ in ranges):
+            raise ImportFailedError(f"{missing} hash slots of the source cluster have no primary; repair it first")
+        return sorted({((host or b"").decode() or self.address[0], port) for _, _, (host, port, *_), *_ in ranges})
+
+    def download_snapshot(self, address: Address, file: IO[bytes], progress: Progress) -> None:
+        """Write a point-in-time snapshot to `file`. Raises ReplyError, before writing, if the server refuses."""
+        with self._connect(address) as server:
+            estimate = _estimate_size(server)
+            # These spare the server a file on its disk and a buffer of later writes. Old versions lack them.
+            for option in (("capa", "eof"), ("rdb-only", "1")):
+                with suppress(ReplyError):
+                    server.execute("REPLCONF", *option)
+            server.send(pack("SYNC"))
+            with server.open_stream() as stream:
+                _receive_snapshot(stream, file, estimate, progress)
+
+    def download_keys(self, address: Address, file: IO[bytes], progress: Progress) -> None:
+        """Write the keys to `file` one by one. It may then contain a key more than once."""
+        with self._connect(address) as server:
+            estimate, info = _estimate_size(server), server.read_info()
+            is_recent = int(info["redis_version"].partition(".")[0]) >= 7
+            file.write(RDB_HEADER)
+            if is_recent:
+                file.write(server.execute("FUNCTION", "DUMP")[:-PAYLOAD_FOOTER_BYTES])
+            for db in (int(name[2:]) for name in info if re.fullmatch(r"db\d+", name)):
+                server.execute("SELECT", db)
+                file.write(RDB_DATABASE + _encode_length(db))
+                cursor = None
+                while cursor != b"0":
+                    cursor, names = server.execute("SCAN", cursor or 0, "COUNT", SCAN_COUNT)
+                    _write_keys(server, names, is_recent, file)
+                    progress(file.tell(), max(estimate, file.tell()))
+            file.write(RDB_END)
+
+    def count_writes(self, servers: list[Address]) -> int | None:
+        """Return how many write commands the servers have executed so far, or None if that is unavailable."""
+        total = 0
+        try:
+            for address in servers:
+                with self._connect(address) as server:
+                    stats = server.read_info("commandstats")
+                    for name, _, flags, *_ in server.execute("COMMAND"):
+                        if b"write" in flags and (calls := stats.get(f"cmdstat_{name.decode()}")):
+                            total += int(calls.partition(",")[0].removeprefix("calls="))
+        except (OSError, ReplyError):
+            return None
+        return total
+
+    def _connect(self, address: Address) -> "closing[Connection]":
+        return closing(Connection(address, self.password, self.tls, username=self.username))
+
+
+def _estimate_size(server: Connection) -> int:
+    return int(server.read_info("memory").get("used_memory", 0))
+
+
+def _receive_snapshot(stream: IO[bytes], file: IO[bytes], estimate: int, progress: Progress) -> None:
+    """Copy the reply to SYNC, which starts either with its length or with a random mark that also ends it."""
+    while (header := stream.readline(1024)) == b"\n":  # The server sends these until the snapshot is ready.
+        pass
+    if header.startswith(b"-"):
+        raise ReplyError(header[1:].strip().decode(errors="replace"))
+    if not (match := re.fullmatch(rb"\$(?:(\d+)|EOF:(.{40}))\r\n", header)):
+        raise ReplyError(f"the reply starts with {header[:40]!r}" if header else "the connection was closed")
+    size, mark, tail = int(match[1] or 0), match[2], b""
+    while tail != mark if mark else file.tell() < size:
+        if not (data := stream.read(CHUNK_BYTES if mark else min(CHUNK_BYTES, size - file.tell()))):
+            raise ConnectionResetError("the connection was closed before the end of the snapshot")
+        file.write(data)
+        tail = (tail + data[-40:])[-40:]
+        progress(file.tell(), size or max(estimate, file.tell()))
+    file.truncate(file.tell() - len(mark or b""))
+
+
+def _encode_length(n: int) -> bytes:
+    return b"\x80" + n.to_bytes(4)
+
+
+def _write_keys(server: Connection, names: list[bytes], is_recent: bool, file: IO[bytes]) -> None:
+    server.send(b"".join(pack("DUMP", name) + pack("PEXPIRETIME" if is_recent else "PTTL", name) for name in names))
+    now_ms = 0 if is_recent else int(time.time() * 1000)
+    for name in names:
+        payload, expiry = server.read_result(), server.read_result()
+        if payload is None or expiry == -2:  # The key has been deleted since SCAN listed it.
+            continue
+        if expiry >= 0:
+            file.write(RDB_EXPIRES + (now_ms + expiry).to_bytes(8, "little"))
+        file.write(payload[:1] + _encode_length(len(name)) + name)
+        file.write(memoryview(payload)[1:-PAYLOAD_FOOTER_BYTES])

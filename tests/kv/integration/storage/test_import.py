@@ -1,0 +1,272 @@
+"""`fastcore kv import` from RDB files and from a real Redis."""
+
+import random
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from fastcore_services.cli.main import main
+from fastcore_services.kv.backup.client import Connection
+from fastcore_services.kv.importer import transfer
+from fastcore_services.kv.importer.target import Target
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.process import KvProcess
+from tests.support.kv.rdb import fill, length, rdb_file, read_all, string, strings
+from tests.support.ports import free_ports
+from tests.support.redis_server import RedisServer
+from tests.support.tutorial import Tutorial
+from tests.support.waiting import eventually
+
+NO_DELAY = {"repl-diskless-sync-delay": "0"}
+Fastcore = Callable[..., tuple[int, str]]
+
+
+@pytest.fixture(scope="module")
+def running_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
+    process = KvProcess(tmp_path_factory.mktemp("import"), "limits: {request: 64KB}\n")
+    yield process
+    process.stop()
+
+
+@pytest.fixture
+def node(running_node: KvProcess) -> KvProcess:
+    with running_node.client() as client:
+        client.flushall()
+    return running_node
+
+
+@pytest.fixture
+def ours(node: KvProcess) -> Iterator[redis.Redis]:
+    with node.client(2, decode_responses=False) as client:
+        yield client
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Iterator[RedisServer]:
+    with closing(RedisServer(tmp_path, NO_DELAY)) as server:
+        yield server
+
+
+@pytest.fixture
+def fastcore(
+    node: KvProcess, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> Fastcore:
+    """Return a function that runs `fastcore kv`, by default against `node`, and returns its status and output."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+
+    def run(*arguments: object, port: int = node.port) -> tuple[int, str]:
+        status = main(["kv", *map(str, arguments), "--port", str(port)])
+        return status, "".join(capsys.readouterr())
+
+    return run
+
+
+def fill_with_large_values(client: redis.Redis) -> None:
+    """Create the keys of `fill`, and some that exceed the node's request limit, even in a single item."""
+    fill(client)
+    noise = random.Random(1).randbytes(200_000)
+    client.set("large:string", noise, pxat=5 * 10**12)
+    client.hset("large:{}hash", mapping={"field": noise, "small": 1})
+    client.xadd("large:stream", {"field": noise})
+
+
+def read_databases(port: int, *numbers: int) -> list[dict[bytes, Any]]:
+    with ExitStack() as stack:
+        return [read_all(stack.enter_context(redis.Redis(port=port, db=db, protocol=2))) for db in numbers]
+
+
+def interrupt_after(monkeypatch: pytest.MonkeyPatch, name: str, calls: int) -> None:
+    """Make one call of a method of Target fail, after it has succeeded `calls` times."""
+    method, remaining = getattr(Target, name), iter(range(calls, -(10**6), -1))
+
+    def failing(*arguments: Any) -> Any:
+        if next(remaining) == 0:
+            raise ConnectionResetError("interrupted by the test")
+        return method(*arguments)
+
+    monkeypatch.setattr(Target, name, failing)
+
+
+@pytest.mark.parametrize("method", ["file", "diskless", "disk", "scan"])
+def test_import_copies_types_ttls_databases_groups_and_libraries(
+    method: str, source: RedisServer, node: KvProcess, ours: redis.Redis, fastcore: Fastcore
+) -> None:
+    theirs = source.client()
+    fill_with_large_values(theirs)
+    source.client(db=15).rpush("list:small", "other database")
+    theirs.config_set("repl-diskless-sync", "no" if method == "disk" else "yes")
+    denied = ["-sync", "-psync"] * (method == "scan")
+    theirs.execute_command("ACL", "SETUSER", "reader", "on", ">p@ss", "~*", "+@all", *denied)
+    theirs.save()
+    url = f"redis://reader:p%40ss@127.0.0.1:{source.port}"
+    status, output = fastcore("import", source.directory / "dump.rdb" if method == "file" else url)
+    assert status == 0, output
+    assert f"imported and verified {theirs.dbsize() + 1} keys and 0 function libraries\n" in output
+    assert ("refused SYNC" in output) == (method == "scan")
+    assert read_databases(node.port, 0, 15) == read_databases(source.port, 0, 15)
+
+
+def test_existing_keys_are_overwritten_only_on_request(ours: redis.Redis, fastcore: Fastcore, tmp_path: Path) -> None:
+    file = tmp_path / "dump.rdb"
+    file.write_bytes(rdb_file(b"".join(b"\0" + strings(name, b"new") for name in (b"a", b"b", b"c"))))
+    ours.mset({"b": "old", "unrelated": "old"})
+    ours.set("c", "new", ex=1000)
+    status, output = fastcore("import", file)
+    assert (status, ours.exists("a")) == (1, 0)
+    assert "'b' (database 0)\n  'c' (database 0)\nuse --replace" in output
+    assert fastcore("import", file, "--skip-existing")[0] == 0
+    assert ours.mget("a", "b") == [b"new", b"old"]
+    assert fastcore("import", file, "--replace")[0] == 0
+    assert (ours.mget("b", "unrelated"), ours.ttl("c")) == ([b"new", b"old"], -1)
+
+
+FIRST = b"\0" + strings(b"first", b"value")
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [
+        (rdb_file(FIRST + b"\0" + strings(b"k", b"value"))[:-11], "corrupt at offset 26, in the key 'k' (database 0)"),
+        (rdb_file(FIRST).replace(b"value", b"VALUE"), "corrupt at offset 23: the checksum"),
+        (rdb_file(FIRST * 2), "'first' (database 0) occurs a second time, at offset 22"),
+        (
+            rdb_file(FIRST + b"\7" + string(b"doc")),
+            "at offset 22, in the key 'doc' (database 0): the data types of mod",
+        ),
+        (rdb_file(FIRST + b"\xfe\x10" + FIRST), "no database 16"),
+        (b"*2\r\n$6\r\nSELECT\r\n", "corrupt at offset 0: the file does not start with an RDB header"),
+    ],
+    ids=["truncated", "checksum", "duplicate", "module", "database", "aof"],
+)
+def test_invalid_file_is_reported_before_anything_is_written(
+    data: bytes, message: str, ours: redis.Redis, fastcore: Fastcore, tmp_path: Path
+) -> None:
+    (tmp_path / "dump.rdb").write_bytes(data)
+    status, output = fastcore("import", tmp_path / "dump.rdb")
+    assert message in output
+    assert (status, output.splitlines()[-1], ours.dbsize()) == (1, "nothing was imported", 0)
+
+
+def test_databases_are_selected_and_expired_keys_left_out(node: KvProcess, fastcore: Fastcore, tmp_path: Path) -> None:
+    expired = b"\xfc" + (1000).to_bytes(8, "little") + b"\0" + strings(b"expired", b"")
+    (tmp_path / "dump.rdb").write_bytes(rdb_file(FIRST + b"\xfe" + length(200) + expired + FIRST))
+    status, output = fastcore("import", tmp_path / "dump.rdb", "--db", "200:1")
+    assert (status, output.splitlines()[1]) == (0, "  keys left out because they have expired: 1")
+    assert read_databases(node.port, 0, 1) == [{}, {b"first": (b"string", -1, b"value")}]
+
+
+def test_import_interrupted_inside_a_large_value_resumes_without_leftovers(
+    source: RedisServer, node: KvProcess, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source.client().rpush("large", *(random.Random(i).randbytes(1000) for i in range(300)))
+    source.client().save()
+    interrupt_after(monkeypatch, "_run", 4)
+    status, output = fastcore("import", source.directory / "dump.rdb")
+    assert status == 1 and "run the same command again" in output
+    assert [key.startswith(b"fastcore:import:") for key in read_databases(node.port, 0)[0]] == [True]
+    assert fastcore("import", source.directory / "dump.rdb")[0] == 0
+    assert read_databases(node.port, 0) == read_databases(source.port, 0)
+
+
+def test_resumed_import_follows_a_changed_source_but_protects_keys_of_clients(
+    source: RedisServer, ours: redis.Redis, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs = source.client(protocol=2)
+    for name in "abcdefgh":
+        theirs.rpush(name, 1, 2)
+    monkeypatch.setattr(transfer, "BATCH_ROWS", 4)
+    interrupt_after(monkeypatch, "restore", 1)
+    assert fastcore("import", source.url)[0] == 1
+    changed, deleted, modified, _ = ours.keys()
+    theirs.rpush(changed, 3), theirs.delete(deleted), ours.rpush(modified, "by a client")
+    status, output = fastcore("import", source.url)
+    assert status == 1 and f"for:\n  '{modified.decode()}' (database 0)\nuse --replace" in output
+    ours.rpop(modified)
+    status, output = fastcore("import", source.url)
+    assert status == 0 and "already had: 2\n" in output
+    assert read_all(ours) == read_all(theirs)
+    assert not list((source.directory / "fastcore").iterdir())
+
+
+def test_repeated_requests_after_lost_replies_create_no_duplicates(
+    source: RedisServer, node: KvProcess, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs, send, seen = source.client(db=2), Connection.send, set()
+    theirs.rpush("small", 1, 2), theirs.rpush("large", random.Random(1).randbytes(100_000))
+
+    def lose_first_reply(connection: Connection, requests: bytes) -> None:
+        send(connection, requests)
+        if (b"RESTORE" in requests or b"RPUSH" in requests) and requests not in seen:
+            seen.add(requests)
+            connection.read_reply()
+            raise ConnectionResetError
+
+    monkeypatch.setattr(Connection, "send", lose_first_reply)
+    assert (fastcore("import", source.url)[0], len(seen)) == (0, 4)
+    assert read_databases(node.port, 2) == read_databases(source.port, 2)
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+def test_write_during_the_import_is_reported(
+    side: str, source: RedisServer, ours: redis.Redis, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs, restore = source.client(), Target.restore
+    theirs.hset("h", "field", "a")
+
+    def restore_and_write(*arguments: Any) -> None:
+        restore(*arguments)
+        (theirs if side == "source" else ours).hset("h", "field", "b")
+
+    monkeypatch.setattr(Target, "restore", restore_and_write)
+    status, output = fastcore("import", source.url)
+    if side == "source":
+        assert status == 0 and "the source executed 1 write command during the import" in output
+    else:
+        assert status == 1 and "verification failed:\n  'h' (database 0) differs" in output
+
+
+def test_wrong_command_or_server_is_explained(source: RedisServer, fastcore: Fastcore, tmp_path: Path) -> None:
+    source.client().save()
+    for path in (tmp_path, tmp_path / "dump.rdb"):
+        assert f"use `fastcore kv import {tmp_path}/dump.rdb`" in fastcore("restore", path)[1]
+    assert "`fastcore kv import redis://127.0.0.1:" in fastcore("backup", tmp_path / "new", port=source.port)[1]
+    assert "the target is not a fastcore node" in fastcore("import", tmp_path / "dump.rdb", port=source.port)[1]
+    source.client().config_set("requirepass", "right")
+    status, output = fastcore("import", f"redis://:secret@127.0.0.1:{source.port}")
+    assert status == 1 and "WRONGPASS" in output and "secret" not in output
+
+
+@pytest.mark.full
+def test_examples_of_the_migration_guide_produce_documented_output(source: RedisServer, node: KvProcess) -> None:
+    ports = {" 6379": f" {source.port}", ":6379": f":{source.port}", " 6380": f" {node.port}"}
+    tutorial = Tutorial("docs/kv/migrate.md", source.directory, ports, {"XDG_CACHE_HOME": str(source.directory)})
+    assert len(tutorial.commands()) == 12
+    tutorial.run({})
+
+
+@pytest.mark.full
+def test_redis_cluster_is_imported_into_a_sharded_cluster(fastcore: Fastcore, tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        servers, bus_ports = [], free_ports(2)
+        for number, slots in enumerate([(0, 8000), (8001, 16383)]):
+            (directory := tmp_path / f"redis-{number}").mkdir()
+            settings = {"cluster-enabled": "yes", "cluster-port": str(bus_ports[number]), **NO_DELAY}
+            servers.append(stack.enter_context(closing(RedisServer(directory, settings))))
+            servers[-1].client().execute_command("CLUSTER", "ADDSLOTSRANGE", *slots)
+        clients = [server.client() for server in servers]
+        clients[0].execute_command("CLUSTER", "MEET", "127.0.0.1", servers[1].port, bus_ports[1])
+        cluster = KvCluster(tmp_path, count=3, groups=5)
+        stack.callback(cluster.stop)
+        cluster.wait_until_balanced()
+        eventually(lambda: all(b"state:ok" in c.execute_command("CLUSTER", "INFO") for c in clients), "Redis Cluster")
+        theirs = stack.enter_context(redis.RedisCluster("127.0.0.1", servers[0].port))
+        values = {f"key:{i}": b"%d" % i for i in range(300)} | {"{}large": random.Random(1).randbytes(17 << 20)}
+        theirs.mset_nonatomic(values)
+        status, output = fastcore("import", servers[1].url, port=cluster.nodes[1].port)
+        assert status == 0, output
+        ours = stack.enter_context(redis.RedisCluster("127.0.0.1", cluster.nodes[1].port))
+        assert ours.mget_nonatomic(list(values)) == list(values.values())
