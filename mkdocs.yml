@@ -160,6 +160,7 @@ nav:
           - kv/cluster-clients.md
           - kv/scripting.md
           - kv/clocks.md
+          - kv/forwarding.md
           - kv/cluster-design.md
           - kv/raft.md
           - kv/peers.md

@@ -54,6 +54,11 @@ BENCHES = {
     ),
     "keyspace": ("micro.bench_keyspace", "Keyspace commands", ["--quick"]),
     "kv": ("load.kv.standalone", "Key-value server", ["--requests", "30000", "--pairs", "1"]),
+    "kv-forwarding": (
+        "load.kv.forwarding",
+        "Key-value store, through a follower",
+        ["--requests", "20000", "--pairs", "1"],
+    ),
     "kv-cluster": ("load.kv.cluster", "Key-value store, three nodes", ["--seconds", "1", "--pairs", "1"]),
     "store": (
         "load.store.endurance",

@@ -9,8 +9,8 @@
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/server.h"
 
-#define HOLD_ELECTIONS 6u   /* Election timeouts for which requests are held while there is no leader. */
-#define STALL_ELECTIONS 40u /* The same limit while there is a leader, but no request completes. */
+#define HOLD_ELECTIONS 6u   /* The default of settings.failover_ms, in election timeouts. */
+#define STALL_ELECTIONS 40u /* Election timeouts after which a leader that completes no request is given up. */
 /* Election timeouts for which a node without a leader stays ready. Otherwise a load balancer would drop all nodes, and
  * their connections, during every election. */
 #define READY_ELECTIONS 3u
@@ -360,19 +360,19 @@ void kvs_forward_tick(server *s)
     }
     forwarder *f = &sh->replica.forwarder;
     uint64_t now_ms = fc_loop_now_ms(s->loop), election_ms = s->settings.election_ms;
+    uint64_t hold_ms = s->settings.failover_ms ? s->settings.failover_ms : HOLD_ELECTIONS * election_ms;
     follow_term(sh);
     kvs_forward_announce_script(sh);
     if (s->remote_script && now_ms > f->script_seen_ms + SCRIPT_SILENCE_MS)
         set_remote_script(sh, f->script_node, SCRIPT_IDLE);
     kvs_forward_advance(sh);
-    if (!shard_is_busy(sh) || s->scripting || s->remote_script || sh->replica.is_leader)
+    if (!shard_is_busy(sh) || s->scripting || s->remote_script || sh->replica.is_leader || !is_available(sh))
         f->progress_ms = now_ms;
     if (is_available(sh))
         f->available_ms = now_ms;
     if (f->cut_off)
         kvs_forward_close_listeners(s, true);
-    else if (now_ms > f->available_ms + HOLD_ELECTIONS * election_ms ||
-             now_ms > f->progress_ms + STALL_ELECTIONS * election_ms)
+    else if (now_ms > f->available_ms + hold_ms || now_ms > f->progress_ms + STALL_ELECTIONS * election_ms)
         give_up(sh);
     if (!sh->queued && !batch_has_work(sh->open_batch))
         f->lock = 0; /* The scripts that needed it were rejected. */

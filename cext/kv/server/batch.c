@@ -218,35 +218,47 @@ bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_sl
     return true;
 }
 
-static void remove_logged_item(server *s, batch *b, item *it)
+/* Returns the offset in the entry at which a logged command or transaction ends. */
+static uint32_t logged_end(server *s, const batch *b, const item *it)
 {
     uint32_t argc;
-    const fc_slice *args = kvs_batch_args(s, b, it, &argc);
+    const item *last = it + it->count;
+    while (!last->logged)
+        last--;
+    const fc_slice *args = kvs_batch_args(s, b, last, &argc);
     if (!args)
         fc_out_of_memory(0);
-    uint32_t end = (uint32_t)(args[argc - 1].p + args[argc - 1].n - b->entry.p), n = end - it->at;
-    memmove(b->entry.p + it->at, b->entry.p + end, b->entry.len - end);
-    b->entry.len -= n;
-    for (b->count--; it < b->items + b->count; it++) {
-        it[0] = it[1];
-        it->at -= it->logged ? n : 0;
-    }
+    return (uint32_t)(args[argc - 1].p + args[argc - 1].n - b->entry.p);
 }
 
 void kvs_batch_drop_abandoned(server *s, batch *b)
 {
-    for (uint32_t i = b->first; i < b->count;) {
-        item *it = &b->items[i];
+    uint32_t kept = b->first, copied = 0, removed = 0; /* The entry is in its final place up to offset `copied`. */
+    for (uint32_t i = b->first, next; i < b->count; i = next) {
+        const item *it = &b->items[i];
         client *c = it->client;
-        bool pops = it->logged && it->command && (it->command->flags & FC_COMMAND_BLOCKS);
-        if (!pops || !(c->conn.dead || c->conn.peer_closed)) {
-            i += 1 + it->count;
+        next = i + 1 + it->count;
+        if (c->call || !(c->conn.dead || c->conn.peer_closed)) {
+            for (; i < next; i++) {
+                b->items[kept] = b->items[i];
+                b->items[kept].at -= b->items[kept].logged ? removed : 0;
+                kept++;
+            }
             continue;
         }
-        remove_logged_item(s, b, it);
-        kvs_client_close(c);
+        if (it->logged) {
+            uint32_t end = logged_end(s, b, it);
+            memmove(b->entry.p + copied - removed, b->entry.p + copied, it->at - copied);
+            removed += end - it->at;
+            copied = end;
+        }
+        kvs_client_close_after_reply(c); /* Closing it now could queue other clients' retries. */
         kvs_client_complete_pending(c, 1);
     }
+    if (removed)
+        memmove(b->entry.p + copied - removed, b->entry.p + copied, b->entry.len - copied);
+    b->entry.len -= removed;
+    b->count = kept;
 }
 
 void kvs_batch_clear(batch *b)

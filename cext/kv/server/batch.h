@@ -140,7 +140,8 @@ bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
 fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc);
 /* Appends the commands of a transaction and the versions of its watched keys. */
 bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count);
-/* Removes the blocking commands of disconnected clients from a batch that is not in the log. */
+/* Removes the requests of disconnected clients from a batch that is not in the log. After a long delay, a pop would
+ * lose its element, and a write could overwrite what the client has written since on a new connection. */
 void kvs_batch_drop_abandoned(server *s, batch *b);
 void kvs_batch_clear(batch *b);
 batch *kvs_batch_new(void);

@@ -157,7 +157,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         char *alternate_secret
         fc_securer *outgoing
         fc_securer *incoming
-        uint32_t linger_ms, stall_ms, election_ms
+        uint32_t linger_ms, stall_ms, election_ms, failover_ms
         bint replicated
         char cluster_id[16]
         fc_kv_read read

@@ -113,6 +113,7 @@ class Node:
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
         cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode also uses it as the hash seed.
         election: The Raft election timeout in seconds.
+        failover: In replicated mode, seconds for which requests wait for a leader. 0: six election timeouts.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.
         on_message: Called with the sender's ID and the payload of each `send_message` from another node.
         leaderless: (prefix, kind, n, r, w, maximum siblings) for each leaderless prefix. The kind is "register",
@@ -153,6 +154,7 @@ class Node:
         election: float = 0.75,
         replicated: bool = False,
         cluster_id: str = "",
+        failover: float = 0,
         read: Literal["linearizable", "lease", "session", "any"] = "linearizable",
         rules: Iterable[tuple[str | bytes, str | None, str | None]] = (),
         on_message: Callable[[int, bytes], object] | None = None,

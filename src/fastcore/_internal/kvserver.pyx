@@ -225,6 +225,7 @@ cdef class Node:
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
         cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode also uses it as the hash seed.
         election: The Raft election timeout in seconds.
+        failover: In replicated mode, seconds for which requests wait for a leader. 0: six election timeouts.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.
         on_message: Called with the sender's ID and the payload of each `send_message` from another node.
         leaderless: (prefix, kind, n, r, w, maximum siblings) for each leaderless prefix. The kind is "register",
@@ -247,7 +248,7 @@ cdef class Node:
                  double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
                  uint64_t[::1] progress=None, alternate_secret=None, bint replicated=False,
-                 str cluster_id=""):
+                 str cluster_id="", double failover=0):
         cdef fc_kv_settings settings
         cdef fc_kv_diagnostic open_error
         cdef fc_disk *disk
@@ -301,6 +302,7 @@ cdef class Node:
         settings.linger_ms = <uint32_t>round(linger * 1000)
         settings.stall_ms = <uint32_t>round(stall * 1000)
         settings.election_ms = <uint32_t>(election * 1000)
+        settings.failover_ms = <uint32_t>round(failover * 1000)
         settings.replicated = replicated
         cdef bytes raw_cluster_id = decode_cluster_id(cluster_id)
         memcpy(settings.cluster_id, <const char *>raw_cluster_id, sizeof(settings.cluster_id))

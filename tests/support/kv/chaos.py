@@ -13,6 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -259,6 +260,7 @@ class Chaos:
             client.join()
         problems = self._leaderless_problems()
         convergence_seconds = time.monotonic() - self._healed_at
+        self._finish_held_writes()
         last = self._final_reads()
         history = [operation for client in self.clients for operation in client.history] + last
         problems += [_explain(found) for found in non_linearizable_keys(history, apply_to_model).values()]
@@ -300,6 +302,19 @@ class Chaos:
                 yield f"the replicas of group {number} differ at index {index}: {checksums}"
         for host in self.hosts:
             yield from (line for line in host.log.read_text().splitlines() if "checksum mismatch" in line)
+
+    def _finish_held_writes(self) -> None:
+        """Write through each node of replicated mode, so that no earlier write whose client gave up is still held."""
+
+        def has_written(host: Host) -> bool:
+            self._supervise()
+            with host.client(SECONDS) as client, contextlib.suppress(redis.RedisError):
+                client.delete("barrier")
+                return True
+            return False
+
+        for host in [] if self._is_sharded else self.hosts:
+            eventually(partial(has_written, host), f"a write through node {host.number}", REPLICATED_WITHIN)
 
     def _final_reads(self) -> list[Operation]:
         """Read every key once more, so that a lost acknowledged write shows up in the history."""

@@ -138,7 +138,8 @@ typedef struct fc_kv_settings {
     /* Replicated mode: every node has a replica of the only data group, FC_KV_REPLICATED_GROUP, and behaves like a
      * standalone server towards its clients. Hash slots do not apply. */
     bool replicated;
-    char cluster_id[16]; /* If it is known already; see fc_kvserver_set_cluster_id. */
+    uint32_t failover_ms; /* In replicated mode, how long requests wait for a leader. 0: six election timeouts. */
+    char cluster_id[16];  /* If it is known already; see fc_kvserver_set_cluster_id. */
     fc_kv_read read;
     /* Per-prefix consistency levels; the first match applies. The array must outlive the server. */
     const fc_kv_rule *rules;

@@ -222,6 +222,7 @@ def open_node(
         linger=settings.timeouts.linger / 1000,
         stall=settings.timeouts.stall / 1000,
         election=settings.timeouts.election / 1000,
+        failover=settings.timeouts.failover / 1000,
         read=settings.read,
         rules=[(rule.prefix, rule.read, rule.write) for rule in settings.rules],
         leaderless=[

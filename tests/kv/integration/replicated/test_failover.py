@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 import redis
@@ -17,6 +18,7 @@ from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full
 
+FAILOVER = "FASTCORE_KV_TIMEOUTS_FAILOVER"
 INCREMENT = "return redis.call('incr', KEYS[1])"
 
 
@@ -33,7 +35,9 @@ class Network:
             return self._relays[-1].port
 
         self.heal()
-        self.cluster = KvCluster(directory, via=via, replicated=True)
+        self.environment = {FAILOVER: "60s"}  # A slow election on a busy machine must not fail requests.
+        environments = dict.fromkeys(self._reachable, self.environment)
+        self.cluster = KvCluster(directory, via=via, environments=environments, replicated=True)
         stack.callback(self.cluster.kill)
         stack.callback(self.heal)
 
@@ -137,15 +141,28 @@ def test_lost_messages_between_nodes_neither_repeat_nor_reorder_writes(network: 
                 assert network.send(node, "SET", "reconnected", 1).read_response() == "OK"
 
 
-def test_client_that_leaves_during_an_election_takes_no_element(network: Network) -> None:
-    leader, (first, _) = network.cluster.leader(), network.cluster.followers()
-    with first.client() as client:
+def test_held_requests_of_clients_that_have_left_are_discarded(network: Network) -> None:
+    leader, (node, other) = network.cluster.leader(), network.cluster.followers()
+    requests = [
+        [("BLPOP", "jobs", 0)],
+        [("MULTI",), ("INCR", "n"), ("PING",), ("EXEC",)],
+        [("EVAL", INCREMENT, 1, "n")],
+    ]
+    with node.client() as client:
         client.rpush("jobs", "job")
+        network.deafen(other)  # Prevents an election until the clients have left.
         leader.kill()
-        worker = network.send(first, "BLPOP", "jobs", 0)
-        eventually(lambda: any(row["cmd"] == "blpop" for row in client.client_list()), "the held request")
-        worker.disconnect()
-        assert client.lrange("jobs", 0, -1) == ["job"]
+        staying = []
+        for commands in requests:
+            leaving = network.send(node, "PING")
+            leaving.read_response()
+            leaving.send_packed_command(leaving.pack_commands(commands))
+            leaving.disconnect()
+            staying.append(network.send(node, "INCR", "n"))
+        assert client.ping()
+        network.heal()
+        assert sorted(connection.read_response() for connection in staying) == [1, 2, 3]
+        assert (client.get("n"), client.lrange("jobs", 0, -1)) == ("3", ["job"])
 
 
 def test_writes_resume_when_a_follower_dies_while_it_runs_a_script(network: Network) -> None:
@@ -158,6 +175,9 @@ def test_writes_resume_when_a_follower_dies_while_it_runs_a_script(network: Netw
 
 def test_node_that_is_cut_off_releases_its_clients_and_recovers(network: Network) -> None:
     leader, (node, _) = network.cluster.leader(), network.cluster.followers()
+    node.kill()
+    with mock.patch.dict(network.environment, {FAILOVER: "1s"}):
+        node.start()
     subscriber, worker = network.send(node, "SUBSCRIBE", "alerts"), network.send(node, "BLPOP", "jobs", 0)
     subscriber.read_response()
     wait_for_blocked(node, 1)

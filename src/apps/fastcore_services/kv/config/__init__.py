@@ -61,6 +61,10 @@ class Timeouts(Section):
     message from the leader. If nodes have different values, a follower waits at least as long as its leader's value,
     which also sets the duration of the leader's read lease.
     """
+    failover: Annotated[Duration, Field(le=600_000)] = 0
+    """In replicated mode: how long a node without a leader holds requests before it refuses them. 0: six times
+    `election`.
+    """
     stall: Annotated[Duration, Field(ge=10, le=60_000)] = 250
     """In a cluster: a node whose disk or CPU stalls for this long temporarily transfers its leaderships to other nodes.
     Raise it if all nodes stall occasionally, because each leader change interrupts blocking commands and redirects
