@@ -1,9 +1,9 @@
 """Reads the snapshot files of the key-value store as Redis commands, for restoring backups.
 
     with SnapshotReader("backup/3.copy") as snapshot:
-        while (parts := snapshot.read(node_of_slot)) is not None:
-            for node, (requests, count) in enumerate(parts):
-                ...                                  # Send the requests to the node and read `count` replies.
+        while (commands := snapshot.read()) is not None:
+            for db, slot, key, request in commands:
+                ...                                  # Send the request to the node that serves the slot.
 
 One block is in memory at a time, except that a large collection is loaded completely.
 """
@@ -18,14 +18,12 @@ __all__ = ["SnapshotReader"]
 class SnapshotReader:
     """Reads the snapshot file `path`. Its methods raise OSError, with EBADMSG if the file is damaged."""
     def __init__(self, path: str | PathLike[str]) -> None: ...
-    def read(self, node_of_slot: bytes) -> list[tuple[bytes, int]] | None:
+    def read(self) -> list[tuple[int, int, bytes, bytes]] | None:
         """Convert the next block to commands, or return None at the end of an intact file.
 
-        Args:
-            node_of_slot: One byte per hash slot, with the index of the node that owns it.
-
         Returns:
-            For each node index, the encoded requests and their number.
+            The database, the hash slot, the key and the encoded request of each command. A block has all commands of
+            its keys, and the first command for a key overwrites or deletes it.
         """
     def verify(self) -> bool:
         """Check the next block of the snapshot for damage. Return True, or False at the end of an intact file."""

@@ -1,9 +1,9 @@
 """Reads the snapshot files of the key-value store as Redis commands, for restoring backups.
 
     with SnapshotReader("backup/3.copy") as snapshot:
-        while (parts := snapshot.read(node_of_slot)) is not None:
-            for node, (requests, count) in enumerate(parts):
-                ...                                  # Send the requests to the node and read `count` replies.
+        while (commands := snapshot.read()) is not None:
+            for db, slot, key, request in commands:
+                ...                                  # Send the request to the node that serves the slot.
 
 One block is in memory at a time, except that a large collection is loaded completely.
 """
@@ -12,23 +12,18 @@ import errno
 import os
 
 from libc.stddef cimport size_t
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdio cimport snprintf
-from libc.stdlib cimport calloc, free
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from fastcore.disk import Disk as open_disk
 
 cimport cython
 from fastcore.disk cimport Disk, fc_disk
 from fastcore._internal.kvserver cimport fc_slice
-from fastcore._internal.cbase cimport fc_grow, fc_grow_add, fc_grow_init
 
 __all__ = ["SnapshotReader"]
 
 
 cdef extern from "fc/base/crc16.h" nogil:
-    enum:
-        FC_CRC16_SLOTS
     uint32_t fc_crc16_slot(const char *key, size_t n)
 
 
@@ -42,25 +37,13 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     void fc_kv_snapshot_close(fc_kv_snapshot *c)
 
 
-ctypedef struct Part:  # The commands that recreate the snapshot's keys on one destination node.
-    fc_grow requests
-    uint64_t count
-
-
-ctypedef struct Parts:
-    const uint8_t *node_of_slot
-    Part all[256]
-    bint failed
-
-
-cdef void on_command(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_slice args) noexcept nogil:
-    cdef Parts *parts = <Parts *>owner
-    cdef Part *part = &parts.all[parts.node_of_slot[fc_crc16_slot(key.p, key.n)]]
-    cdef char head[16]
-    cdef int n = snprintf(head, sizeof(head), b"*%u\r\n", argc)
-    if not fc_grow_add(&part.requests, head, n) or not fc_grow_add(&part.requests, args.p, args.n):
-        parts.failed = True
-    part.count += 1
+cdef void on_command(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_slice args) noexcept with gil:
+    cdef list commands = <list>owner
+    try:
+        request = b"*%d\r\n%b" % (argc, args.p[:args.n])
+        commands.append((db, fc_crc16_slot(key.p, key.n), key.p[:key.n], request))
+    except MemoryError:
+        commands[0] = False
 
 
 @cython.final
@@ -82,42 +65,18 @@ cdef class SnapshotReader:
         self.disk.pin()
         self.check(fc_kv_snapshot_open(self.disk.handle(), name_bytes, &self.c))
 
-    def read(self, bytes node_of_slot not None):
+    def read(self):
         """Convert the next block to commands, or return None at the end of an intact file.
 
-        Args:
-            node_of_slot: One byte per hash slot, with the index of the node that owns it.
-
         Returns:
-            For each node index, the encoded requests and their number.
+            The database, the hash slot, the key and the encoded request of each command. A block has all commands of
+            its keys, and the first command for a key overwrites or deletes it.
         """
-        if len(node_of_slot) != FC_CRC16_SLOTS:
-            raise ValueError(
-                f"node_of_slot must have {FC_CRC16_SLOTS} bytes (one node index per hash slot), not "
-                f"{len(node_of_slot)}"
-            )
-        cdef fc_kv_snapshot *c = self.use()
-        cdef Parts *parts = <Parts *>calloc(1, sizeof(Parts))
-        cdef int more, i, count = max(node_of_slot) + 1
-        if parts == NULL:
-            raise MemoryError
-        parts.node_of_slot = node_of_slot
-        for i in range(count):
-            fc_grow_init(&parts.all[i].requests, <size_t>1 << 40)
-        try:
-            with nogil:
-                more = fc_kv_snapshot_next(c, on_command, parts)
-            self.check(more)
-            if parts.failed:
-                raise MemoryError("out of memory while reading a snapshot block")
-            if not more:
-                return None
-            return [(parts.all[i].requests.p[:parts.all[i].requests.len] if parts.all[i].count else b"",
-                     parts.all[i].count) for i in range(count)]
-        finally:
-            for i in range(count):
-                free(parts.all[i].requests.p)
-            free(parts)
+        cdef list commands = [True]  # The first item becomes False if memory is exhausted.
+        cdef int more = self.check(fc_kv_snapshot_next(self.use(), on_command, <void *>commands))
+        if not commands.pop(0):
+            raise MemoryError("out of memory while reading a snapshot block")
+        return commands if more else None
 
     def verify(self):
         """Check the next block of the snapshot for damage. Return True, or False at the end of an intact file."""

@@ -24,8 +24,9 @@
 
 #define CHUNK_MAX (256u << 10)
 
-/* Returns the shard of a slot if this node leads it. Otherwise replies with an error and returns NULL. */
-static shard *require_leader(client *c, fc_slice text)
+/* Returns the shard of a slot if this node has all its acknowledged writes. Otherwise replies with an error and returns
+ * NULL. */
+static shard *require_current(client *c, fc_slice text)
 {
     server *s = c->s;
     int64_t slot;
@@ -40,7 +41,14 @@ static shard *require_leader(client *c, fc_slice text)
     shard *sh = kvs_shard_of_slot(s, (uint32_t)slot);
     if (exec_mode_of(c, sh, false, FC_KV_LEASE) == EXEC_LOCAL)
         return sh;
-    kvs_reply_redirect(s, (uint32_t)slot);
+    /* In replicated mode, a follower that can reach the leader has just caught up (CMD_READS_STATE). */
+    if (s->settings.replicated && exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG &&
+        !sh->replica.is_leader && !sh->diverged)
+        return sh;
+    if (s->settings.replicated)
+        PUT_ERROR(&s->out, "TRYAGAIN This node cannot confirm that it is up to date. Retry, or use another node");
+    else
+        kvs_reply_redirect(s, (uint32_t)slot);
     return NULL;
 }
 
@@ -51,7 +59,7 @@ static bool has_snapshot(const shard *sh, uint64_t writes)
 
 static void begin(client *c, const fc_slice *args)
 {
-    shard *sh = require_leader(c, args[2]);
+    shard *sh = require_current(c, args[2]);
     if (!sh)
         return;
     sh->snapshot_requested |= !has_snapshot(sh, sh->applied);
@@ -87,7 +95,7 @@ static void open_snapshot(client *c, const fc_slice *args)
     server *s = c->s;
     char name[SNAPSHOT_NAME_MAX];
     int64_t writes;
-    const shard *sh = require_leader(c, args[2]);
+    const shard *sh = require_current(c, args[2]);
     if (!sh)
         return;
     kvs_backup_end(c);
@@ -181,6 +189,7 @@ static void backup(client *c, const fc_slice *args, uint32_t argc)
 
 const server_command kvs_backup_commands[] = {
     {COMMAND("backup", -2, "server", "fastcore", "Downloads the snapshot of a shard. Used by `fastcore kv backup`."),
-     .run = backup, .subcommands = "BEGIN slot\nOPEN slot writes\nREAD offset count\nSPACES\nKEYS prefix part after"},
+     .flags = CMD_READS_STATE, .run = backup,
+     .subcommands = "BEGIN slot\nOPEN slot writes\nREAD offset count\nSPACES\nKEYS prefix part after"},
     {.c = {0}},
 };

@@ -3,7 +3,6 @@
 import contextlib
 import re
 import resource
-import shutil
 import tarfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -136,30 +135,8 @@ def test_interrupted_restore_can_be_run_again(make: Make, tmp_path: Path, capsys
     target.start()
     with target.client() as client:
         assert 0 < client.dbsize() < 50
-        client.flushall()
         assert kv("restore", backup, "--port", target.port) == 0
         assert client.dbsize() == 50 and client.get("cart:1") == "5"
-
-    target.stop()  # Once leaderless keys have been restored, another attempt needs a new directory.
-    shutil.rmtree(target.data)
-    target.start()
-    assert kv("restore", backup, "--port", target.port) == 0
-    with target.client() as client:
-        assert client.dbsize() == 50 and client.get("cart:1") == "5"
-
-
-@pytest.mark.parametrize("command", ["DEL {}", "PEXPIRE {} 1"], ids=["delete", "expire"])
-def test_writes_resume_when_keys_are_removed_at_the_memory_limit(make: Make, command: str) -> None:
-    node = make(SMALL.replace("}", ", memory: 1MB}"))
-    with node.client() as client:
-        with pytest.raises(redis.exceptions.OutOfMemoryError):
-            for number in range(50):
-                client.set(f"key{number}", FILLER)
-        wait_for_advice(node, "of limits.memory", "delete keys")
-        for key in client.keys("*"):
-            client.execute_command(*command.format(key).split())
-        eventually(lambda: not node.get("/diagnostics"))
-        assert client.set("again", FILLER)
 
 
 def test_standalone_node_with_a_failed_disk_keeps_acknowledged_writes_after_a_restart(make: Make) -> None:

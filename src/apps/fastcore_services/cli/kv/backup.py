@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -27,9 +28,8 @@ RESTORE = """\
   fastcore kv restore /mnt/backups/monday                      restore into the local node, or its whole cluster
   fastcore kv restore /mnt/backups/monday --host 10.0.0.1 --password-file clients.secret
 
-The target must be running and empty. It may be a standalone node or a cluster of any size. The backup is verified
-first. If a restore is interrupted, run FLUSHALL and start again. FLUSHALL does not delete leaderless keys, so if some
-were already restored, start again with new data directories."""
+The target must be running and empty. It may be a standalone node or a cluster of any mode and size, but only database 0
+fits into a sharded cluster. The backup is verified first. If a restore is interrupted, run the same command again."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -40,6 +40,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.set_defaults(run=backup)
     parser = command(subparsers, "restore", "Restore a backup into an empty store.", RESTORE)
     _add_common(parser, "backup directory")
+    parser.add_argument("--skip-settings", action="store_true", help="leave out ACL users and CONFIG SET values")
     parser.set_defaults(run=restore)
 
 
@@ -50,7 +51,9 @@ def _add_common(parser: argparse.ArgumentParser, directory_help: str) -> None:
 
 def add_connection_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that `connect` reads."""
-    parser.add_argument("--host", default="127.0.0.1", help="client address of any node (127.0.0.1)")
+    parser.add_argument(
+        "--host", default="127.0.0.1", help="any node or a load balancer; several as HOST[:PORT],... (127.0.0.1)"
+    )
     parser.add_argument("--port", type=int, default=6380, help="client port (6380)")
     parser.add_argument("--password-file", metavar="FILE", help=f"file with the password (${PASSWORD_VARIABLE})")
     parser.add_argument("--tls", action="store_true", help="connect with TLS")
@@ -88,7 +91,7 @@ def restore(arguments: argparse.Namespace) -> int:
     if rdb := next((file for file in (path, path / "dump.rdb") if _is_rdb_file(file)), None):
         raise CommandError(f"{rdb} is an RDB file of Redis, not a backup of fastcore; use `fastcore kv import {rdb}`")
     with _translate_errors(), Progress("restore") as progress, connect(arguments) as store:
-        manifest = restore_backup(path, store, progress)
+        manifest = restore_backup(path, store, progress, arguments.skip_settings)
     print(f"restored {manifest.keys:,} keys from {arguments.dir}")
     return OK
 
@@ -100,15 +103,22 @@ def _is_rdb_file(path: Path) -> bool:
         return file.read(6).startswith((b"REDIS", b"VALKEY"))
 
 
+def _parse_address(text: str, default_port: int) -> tuple[str, int]:
+    """Parse HOST, HOST:PORT, an IPv6 address, or [ADDRESS]:PORT."""
+    if match := re.fullmatch(r"\s*(?:\[(.+)\]|([^:]+)):(\d{1,5})\s*", text):
+        return match[1] or match[2], int(match[3])
+    return text.strip(" []"), default_port
+
+
 def connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
     """Connect to the store that the flags of `add_connection_flags` describe. Raises CommandError or ReplyError."""
     from fastcore_services.kv.backup.client import StoreClient
 
-    address = (arguments.host, arguments.port)
+    address, *alternatives = (_parse_address(host, arguments.port) for host in arguments.host.split(","))
     secret = read_password(arguments.password_file)
     tls = load_tls(arguments.ca, arguments.cert) if arguments.tls or arguments.ca or arguments.cert else None
     try:
-        return closing(StoreClient(address, secret, tls))
+        return closing(StoreClient(address, secret, tls, alternatives))
     except OSError as error:
         raise CommandError(
             f"cannot connect to {address[0]}:{address[1]}: {error.strerror or error}", UNAVAILABLE

@@ -1,25 +1,41 @@
 """A blocking RESP client for backups and imports. In a cluster, it routes each command to its slot's leader."""
 
+import contextlib
 import socket
 import ssl
 import time
-from collections.abc import Iterator, Sequence
-from typing import IO, Any, cast
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from typing import IO, Any, TypeVar, cast
 
 from fastcore.resp import Reader, ReplyError, pack
 
 SLOTS = 16384
 TIMEOUT = 30.0
 """Seconds to wait for a reply, or for the cluster to elect a leader."""
+PROBE_SECONDS = 5.0
+"""Timeout for a node that may be down, when other nodes could be asked instead."""
 RETRY_DELAY = 0.05
-RETRYABLE_ERRORS = ("MOVED", "TRYAGAIN", "CLUSTERDOWN")
-"""Error prefixes after which a command may be retried, possibly on another node."""
+RETRYABLE_ERRORS = ("MOVED", "TRYAGAIN", "CLUSTERDOWN", "UNKNOWN")
+"""Error prefixes after which an idempotent command may be retried, possibly on another node."""
 
 Address = tuple[str, int]
+T = TypeVar("T")
+
+
+@contextlib.contextmanager
+def _as_connection_error() -> Iterator[None]:
+    """Convert timeouts and TLS errors too, so that callers can tell a node's failure from that of a local file."""
+    try:
+        yield
+    except ConnectionError:
+        raise
+    except OSError as error:
+        raise ConnectionError(error.errno, error.strerror or str(error)) from error
 
 
 class Connection:
-    """A blocking connection to one node. Its methods raise OSError if the connection fails."""
+    """A blocking connection to one node. Its methods raise ConnectionError if the connection fails."""
 
     def __init__(
         self,
@@ -29,9 +45,10 @@ class Connection:
         timeout: float | None = None,
         username: str = "",
     ):
-        plain = socket.create_connection(address, timeout or TIMEOUT)
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._socket = tls.wrap_socket(plain, server_hostname=address[0]) if tls else plain
+        with _as_connection_error():
+            plain = socket.create_connection(address, timeout or TIMEOUT)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._socket = tls.wrap_socket(plain, server_hostname=address[0]) if tls else plain
         self._reader = Reader(notEnoughData=self)
         try:
             if password or username:
@@ -60,19 +77,25 @@ class Connection:
     def send(self, requests: bytes) -> None:
         """Write all of `requests` to the socket. Unlike with `sendall`, each partial write restarts the timeout."""
         rest = memoryview(requests)
-        while rest:
-            rest = rest[self._socket.send(rest) :]
+        with _as_connection_error():
+            while rest:
+                rest = rest[self._socket.send(rest) :]
 
     def read_reply(self) -> Any:
         """Return the next reply. An error reply is returned as a ReplyError, not raised."""
         while (reply := self._reader.gets()) is self:
-            if not (data := self._socket.recv(1 << 18)):
+            with _as_connection_error():
+                data = self._socket.recv(1 << 18)
+            if not data:
                 raise ConnectionResetError("the node has closed the connection")
             self._reader.feed(data)
         # A node that replies LOADING closes the connection right afterwards, so treat that node as unreachable.
         if isinstance(reply, ReplyError) and str(reply).startswith("LOADING"):
             raise ConnectionRefusedError("the node is still loading its data")
         return reply
+
+    def set_timeout(self, seconds: float) -> None:
+        self._socket.settimeout(seconds)
 
     def open_stream(self) -> IO[bytes]:
         """Return an unbuffered file, which the caller must close, for reading a reply that is not in RESP."""
@@ -83,41 +106,66 @@ class Connection:
 
 
 class StoreClient:
-    """A client of a standalone node or a cluster. It discovers the cluster through the node at `address`."""
+    """A client of a standalone node or a cluster, which it discovers through `address` or one of `alternatives`.
 
-    def __init__(self, address: Address, password: str = "", tls: ssl.SSLContext | None = None):
+    Without shards, every node serves all keys, so the client uses one node or load balancer until that fails.
+    """
+
+    def __init__(
+        self,
+        address: Address,
+        password: str = "",
+        tls: ssl.SSLContext | None = None,
+        alternatives: Sequence[Address] = (),
+    ):
         self._seed, self._password, self._tls = address, password, tls
+        self._known = deque([address, *alternatives])
         self._connections: dict[Address, Connection] = {}
+        self._prepare: Callable[[Connection], None] = lambda connection: None
+        self.is_sharded = False
         self.leaders: list[tuple[int, int, Address]] = []
         """The first slot, the last slot and the leader's address of each slot range."""
-        self.refresh_leaders()
+        self.refresh_leaders(PROBE_SECONDS if alternatives else TIMEOUT)
 
-    def refresh_leaders(self) -> None:
+    def prepare_connections(self, prepare: Callable[[Connection], None]) -> None:
+        """Close the cached connections, and call `prepare` on each one that is opened from now on."""
+        self.close()
+        self._prepare = prepare
+
+    def refresh_leaders(self, timeout: float = PROBE_SECONDS) -> None:
         """Fetch the current leader of each hash slot from the first node that responds, and update `self.leaders`.
 
-        Raises OSError if no node responds, or ReplyError if a node replies with an error.
+        Raises ConnectionError if no node responds, or ReplyError if a node replies with an error.
         """
-        for address in dict.fromkeys((self._seed, *self._connections)):
+        for address in list(self._known):
             try:
-                self.leaders = self._fetch_leaders(address)
-                return
-            except OSError as error:
+                connection = self.connection(address, timeout)
+                self._discover(address, connection)
+            except ConnectionError as error:
                 self.disconnect(address)
                 last_error = error
+            else:
+                connection.set_timeout(TIMEOUT)
+                self._seed = address
+                return
         raise last_error
 
-    def _fetch_leaders(self, address: Address) -> list[tuple[int, int, Address]]:
+    def _discover(self, address: Address, connection: Connection) -> None:
+        self.is_sharded = connection.read_info("cluster").get("cluster_enabled") == "1"
         try:
-            slots = self.connection(address).execute("CLUSTER", "SLOTS")
-            # Fetch the node's ID to find its own entries in the CLUSTER SLOTS reply. For those, keep the address that
-            # we connected to, because the advertised address may be unreachable from here.
-            node_id = self.connection(address).execute("CLUSTER", "MYID")
+            slots, node_id = connection.execute("CLUSTER", "SLOTS"), connection.execute("CLUSTER", "MYID")
         except ReplyError:  # The server is a Redis with cluster mode disabled.
-            slots = []
-        return [
-            (first, last, address if name == node_id else ((host or b"").decode() or address[0], port))
-            for first, last, (host, port, name, *_), *_ in slots
-        ] or [(0, SLOTS - 1, address)]
+            slots, node_id = [], b""
+        leaders = []
+        for first, last, *nodes in slots:
+            # Keep the address that we connected to, because the advertised address may be unreachable from here.
+            replicas = [
+                address if name == node_id else ((host or b"").decode() or address[0], port)
+                for host, port, name, *_ in nodes
+            ]
+            self._known.extend(replica for replica in dict.fromkeys(replicas) if replica not in self._known)
+            leaders.append((first, last, replicas[0]))
+        self.leaders = leaders if self.is_sharded and leaders else [(0, SLOTS - 1, address)]
 
     def nodes(self) -> list[Address]:
         """Return the addresses of all nodes, including those that lead no slots."""
@@ -129,10 +177,13 @@ class StoreClient:
         """Open a connection that the caller must close. `timeout` is in seconds, and defaults to TIMEOUT."""
         return Connection(address, self._password, self._tls, timeout)
 
-    def connection(self, address: Address) -> Connection:
-        """Return the cached connection to a node, and open it if necessary."""
+    def connection(self, address: Address, timeout: float | None = None) -> Connection:
+        """Return the cached connection to a node, and open it if necessary. `timeout` replaces its current one."""
         if address not in self._connections:
-            self._connections[address] = self.connect(address)
+            self._connections[address] = self.connect(address, timeout)
+            self._prepare(self._connections[address])
+        elif timeout:
+            self._connections[address].set_timeout(timeout)
         return self._connections[address]
 
     def disconnect(self, address: Address) -> None:
@@ -141,25 +192,54 @@ class StoreClient:
             connection.close()
 
     def leader(self, slot: int) -> Address:
-        """Return the address of the hash slot's leader or, if that is unknown, the address given to the constructor."""
+        """Return the address of the hash slot's leader or, if that is unknown, that of the last node that responded."""
         return next((address for first, last, address in self.leaders if first <= slot <= last), self._seed)
 
     def execute(self, slot: int, *command: str | bytes | int) -> Any:
-        """Run a command on the slot's leader and return the reply, retrying across leader changes.
+        """Run an idempotent command on the slot's leader and return the reply. Retries and raises as `run` does."""
+        return self.run(slot, lambda connection: connection.execute(*command))
+
+    def run(self, slot: int, action: Callable[[Connection], T]) -> T:
+        """Call `action` with a connection to the slot's leader, again after each node failure or leader change.
 
         Raises:
-            OSError: No leader responded within TIMEOUT.
-            ReplyError: The command failed with an error that is not retryable.
+            TimeoutError: No attempt succeeded within TIMEOUT of the first failure.
+            ReplyError: A command failed with an error that is not retryable.
         """
-        for address in self.attempts(slot):
-            try:
-                return self.connection(address).execute(*command)
-            except ReplyError as error:
-                if not str(error).startswith(RETRYABLE_ERRORS):
-                    raise
-            except OSError:
-                self.disconnect(address)
+        for _ in self.retries(f"no leader of slot {slot} responded" if self.is_sharded else "no node responded"):
+            address = self.leader(slot)
+            with self.attempt(address):
+                return action(self.connection(address))
         raise AssertionError
+
+    def execute_on_leaders(self, *command: str | bytes | int) -> None:
+        """Run an idempotent command that applies to all groups that a node leads. Retries and raises as `run` does."""
+        self.run_on_leaders(lambda connection: connection.execute(*command))
+
+    def run_on_leaders(self, action: Callable[[Connection], object]) -> None:
+        """Call `action` with a connection to each leader, until a round succeeds during which no leader changes."""
+        for _ in self.retries("not all leaders responded"):
+            leaders = self.leaders
+            remaining = {address for _, _, address in leaders}
+            for address in list(remaining):
+                with self.attempt(address):
+                    action(self.connection(address))
+                    remaining.remove(address)
+            if self.is_sharded:
+                with contextlib.suppress(ConnectionError):
+                    self.refresh_leaders()
+            if not remaining and self.leaders == leaders:
+                return
+
+    @contextlib.contextmanager
+    def attempt(self, address: Address) -> Iterator[None]:
+        """Suppress a retryable error, and close the connection to the node, which may have unread replies."""
+        try:
+            yield
+        except (ConnectionError, ReplyError) as error:
+            self.disconnect(address)
+            if isinstance(error, ReplyError) and not str(error).startswith(RETRYABLE_ERRORS):
+                raise
 
     def pipeline(self, db: int, requests: Sequence[tuple[int, bytes]]) -> list[Any]:
         """Run encoded requests, each given with its hash slot, in database `db`. Return the replies, including errors.
@@ -207,30 +287,26 @@ class StoreClient:
             self.disconnect(address)
             return None
         errors = (str(reply) for reply in replies if isinstance(reply, ReplyError))
-        return None if any(error.startswith((*RETRYABLE_ERRORS, "UNKNOWN")) for error in errors) else replies[:count]
+        return None if any(error.startswith(RETRYABLE_ERRORS) for error in errors) else replies[:count]
 
     def is_fastcore(self) -> bool:
         """Return whether the server is a fastcore node, and not a Redis."""
-        return self.connection(self._seed).read_info("server").get("server_name") == "fastcore"
-
-    def attempts(self, slot: int) -> Iterator[Address]:
-        """Yield the address of the current leader of hash slot `slot` for each iteration of the caller's retry loop.
-
-        Raises TimeoutError if the caller is still retrying after TIMEOUT seconds.
-        """
-        return (self.leader(slot) for _ in self.retries(f"no leader of slot {slot} responded"))
+        return self.run(0, lambda connection: connection.read_info("server")).get("server_name") == "fastcore"
 
     def retries(self, message: str) -> Iterator[None]:
         """Drive a retry loop: yield once per attempt, and pause and reload the slot leaders between attempts.
 
         Raises:
-            TimeoutError: TIMEOUT has passed. The error gives `message` as the reason.
+            TimeoutError: TIMEOUT has passed since the first attempt ended. The error gives `message` as the reason.
         """
+        yield
         until = time.monotonic() + TIMEOUT
         while time.monotonic() < until:
-            yield
             time.sleep(RETRY_DELAY)
-            self.refresh_leaders()
+            self._known.rotate(-1)  # A node that is cut off from the others still responds, with outdated leaders.
+            with contextlib.suppress(ConnectionError):
+                self.refresh_leaders()
+            yield
         raise TimeoutError(
             f"timed out after {TIMEOUT:.0f} s because {message}; check the cluster with `fastcore kv status`"
         )

@@ -1,13 +1,12 @@
-"""Creates an online backup: the leader of each Raft group writes a snapshot, which is then downloaded."""
+"""Creates an online backup: an up-to-date replica of each Raft group writes a snapshot, which is then downloaded."""
 
 import errno
 import time
 from pathlib import Path
 
 from fastcore import directories, durable
-from fastcore.resp import ReplyError
 from fastcore_services.kv.backup import leaderless
-from fastcore_services.kv.backup.client import RETRYABLE_ERRORS, SLOTS, StoreClient
+from fastcore_services.kv.backup.client import SLOTS, Connection, StoreClient
 from fastcore_services.kv.backup.manifest import Backup, Progress, SnapshotFile, verify, write_manifest
 
 CHUNK_BYTES = 256 << 10
@@ -42,29 +41,23 @@ def create_backup(store: StoreClient, directory: Path, progress: Progress = lamb
 
 
 def _download_snapshot(store: StoreClient, slot: int, directory: Path, saved: int, progress: Progress) -> SnapshotFile:
-    """Download the snapshot of the Raft group that owns `slot`, starting over if its leader changes.
+    """Download the snapshot of the Raft group that owns `slot`, starting over on another node if one fails.
 
     `saved` is the size in bytes of the backup's earlier snapshots, which is used to report the overall progress.
     """
-    writes = store.execute(slot, "BACKUP", "BEGIN", slot)
-    for address in store.attempts(slot):
-        try:
-            connection = store.connection(address)
-            while (opened := connection.execute("BACKUP", "OPEN", slot, writes)) is None:
-                time.sleep(POLL_SECONDS)
-            number, *fields = opened
-            group = SnapshotFile(f"{number}.copy", *fields)
-            estimated_total = (saved + group.bytes) * SLOTS // (group.last + 1)
-            done = 0
-            with durable.replacing(directory / group.file) as writer:
-                while done < group.bytes:
-                    done += writer.write(connection.execute("BACKUP", "READ", done, CHUNK_BYTES))
-                    progress(saved + done, estimated_total)
-        except ReplyError as error:
-            if not str(error).startswith(RETRYABLE_ERRORS):
-                raise
-        except ConnectionError:
-            store.disconnect(address)
-        else:
-            return group
-    raise AssertionError
+
+    def download(connection: Connection) -> SnapshotFile:
+        writes = connection.execute("BACKUP", "BEGIN", slot)
+        while (opened := connection.execute("BACKUP", "OPEN", slot, writes)) is None:
+            time.sleep(POLL_SECONDS)
+        number, *fields = opened
+        group = SnapshotFile(f"{number}.copy", *fields)
+        estimated_total = (saved + group.bytes) * SLOTS // (group.last + 1)
+        done = 0
+        with durable.replacing(directory / group.file) as writer:
+            while done < group.bytes:
+                done += writer.write(connection.execute("BACKUP", "READ", done, CHUNK_BYTES))
+                progress(saved + done, estimated_total)
+        return group
+
+    return store.run(slot, download)

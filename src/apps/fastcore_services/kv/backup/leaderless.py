@@ -7,6 +7,7 @@ target cluster's tombstone horizon, and would then count as deleted (fc/kv/horiz
 
 import contextlib
 import errno
+import functools
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -14,7 +15,7 @@ from typing import Any
 
 from fastcore import durable
 from fastcore.resp import ReplyError, RequestReader, pack
-from fastcore_services.kv.backup.client import Address, Connection, StoreClient
+from fastcore_services.kv.backup.client import PROBE_SECONDS, Address, Connection, StoreClient
 from fastcore_services.kv.backup.manifest import LeaderlessFile, digest
 
 PARTITIONS = 64
@@ -27,8 +28,6 @@ SADD_BATCH = 10_000
 """Maximum number of set members per SADD command."""
 WRITERS = 32
 """The number of parallel connections in a restore. Every write waits for an fsync, and concurrent writes share one."""
-PROBE_SECONDS = 5.0
-"""Timeout for each node when the nodes' `leaderless` settings are fetched for comparison."""
 READ_COMMANDS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": ("SMEMBERS",), "counter": ("GET",)}
 
 
@@ -101,9 +100,11 @@ def _list_partition(
     return found if responses >= needed else None
 
 
-def has_keys(store: StoreClient) -> bool:
-    """Return whether the store has any leaderless keys, which are replicated by quorum instead of by Raft."""
-    return any(any(_list_keys(store, prefix)) for prefix in fetch_kinds(store))
+def list_all_keys(store: StoreClient) -> Iterator[bytes]:
+    """Yield the store's leaderless keys, which are replicated by quorum instead of by Raft."""
+    for prefix in fetch_kinds(store):
+        for names in _list_keys(store, prefix):
+            yield from names
 
 
 # --- backup ---
@@ -122,18 +123,30 @@ def save(
         for done, names in enumerate(_list_keys(store, prefix), 1):
             for address in set(names.values()):
                 keys = [key for key, replica in names.items() if replica == address]
-                for key, replies in _read_values(store.connection(address), keys, READ_COMMANDS[kind]):
+                for key, replies in _read_values(store, address, keys, READ_COMMANDS[kind]):
                     count += writer.write(b"".join(_restore_commands(kind, key, *replies))) > 0
             progress(writer.tell(), done / PARTITIONS)
     return LeaderlessFile(file.name, prefix, kind, count, file.stat().st_size, digest(file))
 
 
-def _read_values(node: Connection, keys: list[bytes], commands: tuple[str, ...]) -> Iterator[tuple[bytes, list[Any]]]:
+def _read_values(
+    store: StoreClient, replica: Address, keys: list[bytes], commands: tuple[str, ...]
+) -> Iterator[tuple[bytes, list[Any]]]:
+    """Read `keys` through `replica`, or through another node once that has failed."""
+    has_failed = False
     for start in range(0, len(keys), READ_BATCH):
-        batch = keys[start : start + READ_BATCH]
-        node.send(b"".join(pack(command, key) for key in batch for command in commands))
-        for key in batch:
-            yield key, [node.read_result() for _ in commands]
+        read = functools.partial(_read_batch, keys=keys[start : start + READ_BATCH], commands=commands)
+        values = None
+        if not has_failed:
+            with store.attempt(replica):
+                values = read(store.connection(replica))
+        has_failed = values is None
+        yield from values or store.run(0, read)
+
+
+def _read_batch(node: Connection, keys: list[bytes], commands: tuple[str, ...]) -> list[tuple[bytes, list[Any]]]:
+    node.send(b"".join(pack(command, key) for key in keys for command in commands))
+    return [(key, [node.read_result() for _ in commands]) for key in keys]
 
 
 def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> Iterable[bytes]:
@@ -172,20 +185,53 @@ def check_kinds(store: StoreClient, entries: list[LeaderlessFile]) -> None:
             )
 
 
-def load(store: StoreClient, file: Path) -> Iterator[int]:
+def read_commands(file: Path) -> Iterator[tuple[list[list[bytes]], int]]:
+    """Yield the commands of a backup file in batches, each with the number of bytes read so far."""
+    requests = RequestReader()
+    with file.open("rb") as reader:
+        while data := reader.read(1 << 16):
+            yield list(requests.feed(data)), reader.tell()
+
+
+def load(store: StoreClient, file: Path, kind: str, is_resumed: bool) -> Iterator[int]:
     """Restore leaderless keys by sending the Redis commands in the backup `file` to `store`.
 
     Yields the number of bytes read so far. Raises OSError or ReplyError if a command fails.
 
-    Commands are never retried, because an increment could be applied twice.
+    Args:
+        is_resumed: Whether an interrupted restore may already have written some of the keys.
     """
-    requests = RequestReader()
-    with contextlib.ExitStack() as stack, file.open("rb") as reader:
-        writers = [stack.enter_context(contextlib.closing(store.connect(store.leader(0)))) for _ in range(WRITERS)]
-        while data := reader.read(1 << 16):
-            commands = list(requests.feed(data))
-            for number, command in enumerate(commands):
-                writers[number % WRITERS].send(pack(*command))
-            for number in range(len(commands)):
-                writers[number % WRITERS].read_result()
-            yield reader.tell()
+    with contextlib.ExitStack() as stack:
+        writers: list[Connection] = []
+        for commands, position in read_commands(file):
+            for failures, _ in enumerate(store.retries("the store did not accept the leaderless keys")):
+                address = store.leader(0)
+                if failures:
+                    stack.close()
+                    writers.clear()
+                with store.attempt(address):
+                    while len(writers) < WRITERS:
+                        writers.append(stack.enter_context(contextlib.closing(store.connect(address))))
+                    _run(writers, _find_missing(writers, kind, commands) if is_resumed or failures else commands)
+                    break
+            yield position
+
+
+def _run(writers: list[Connection], commands: list[list[bytes]]) -> list[Any]:
+    for number, command in enumerate(commands):
+        writers[number % WRITERS].send(pack(*command))
+    return [writers[number % WRITERS].read_result() for number in range(len(commands))]
+
+
+def _find_missing(writers: list[Connection], kind: str, commands: list[list[bytes]]) -> list[list[bytes]]:
+    """Return the commands that complete the keys, given that some of `commands` may already have run."""
+    if kind not in ("counter", "siblings"):  # The commands of the other kinds are idempotent.
+        return commands
+    values = _run(writers, [[READ_COMMANDS[kind][0].encode(), command[1]] for command in commands])
+    if kind == "siblings":
+        return [command for command, value in zip(commands, values, strict=True) if command[2] not in (value or [])[1:]]
+    return [
+        [name, key, b"%d" % (int(total) - int(value or 0))]
+        for (name, key, total), value in zip(commands, values, strict=True)
+        if value != total
+    ]

@@ -59,6 +59,11 @@ class Backup(Struct, frozen=True, rename={"leaderless": "spaces"}):
     format: int = FORMAT
 
     @property
+    def id(self) -> str:
+        """A checksum of the manifest, which identifies the backup."""
+        return _checksum(msgspec.to_builtins(self))
+
+    @property
     def keys(self) -> int:
         return sum(group.keys for group in self.groups) + sum(entry.keys for entry in self.leaderless)
 

@@ -83,7 +83,7 @@ class Target:
         if len(code) > self._request_bytes:
             raise ImportFailedError(f"{problem}: it exceeds `limits.request`; raise that")
         try:
-            self._store.execute(0, "FUNCTION", "LOAD", "REPLACE", code)
+            self._store.execute_on_leaders("FUNCTION", "LOAD", "REPLACE", code)
         except ReplyError as error:
             raise ImportFailedError(f"{problem}: {error}") from None
 

@@ -1,0 +1,62 @@
+"""Reads the function libraries, ACL users and CONFIG SET values in the system database of a backup.
+
+They are restored with ordinary commands, so that the target validates them, checks permissions and keeps its own.
+"""
+
+import errno
+
+from fastcore.resp import pack
+from fastcore_services.kv.backup.client import StoreClient
+
+SYSTEM_DB = 16
+OVERRIDES_KEY = b"overrides"
+"""The key and its encoding are defined in cext/kv/server/config/overrides.h."""
+LIBRARY_PREFIX = b"library:"
+FUNCTION_PREFIX = b"function:"
+"""These keys and their encoding are defined in cext/kv/scripting/functions.c."""
+
+
+def find_libraries(store: StoreClient, system: dict[bytes, bytes]) -> list[bytes]:
+    """Return the source of each library in `system`. Raises FileExistsError if `store` has a conflicting one."""
+    sources = {
+        key.removeprefix(LIBRARY_PREFIX): value[value.index(b"#") :]
+        for key, value in system.items()
+        if key.startswith(LIBRARY_PREFIX)
+    }
+    for fields in store.execute(0, "FUNCTION", "LIST", "WITHCODE") if sources else ():
+        library = dict(zip(fields[::2], fields[1::2], strict=True))
+        name, functions = library[b"library_name"], [function[1].lower() for function in library[b"functions"]]
+        has_same_names = name in sources or any(FUNCTION_PREFIX + function in system for function in functions)
+        if has_same_names and sources.get(name) != library[b"library_code"]:
+            raise FileExistsError(
+                errno.EEXIST,
+                f"cannot restore: the store's function library {name.decode()!r} conflicts with one in the backup; "
+                "remove it with FUNCTION DELETE",
+            )
+    return list(sources.values())
+
+
+def find_settings(store: StoreClient, system: dict[bytes, bytes]) -> list[bytes]:
+    """Return the requests that recreate the users and parameters in `system`. Raises OSError if `store` is sharded."""
+    settings = _settings_requests(system.get(OVERRIDES_KEY, b""))
+    if settings and store.is_sharded:
+        raise OSError(
+            errno.EINVAL,
+            "cannot restore: the backup has ACL users or values from CONFIG SET, which a sharded cluster does not "
+            "replicate; put them in the configuration of each node, and restore with --skip-settings",
+        )
+    return settings
+
+
+def _settings_requests(overrides: bytes) -> list[bytes]:
+    fields = overrides.split(b"\0")
+    requests = []
+    for label, value in zip(fields[0::3], fields[2::3], strict=False):
+        kind, name = label[:1], label[1:]
+        if kind == b"p":
+            requests.append(pack("CONFIG", "SET", name, value))
+        elif value:
+            requests.append(pack("ACL", "SETUSER", name, "reset", *value.split(b" ")))
+        else:
+            requests.append(pack("ACL", "DELUSER", name))
+    return requests

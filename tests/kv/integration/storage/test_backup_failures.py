@@ -1,0 +1,244 @@
+"""Restores that are interrupted, and backups during which a node fails."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fastcore.resp import pack
+from fastcore_services.cli.main import main
+from fastcore_services.kv.backup.client import Connection, StoreClient
+from fastcore_services.kv.backup.create import create_backup
+from fastcore_services.kv.backup.manifest import Progress
+from fastcore_services.kv.backup.restore import restore
+from fastcore_services.kv.backup.writer import MARKER
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.process import KvProcess
+
+ITEMS = [f"{number:01000}" for number in range(1500)]
+"""Enough for several commands, transactions and download chunks."""
+KEYS = 300
+
+
+class InterruptionError(Exception):
+    pass
+
+
+def connect(node: KvProcess) -> "contextlib.closing[StoreClient]":
+    return contextlib.closing(StoreClient(("127.0.0.1", node.port)))
+
+
+def back_up(node: KvProcess, directory: Path, progress: Progress = lambda done, total: None) -> Path:
+    with connect(node) as store:
+        create_backup(store, directory, progress)
+    return directory
+
+
+def restore_into(node: KvProcess, directory: Path, progress: Progress = lambda done, total: None) -> None:
+    with connect(node) as store:
+        restore(directory, store, progress)
+
+
+def once(action: Callable[[], object]) -> Progress:
+    """Return a progress callback that calls `action` the first time."""
+    pending = [action]
+    return lambda done, total: pending.pop()() if pending else None
+
+
+def interrupt() -> None:
+    raise InterruptionError
+
+
+def fill(client: Any) -> None:
+    pipeline = client.pipeline(transaction=False)
+    pipeline.rpush("list", *ITEMS).set("long", "x" * 1_500_000).xgroup_create("stream", "g", "0", mkstream=True)
+    for number in range(KEYS):
+        pipeline.set(f"key:{number}", ITEMS[number]).xadd("stream", {"n": number}, f"1-{number}")
+    pipeline.execute()
+    client.xreadgroup("g", "alice", {"stream": ">"}, count=10)
+
+
+def check(client: Any) -> None:
+    assert client.lrange("list", 0, -1) == ITEMS
+    assert client.strlen("long") == 1_500_000
+    assert [client.get(f"key:{number}") for number in range(KEYS)] == ITEMS[:KEYS]
+    assert (client.xlen("stream"), client.xpending("stream", "g")["pending"]) == (KEYS, 10)
+    assert not client.exists(MARKER)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
+    process = KvProcess(tmp_path_factory.mktemp("kv"))
+    yield process
+    process.kill()
+
+
+@pytest.fixture(scope="module")
+def backup(node: KvProcess, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    with node.client() as client:
+        client.flushall()
+        fill(client)
+    return back_up(node, tmp_path_factory.mktemp("backup"))
+
+
+@pytest.fixture
+def client(node: KvProcess, backup: Path) -> Iterator[Any]:
+    """A client of the empty node."""
+    with node.client() as connection:
+        connection.flushall()
+        yield connection
+
+
+@pytest.fixture(scope="module", params=["sharded", "replicated"])
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    cluster = KvCluster(tmp_path_factory.mktemp("cluster"), groups=3, replicated=request.param == "replicated")
+    yield cluster
+    cluster.kill()
+
+
+@pytest.fixture
+def cluster(nodes: KvCluster) -> KvCluster:
+    """An empty cluster whose nodes are all running."""
+    nodes.start()
+    nodes.wait_until_balanced()
+    for member in nodes.running:
+        with member.client() as client:
+            client.flushall()
+    return nodes
+
+
+def test_restore_that_is_cut_off_at_any_write_can_be_run_again(
+    node: KvProcess, backup: Path, client: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send, writes = Connection.send, 0
+
+    def send_and_fail(connection: Connection, requests: bytes) -> None:
+        nonlocal writes
+        send(connection, requests)
+        if len(requests) > 1000 and (writes := writes - 1) < 0:
+            interrupt()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Connection, "send", send_and_fail)
+        for writes in range(6):  # noqa: B007
+            with pytest.raises(InterruptionError):
+                restore_into(node, backup)
+    restore_into(node, backup)
+    check(client)
+    assert client.dbsize() == KEYS + 3
+    with pytest.raises(FileExistsError, match="must be empty"):
+        restore_into(node, backup)
+
+
+def test_delayed_write_of_an_interrupted_restore_has_no_effect(
+    node: KvProcess, backup: Path, client: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send, delayed = Connection.send, list[tuple[Connection, bytes]]()
+
+    def delay_appending(connection: Connection, requests: bytes) -> None:
+        if b"RPUSH" in requests and b"DEL" not in requests:
+            delayed.append((connection, requests))
+            interrupt()
+        send(connection, requests)
+
+    with connect(node) as stalled:
+        with monkeypatch.context() as patch, pytest.raises(InterruptionError):
+            patch.setattr(Connection, "send", delay_appending)
+            restore(backup, stalled)
+        restore_into(node, backup)
+        [(connection, requests)] = delayed
+        connection.send(requests + pack("PING"))
+        while connection.read_reply() != b"PONG":
+            pass
+    check(client)
+
+
+def test_interrupted_restore_does_not_allow_overwriting_other_data(
+    node: KvProcess, backup: Path, client: Any, tmp_path: Path
+) -> None:
+    other = back_up(node, tmp_path / "other")
+    with pytest.raises(InterruptionError):
+        restore_into(node, backup, once(interrupt))
+    with pytest.raises(FileExistsError, match="another backup"):
+        restore_into(node, other)
+    with node.client(db=3) as application:
+        application.set("list", "precious")
+    with pytest.raises(FileExistsError, match="such as 'list' in database 3"):
+        restore_into(node, backup)
+    client.flushdb()
+    with pytest.raises(FileExistsError, match="must be empty"):
+        restore_into(node, backup)
+
+
+def test_restore_fails_if_the_store_is_emptied_meanwhile(node: KvProcess, backup: Path, client: Any) -> None:
+    with pytest.raises(OSError, match="may have lost restored keys"):
+        restore_into(node, backup, once(client.flushall))
+
+
+def test_restore_continues_after_the_server_is_killed_and_restarted(node: KvProcess, backup: Path, client: Any) -> None:
+    restore_into(node, backup, once(lambda: (node.kill(), node.start())))
+    with node.client() as reconnected:
+        check(reconnected)
+
+
+@pytest.mark.full
+def test_second_run_does_not_repeat_increments_or_siblings(tmp_path: Path) -> None:
+    settings = "leaderless: [{prefix: 'views:', kind: counter}, {prefix: 'cart:', kind: siblings}]"
+    with contextlib.ExitStack() as stack:
+        source, target = KvProcess(tmp_path, settings), KvProcess(tmp_path, settings)
+        stack.callback(source.kill)
+        stack.callback(target.kill)
+        with source.client() as client:
+            client.pipeline(transaction=False).incrby("views:a", 5).set("cart:a", "left").set(
+                "cart:a", "right"
+            ).execute()
+        directory = back_up(source, tmp_path / "backup")
+        with pytest.raises(InterruptionError):
+            restore_into(target, directory, lambda done, total: interrupt() if done == total else None)
+        restore_into(target, directory)
+        with target.client(decode_responses=False) as client:
+            assert client.get("views:a") == b"5"
+            assert sorted(client.execute_command("SIBLINGS", "cart:a")[1:]) == [b"left", b"right"]
+
+
+@pytest.mark.full
+def test_restore_and_backup_survive_the_loss_of_a_node(
+    cluster: KvCluster, node: KvProcess, backup: Path, client: Any, tmp_path: Path
+) -> None:
+    leader = next(member for member in cluster.running if member.get("/status")["led_groups"])
+    follower, third = (member for member in cluster.running if member is not leader)
+    with pytest.raises(InterruptionError):
+        restore_into(follower, backup, once(interrupt))
+    restore_into(leader, backup, once(leader.kill))
+    backups = [back_up(follower, tmp_path / "degraded")]
+    cluster.start()
+    cluster.wait_until_balanced()
+    backups += [back_up(member, tmp_path / str(member.port)) for member in cluster.running]
+    backups.append(back_up(third, tmp_path / "killed", once(third.kill)))
+    backups.append(tmp_path / "alternatives")
+    assert main(["kv", "backup", str(backups[-1]), "--host", f"127.0.0.1:{third.port},127.0.0.1:{leader.port}"]) == 0
+    for directory in backups:
+        client.flushall()
+        restore_into(node, directory)
+        check(client)
+        assert client.dbsize() == KEYS + 3
+
+
+@pytest.mark.full
+def test_databases_are_restored_unless_the_cluster_is_sharded(
+    cluster: KvCluster, node: KvProcess, client: Any, tmp_path: Path
+) -> None:
+    for db in (0, 7):
+        with node.client(db=db) as source:
+            source.rpush("list", db)
+    directory, target = back_up(node, tmp_path / "backup"), cluster.nodes[1]
+    with connect(target) as store:
+        if store.is_sharded:
+            with pytest.raises(OSError, match="keys in database 7"):
+                restore(directory, store)
+            assert not any(store.connection(address).execute("DBSIZE") for _, _, address in store.leaders)
+        else:
+            restore(directory, store)
+            assert [store.pipeline(db, [(0, pack("LRANGE", "list", 0, -1))]) for db in (0, 7)] == [[[b"0"]], [[b"7"]]]
