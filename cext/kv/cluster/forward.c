@@ -15,7 +15,6 @@
  * their connections, during every election. */
 #define READY_ELECTIONS 3u
 #define IN_FLIGHT_MAX 64u /* Batches that may await the leader. Further commands accumulate in the open batch. */
-#define SCRIPT_SILENCE_MS (5 * HOUSEKEEPING_MS) /* After this long without a report, a remote script is forgotten. */
 #define FIELDS(m) \
     {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).lock, &(m).round, &(m).index, &(m).time_ms, &(m).flags}
 
@@ -363,7 +362,8 @@ void kvs_forward_tick(server *s)
     uint64_t hold_ms = s->settings.failover_ms ? s->settings.failover_ms : HOLD_ELECTIONS * election_ms;
     follow_term(sh);
     kvs_forward_announce_script(sh);
-    if (s->remote_script && now_ms > f->script_seen_ms + SCRIPT_SILENCE_MS)
+    if (s->remote_script &&
+        (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !fc_kvserver_is_connected(s, f->script_node)))
         set_remote_script(sh, f->script_node, SCRIPT_IDLE);
     kvs_forward_advance(sh);
     if (!shard_is_busy(sh) || s->scripting || s->remote_script || sh->replica.is_leader || !is_available(sh))

@@ -86,6 +86,8 @@ void kvs_shared_registry_tick(server *s)
             kvs_registry_drop_node(s, peer->id);
             peer->has_clients = false;
             peer->registry_version = 0;
+            if (s->yielding && !s->scripting)
+                kvs_retry_all_blocked(s);
         }
     send_message(s, 0, REGISTRY_VERSION, s->registry_version, 0, NULL);
     kvs_blocked_stop_yielding(s);

@@ -271,7 +271,8 @@ void kvs_batch_clear(batch *b)
     b->write = FC_KV_LOCAL;
     b->grows = b->scripts = b->effects = b->on_follower = false;
     b->memory = (fc_memory_limits){0, 0};
-    b->next = b->source = NULL;
+    b->next = NULL;
+    b->owns_source = false;
     b->refused = 0;
     b->origin = b->lock = 0;
 }

@@ -69,10 +69,11 @@ typedef struct batch {
     uint32_t first;
 
     /* The following fields are used only in replicated mode (kv/cluster/forward.h). */
-    /* With `effects`: the batch whose scripts ran, unless it is still queued, and its first item that ran. The scripts
-     * run again if their writes are not committed. */
+    /* With `effects`: the batch whose scripts ran, and its first item that ran. The scripts run again if their writes
+     * are not committed. */
     struct batch *source;
     uint32_t source_first;
+    bool owns_source;         /* All of the source's items have run, so it has left the queue. */
     int refused;              /* The error with which the leader's log refused the entry, or 0. */
     uint64_t sequence;        /* The number of the forwarded entry or, if there is none, of the ReadIndex round. */
     uint64_t lock;            /* The number of the log lock that the batch requests or was produced under, or 0. */

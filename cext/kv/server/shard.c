@@ -155,7 +155,7 @@ static void queue_open_batch(shard *sh)
 
 static void recycle_batch(server *s, batch *b)
 {
-    if (FC_UNLIKELY(b->source != NULL))
+    if (FC_UNLIKELY(b->owns_source))
         recycle_batch(s, b->source);
     s->waiting_bytes -= b->accounted_bytes;
     kvs_batch_clear(b);
@@ -348,8 +348,10 @@ void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
     sh->s->waiting_bytes += output->accounted_bytes;
     output->source_first = input->first;
     input->first = next_item;
-    if (next_item == input->count && is_replicated(sh))
-        output->source = take_waiting(sh);
+    output->source = input;
+    output->owns_source = next_item == input->count && is_replicated(sh);
+    if (output->owns_source)
+        take_waiting(sh);
     else if (next_item == input->count)
         recycle_batch(sh->s, take_waiting(sh));
     if (is_replicated(sh))
@@ -402,13 +404,15 @@ void kvs_shard_drop_forwarded(shard *sh, uint64_t origin, bool only_locks)
 /* Replaces a batch of script writes with the scripts themselves. Returns the batch that takes its place. */
 static batch *restore_scripts(server *s, batch *effects)
 {
-    batch *source = effects->source ? effects->source : effects->next;
-    if (effects->source)
-        source->next = effects->next;
-    source->first = effects->source_first;
-    effects->source = NULL;
+    batch *next = effects->next;
+    effects->source->first = effects->source_first;
+    if (effects->owns_source) {
+        effects->source->next = next;
+        next = effects->source;
+    }
+    effects->owns_source = false;
     recycle_batch(s, effects);
-    return source;
+    return next;
 }
 
 void kvs_shard_requeue(shard *sh)

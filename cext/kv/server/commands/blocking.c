@@ -20,7 +20,6 @@
 /* Maximum number of blocked clients whose commands are retried after one write. The rest are retried once these are
  * served. */
 #define RETRIES_MAX 16u
-#define YIELD_MS 200u /* Time for which data is left to a client of another node that has waited longer. */
 
 /* Maximum number of a stream's groups for which only one reader is woken. Of further groups, all readers are. */
 #define GROUPS_MAX 64u
@@ -403,7 +402,7 @@ void kvs_blocked_stop_yielding(server *s)
     for (uint32_t i = 0; i < r->capacity; i++)
         for (registry_entry *p = r->slots[i], *next; p; p = next) {
             next = p->next;
-            if (p->yielded_ms && fc_loop_now_ms(s->loop) >= p->yielded_ms + YIELD_MS) {
+            if (p->yielded_ms && fc_loop_now_ms(s->loop) >= p->yielded_ms + s->settings.stall_ms) {
                 p->yielded_ms = 0;
                 overdue = true;
                 kvs_registry_drop_remote(s, BLOCKING_KEYS, p, 0);

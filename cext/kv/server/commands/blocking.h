@@ -26,7 +26,7 @@ bool kvs_is_being_served(const client *c);
 void kvs_retry_all_blocked(server *s);
 /* Retries the clients of `key` whose turn has come after a client of another node (kv/cluster/shared_registry.h). */
 void kvs_on_remote_waiter_changed(server *s, fc_slice key);
-/* Serves the clients that have waited too long for another node to serve its own. Called periodically. */
+/* Serves the clients that have waited for settings.stall_ms for another node to serve its own. Called periodically. */
 void kvs_blocked_stop_yielding(server *s);
 
 #endif

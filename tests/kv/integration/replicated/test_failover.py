@@ -73,6 +73,7 @@ def network(shared_network: Network) -> Network:
     shared_network.heal()
     shared_network.cluster.start()
     eventually(lambda: all(node.ready() for node in shared_network.cluster.running), "all nodes are ready")
+    shared_network.cluster.wait_until_balanced()
     shared_network.cluster.retry("FLUSHALL")
     return shared_network
 
@@ -173,6 +174,30 @@ def test_writes_resume_when_a_follower_dies_while_it_runs_a_script(network: Netw
     assert network.send(leader, "INCR", "k").read_response() == 1
 
 
+def test_follower_that_needs_a_snapshot_closes_only_the_clients_that_missed_something(network: Network) -> None:
+    leader, (node, _) = network.cluster.leader(), network.cluster.followers()
+    subscriber, worker = network.send(node, "SUBSCRIBE", "missed"), network.send(node, "BLPOP", "jobs", 0)
+    subscriber.read_response()
+    wait_for_blocked(node, 1)
+    writer = network.send(node, "PING")
+    writer.read_response()
+    network.deafen(node)
+    writer.send_command("INCR", "k")
+    with leader.client() as client:
+        eventually(lambda: client.get("k") == "1", "the forwarded write")
+        client.rpush("jobs", "job")
+        client.set("large", "x" * (2 << 20))  # More than the log retains for followers.
+        client.save()
+    leader.wait_for_line("group 1: compacted the Raft log")
+    network.break_connections()
+    network.heal()
+    assert worker.read_response() == ["jobs", "job"]
+    for connection in (writer, subscriber):
+        with pytest.raises(redis.ConnectionError):
+            connection.read_response()
+    assert network.send(node, "GET", "k").read_response() == "1"
+
+
 def test_node_that_is_cut_off_releases_its_clients_and_recovers(network: Network) -> None:
     leader, (node, _) = network.cluster.leader(), network.cluster.followers()
     node.kill()
@@ -181,8 +206,10 @@ def test_node_that_is_cut_off_releases_its_clients_and_recovers(network: Network
     subscriber, worker = network.send(node, "SUBSCRIBE", "alerts"), network.send(node, "BLPOP", "jobs", 0)
     subscriber.read_response()
     wait_for_blocked(node, 1)
+    writer = network.send(node, "PING")
+    writer.read_response()
     network.deafen(node)
-    writer = network.send(node, "INCR", "k")
+    writer.send_command("INCR", "k")
     eventually(lambda: network.send(leader, "GET", "k").read_response() == "1", "the forwarded write")
     reader = network.send(node, "GET", "k")
     for connection in (writer, subscriber, worker):

@@ -20,6 +20,7 @@ Connect = Callable[["redis.Redis"], Any]
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
     nodes = KvCluster(tmp_path_factory.mktemp("kv"), settings="scripting: {busy_threshold: 1s}\n", replicated=True)
     try:
+        eventually(lambda: all(node.get("/status")["connected"] == 2 for node in nodes.running), "all connections")
         yield nodes
     finally:
         nodes.kill()
