@@ -147,6 +147,7 @@ nav:
       - How-to guides:
           - kv/replicated.md
           - kv/cluster.md
+          - kv/access-control.md
           - kv/consistency.md
           - kv/leaderless.md
           - kv/monitoring.md
@@ -156,6 +157,7 @@ nav:
           - kv/repair.md
       - Reference:
           - kv/configuration.md
+          - kv/runtime-settings.md
           - kv/compatibility.md
           - kv/cluster-clients.md
           - kv/scripting.md

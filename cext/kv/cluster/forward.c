@@ -70,6 +70,7 @@ static void send_entry(shard *sh, const batch *b)
     send_to_leader(sh, (forward_message){.type = FORWARD_ENTRY,
                                          .sequence = b->sequence,
                                          .lock = b->lock,
+                                         .index = b->settings_version,
                                          .flags = batch_propose_flags(b),
                                          .payload = {b->entry.p, b->entry.len}});
 }
@@ -236,6 +237,12 @@ static void on_response(shard *sh, const forward_message *m)
     case FORWARD_EXPIRED:
         /* Scripts that only read did not need the lock to last, and later entries may have been accepted. */
         if (m->lock == f->lock || (first && first->entry.len && first->lock == m->lock))
+            start_session(sh);
+        break;
+    case FORWARD_OUTDATED:
+        /* The new session catches up before it submits the batches again. It must not start while an earlier entry may
+         * still commit; until then, the periodic retransmission repeats this response. */
+        if (first && first->entry.len && first->sequence == m->sequence)
             start_session(sh);
         break;
     default:

@@ -23,7 +23,7 @@
 
 typedef enum forward_type {
     /* Requests to the leader. */
-    FORWARD_ENTRY, /* sequence, lock, flags; the payload is a log entry. */
+    FORWARD_ENTRY, /* sequence, lock, flags, and the batch's settings_version as index; the payload is a log entry. */
     FORWARD_POLL,  /* The follower's state: the last sequence sent, the lock that it wants, and a ReadIndex round. */
     /* Responses. */
     FORWARD_READ_INDEX, /* round, index; the payload has the match index (8 bytes) of each of the leader's followers. */
@@ -31,6 +31,7 @@ typedef enum forward_type {
     FORWARD_REFUSED,    /* The log refused entry `sequence`; `flags` is the error number. */
     FORWARD_LOCKED,     /* `lock` is granted, at log index `index` and time `time_ms`. */
     FORWARD_EXPIRED,    /* `lock` has expired, so its entry and all later ones of the session are ignored. */
+    FORWARD_OUTDATED,   /* Entry `sequence` and all later ones are ignored, because a user has changed since. */
     /* Messages between any nodes. */
     FORWARD_SCRIPT, /* `flags` is the sender's script_state. */
     FORWARD_KILL,   /* SCRIPT KILL. */

@@ -197,6 +197,11 @@ static void accept_entry(shard *sh, uint64_t from, follower_session *session, co
 {
     if (m->sequence != session->sequence + 1 || m->payload.n < ENTRY_HEADER_BYTES)
         return;
+    if (!m->lock && m->index < sh->s->users_version) { /* The follower checked permissions that are out of date. */
+        kvs_forward_send(sh->s, from,
+                         &(forward_message){.type = FORWARD_OUTDATED, .session = m->session, .sequence = m->sequence});
+        return;
+    }
     batch *b = m->lock ? use_lock(sh, from, session, m) : enqueue(sh, from, m);
     if (!b)
         return;

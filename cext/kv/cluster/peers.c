@@ -6,10 +6,12 @@
  *     PEER_CLOCK                    the sender's system clock in milliseconds (8 bytes)
  *     PEER_FORWARD, PEER_REGISTRY   see forward.h and shared_registry.c
  *     PEER_REPLICATION_ID           in replicated mode, the leader's Redis replication ID (40 hex digits)
+ *     PEER_MONITOR                  a line for the clients that have sent MONITOR
  *     PEER_AGENT, PEER_LEADERLESS   opaque data for the cluster agent or the store of leaderless keys */
 #include <stdio.h>
 #include <string.h>
 
+#include "kv/server/commands/admin.h"
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/server.h"
 #include "leaderless.h"
@@ -294,6 +296,9 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
         break;
     case PEER_REGISTRY:
         kvs_shared_registry_receive(s, from, rest);
+        break;
+    case PEER_MONITOR:
+        kvs_monitor_deliver(s, rest);
         break;
     case PEER_AGENT:
         if (s->settings.ops)

@@ -16,6 +16,7 @@
 #include "fc/base/event.h"
 #include "interpreter.h"
 #include "kv/cluster/routing.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/capacity.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/once.h"
@@ -183,7 +184,7 @@ static void run_script(scripts *x, const item *it)
 {
     server *s = x->s;
     script_result result = begin_result(x, it);
-    uint64_t started_ns = kvs_coarse_ns(), took_us;
+    uint64_t started_ns = kvs_timing_ns(s), took_us;
     uint32_t argc;
     const fc_slice *args = kvs_batch_args(s, x->input, it, &argc);
     require_memory(args != NULL);
@@ -277,7 +278,12 @@ static void run_request(scripts *x, const item *it)
     x->memory = x->batch_memory;
     x->reported_busy = false;
     out->protocol = it->client->protocol;
-    if (it->kind == ITEM_TRANSACTION)
+    bool revoked = false;
+    for (uint32_t i = 0; i <= it->count && !revoked; i++)
+        revoked = kvs_acl_is_outdated(x->s, x->input, it + i);
+    if (revoked)
+        x->stop = PERMISSION_REVOKED;
+    else if (it->kind == ITEM_TRANSACTION)
         run_transaction(x, it);
     else if (it->script)
         run_script(x, it);
@@ -478,7 +484,7 @@ void kvs_scripts_free(scripts *x)
 
 bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    static const char *const ALLOWED[] = {"auth", "hello", "quit", "reset", "client", "multi", "discard"};
+    static const char *const ALLOWED[] = {"auth", "hello", "quit", "reset", "client", "multi", "discard", "shutdown"};
     for (size_t i = 0; i < FC_ARRAY_LEN(ALLOWED); i++)
         if (!strcmp(command->name, ALLOWED[i]))
             return false;

@@ -5,6 +5,8 @@
 #include "interpreter.h"
 #include "kv/cluster/leaderless.h"
 #include "kv/cluster/routing.h"
+#include "kv/server/acl/acl.h"
+#include "kv/server/commands/admin.h"
 #include "kv/server/commands/database.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/commands/pubsub.h"
@@ -68,7 +70,11 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR Unknown Redis command called from script");
     } else if (!has_arity(c, argc)) {
         PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
+    } else if ((refusal = kvs_acl_error(x->client, args, argc, IN_SCRIPT))) {
+        fc_resp_put_error(out, refusal, strlen(refusal));
     } else if (as_server_command(c) || c == &kvs_once_command || (c->flags & FC_COMMAND_SCRIPT)) {
+        if (has_monitors(x->s))
+            kvs_monitor_feed(x->client, x->db, true, args, argc);
         run_server_command(x, c, args, argc);
     } else if ((c->flags & FC_COMMAND_BLOCKS) && !c->keys_keyword) {
         PUT_ERROR(out, NOT_ALLOWED);
@@ -83,6 +89,8 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
     } else if (is_sharded(x->s) && !is_within_slot(x, c, args, argc)) {
         PUT_ERROR(out, "ERR Script attempted to access a key outside the slot of its declared keys");
     } else {
+        if (has_monitors(x->s))
+            kvs_monitor_feed(x->client, x->db, true, args, argc);
         kvs_script_execute(x, c, args, argc, out);
     }
 }

@@ -6,11 +6,13 @@
 #include "fc/base/event.h"
 #include "kv/cluster/peers.h"
 #include "kv/cluster/routing.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/blocking.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/commands/transaction.h"
+#include "kv/server/config/effective.h"
 #include "prefetch.h"
 #include "reply.h"
 
@@ -63,6 +65,11 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         c->caught_up = true;
         return;
     }
+    if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && it->command->run &&
+        kvs_acl_is_outdated(s, b, it)) {
+        PUT_ERROR(&s->out, PERMISSION_REVOKED);
+        return;
+    }
     uint32_t argc;
     fc_slice *args = kvs_batch_args(s, b, it, &argc);
     size_t from = s->out.n;
@@ -84,7 +91,9 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     count_if_error(s, it->command, from);
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_slowlog_add(c, it->command, args, argc, took_us);
-    if (it->kind == ITEM_RETRY)
+    if (FC_UNLIKELY(it->command == &kvs_change_command))
+        kvs_config_refresh(s);
+    else if (it->kind == ITEM_RETRY)
         kvs_blocked_retry_done(c, !would_block);
     else if (would_block && in_transaction && it->command->last_key == 2)
         /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
@@ -215,6 +224,8 @@ static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_cal
         replay_broadcast(s, handler, args, argc);
         return 0;
     }
+    if (!command && arg_is(args[0], kvs_change_command.name))
+        command = &kvs_change_command;
     if (!command || !is_logged(command) || needs_interpreter(command, args))
         return -1;
     size_t replies = s->out.n;
@@ -223,6 +234,8 @@ static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_cal
     kvs_run_command(sh, command, args, argc, call);
     s->out.n = replies;
     s->out.failed = failed;
+    if (FC_UNLIKELY(command == &kvs_change_command))
+        kvs_config_refresh(s);
     return 0;
 }
 

@@ -49,8 +49,10 @@ typedef struct batch {
     struct batch *next;
     uint64_t position;   /* Log position. A read-only batch has the position of the preceding entry. */
     uint64_t read_round; /* The ReadIndex round that a read-only batch waits for, or 0. */
-    fc_grow entry;       /* The encoded log entry. */
-    fc_grow unlogged;    /* Arguments of commands that are not logged: reads and server commands. */
+    /* The value of server.settings_version when the permissions of the first command were checked. */
+    uint64_t settings_version;
+    fc_grow entry;    /* The encoded log entry. */
+    fc_grow unlogged; /* Arguments of commands that are not logged: reads and server commands. */
     item *items;
     uint32_t count, capacity;
     size_t accounted_bytes;  /* Bytes of this batch that have been added to server.waiting_bytes. */

@@ -7,6 +7,8 @@
 #include <sys/socket.h>
 
 #include "dispatch.h"
+#include "kv/server/acl/acl.h"
+#include "kv/server/commands/admin.h"
 #include "kv/server/commands/blocking.h"
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/commands/wait.h"
@@ -20,7 +22,6 @@
 /* How long a closing client may take to read its last replies, if no idle timeout is configured. */
 #define LAST_REPLY_MS 60000u
 #define LINGER_MS 1000u
-#define KEEPALIVE_S 300 /* Idle seconds before TCP keepalive probes start; the same as the Redis default. */
 #define KEEPALIVE_PROBES 3
 #define UNAUTHENTICATED_ARGS_MAX 10u /* The request limits that Redis applies before AUTH (CVE-2021-32675). */
 #define UNAUTHENTICATED_BULK_MAX 16384u
@@ -42,10 +43,10 @@ static void on_sent(fc_conn *conn)
         fc_loop_later(c->s->loop, &c->resume);
 }
 
-/* Return when the client was last active. As in Redis, blocked clients and subscribers are never idle. */
+/* Return when the client was last active. As in Redis, blocked clients, subscribers and monitors are never idle. */
 static uint64_t active_ms(client *c)
 {
-    if (!c->closing && (c->pending || c->blocked || kvs_subscription_count(c)))
+    if (!c->closing && (c->pending || c->blocked || kvs_subscription_count(c) || is_monitor(c)))
         return fc_loop_now_ms(c->s->loop);
     uint64_t read = fc_conn_progress_ms(&c->conn);
     uint64_t sent = c->conn.received_ms > c->last_input_ms ? c->conn.received_ms : c->last_input_ms;
@@ -94,6 +95,7 @@ static void free_client(client *c)
     for (uint32_t i = 0; i < c->reorder_capacity; i++)
         free(c->reorder[i]);
     free(c->reorder);
+    kvs_acl_release_client(c);
     fc_resp_request_free(&c->request);
     free(c->in.p);
     free(c->pushes.p);
@@ -150,11 +152,13 @@ void kvs_client_update_limits(client *c)
 }
 
 /* Detect peers that vanished without closing the connection. Fails harmlessly on a Unix socket. */
-static void enable_keepalive(int fd)
+static void enable_keepalive(int fd, int idle_s)
 {
+    if (!idle_s)
+        return;
     setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
-    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &(int){KEEPALIVE_S}, sizeof(int));
-    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &(int){KEEPALIVE_S / KEEPALIVE_PROBES}, sizeof(int));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof(int));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &(int){(idle_s + KEEPALIVE_PROBES - 1) / KEEPALIVE_PROBES}, sizeof(int));
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
 }
 
@@ -172,7 +176,6 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     if (!c)
         return -ENOMEM;
     c->peer = *peer;
-    c->authenticated = !s->settings.password[0];
     c->resume.fn = on_resume;
     c->slot = NO_SLOT;
     fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
@@ -184,7 +187,8 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
         free(c);
         return error;
     }
-    enable_keepalive(fd);
+    enable_keepalive(fd, (int)s->keepalive_s);
+    kvs_acl_reset_client(c);
     c->conn.out_high = OUT_HIGH;
     c->conn.out_low = OUT_LOW;
     c->id = ++s->next_id;
@@ -210,6 +214,7 @@ client *kvs_client_for_call(server *s, fc_kv_call *call)
     if (!c)
         return NULL;
     c->call = call;
+    kvs_acl_trust_client(c);
     /* An internal client has no connection. Mark it as closed, so that it is freed as soon as its command completes. */
     c->conn.dead = c->closed = true;
     return c;
@@ -283,6 +288,21 @@ static int queue_output(client *c, const char *p, size_t n)
     return 0;
 }
 
+static bool exceeds_output_limit(client *c)
+{
+    const server *s = c->s;
+    const output_limit *limit = &s->output_limits[kvs_subscription_count(c) ? CLASS_PUBSUB : CLASS_NORMAL];
+    uint64_t bytes = c->conn.out.bytes, now_ms = fc_loop_now_ms(s->loop);
+    if (!limit->soft || bytes < limit->soft)
+        c->over_soft_limit_ms = 0;
+    else if (!c->over_soft_limit_ms)
+        c->over_soft_limit_ms = now_ms;
+    else if ((now_ms - c->over_soft_limit_ms) / 1000 > limit->soft_s)
+        return true;
+    return bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX) ||
+           (limit->hard && bytes >= limit->hard);
+}
+
 /* Sends queued output. Returns false if the client was closed. */
 static bool flush(client *c)
 {
@@ -293,7 +313,7 @@ static bool flush(client *c)
     }
     if (!c->conn.out.len)
         drop_tail(c);
-    if (FC_UNLIKELY(c->conn.out.bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX))) {
+    if (FC_UNLIKELY(exceeds_output_limit(c))) {
         s->stats.too_slow++;
         kvs_client_close(c);
         return false;

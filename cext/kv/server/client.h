@@ -50,6 +50,12 @@ typedef struct buffered_reply {
     char p[];
 } buffered_reply;
 
+/* How a client authenticated. A lagging replica checks this again when it learns of a change of the user. */
+typedef struct login {
+    uint64_t generation, at_ms; /* acl_state.generation and the Unix time. */
+    char hash[16];              /* The start of the password's hash; zeros if there was no password. */
+} login;
+
 #define NO_SLOT UINT32_MAX
 #define CLIENT_READ_BYTES 65536u /* Size of one read from a socket. */
 #define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */
@@ -63,9 +69,10 @@ struct client {
     fc_resp_request request;
     fc_grow in; /* Input buffer. Unprocessed requests start at in_at. */
     size_t in_at;
-    fc_task resume;   /* Flushes output and continues with buffered requests. */
-    fc_buf *tail;     /* Last buffer of the output queue, to which replies are appended. */
-    uint32_t pending; /* Commands that are still waiting for their replies. */
+    struct acl_user *user; /* Never NULL. The default user until the client authenticates. */
+    fc_task resume;        /* Flushes output and continues with buffered requests. */
+    fc_buf *tail;          /* Last buffer of the output queue, to which replies are appended. */
+    uint32_t pending;      /* Commands that are still waiting for their replies. */
     /* Sequence numbers that keep replies in request order: that of the newest request, and that of the next reply to
      * send. */
     uint32_t last_seq, next_seq;
@@ -123,6 +130,8 @@ struct client {
     fc_kv_call *call;       /* Receives the reply if this is an internal client without a connection. */
     char *name, *lib_name, *lib_version;
     fc_addr peer;
+    login login;
+    uint64_t over_soft_limit_ms; /* Loop time since which the output has exceeded the soft limit, or 0. */
 };
 
 /* Returns the database in which the client's next command will run. */

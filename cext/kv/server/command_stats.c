@@ -22,6 +22,13 @@ void kvs_count_error(server *s, const fc_command *command, size_t from, bool ref
     e[i].count++;
 }
 
+void kvs_counts_clear(counts *n)
+{
+    for (uint32_t i = 0; i < COUNTED_COMMANDS; i++)
+        free(n->commands[i].histogram);
+    memset(n, 0, sizeof *n);
+}
+
 void kvs_info_commandstats(server *s, info_buffer *t)
 {
     for (uint32_t i = 0; i < COUNTED_COMMANDS; i++) {

@@ -6,10 +6,12 @@
 
 #define COUNTED_COMMANDS 1024u /* Hash table size: a power of two, several times the number of commands. */
 #define COUNTED_ERRORS 64u
+#define HISTOGRAM_BUCKETS 32u
 
 typedef struct command_count {
     const fc_command *command;
     uint64_t received, rejected, failed, took_us;
+    uint64_t *histogram; /* Element i counts the calls of up to 2^i microseconds. NULL without latency-tracking. */
 } command_count;
 
 typedef struct error_count {
@@ -33,5 +35,7 @@ static inline command_count *count_of(counts *n, const fc_command *c)
     }
     return &n->commands[at];
 }
+
+void kvs_counts_clear(counts *n);
 
 #endif

@@ -10,6 +10,7 @@
 #include "kv/cluster/leaderless.h"
 #include "kv/cluster/routing.h"
 #include "kv/scripting/scripting.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/blocking.h"
 #include "kv/server/commands/consistency.h"
@@ -27,6 +28,7 @@ static const server_command *const SERVER_COMMANDS[] = {
     kvs_connection_commands, kvs_transaction_commands, kvs_pubsub_commands,  kvs_introspection_commands,
     kvs_config_commands,     kvs_admin_commands,       kvs_slowlog_commands, kvs_cluster_commands,
     kvs_script_commands,     kvs_consistency_commands, kvs_acl_commands,     kvs_backup_commands,
+    kvs_monitor_commands,    kvs_latency_commands,     kvs_save_commands,    kvs_unsupported_commands,
     kvs_database_commands,   kvs_sentinel_commands};
 
 /* Commands that have keys but are not implemented by the keyspace. */
@@ -90,16 +92,14 @@ void kvs_reply_error(fc_resp_out *out, const char *format, ...)
 
 void kvs_reply_text(fc_resp_out *out, const char *text) { fc_resp_put_blob(out, text, strlen(text)); }
 
-/* Return whether `word` names a subcommand. `subcommands` lists one per line, followed by its syntax. `word` may
- * contain NUL bytes. */
-static bool is_subcommand(const char *subcommands, fc_slice word)
+const char *kvs_find_subcommand(const char *subcommands, fc_slice word)
 {
     for (const char *line = subcommands; line; line = strchr(line, '\n')) {
         line += *line == '\n';
         if (fc_slice_equal_nocase((fc_slice){line, strcspn(line, " \n")}, word))
-            return true;
+            return line;
     }
-    return false;
+    return NULL;
 }
 
 void kvs_reply_subcommand_error(client *c, const fc_slice *args)
@@ -113,7 +113,7 @@ void kvs_reply_subcommand_error(client *c, const fc_slice *args)
         upper[i] = fc_ascii_upper(name[i]);
     for (int i = 0; i < n && i < (int)sizeof lower - 1; i++)
         lower[i] = fc_ascii_lower(args[1].p[i]);
-    if (is_subcommand(handler->subcommands, args[1]))
+    if (kvs_find_subcommand(handler->subcommands, args[1]))
         kvs_reply_error(&c->s->out, "ERR wrong number of arguments for '%s|%s' command", name, lower);
     else
         kvs_reply_error(&c->s->out, "ERR unknown subcommand '%.*s'. Try %s HELP.", n, args[1].p, upper);
@@ -152,8 +152,8 @@ static const char WRONG_CLUSTER[] =
     "CLUSTERDOWN This node's data directory belongs to a different cluster than its peers";
 
 /* Returns the error with which the command must be rejected, or NULL if it may run. */
-static const char *check_admission(const client *c, const fc_command *command, uint8_t server_flags,
-                                   const fc_slice *args, uint32_t argc)
+static const char *check_admission(const client *c, const fc_command *command, uint16_t server_flags, fc_slice *args,
+                                   uint32_t argc)
 {
     const char *reason;
     const server *s = c->s;
@@ -168,8 +168,11 @@ static const char *check_admission(const client *c, const fc_command *command, u
         return KV_READ_ONLY;
     if (!(command->flags & FC_COMMAND_GROWS))
         return NULL;
-    if (FC_UNLIKELY(command == &kvs_once_command) && (reason = kvs_once_validate(s, args, argc)))
-        return reason;
+    if (FC_UNLIKELY(command == &kvs_once_command)) {
+        if ((reason = kvs_once_validate(s, args, argc)))
+            return reason;
+        args[1] = kvs_acl_scope_token(c, args[1]);
+    }
     /* Scripts are admitted even on a full disk, because some only delete keys, for example to release a lock. Each of
      * their commands is checked when it runs. */
     bool is_script = command->flags & FC_COMMAND_SCRIPT;
@@ -266,6 +269,9 @@ static bool broadcast(client *c, const fc_command *command, const fc_slice *args
 static bool must_catch_up(client *c, const fc_command *command)
 {
     shard *sh = kvs_shard_any(c->s);
+    /* A client must be able to authenticate in order to kill a script, and HELLO reads no state without AUTH. */
+    if (c->s->scripting || c->s->remote_script || (c->request.argc < 5 && !strcmp(command->name, "hello")))
+        return false;
     if (c->caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG || sh->replica.is_leader)
         return false;
     const fc_slice name = {command->name, strlen(command->name)};
@@ -324,26 +330,28 @@ static bool try_fast_get(server *s, shard *sh, uint8_t db, fc_slice key)
     return true;
 }
 
-uint64_t kvs_coarse_ns(void)
+static uint64_t read_clock(clockid_t clock)
 {
     struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC_COARSE, &t);
+    clock_gettime(clock, &t);
     return (uint64_t)t.tv_sec * FC_NS_PER_S + (uint64_t)t.tv_nsec;
 }
 
-void kvs_start_timing(server *s) { s->coarse_ns = kvs_coarse_ns(); }
+uint64_t kvs_coarse_ns(void) { return read_clock(CLOCK_MONOTONIC_COARSE); }
+uint64_t kvs_timing_ns(const server *s) { return read_clock(s->timing_clock); }
+void kvs_start_timing(server *s) { s->coarse_ns = kvs_timing_ns(s); }
 
-/* Commands are timed with the low-resolution monotonic clock, which is very cheap to read. Its steps of a few
- * milliseconds are precise enough for SLOWLOG. */
+/* By default, commands are timed with the low-resolution monotonic clock, which is very cheap to read. Its steps of a
+ * few milliseconds are precise enough for SLOWLOG. */
 bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us)
 {
-    uint64_t now = kvs_coarse_ns();
-    if (FC_LIKELY(now == s->coarse_ns) || !command)
+    uint64_t now = kvs_timing_ns(s);
+    if (FC_LIKELY(now <= s->coarse_ns) || !command)
         return false;
     *took_us = (now - s->coarse_ns) / FC_NS_PER_US;
     s->coarse_ns = now;
     count_of(&s->counts, command)->took_us += *took_us;
-    return *took_us >= s->settings.slowlog_threshold_us;
+    return *took_us >= s->reported_us;
 }
 
 static fc_slice *args_of(client *c)
@@ -478,6 +486,51 @@ static bool wait_for_script(client *c, const fc_command *command, const fc_slice
     return true;
 }
 
+/* Logs the change of settings that a request asks for. Returns false if the request must wait. */
+static bool submit_change(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, const change *ch)
+{
+    const fc_command *logged = &kvs_change_command;
+    fc_slice parts[] = {{logged->name, strlen(logged->name)}, {ch->steps.p, ch->steps.len}, args[0], args[1]};
+    const char *reason =
+        ch->error[0] ? ch->error
+        : ch->steps.len > c->s->settings.request_bytes
+            ? "ERR The change of the settings must not exceed the maximum request size (limits.request)"
+            : check_admission(c, logged, 0, parts, FC_ARRAY_LEN(parts));
+    if (reason)
+        return reject(c, command, reason, args, argc);
+    exec_mode mode;
+    bool done = true;
+    levels wanted = kvs_levels_of(c, (fc_slice){NULL, 0});
+    shard *sh = find_shard(c, logged, parts, FC_ARRAY_LEN(parts), wanted, &mode, &done);
+    if (!sh)
+        return done;
+    if (c->transaction)
+        return kvs_transaction_queue(c, logged, parts, FC_ARRAY_LEN(parts));
+    done = kvs_enqueue_command(c, sh, logged, ITEM_COMMAND, parts, FC_ARRAY_LEN(parts), wanted.write);
+    if (c->pending) /* Later requests must be checked against the new settings. */
+        kvs_client_hold(c, HELD_ORDER);
+    return done;
+}
+
+static bool dispatch_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
+{
+    if (FC_UNLIKELY(handler->prepare != NULL)) {
+        if (c->pending)
+            return defer_request(c, HELD_ORDER);
+        change ch = {.steps.max = SIZE_MAX / 2};
+        bool is_change = handler->prepare(c, args, argc, &ch);
+        bool done = is_change && submit_change(c, &handler->c, args, argc, &ch);
+        free(ch.steps.p);
+        if (is_change)
+            return done;
+    }
+    if (c->transaction && (handler->flags & CMD_NO_MULTI))
+        return reject(c, &handler->c, "ERR Command not allowed inside a transaction", args, argc);
+    if (c->transaction && !(handler->flags & CMD_NOT_QUEUED))
+        return kvs_transaction_queue(c, &handler->c, args, argc);
+    return run_server_command(c, handler, args, argc);
+}
+
 static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -502,9 +555,33 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
         return defer_request(c, HELD_RETRY);
     if (FC_UNLIKELY(s->scripting || s->remote_script) && kvs_script_blocks(command, args, argc))
         return wait_for_script(c, command, args, argc);
-    if (c->transaction && handler && !(handler->flags & CMD_NOT_QUEUED))
-        return kvs_transaction_queue(c, command, args, argc);
-    return handler ? run_server_command(c, handler, args, argc) : run_keyed(c, command, args, argc);
+    return handler ? dispatch_server_command(c, handler, args, argc) : run_keyed(c, command, args, argc);
+}
+
+/* Dispatches a request that needs a permission check, or that monitors may see. */
+static bool dispatch_observed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    bool is_known = command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
+    if (c->authenticated && c->user->restricted && is_known && !is_http_word(args[0])) {
+        if (c->pending && kvs_acl_check(c->user, args, argc).reason)
+            return defer_request(c, HELD_ORDER); /* The denial must be logged only once. */
+        const char *reason = NULL;
+        if ((command && !has_arity(command, argc)) ||
+            (reason = kvs_acl_error(c, args, argc, c->transaction ? IN_TRANSACTION : IN_TOP_LEVEL)))
+            return reject(c, command, reason, args, argc);
+    }
+    if (is_monitor(c) && command && command->run)
+        return reject(c, command, "ERR Replica can't interact with the keyspace", args, argc);
+    const server_command *handler = as_server_command(command);
+    bool is_queued = c->transaction && !(handler && (handler->flags & CMD_NOT_QUEUED));
+    uint64_t rejected = command ? count_of(&s->counts, command)->rejected : 0;
+    if (!dispatch(c, command, args, argc))
+        return false;
+    if (has_monitors(s) && is_known && !is_queued &&
+        (!command || count_of(&s->counts, command)->rejected == rejected) && (args = args_of(c)))
+        kvs_monitor_feed(c, c->db, false, args, argc);
+    return true;
 }
 
 bool kvs_handle_request(client *c)
@@ -520,7 +597,7 @@ bool kvs_handle_request(client *c)
     if (FC_UNLIKELY(command && command->first_key >= (int)argc) && kvs_find_keyless(command))
         command = &kvs_find_keyless(command)->c;
     size_t from = s->out.n;
-    if (!dispatch(c, command, args, argc))
+    if (!(FC_UNLIKELY(c->user->restricted || has_monitors(s)) ? dispatch_observed : dispatch)(c, command, args, argc))
         return false;
     s->stats.commands++;
     c->last = command;
@@ -529,8 +606,10 @@ bool kvs_handle_request(client *c)
     uint64_t took_us;
     if (FC_LIKELY(command != NULL))
         count_of(&s->counts, command)->received++;
-    /* Read the arguments from the request again, because EXEC reuses the server.args array for its queued commands. */
-    if (kvs_record_timing(s, command, &took_us) && (args = args_of(c)))
+    /* Read the arguments from the request again, because EXEC reuses the server.args array for its queued commands.
+     * A command on keys that has only been queued is recorded when it runs. */
+    if (kvs_record_timing(s, command, &took_us) && !(command->run && (c->pending || c->transaction)) &&
+        (args = args_of(c)))
         kvs_slowlog_add(c, command, args, argc, took_us);
     /* A server without a log applies writes immediately. Serve the clients that this command unblocked now, before
      * another command can take their data. */

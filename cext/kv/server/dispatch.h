@@ -2,6 +2,7 @@
 #ifndef FC_KV_SERVER_DISPATCH_H
 #define FC_KV_SERVER_DISPATCH_H
 
+#include "kv/server/config/overrides.h"
 #include "server.h"
 
 /* A command that the server implements instead of the keyspace. `run` appends its reply, if any, to server.out. */
@@ -10,7 +11,10 @@ typedef struct server_command {
     void (*run)(client *c, const fc_slice *args, uint32_t argc);
     /* Optional callback that delays the command for as long as it returns true. */
     bool (*must_wait)(client *c, const fc_slice *args);
-    uint8_t flags;
+    /* Optional. Returns whether the request changes replicated settings, and then fills `ch`, which is logged instead
+     * of the request. */
+    bool (*prepare)(client *c, const fc_slice *args, uint32_t argc, change *ch);
+    uint16_t flags;
     const char *subcommands; /* The syntax of each subcommand, one per line, for HELP. NULL if there are none. */
 } server_command;
 
@@ -30,12 +34,14 @@ enum {
     CMD_BROADCAST = 64,
     /* In replicated mode, a follower first applies all committed entries, because they affect the command's result. */
     CMD_READS_STATE = 128,
+    CMD_NO_MULTI = 256, /* Rejected inside MULTI. */
 };
 
 extern const server_command kvs_connection_commands[], kvs_transaction_commands[], kvs_pubsub_commands[],
     kvs_introspection_commands[], kvs_config_commands[], kvs_admin_commands[], kvs_slowlog_commands[],
     kvs_cluster_commands[], kvs_script_commands[], kvs_consistency_commands[], kvs_acl_commands[],
-    kvs_backup_commands[], kvs_database_commands[], kvs_sentinel_commands[];
+    kvs_backup_commands[], kvs_monitor_commands[], kvs_latency_commands[], kvs_save_commands[],
+    kvs_unsupported_commands[], kvs_database_commands[], kvs_sentinel_commands[];
 /* Handlers for those subcommands of keyspace commands that take no key, such as MEMORY STATS. */
 extern const server_command kvs_keyless_commands[];
 /* Returns the handler for those subcommands of `c` that take no key (such as MEMORY STATS), or NULL if there is
@@ -43,10 +49,13 @@ extern const server_command kvs_keyless_commands[];
 const server_command *kvs_find_keyless(const fc_command *c);
 
 const fc_command *kvs_command_find(fc_slice name);
-static inline bool has_arity(const fc_command *c, uint32_t argc)
+/* Returns the line of server_command.subcommands for the subcommand `word`, or NULL. */
+const char *kvs_find_subcommand(const char *subcommands, fc_slice word);
+static inline bool arity_allows(int arity, uint32_t argc)
 {
-    return c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
+    return arity >= 0 ? argc == (uint32_t)arity : argc >= (uint32_t)-arity;
 }
+static inline bool has_arity(const fc_command *c, uint32_t argc) { return arity_allows(c->arity, argc); }
 /* Fills `to` with all commands, keyspace commands first, and returns their number. */
 uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity);
 static inline const server_command *as_server_command(const fc_command *c)
@@ -67,9 +76,11 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
                          uint32_t argc, fc_kv_write write);
 /* A monotonic clock that is cheap to read and advances in steps of a few milliseconds. */
 uint64_t kvs_coarse_ns(void);
+/* Returns the time of server.timing_clock. */
+uint64_t kvs_timing_ns(const server *s);
 /* Starts timing the next command. */
 void kvs_start_timing(server *s);
-/* Charges the elapsed time to `command`, and returns whether it reached the SLOWLOG threshold. */
+/* Charges the elapsed time to `command`, and returns whether SLOWLOG or LATENCY must record it. */
 bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us);
 /* Returns server.args with capacity for `argc` arguments, or NULL if memory is exhausted. */
 fc_slice *kvs_reserve_args(server *s, uint32_t argc);

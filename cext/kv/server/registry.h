@@ -47,7 +47,14 @@ typedef struct membership_list { /* The channels or keys that one client is regi
     uint32_t count;
 } membership_list;
 
-typedef enum registry_kind { CHANNELS, PATTERNS, SHARD_CHANNELS, BLOCKING_KEYS, REGISTRY_KINDS } registry_kind;
+typedef enum registry_kind {
+    CHANNELS,
+    PATTERNS,
+    SHARD_CHANNELS,
+    MONITORS,
+    BLOCKING_KEYS,
+    REGISTRY_KINDS
+} registry_kind;
 
 registry_entry *kvs_registry_find(const server *s, registry_kind kind, fc_slice name);
 /* Registers the client under `name`. Returns 1, 0 if it was already registered, or -ENOMEM. */

@@ -17,7 +17,9 @@
 #include "kv/cluster/routing.h"
 #include "kv/cluster/shared_registry.h"
 #include "kv/scripting/scripting.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
+#include "kv/server/config/effective.h"
 #include "kv/snapshot/snapshot.h"
 #include "log.h"
 #include "server.h"
@@ -29,6 +31,7 @@
  * when a request of that size is added. */
 #define ENTRY_EXTRA (2u << 20)
 #define OUT_RETAINED_BYTES (1u << 20)
+#define KEEPALIVE_S 300 /* The same as the Redis default. */
 #define WAITING_BYTES_MAX (16u << 20)
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
@@ -207,7 +210,9 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
      * that is being read, and those of a batch that is applied meanwhile. */
     s->out = fc_resp_out_growing(settings->output_bytes + 2 * OUT_FLUSH_BYTES, 2);
     s->get = fc_command_find((fc_slice){"get", 3});
-    if (init_buffer_and_seeds(s))
+    s->keepalive_s = KEEPALIVE_S;
+    kvs_update_timing(s);
+    if (init_buffer_and_seeds(s) && kvs_acl_init(s))
         return s;
     fc_kvserver_free(s);
     return NULL;
@@ -220,6 +225,8 @@ int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagno
     if (!s)
         return -ENOMEM;
     int error = settings->id ? load_cluster_node(s, diagnostic) : load_standalone(s, diagnostic);
+    if (!error)
+        error = kvs_config_open(s, diagnostic);
     if (!error)
         error = kvs_leaderless_open(s, diagnostic);
     if (error) {
@@ -266,6 +273,7 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
         !(s->standalone->log = kvs_standalone_log_new(s->standalone, s->wal)))
         return -EMFILE;
     s->started_ms = s->last_snapshot_ms = fc_loop_now_ms(loop);
+    kvs_config_refresh(s);
     error = kvs_leaderless_start(s);
     if (error)
         return error;
@@ -306,7 +314,15 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     s->stats.refused += loop->stats.rejected - rejected;
 }
 
-int fc_kvserver_add_client(fc_kvserver *s, int fd) { return kvs_client_open(s, fd, &(fc_addr){0}, NULL); }
+int fc_kvserver_add_client(fc_kvserver *s, int fd)
+{
+    int error = kvs_client_open(s, fd, &(fc_addr){0}, NULL);
+    if (!error) {
+        kvs_acl_trust_client(s->last_client);
+        kvs_client_update_limits(s->last_client);
+    }
+    return error;
+}
 
 int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
 {
@@ -388,12 +404,21 @@ static void stop_accepting(server *s)
     }
 }
 
+/* Returns a counter's increase per second since the previous housekeeping run, whose value is in *before. */
+static uint64_t sample_rate(uint64_t count, uint64_t *before)
+{
+    uint64_t increase = count - *before;
+    *before = count;
+    return increase * 1000 / HOUSEKEEPING_MS;
+}
+
 static void on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
     uint64_t bytes = 0, until_ns = fc_monotonic_ns() + SWEEP_NS;
     kvs_clock_tick(s);
+    kvs_config_refresh(s); /* A restore can replace the overrides too. */
     FOR_SHARDS (s, sh) {
         kvs_shard_log_time(sh);
         uint64_t now_ns = fc_monotonic_ns();
@@ -417,8 +442,9 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     }
     kvs_clients_release_held(s);
     s->bytes_peak = bytes > s->bytes_peak ? bytes : s->bytes_peak;
-    s->commands_per_second = (s->stats.commands - s->commands_before) * 1000 / HOUSEKEEPING_MS;
-    s->commands_before = s->stats.commands;
+    s->commands_per_second = sample_rate(s->stats.commands, &s->commands_before);
+    s->bytes_in_per_second = sample_rate(s->stats.bytes_in, &s->bytes_in_before);
+    s->bytes_out_per_second = sample_rate(s->stats.bytes_out, &s->bytes_out_before);
     if (s->out.capacity > OUT_RETAINED_BYTES)
         fc_resp_out_free(&s->out);
     start_next_snapshot(s);
@@ -483,8 +509,9 @@ static int close_logs(server *s)
 {
     if (s->standalone)
         return s->standalone->log ? s->standalone->log->ops->finish(s->standalone->log)
-               : s->standalone->applied != s->standalone->snapshot.applied ? kvs_snapshot_save_blocking(s->standalone)
-                                                                           : 0;
+               : s->standalone->applied != s->standalone->snapshot.applied && !s->skip_last_snapshot
+                   ? kvs_snapshot_save_blocking(s->standalone)
+                   : 0;
     int error = fc_raft_host_stop(s->host);
     FOR_SHARDS (s, sh)
         kvs_replica_stop(sh);
@@ -526,6 +553,10 @@ void fc_kvserver_free(fc_kvserver *s)
         fc_raft_host_free(s->host);
     kvs_registry_drop_node(s, 0);
     kvs_slowlog_clear(s);
+    kvs_counts_clear(&s->counts);
+    free(s->latency);
+    kvs_config_free(s);
+    kvs_acl_free(s);
     for (uint32_t i = 0; i < PARAMETERS_MAX; i++)
         free(s->remembered[i]);
     kvs_scripts_free(s->scripts);
@@ -618,6 +649,7 @@ void kvs_reset_stats(server *s)
 {
     fc_kv_stats *n = &s->stats;
     n->connections = n->refused = n->too_slow = n->timed_out = n->commands = n->errors = n->bytes_in = n->bytes_out = 0;
-    s->commands_before = 0;
-    s->counts = (counts){0};
+    s->commands_before = s->bytes_in_before = s->bytes_out_before = 0;
+    s->keyspace_at_reset = fc_kvserver_stats(s).keyspace;
+    kvs_counts_clear(&s->counts);
 }

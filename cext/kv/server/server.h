@@ -14,6 +14,7 @@
 #define FC_KV_SERVER_SERVER_H
 
 #include <pthread.h>
+#include <time.h>
 
 #include "client.h"
 #include "clock.h"
@@ -28,6 +29,13 @@
 #define HOUSEKEEPING_MS 100u   /* Interval of periodic maintenance. */
 #define REDIS_VERSION "7.0.15" /* The emulated Redis version. Clients use it to detect features. */
 #define PARAMETERS_MAX 256u    /* Capacity for the parameters of CONFIG. */
+
+/* The limits of client-output-buffer-limit for one class of clients. They apply in addition to settings.output_bytes.
+ * A limit of 0 is disabled. */
+typedef struct output_limit {
+    uint64_t hard, soft, soft_s;
+} output_limit;
+enum { CLASS_NORMAL, CLASS_REPLICA, CLASS_PUBSUB, CLIENT_CLASSES };
 
 typedef struct listener {
     struct listener *next;
@@ -68,7 +76,10 @@ struct fc_kvserver {
     const fc_command *get;
     shard *scripting;           /* The shard in which a script is running or suspended, or NULL. */
     script_state remote_script; /* In replicated mode: whether another node is running a long script. */
-    uint64_t coarse_ns;         /* Time of the low-resolution monotonic clock at the end of the last command. */
+    uint64_t coarse_ns;         /* Time of `timing_clock` at the end of the last command. */
+    /* The clock that times commands. It has a low resolution, unless SLOWLOG or LATENCY need short durations. */
+    clockid_t timing_clock;
+    uint64_t reported_us; /* SLOWLOG or LATENCY record commands that take at least this long. */
 
     shard *standalone;               /* The only shard of a standalone node; NULL in a cluster. */
     shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. */
@@ -112,6 +123,8 @@ struct fc_kvserver {
     fc_timer housekeeping;
     fc_timer checksum_timer;
     uint64_t commands_before, commands_per_second;
+    uint64_t bytes_in_before, bytes_in_per_second, bytes_out_before, bytes_out_per_second;
+    fc_keyspace_stats keyspace_at_reset; /* The counters at the last CONFIG RESETSTAT. */
     counts counts;
     uint64_t bytes_peak;      /* Peak memory used by keys and values. */
     uint64_t paused_until_ms; /* End of CLIENT PAUSE, or 0. */
@@ -124,6 +137,17 @@ struct fc_kvserver {
     uint32_t slowlog_next, slowlog_count;
     uint64_t slowlog_id;
 
+    struct latency_event *latency; /* NULL until the first latency spike. */
+    uint32_t latency_threshold_ms; /* 0 disables the recording of spikes. */
+    bool latency_tracking;         /* Whether commands have histograms. */
+
+    struct acl_state *acl;
+    struct config_state *config;
+    uint64_t settings_version; /* Version of the overrides (config/overrides.h) that are in effect. */
+    uint64_t users_version;    /* Its value when a user last changed. */
+    uint32_t keepalive_s;      /* Idle seconds before TCP keepalive probes start; 0 disables them. */
+    output_limit output_limits[CLIENT_CLASSES];
+    bool skip_last_snapshot;          /* Set by SHUTDOWN NOSAVE. */
     char *remembered[PARAMETERS_MAX]; /* Values of the tuning options that CONFIG SET has changed. */
 };
 

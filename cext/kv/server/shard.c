@@ -8,7 +8,9 @@
 #include "fc/base/thread.h"
 #include "kv/cluster/replica.h"
 #include "kv/scripting/scripting.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/commands/blocking.h"
+#include "kv/server/config/effective.h"
 #include "server.h"
 
 #define SPARES_MAX 64u
@@ -54,6 +56,7 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};
     fc_keyspace_listen(k, &ops, sh->s);
+    kvs_config_refresh(sh->s);
 }
 
 static void on_propose(fc_loop *loop, fc_task *task);
@@ -125,8 +128,10 @@ static batch *take_spare(server *s)
 
 batch *kvs_shard_open_batch(shard *sh)
 {
-    if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = take_spare(sh->s)))
+    if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = take_spare(sh->s))) {
         sh->open_batch->on_follower = is_sharded(sh->s) && !sh->replica.is_leader;
+        sh->open_batch->settings_version = sh->s->settings_version;
+    }
     return sh->open_batch;
 }
 
@@ -255,6 +260,12 @@ static bool propose_waiting(shard *sh)
         if (FC_UNLIKELY(b->scripts || sh->queued) && sh->open_batch &&
             batch_bytes(sh->open_batch) >= ENTRY_TARGET_BYTES)
             queue_open_batch(sh);
+        /* The tentative execution of scripts also replaces the requests that are no longer permitted with errors. */
+        if (FC_UNLIKELY(b->settings_version != s->settings_version) && is_replicated(sh) && !b->effects) {
+            for (uint32_t i = b->first; i < b->count && !b->scripts; i++)
+                b->scripts = kvs_acl_is_outdated(s, b, &b->items[i]);
+            b->settings_version = s->settings_version;
+        }
         if (b->scripts)
             return true;
         /* Refresh the entry's timestamp, because scripts that ran while this batch waited have logged later ones. */

@@ -87,14 +87,24 @@ cdef extern from "fc/kv/leaderless.h" nogil:
 cdef extern from "fc/kv/kvserver.h" nogil:
     enum:
         FC_KV_PASSWORD_MAX
+        FC_KV_PATH_MAX
         FC_KV_GROUPS_MAX
         FC_KV_REPLICAS_MAX
         FC_KV_HOST_MAX
         FC_KV_MASTER_NAME_MAX
 
+    ctypedef bint cbool "bool"
+    ctypedef struct fc_resp_out:
+        char *p
+        size_t n
+        bint failed
+    fc_resp_out fc_resp_out_growing(size_t max, uint8_t protocol)
+    void fc_resp_out_free(fc_resp_out *out)
+
     ctypedef struct fc_kv_ops:
         void (*on_message)(void *owner, uint64_t from_, fc_slice text) noexcept
         void (*on_metadata_changed)(void *owner) noexcept
+        cbool (*on_shutdown)(void *owner) noexcept
 
     ctypedef struct fc_kv_placement:
         uint32_t number
@@ -150,6 +160,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         char *host
         char *master_name
         char *password
+        char *acl_file
         fc_leaderless_space *spaces
         uint32_t spaces_count
         uint64_t id
@@ -185,6 +196,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         char *text
 
     void fc_kvserver_use_one_heap()
+    void fc_kvserver_command_docs(fc_resp_out *out)
     int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *trouble, fc_kvserver **out)
     int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     int fc_kvserver_add_client(fc_kvserver *s, int fd)
@@ -233,6 +245,7 @@ cdef class Node:
     cdef list prefixes        # Keeps alive the strings that `rules` points to.
     cdef bint stopped
     cdef object on_message    # The callback for messages from other cluster nodes, or None.
+    cdef object shut_down     # The callback for SHUTDOWN, or None.
     cdef object changed       # The callback for changes to the cluster metadata, or None.
 
     cdef fc_kvserver *use(self) except NULL

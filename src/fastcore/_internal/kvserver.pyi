@@ -41,6 +41,9 @@ __all__ = [
     "use_one_heap",
 ]
 
+def command_docs() -> bytes:
+    """Return the reply to `COMMAND DOCS` in RESP3, which describes all commands of the server."""
+
 def use_one_heap() -> None:
     """Make all threads share one malloc arena, so that keys load faster and use less memory.
 
@@ -104,7 +107,8 @@ class Node:
         host: The host announced to clients.
         master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
-        password: The password for AUTH.
+        password: The password of the default user.
+        acl_file: Path of a file in Redis's ACL format that defines users.
         id: The node's permanent ID in a cluster. 0 means standalone.
         secret: The shared secret that authenticates nodes.
         alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
@@ -146,6 +150,7 @@ class Node:
         port: int = 6380,
         password: str | None = None,
         master_name: str = "mymaster",
+        acl_file: str | None = None,
         id: int = 0,
         secret: str | None = None,
         alternate_secret: str | None = None,
@@ -171,7 +176,7 @@ class Node:
     def listen(self, socket: _socket.socket, tls: ServerContext | None = None) -> None:
         """Accept clients on a listening socket until `drain`. `tls` is an optional `fastcore.tls.ServerContext`."""
     def add_client(self, socket: _socket.socket) -> None:
-        """Take over a connected Unix socket, and serve it as a client without TLS."""
+        """Take over a connected Unix socket, and serve it as a client without TLS and with all permissions."""
     def listen_peers(self, socket: _socket.socket) -> None:
         """Accept connections from other nodes on a listening socket until `stop`."""
     def set_cluster_id(self, cluster_id: str) -> None:
@@ -260,6 +265,8 @@ class Node:
     @property
     def metadata(self) -> bytes | None:
         """The encoded cluster metadata in the local replica of group 0, or None. It may be stale."""
+    def watch_shutdown(self, shut_down: Callable[[], bool]) -> None:
+        """Call `shut_down()` when a client sends SHUTDOWN. It must return whether it has started to stop the node."""
     def watch_metadata(self, changed: Callable[[], object]) -> None:
         """Call `changed()` whenever `metadata` may have changed."""
     def drain(self) -> None:

@@ -105,7 +105,12 @@ cdef void on_metadata(void *owner) noexcept with gil:
         node.changed()
 
 
-cdef fc_kv_ops OPS = fc_kv_ops(on_peer_message, on_metadata)
+cdef cbool on_shutdown(void *owner) noexcept with gil:
+    cdef Node node = <Node>owner
+    return node.shut_down is not None and node.shut_down()
+
+
+cdef fc_kv_ops OPS = fc_kv_ops(on_peer_message, on_metadata, on_shutdown)
 
 
 ctypedef struct Call:
@@ -141,6 +146,18 @@ cdef int check(int error) except -1:
     if error < 0:
         raise OSError(-error, os.strerror(-error))
     return 0
+
+
+def command_docs():
+    """Return the reply to `COMMAND DOCS` in RESP3, which describes all commands of the server."""
+    cdef fc_resp_out out = fc_resp_out_growing(1 << 24, 3)
+    try:
+        fc_kvserver_command_docs(&out)
+        if out.failed:
+            raise MemoryError
+        return out.p[:out.n]
+    finally:
+        fc_resp_out_free(&out)
 
 
 def use_one_heap():
@@ -216,7 +233,8 @@ cdef class Node:
         host: The host announced to clients.
         master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
-        password: The password for AUTH.
+        password: The password of the default user.
+        acl_file: Path of a file in Redis's ACL format that defines users.
         id: The node's permanent ID in a cluster. 0 means standalone.
         secret: The shared secret that authenticates nodes.
         alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
@@ -243,7 +261,7 @@ cdef class Node:
                  uint64_t output_bytes=256 << 20, uint64_t memory_bytes=0, double idle=0, double auth_timeout=10,
                  uint64_t segment_bytes=64 << 20, uint64_t snapshot_log_bytes=64 << 20, double snapshot_interval=300,
                  double slowlog_threshold=0.01, uint32_t slowlog_max_len=128,
-                 str host="", uint16_t port=6380, password=None, str master_name="mymaster",
+                 str host="", uint16_t port=6380, password=None, str master_name="mymaster", acl_file=None,
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
                  double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
@@ -284,6 +302,7 @@ cdef class Node:
         copy_string(settings.host, host, FC_KV_HOST_MAX, "a host")
         copy_string(settings.master_name, master_name, FC_KV_MASTER_NAME_MAX, "a master name")
         copy_string(settings.password, password, FC_KV_PASSWORD_MAX, "a password")
+        copy_string(settings.acl_file, acl_file, FC_KV_PATH_MAX, "a path")
         copy_string(settings.secret, secret, FC_KV_PASSWORD_MAX, "a secret")
         copy_string(settings.alternate_secret, alternate_secret, FC_KV_PASSWORD_MAX, "a secret")
         set_leaderless(&settings, leaderless)
@@ -350,7 +369,7 @@ cdef class Node:
         self.contexts.append(tls)
 
     def add_client(self, socket):
-        """Take over a connected Unix socket, and serve it as a client without TLS."""
+        """Take over a connected Unix socket, and serve it as a client without TLS and with all permissions."""
         socket.setblocking(False)
         check(fc_kvserver_add_client(self.started(), socket.fileno()))
         socket.detach()
@@ -575,6 +594,10 @@ cdef class Node:
         """The encoded cluster metadata in the local replica of group 0, or None. It may be stale."""
         cdef fc_slice value = fc_kvserver_metadata(self.started())
         return None if value.p == NULL else value.p[:value.n]
+
+    def watch_shutdown(self, shut_down):
+        """Call `shut_down()` when a client sends SHUTDOWN. It must return whether it has started to stop the node."""
+        self.shut_down = shut_down
 
     def watch_metadata(self, changed):
         """Call `changed()` whenever `metadata` may have changed."""

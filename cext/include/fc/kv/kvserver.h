@@ -77,14 +77,17 @@ typedef struct fc_kv_rule {
 #define FC_KV_REPLICATED_GROUP 1u
 #define FC_KV_REPLICAS_MAX FC_RAFT_MEMBERS
 #define FC_KV_METADATA_KEY "cluster"
+#define FC_KV_PATH_MAX 4096u
 #define FC_KV_HOST_MAX 256u
 #define FC_KV_MASTER_NAME_MAX 65u
 
-/* Callbacks from the server to the cluster management code. They run on the event loop. */
+/* Callbacks from the server to its owner. They run on the event loop. */
 typedef struct fc_kv_ops {
     /* Receives a message that another node sent with fc_kvserver_send. */
     void (*on_message)(void *owner, uint64_t from, fc_slice text);
     void (*on_metadata_changed)(void *owner); /* The local cluster metadata may have changed. */
+    /* Requests a graceful shutdown for SHUTDOWN. Returns false if the owner cannot stop the server. */
+    bool (*on_shutdown)(void *owner);
 } fc_kv_ops;
 
 /* Identifies a log entry. For a standalone node, group and term are 0. */
@@ -118,11 +121,12 @@ typedef struct fc_kv_settings {
     /* The server stores here the ID of the log entry that it is replaying, or zeros. Point it at shared memory to find
      * out which entry caused a crash. May be NULL. */
     volatile fc_kv_entry_id *progress;
-    uint16_t port;                     /* Port advertised to clients. */
-    char host[FC_KV_HOST_MAX];         /* Host advertised to clients. Empty: the address that they connected to. */
-    char password[FC_KV_PASSWORD_MAX]; /* NUL-terminated. Empty disables authentication. */
+    uint16_t port;             /* Port advertised to clients. */
+    char host[FC_KV_HOST_MAX]; /* Host advertised to clients. Empty: the address that they connected to. */
     /* The name under which SENTINEL reports the leader. */
     char master_name[FC_KV_MASTER_NAME_MAX];
+    char password[FC_KV_PASSWORD_MAX]; /* The default user's password, NUL-terminated. May be empty. */
+    char acl_file[FC_KV_PATH_MAX];     /* Path of the file that defines users. May be empty. */
 
     fc_leaderless_space spaces[FC_LEADERLESS_SPACES];
     uint32_t spaces_count;
@@ -144,7 +148,7 @@ typedef struct fc_kv_settings {
     /* Per-prefix consistency levels; the first match applies. The array must outlive the server. */
     const fc_kv_rule *rules;
     uint32_t rules_count;
-    /* Callbacks to the cluster management code; unused on a standalone node. */
+    /* Callbacks to the owner. May be NULL. */
     const fc_kv_ops *ops;
     void *owner;
 } fc_kv_settings;
@@ -189,7 +193,8 @@ void fc_kvserver_use_one_heap(void);
 int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *diagnostic, fc_kvserver **out);
 /* Attaches the server to an event loop. Later calls must come from that loop's thread. Returns 0 or -errno. */
 int fc_kvserver_start(fc_kvserver *s, fc_loop *loop);
-/* Serves the connected, non-blocking Unix socket `fd` without TLS. Returns 0 and takes ownership of it, or -errno. */
+/* Serves the connected, non-blocking Unix socket `fd` without TLS, and with all permissions. Returns 0 and takes
+ * ownership of it, or -errno. */
 int fc_kvserver_add_client(fc_kvserver *s, int fd);
 /* Accepts clients on the listening socket `fd`, which the caller still owns. `securer` enables TLS (fc/net/tls.h)
  * unless it is NULL. Returns 0 or -errno. */
@@ -328,6 +333,8 @@ void fc_kv_snapshot_close(fc_kv_snapshot *c);
 fc_kv_stats fc_kvserver_stats(fc_kvserver *s);
 /* Fills `out` with the statistics of the write-ahead log, or with zeros if there is no log. */
 void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out);
+/* Appends the reply to COMMAND DOCS, which describes all commands. */
+void fc_kvserver_command_docs(fc_resp_out *out);
 /* Returns the node ID as 40 hexadecimal digits. It is fixed for the life of the data directory. */
 const char *fc_kvserver_node_id(const fc_kvserver *s);
 

@@ -1,5 +1,5 @@
-/* Helper functions shared by the administrative commands INFO, MEMORY, COMMAND, ACL, CLIENT PAUSE, BACKUP and
- * SLOWLOG. */
+/* Helper functions shared by the administrative commands INFO, MEMORY, COMMAND, ACL, CLIENT, BACKUP, MONITOR,
+ * LATENCY and SLOWLOG. */
 #ifndef FC_KV_SERVER_COMMANDS_ADMIN_H
 #define FC_KV_SERVER_COMMANDS_ADMIN_H
 
@@ -13,6 +13,7 @@ void kvs_info_append(info_buffer *t, const char *format, ...) __attribute__((for
 
 void kvs_info_commandstats(server *s, info_buffer *t);
 void kvs_info_errorstats(server *s, info_buffer *t);
+void kvs_info_latencystats(server *s, info_buffer *t);
 
 typedef struct memory_usage { /* Sizes are in bytes. */
     uint64_t used, peak, resident, system;
@@ -23,10 +24,31 @@ memory_usage kvs_memory_usage(server *s);
 /* Writes an fc_command.syntax string as the `arguments` array of COMMAND DOCS. */
 void kvs_put_arguments(fc_resp_out *out, fc_slice syntax);
 
-/* Write the replies of ACL CAT: all categories, or the commands in one. kvs_put_category returns false if the category
- * is unknown. */
-void kvs_put_categories(fc_resp_out *out);
-bool kvs_put_category(fc_resp_out *out, fc_slice name);
+/* Writes the names of the commands and subcommands that are in one of the ACL `categories` and match `pattern`. */
+void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice pattern);
+struct command_spec;
+int kvs_spec_arity(const struct command_spec *spec);
+
+#define CLIENT_LINE_MAX 4096u
+#define CLIENT_ADDRESS_MAX (FC_ADDR_TEXT_MAX + 16u)
+/* Writes the client's line of CLIENT LIST, with its line feed, and returns the length. */
+size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX]);
+void kvs_client_address(const client *c, char to[CLIENT_ADDRESS_MAX]);
+
+#define REDACTED ((fc_slice){"(redacted)", 10})
+/* Returns whether args[i] may be a password, which MONITOR and SLOWLOG must not show. */
+bool kvs_is_secret(const fc_slice *args, uint32_t i);
+static inline bool is_monitor(const client *c) { return c->memberships[MONITORS].count > 0; }
+static inline bool has_monitors(const server *s) { return FC_UNLIKELY(s->registries[MONITORS].count > 0); }
+/* Reports a command to the monitors. REQUIRES: has_monitors. */
+void kvs_monitor_feed(client *c, uint8_t db, bool from_script, const fc_slice *args, uint32_t argc);
+/* Sends an encoded line to this node's monitors. */
+void kvs_monitor_deliver(server *s, fc_slice line);
+void kvs_monitor_end(client *c);
+
+/* Chooses how commands are timed, after a change of a setting of SLOWLOG or LATENCY. */
+void kvs_update_timing(server *s);
+void kvs_latency_add(server *s, const fc_command *command, uint64_t took_us);
 
 /* Returns whether a command on keys must wait because of CLIENT PAUSE. */
 bool kvs_is_paused(server *s, bool writes);
@@ -45,6 +67,7 @@ typedef struct slowlog_entry {
     fc_addr peer;
     char name[64];
 } slowlog_entry;
+/* Records a command for which kvs_record_timing returned true, in SLOWLOG and LATENCY. */
 void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us);
 void kvs_slowlog_clear(server *s);
 

@@ -137,6 +137,64 @@ static void put_nodes(server *s)
     free(text.p);
 }
 
+/* Returns the node with this ID, or NULL after replying with an error. */
+static const node_view *find_node(server *s, const node_view *all, uint32_t count, fc_slice id)
+{
+    for (uint32_t i = 0; i < count; i++)
+        if (arg_is(id, all[i].name))
+            return &all[i];
+    kvs_reply_error(&s->out, "ERR Unknown node %.*s", (int)(id.n < 64 ? id.n : 64), id.p);
+    return NULL;
+}
+
+static void put_replicas(server *s, fc_slice id)
+{
+    const node_view *all, *replicas[PEERS_MAX + 1];
+    uint32_t count = kvs_list_nodes(s, &all), found = 0;
+    const node_view *master = find_node(s, all, count, id);
+    if (!master)
+        return;
+    if (master_of(s, all, count, master)) {
+        PUT_ERROR(&s->out, "ERR The specified node is not a master");
+        return;
+    }
+    for (uint32_t i = 0; i < count; i++)
+        if (master_of(s, all, count, &all[i]) == master)
+            replicas[found++] = &all[i];
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, found);
+    for (uint32_t i = 0; i < found; i++) {
+        fc_grow line = {.max = 1u << 24};
+        put_node(s, all, count, replicas[i], &line);
+        fc_resp_put_blob(&s->out, line.p, line.len - (line.len > 0));
+        free(line.p);
+    }
+}
+
+/* Counts only this node's own observation. */
+static void count_failure_reports(server *s, fc_slice id)
+{
+    const node_view *all;
+    uint32_t count = kvs_list_nodes(s, &all);
+    const node_view *n = find_node(s, all, count, id);
+    if (n)
+        fc_resp_put_integer(&s->out, !n->up);
+}
+
+static void put_links(server *s)
+{
+    const node_view *all;
+    uint32_t count = kvs_list_nodes(s, &all), links = 0;
+    for (uint32_t i = 1; i < count; i++)
+        links += all[i].up;
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, links);
+    for (uint32_t i = 1; i < count; i++)
+        if (all[i].up) {
+            fc_resp_put_aggregate(&s->out, FC_RESP_MAP, 2);
+            put_text_field(&s->out, "direction", "to");
+            put_text_field(&s->out, "node", all[i].name);
+        }
+}
+
 /* Returns whether CLUSTER SLOTS lists node `i` of a group. A follower is omitted if it leads another group, because
  * redis-py would then treat it only as a replica and skip its keys in SCAN. */
 static bool is_listed(const group_view *g, uint32_t i) { return i == 0 || !g->nodes[i]->leader_count; }
@@ -276,6 +334,11 @@ static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
     fc_resp_out_free(&keys);
 }
 
+/* The subcommands with which the operator of a Redis Cluster changes its topology. */
+static const char TOPOLOGY_CHANGES[] =
+    "ADDSLOTS\nADDSLOTSRANGE\nBUMPEPOCH\nDELSLOTS\nDELSLOTSRANGE\nFAILOVER\nFLUSHSLOTS\n"
+    "FORGET\nMEET\nREPLICATE\nRESET\nSET-CONFIG-EPOCH\nSETSLOT";
+
 static void cluster(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -295,6 +358,18 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
         count_keys_in_slot(s, args[2]);
     else if (arg_is(args[1], "getkeysinslot") && argc == 4)
         put_keys_in_slot(s, args[2], args[3]);
+    else if ((arg_is(args[1], "replicas") || arg_is(args[1], "slaves")) && argc == 3)
+        put_replicas(s, args[2]);
+    else if (arg_is(args[1], "count-failure-reports") && argc == 3)
+        count_failure_reports(s, args[2]);
+    else if (arg_is(args[1], "links") && argc == 2)
+        put_links(s);
+    else if (arg_is(args[1], "saveconfig") && argc == 2) /* Every change of the cluster is saved when it is made. */
+        PUT_OK(&s->out);
+    else if (kvs_find_subcommand(TOPOLOGY_CHANGES, args[1]))
+        PUT_ERROR(&s->out,
+                  "ERR The cluster assigns slots, replicas and leaders automatically. Add a node with the `join` "
+                  "setting, and remove one with `fastcore kv remove`");
     else
         kvs_reply_subcommand_error(c, args);
 }
@@ -317,7 +392,8 @@ static void asking(client *c, const fc_slice *args, uint32_t argc)
 const server_command kvs_cluster_commands[] = {
     {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots."),
      .run = cluster,
-     .subcommands = "COUNTKEYSINSLOT slot\nGETKEYSINSLOT slot count\nINFO\nKEYSLOT key\nMYID\nNODES\nSHARDS\nSLOTS"},
+     .subcommands = "COUNT-FAILURE-REPORTS node-id\nCOUNTKEYSINSLOT slot\nGETKEYSINSLOT slot count\nINFO\nKEYSLOT "
+                    "key\nLINKS\nMYID\nNODES\nREPLICAS node-id\nSAVECONFIG\nSHARDS\nSLAVES node-id\nSLOTS"},
     {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas."), .run = set_readonly},
     {COMMAND("readwrite", 1, "cluster", "3.0.0", "Disables the reads from replicas that READONLY allowed."),
      .run = set_readonly},

@@ -5,45 +5,23 @@
 
 #include "admin.h"
 #include "blocking.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/server/server.h"
 #include "pubsub.h"
 #include "transaction.h"
 
-/* Returns whether the credentials are valid. The comparison time does not depend on how much of the password is
- * correct. */
-static bool is_password(const server *s, fc_slice user, fc_slice password)
-{
-    const char *expected = s->settings.password;
-    size_t n = strlen(expected);
-    uint8_t differs = password.n != n;
-    for (size_t i = 0; i < password.n; i++)
-        differs |= (uint8_t)(password.p[i] ^ expected[n ? i % n : 0]);
-    return !differs && user.n == 7 && !memcmp(user.p, "default", 7);
-}
-
-static bool authenticate(client *c, fc_slice user, fc_slice password)
-{
-    if (c->s->settings.password[0] && !is_password(c->s, user, password)) {
-        PUT_ERROR(&c->s->out, "WRONGPASS invalid username-password pair or user is disabled.");
-        return false;
-    }
-    c->authenticated = true;
-    kvs_client_update_limits(c);
-    return true;
-}
-
 static void auth(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     if (argc > 3)
         PUT_ERROR(out, "ERR syntax error");
-    else if (argc == 2 && !c->s->settings.password[0])
+    else if (argc == 2 && c->s->acl->default_user->rules.nopass)
         PUT_ERROR(out,
                   "ERR AUTH <password> called without any password configured for the default user. Are you sure your "
                   "configuration is correct?");
-    else if (authenticate(c, argc == 3 ? args[1] : (fc_slice){"default", 7}, args[argc - 1]))
+    else if (kvs_acl_authenticate(c, argc == 3 ? args[1] : DEFAULT_USER, args[argc - 1]))
         PUT_OK(out);
 }
 
@@ -81,7 +59,7 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
     }
     for (uint32_t i = 2; i < argc;) {
         if (arg_is(args[i], "auth") && argc - i > 2) {
-            if (!authenticate(c, args[i + 1], args[i + 2]))
+            if (!kvs_acl_authenticate(c, args[i + 1], args[i + 2]))
                 return;
             i += 3;
         } else if (arg_is(args[i], "setname") && argc - i > 1) {
@@ -152,7 +130,7 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
         c->reply = REPLY_ON;
     c->no_evict = c->readonly = false;
     c->read = c->write = -1;
-    c->authenticated = !c->s->settings.password[0];
+    kvs_acl_reset_client(c);
     kvs_client_update_limits(c);
     free(c->name);
     c->name = NULL;
@@ -164,30 +142,31 @@ void kvs_client_clear_state(client *c)
     kvs_transaction_end(c);
     kvs_clear_blocked(c);
     kvs_unsubscribe_all(c);
+    kvs_monitor_end(c);
     kvs_backup_end(c);
 }
 
 /* --- CLIENT ------------------------------------------------------------------------------------------------------- */
 
-static size_t address_text(const client *c, char *to, size_t capacity)
+void kvs_client_address(const client *c, char to[CLIENT_ADDRESS_MAX])
 {
     char ip[FC_ADDR_TEXT_MAX];
     fc_addr_text(&c->peer, ip);
-    if (!c->peer.is_ip)
-        return (size_t)snprintf(to, capacity, "unix:0");
-    return (size_t)snprintf(to, capacity, c->peer.is_v4 ? "%s:%u" : "[%s]:%u", ip, c->peer.port);
+    if (c->peer.is_ip)
+        snprintf(to, CLIENT_ADDRESS_MAX, c->peer.is_v4 ? "%s:%u" : "[%s]:%u", ip, c->peer.port);
+    else
+        snprintf(to, CLIENT_ADDRESS_MAX, "unix:0");
 }
 
-/* Maximum size of one line of CLIENT LIST. */
-#define LINE_MAX_BYTES 4096u
-
-static size_t describe(const client *c, char *to)
+size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
 {
     const server *s = c->s;
-    char address[FC_ADDR_TEXT_MAX + 16], flags[8];
+    char address[CLIENT_ADDRESS_MAX], flags[8];
     size_t n = 0;
     uint64_t now = fc_loop_now_ms(s->loop);
-    address_text(c, address, sizeof address);
+    kvs_client_address(c, address);
+    if (is_monitor(c))
+        flags[n++] = 'O';
     if (kvs_subscription_count(c))
         flags[n++] = 'P';
     if (c->transaction)
@@ -200,18 +179,18 @@ static size_t describe(const client *c, char *to)
         flags[n++] = 'N';
     flags[n] = 0;
     int length = snprintf(
-        to, LINE_MAX_BYTES,
+        to, CLIENT_LINE_MAX,
         "id=%llu addr=%s laddr=127.0.0.1:%u fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
         "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
-        "cmd=%s user=default redir=-1 resp=%u lib-name=%.512s lib-ver=%.512s\n",
+        "cmd=%s user=%s redir=-1 resp=%u lib-name=%.512s lib-ver=%.512s\n",
         (unsigned long long)c->id, address, s->settings.port, c->conn.io.fd, c->name ? c->name : "",
         (unsigned long long)(now - c->connected_ms) / 1000, (unsigned long long)(now - c->last_input_ms) / 1000, flags,
         c->db, c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
         c->transaction ? (int)c->transaction->count : -1, c->in.len - c->in_at,
         c->transaction ? batch_bytes(c->transaction) : 0, c->conn.out.len, c->conn.out.bytes,
-        sizeof *c + c->in.cap + c->conn.out.bytes, c->last ? c->last->name : "NULL", c->protocol,
+        sizeof *c + c->in.cap + c->conn.out.bytes, c->last ? c->last->name : "NULL", c->user->name, c->protocol,
         c->lib_name ? c->lib_name : "", c->lib_version ? c->lib_version : "");
-    return (size_t)length < LINE_MAX_BYTES ? (size_t)length : LINE_MAX_BYTES - 1;
+    return (size_t)length < CLIENT_LINE_MAX ? (size_t)length : CLIENT_LINE_MAX - 1;
 }
 
 /* Returns whether the client matches the TYPE filter of CLIENT LIST or CLIENT KILL. The types `master` and `replica`
@@ -257,8 +236,8 @@ static void client_list(client *c, const fc_slice *args, uint32_t argc)
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX / 2);
     for (client *other = c->s->clients; other; other = other->next)
-        if (is_listed(other, args, argc) && fc_grow_reserve(&text, LINE_MAX_BYTES))
-            text.len += describe(other, text.p + text.len);
+        if (is_listed(other, args, argc) && fc_grow_reserve(&text, CLIENT_LINE_MAX))
+            text.len += kvs_client_describe(other, text.p + text.len);
     fc_resp_put_verbatim(out, "txt", text.p, text.len);
     free(text.p);
 }
@@ -269,17 +248,23 @@ static int matches_kill_filters(client *c, client *other, const fc_slice *args, 
 {
     bool chosen = true;
     for (uint32_t i = 2; i + 1 < argc; i += 2) {
-        char address[FC_ADDR_TEXT_MAX + 16];
+        char address[CLIENT_ADDRESS_MAX];
         int64_t id;
         if (arg_is(args[i], "id") && arg_number(args[i + 1], &id)) {
             chosen &= (uint64_t)id == other->id;
         } else if (arg_is(args[i], "addr")) {
-            address_text(other, address, sizeof address);
+            kvs_client_address(other, address);
             chosen &= arg_is(args[i + 1], address);
         } else if (arg_is(args[i], "type") && is_known_type(args[i + 1])) {
             chosen &= is_type(other, args[i + 1]);
         } else if (arg_is(args[i], "user")) {
-            chosen &= arg_is(args[i + 1], "default");
+            const acl_user *user = kvs_acl_find_user(c->s, args[i + 1]);
+            if (!user) {
+                kvs_reply_error(&c->s->out, "ERR No such user '%.*s'", (int)(args[i + 1].n < 128 ? args[i + 1].n : 128),
+                                args[i + 1].p);
+                return -1;
+            }
+            chosen &= other->user == user;
         } else if (arg_is(args[i], "skipme") && (arg_is(args[i + 1], "yes") || arg_is(args[i + 1], "no"))) {
             *skip_me = arg_is(args[i + 1], "yes");
         } else {
@@ -396,8 +381,8 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(subcommand, "setinfo") && argc == 4) {
         client_setinfo(c, args);
     } else if (arg_is(subcommand, "info") && argc == 2) {
-        char line[LINE_MAX_BYTES];
-        fc_resp_put_verbatim(out, "txt", line, describe(c, line));
+        char line[CLIENT_LINE_MAX];
+        fc_resp_put_verbatim(out, "txt", line, kvs_client_describe(c, line));
     } else if (arg_is(subcommand, "list")) {
         client_list(c, args, argc);
     } else if (arg_is(subcommand, "kill") && argc > 2) {
@@ -432,10 +417,10 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
 const server_command kvs_connection_commands[] = {
     {COMMAND("ping", -1, "connection", "1.0.0", "Checks that the server is responding."),
      .flags = CMD_PUBSUB_OK | CMD_BATCHABLE, .c.syntax = "[message]", .run = ping},
-    {COMMAND("hello", -1, "connection", "6.0.0", "Handshakes with the server."), .flags = CMD_NO_AUTH,
+    {COMMAND("hello", -1, "connection", "6.0.0", "Handshakes with the server."), .flags = CMD_NO_AUTH | CMD_READS_STATE,
      .c.syntax = "[protover [AUTH (username password)] [SETNAME clientname]]", .run = hello},
-    {COMMAND("auth", -2, "connection", "1.0.0", "Authenticates the connection."), .flags = CMD_NO_AUTH,
-     .c.syntax = "[username] password", .run = auth},
+    {COMMAND("auth", -2, "connection", "1.0.0", "Authenticates the connection."),
+     .flags = CMD_NO_AUTH | CMD_READS_STATE, .c.syntax = "[username] password", .run = auth},
     {COMMAND("client", -2, "connection", "2.4.0", "Inspects and manages client connections."), .run = client_command,
      .must_wait = client_must_wait,
      .subcommands = "GETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE type|ID client-id...]\n"

@@ -1,4 +1,4 @@
-/* INFO and other administrative commands: TIME, ROLE, SAVE, LATENCY and DEBUG. */
+/* INFO and other administrative commands: TIME, WAIT and ROLE. */
 #include <stdarg.h>
 #include <stdio.h>
 #include <sys/resource.h>
@@ -38,10 +38,12 @@ static void append_server(server *s, info_buffer *t)
     ssize_t n = readlink("/proc/self/exe", program, sizeof program);
     uint64_t up_s = (fc_loop_now_ms(s->loop) - s->started_ms) / 1000;
     uname(&os);
-    kvs_info_append(t,
-                    "redis_version:" REDIS_VERSION
-                    "\r\nredis_mode:%s\r\nserver_name:fastcore\r\nos:%s %s %s\r\narch_bits:%zu\r\n",
-                    is_sharded(s) ? "cluster" : "standalone", os.sysname, os.release, os.machine, 8 * sizeof(void *));
+    kvs_info_append(
+        t,
+        "redis_version:" REDIS_VERSION
+        "\r\nredis_mode:%s\r\nserver_name:fastcore\r\nredis_git_sha1:00000000\r\nredis_git_dirty:0\r\nredis_build_id:"
+        "fastcore\r\nprocess_supervised:no\r\nio_threads_active:0\r\nos:%s %s %s\r\narch_bits:%zu\r\n",
+        is_sharded(s) ? "cluster" : "standalone", os.sysname, os.release, os.machine, 8 * sizeof(void *));
     kvs_info_append(t,
                     "process_id:%d\r\nrun_id:%s\r\ntcp_port:%u\r\nserver_time_usec:%llu\r\nuptime_in_seconds:%llu\r\n"
                     "uptime_in_days:%llu\r\nhz:%u\r\nconfigured_hz:%u\r\nmultiplexing_api:epoll\r\nexecutable:%.*s\r\n"
@@ -53,8 +55,19 @@ static void append_server(server *s, info_buffer *t)
 
 static void append_clients(server *s, info_buffer *t)
 {
+    size_t input_max = 0, output_max = 0;
+    uint32_t with_timeout = 0;
+    for (const client *c = s->clients; c; c = c->next) {
+        input_max = c->in.cap > input_max ? c->in.cap : input_max;
+        output_max = c->conn.out.bytes > output_max ? c->conn.out.bytes : output_max;
+        with_timeout += c->blocked && fc_timer_armed(&c->blocked->timer);
+    }
     kvs_info_append(t, "connected_clients:%u\r\nmaxclients:%u\r\nblocked_clients:%u\r\npubsub_clients:%u\r\n",
                     s->stats.clients, s->settings.clients_max, s->stats.blocked, s->stats.subscribers);
+    kvs_info_append(t,
+                    "client_recent_max_input_buffer:%zu\r\nclient_recent_max_output_buffer:%zu\r\n"
+                    "clients_in_timeout_table:%u\r\n",
+                    input_max, output_max, with_timeout);
 }
 
 static void append_memory(server *s, info_buffer *t)
@@ -86,12 +99,24 @@ static void append_persistence(server *s, info_buffer *t)
                     (unsigned long long)changes, s->snapshot_writer != NULL,
                     (unsigned long long)s->stats.last_snapshot_ms / 1000, s->stats.snapshot_error ? "err" : "ok",
                     logged, s->stats.error ? "err" : "ok");
+    kvs_info_append(t,
+                    "rdb_saves:%llu\r\naof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n"
+                    "aof_last_bgrewrite_status:%s\r\n",
+                    (unsigned long long)s->stats.snapshots_created, s->stats.snapshot_error ? "err" : "ok");
 }
+
+/* A keyspace's counters start at 0 again when it is replaced by a snapshot. */
+static uint64_t since_reset(uint64_t count, uint64_t at_reset) { return count >= at_reset ? count - at_reset : count; }
 
 static void append_stats(server *s, info_buffer *t)
 {
     const fc_kv_stats *n = &s->stats;
     fc_keyspace_stats k = fc_kvserver_stats(s).keyspace;
+    k.hits = since_reset(k.hits, s->keyspace_at_reset.hits);
+    k.misses = since_reset(k.misses, s->keyspace_at_reset.misses);
+    k.expired = since_reset(k.expired, s->keyspace_at_reset.expired);
+    kvs_info_append(t, "instantaneous_input_kbps:%.2f\r\ninstantaneous_output_kbps:%.2f\r\n",
+                    (double)s->bytes_in_per_second / 1024, (double)s->bytes_out_per_second / 1024);
     kvs_info_append(
         t,
         "total_connections_received:%llu\r\ntotal_commands_processed:%llu\r\ninstantaneous_ops_per_sec:%llu\r\n"
@@ -226,6 +251,7 @@ static void info(client *c, const fc_slice *args, uint32_t argc)
         {"Modules", append_modules, false},
         {"Commandstats", kvs_info_commandstats, true},
         {"Errorstats", kvs_info_errorstats, false},
+        {"Latencystats", kvs_info_latencystats, true},
         {"Cluster", append_cluster, false},
         {"Keyspace", append_keyspace, false},
     };
@@ -304,77 +330,6 @@ static void role(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_put_integer(out, (int64_t)offset_of(s));
 }
 
-static void last_save(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)args, (void)argc;
-    fc_resp_put_integer(&c->s->out, (int64_t)(c->s->stats.last_snapshot_ms / 1000));
-}
-
-static void background_save(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)args, (void)argc;
-    /* Only request the snapshot here, because it must not start while a log entry is being applied. */
-    FOR_SHARDS (c->s, sh)
-        sh->snapshot_requested = true;
-    PUT_RAW(&c->s->out, "+Background saving started\r\n");
-}
-
-/* Requests snapshots for SAVE, and returns whether they are still pending. Unlike in Redis, other clients do not
- * wait. */
-static bool save_must_wait(client *c, const fc_slice *args)
-{
-    server *s = c->s;
-    (void)args;
-    FOR_SHARDS (s, sh)
-        sh->snapshot_requested |= !c->saving;
-    if (!c->saving)
-        c->snapshot_failures = s->snapshot_failures;
-    c->saving = true;
-    if (kvs_snapshot_failed_for(c))
-        return false;
-    FOR_SHARDS (s, sh)
-        if (sh->snapshot_requested && !sh->diverged && (!s->host || sh->replica.group))
-            return true;
-    return s->snapshot_writer != NULL;
-}
-
-static void save(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)args, (void)argc;
-    if (!c->saving)
-        PUT_ERROR(&c->s->out, "ERR Command not allowed inside a transaction");
-    else if (c->s->stats.snapshot_error)
-        PUT_ERROR(&c->s->out, "ERR cannot write the snapshot. See the server log for the cause");
-    else
-        PUT_OK(&c->s->out);
-    c->saving = false;
-}
-
-static void latency(client *c, const fc_slice *args, uint32_t argc)
-{
-    fc_resp_out *out = &c->s->out;
-    if ((arg_is(args[1], "latest") && argc == 2) || (arg_is(args[1], "history") && argc == 3))
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
-    else if (arg_is(args[1], "reset"))
-        fc_resp_put_integer(out, 0);
-    else if (arg_is(args[1], "histogram"))
-        fc_resp_put_aggregate(out, FC_RESP_MAP, 0);
-    else if (arg_is(args[1], "doctor") && argc == 2)
-        PUT_TEXT(out, "See SLOWLOG GET, and /metrics of the control plane.");
-    else
-        kvs_reply_subcommand_error(c, args);
-}
-
-/* Accepts and ignores the DEBUG subcommands that client test suites send during setup. They are harmless, so unlike in
- * Redis, DEBUG need not be enabled. */
-static void debug(client *c, const fc_slice *args, uint32_t argc)
-{
-    if ((arg_is(args[1], "set-active-expire") && argc == 3) || arg_is(args[1], "log") || arg_is(args[1], "jmap"))
-        PUT_OK(&c->s->out);
-    else
-        kvs_reply_subcommand_error(c, args);
-}
-
 const server_command kvs_admin_commands[] = {
     {COMMAND("info", -1, "server", "1.0.0", "Returns information and statistics about the server."),
      .c.syntax = "[section...]", .run = info},
@@ -382,16 +337,5 @@ const server_command kvs_admin_commands[] = {
     {COMMAND("wait", 3, "server", "3.0.0", "Waits until replicas have received the connection's writes."),
      .c.syntax = "numreplicas timeout", .run = wait_replicas, .must_wait = kvs_wait_must_block},
     {COMMAND("role", 1, "server", "2.8.12", "Returns the node's replication role."), .run = role},
-    {COMMAND("lastsave", 1, "server", "1.0.0", "Returns the Unix time of the last snapshot."), .run = last_save},
-    {COMMAND("bgsave", -1, "server", "1.0.0", "Starts a snapshot in the background."), .c.syntax = "[SCHEDULE]",
-     .run = background_save},
-    {COMMAND("save", 1, "server", "1.0.0", "Writes a snapshot and waits until it is complete."), .run = save,
-     .must_wait = save_must_wait},
-    {COMMAND("bgrewriteaof", 1, "server", "1.0.0", "Starts a snapshot, after which the log is compacted."),
-     .run = background_save},
-    {COMMAND("latency", -2, "server", "2.8.13", "Returns empty latency reports. Use SLOWLOG or the metrics instead."),
-     .run = latency, .subcommands = "DOCTOR\nHISTOGRAM [command...]\nHISTORY event\nLATEST\nRESET [event...]"},
-    {COMMAND("debug", -2, "server", "1.0.0", "Has no effect. Accepted for compatibility with client test suites."),
-     .run = debug, .subcommands = "JMAP\nLOG message\nSET-ACTIVE-EXPIRE (0|1)"},
     {.c = {0}},
 };

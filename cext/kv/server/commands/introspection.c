@@ -7,174 +7,151 @@
 #include "fc/base/slice.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "once.h"
+#include "kv/server/spec/spec.h"
 
-#define COMMANDS_MAX 512u
-#define KEYS_MAX 1024u
+static fc_slice name_of(const command_spec *spec) { return (fc_slice){spec->name, strlen(spec->name)}; }
 
-static void put_flags(fc_resp_out *out, const fc_command *c)
+/* Returns the specification if this server implements the command, or NULL. Leaderless keys have commands that are in
+ * no command table, and are not reported. */
+static const command_spec *if_listed(const command_spec *spec)
 {
-    static const struct {
-        uint16_t flag;
-        const char *word;
-    } words[] = {{FC_COMMAND_WRITES, "write"},
-                 {FC_COMMAND_READS, "readonly"},
-                 {FC_COMMAND_GROWS, "denyoom"},
-                 {FC_COMMAND_BLOCKS, "blocking"}};
+    return spec && kvs_command_find((fc_slice){spec->name, strcspn(spec->name, "|")}) ? spec : NULL;
+}
+
+/* Fills `to` with the specifications of all commands, without subcommands, and returns their number. */
+static uint32_t list_specs(const command_spec *to[SPECS_MAX])
+{
+    const command_spec *spec;
     uint32_t count = 0;
-    for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
-        count += (c->flags & words[i].flag) != 0;
-    bool movable = c->count_at > 0 || c->key_keyword || c->keys_keyword || c == &kvs_once_command;
-    /* redis-py needs the `pubsub` flag to route a command by its channel name. */
-    bool pubsub = c->group && !strcmp(c->group, "pubsub");
-    fc_resp_put_aggregate(out, FC_RESP_SET, count + movable + pubsub);
-    for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
-        if (c->flags & words[i].flag)
-            fc_resp_put_simple(out, words[i].word, strlen(words[i].word));
-    if (movable)
-        PUT_RAW(out, "+movablekeys\r\n");
-    if (pubsub)
-        PUT_RAW(out, "+pubsub\r\n");
+    for (uint32_t id = 0; (spec = kvs_spec_at(id)); id++)
+        if (!spec->arity && if_listed(spec))
+            to[count++] = spec;
+    return count;
 }
 
-/* Redis command tips: the nodes to which a cluster client sends a command, and how it combines their replies. */
-static const struct {
-    const char *name, *request, *response;
-} POLICIES[] = {
-    {"dbsize", "all_shards", "agg_sum"},
-    {"del", "multi_shard", "agg_sum"},
-    {"exists", "multi_shard", "agg_sum"},
-    {"flushall", "all_shards", "all_succeeded"},
-    {"flushdb", "all_shards", "all_succeeded"},
-    {"info", "all_shards", "special"},
-    {"keys", "all_shards", NULL},
-    {"keyrange", "all_shards", NULL},
-    {"mget", "multi_shard", NULL},
-    {"mset", "multi_shard", "all_succeeded"},
-    {"msetnx", "multi_shard", "agg_min"},
-    {"ping", "all_shards", "all_succeeded"},
-    {"randomkey", "all_shards", NULL},
-    {"scan", "special", NULL},
-    {"touch", "multi_shard", "agg_sum"},
-    {"unlink", "multi_shard", "agg_sum"},
-    {"wait", "all_shards", "agg_min"},
-};
-
-/* ACL categories. @fast, @slow and @dangerous are omitted, because the server has no per-command permissions. */
-static const struct {
-    const char *name, *group;
-    uint16_t flag;
-} CATEGORIES[] = {{"keyspace", "generic", 0},
-                  {"read", NULL, FC_COMMAND_READS},
-                  {"write", NULL, FC_COMMAND_WRITES},
-                  {"blocking", NULL, FC_COMMAND_BLOCKS},
-                  {"string", "string", 0},
-                  {"hash", "hash", 0},
-                  {"list", "list", 0},
-                  {"set", "set", 0},
-                  {"sortedset", "sorted-set", 0},
-                  {"stream", "stream", 0},
-                  {"pubsub", "pubsub", 0},
-                  {"connection", "connection", 0},
-                  {"transaction", "transactions", 0},
-                  {"scripting", "scripting", 0},
-                  {"admin", "server", 0}};
-
-static bool in_category(const fc_command *c, size_t category)
+int kvs_spec_arity(const command_spec *spec)
 {
-    const char *group = CATEGORIES[category].group;
-    return group ? c->group && !strcmp(c->group, group) : (c->flags & CATEGORIES[category].flag) != 0;
+    const fc_command *c = spec->arity ? NULL : kvs_command_find(name_of(spec));
+    if (c && kvs_find_keyless(c))
+        c = &kvs_find_keyless(c)->c;
+    return c ? c->arity : spec->arity ? spec->arity : -2;
 }
 
-void kvs_put_categories(fc_resp_out *out)
+void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice pattern)
 {
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, FC_ARRAY_LEN(CATEGORIES));
-    for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
-        kvs_reply_text(out, CATEGORIES[i].name);
-}
-
-static void put_categories_of(fc_resp_out *out, const fc_command *c)
-{
+    const command_spec *chosen[SPECS_MAX], *spec;
     uint32_t count = 0;
-    for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
-        count += in_category(c, i);
-    fc_resp_put_aggregate(out, FC_RESP_SET, count);
-    for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
-        if (in_category(c, i)) {
-            char text[32];
-            fc_resp_put_simple(out, text, (size_t)snprintf(text, sizeof text, "@%s", CATEGORIES[i].name));
-        }
-}
-
-/* Writes the names of the commands that match `pattern`, or of those in `category` if `pattern` is NULL. */
-static void put_names(fc_resp_out *out, size_t category, const fc_slice *pattern)
-{
-    const fc_command *all[COMMANDS_MAX];
-    uint32_t count = kvs_list_commands(all, COMMANDS_MAX), chosen = 0;
+    for (uint32_t id = 0; (spec = kvs_spec_at(id)); id++)
+        if ((kvs_spec_categories(spec) & categories) && fc_glob(pattern, name_of(spec), true) && if_listed(spec))
+            chosen[count++] = spec;
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
     for (uint32_t i = 0; i < count; i++)
-        if (pattern ? fc_glob(*pattern, (fc_slice){all[i]->name, strlen(all[i]->name)}, true)
-                    : in_category(all[i], category))
-            all[chosen++] = all[i];
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, chosen);
-    for (uint32_t i = 0; i < chosen; i++)
-        kvs_reply_text(out, all[i]->name);
+        kvs_reply_text(out, chosen[i]->name);
 }
 
-bool kvs_put_category(fc_resp_out *out, fc_slice name)
+/* --- COMMAND INFO ------------------------------------------------------------------------------------------------- */
+
+/* Writes the names of the bits that are set, each after `prefix`. Bits without a name are left out. */
+static void put_bits(fc_resp_out *out, uint32_t bits, const char *prefix, const char *const *names)
 {
-    size_t i = 0;
-    while (i < FC_ARRAY_LEN(CATEGORIES) && !arg_is(name, CATEGORIES[i].name))
-        i++;
-    if (i < FC_ARRAY_LEN(CATEGORIES))
-        put_names(out, i, NULL);
-    return i < FC_ARRAY_LEN(CATEGORIES);
+    uint32_t count = 0;
+    for (uint32_t i = 0; names[i]; i++)
+        count += bits >> i & 1;
+    fc_resp_put_aggregate(out, FC_RESP_SET, count);
+    for (uint32_t i = 0; names[i]; i++) {
+        char text[32];
+        if (bits >> i & 1)
+            fc_resp_put_simple(out, text, (size_t)snprintf(text, sizeof text, "%s%s", prefix, names[i]));
+    }
 }
 
-static void put_tip(fc_resp_out *out, const char *kind, const char *policy)
+static void put_tips(fc_resp_out *out, const char *tips)
 {
-    char text[64];
-    int n = snprintf(text, sizeof text, "%s_policy:%s", kind, policy);
-    fc_resp_put_blob(out, text, (size_t)n);
+    uint32_t count = 0;
+    for (const char *p = tips; *p; p++)
+        count += *p == ' ';
+    fc_resp_put_aggregate(out, FC_RESP_SET, count);
+    for (; *tips; tips += strcspn(tips, " ") + 1)
+        fc_resp_put_blob(out, tips, strcspn(tips, " "));
 }
 
-static void put_tips(fc_resp_out *out, const fc_command *c)
+/* Starts one of the two steps of a key specification, whose details have `fields` entries. */
+static void begin_step(fc_resp_out *out, const char *step, const char *type, uint32_t fields)
 {
-    for (size_t i = 0; i < FC_ARRAY_LEN(POLICIES); i++) {
-        if (strcmp(POLICIES[i].name, c->name))
-            continue;
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, POLICIES[i].response ? 2 : 1);
-        put_tip(out, "request", POLICIES[i].request);
-        if (POLICIES[i].response)
-            put_tip(out, "response", POLICIES[i].response);
+    kvs_reply_text(out, step);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
+    put_text_field(out, "type", type);
+    PUT_TEXT(out, "spec");
+    fc_resp_put_aggregate(out, FC_RESP_MAP, fields);
+}
+
+static void put_key_spec(fc_resp_out *out, const key_spec *k)
+{
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 3);
+    PUT_TEXT(out, "flags");
+    put_bits(out, k->flags, "", kvs_key_flag_names);
+    if (k->search == SEARCH_UNKNOWN) {
+        begin_step(out, "begin_search", "unknown", 0);
+        begin_step(out, "find_keys", "unknown", 0);
         return;
     }
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+    begin_step(out, "begin_search", k->keyword ? "keyword" : "index", k->keyword ? 2 : 1);
+    if (k->keyword)
+        put_text_field(out, "keyword", k->keyword);
+    put_integer_field(out, k->keyword ? "startfrom" : "index", k->index);
+    if (k->search == SEARCH_COUNTED) {
+        begin_step(out, "find_keys", "keynum", 3);
+        put_integer_field(out, "keynumidx", 0);
+        put_integer_field(out, "firstkey", 1);
+        put_integer_field(out, "keystep", k->step);
+    } else {
+        begin_step(out, "find_keys", "range", 3);
+        put_integer_field(out, "lastkey", k->last);
+        put_integer_field(out, "keystep", k->step);
+        put_integer_field(out, "limit", k->limit);
+    }
 }
 
-/* Writes a COMMAND INFO entry as in Redis 7. Key specifications and subcommands are left empty, because clients can
- * find the keys without them. */
-static void put_info(fc_resp_out *out, const fc_command *c)
+static void put_info(fc_resp_out *out, const command_spec *spec)
 {
-    if (!c) {
+    if (!spec) {
         fc_resp_put_null(out);
         return;
     }
+    /* Clients of earlier Redis versions know only one range of keys, which covers the keys at fixed positions. */
+    int first = 0, last = 0, step = 0;
+    uint32_t flags = spec->flags, keys = 0, subcommands = kvs_spec_subcommands(spec);
+    for (const key_spec *k = spec->keys; keys < KEY_SPECS_MAX && k->flags; k++, keys++) {
+        if (k->search != SEARCH_RANGE) {
+            flags |= SPEC_MOVABLEKEYS;
+            continue;
+        }
+        first = first ? first : k->index;
+        last = k->last < 0 ? k->last : k->index + k->last;
+        step = k->step;
+    }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 10);
-    kvs_reply_text(out, c->name);
-    fc_resp_put_integer(out, c->arity);
-    put_flags(out, c);
-    fc_resp_put_integer(out, c->first_key);
-    fc_resp_put_integer(out, c->last_key);
-    fc_resp_put_integer(out, c->key_step);
-    put_categories_of(out, c);
-    put_tips(out, c);
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+    kvs_reply_text(out, spec->name);
+    fc_resp_put_integer(out, kvs_spec_arity(spec));
+    put_bits(out, flags, "", kvs_spec_flag_names);
+    fc_resp_put_integer(out, first);
+    fc_resp_put_integer(out, last);
+    fc_resp_put_integer(out, step);
+    put_bits(out, kvs_spec_categories(spec), "@", kvs_category_names);
+    put_tips(out, spec->tips ? spec->tips : "");
+    fc_resp_put_aggregate(out, FC_RESP_SET, keys);
+    for (uint32_t i = 0; i < keys; i++)
+        put_key_spec(out, &spec->keys[i]);
+    fc_resp_put_aggregate(out, subcommands ? FC_RESP_ARRAY : FC_RESP_SET, subcommands);
+    for (uint32_t i = 1; i <= subcommands; i++)
+        put_info(out, spec + i);
 }
 
-static void put_doc(fc_resp_out *out, const fc_command *c, fc_slice syntax, const char *subcommands)
+/* --- COMMAND DOCS ------------------------------------------------------------------------------------------------- */
+
+static void put_doc(fc_resp_out *out, const fc_command *c, fc_slice syntax, bool has_subcommands)
 {
-    fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + (subcommands != NULL));
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + has_subcommands);
     put_text_field(out, "summary", c->summary ? c->summary : "");
     put_text_field(out, "since", c->since ? c->since : "1.0.0");
     put_text_field(out, "group", c->group ? c->group : "generic");
@@ -182,12 +159,29 @@ static void put_doc(fc_resp_out *out, const fc_command *c, fc_slice syntax, cons
     kvs_put_arguments(out, syntax);
 }
 
-/* Writes a COMMAND DOCS entry. Subcommands reuse the summary of their parent command. */
-static void put_docs(fc_resp_out *out, const fc_command *c)
+static const char *subcommands_of(const fc_command *c)
 {
     const server_command *handler = c->run ? kvs_find_keyless(c) : as_server_command(c);
-    const char *subcommands = handler ? handler->subcommands : NULL, *syntax = c->syntax ? c->syntax : "";
-    uint32_t count = subcommands != NULL;
+    return handler ? handler->subcommands : NULL;
+}
+
+/* Writes the entry for one line of server_command.subcommands. It reuses the summary of the command. */
+static void put_subcommand_doc(fc_resp_out *out, const fc_command *c, const char *line)
+{
+    char name[64];
+    size_t word = strcspn(line, " \n");
+    size_t n = (size_t)snprintf(name, sizeof name, "%s|%.*s", c->name, (int)word, line);
+    for (size_t i = 0; i < n; i++)
+        name[i] = fc_ascii_lower(name[i]);
+    fc_resp_put_blob(out, name, n);
+    const char *syntax = line + word + (line[word] == ' ');
+    put_doc(out, c, (fc_slice){syntax, strcspn(syntax, "\n")}, false);
+}
+
+static void put_docs(fc_resp_out *out, const fc_command *c)
+{
+    const char *subcommands = subcommands_of(c), *syntax = c->syntax ? c->syntax : "";
+    uint32_t count = 1;
     kvs_reply_text(out, c->name);
     put_doc(out, c, (fc_slice){syntax, strlen(syntax)}, subcommands);
     if (!subcommands)
@@ -195,85 +189,127 @@ static void put_docs(fc_resp_out *out, const fc_command *c)
     PUT_TEXT(out, "subcommands");
     for (const char *p = subcommands; *p; p++)
         count += *p == '\n';
-    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
-    for (const char *line = subcommands, *end; line; line = *end ? end + 1 : NULL) {
-        char name[64];
-        size_t word = strcspn(line, " \n");
-        size_t n = (size_t)snprintf(name, sizeof name, "%s|%.*s", c->name, (int)word, line);
-        end = line + strcspn(line, "\n");
-        for (size_t i = 0; i < n; i++)
-            name[i] = fc_ascii_lower(name[i]);
-        fc_resp_put_blob(out, name, n);
-        const char *syntax = line + word + (line[word] == ' ');
-        put_doc(out, c, (fc_slice){syntax, (size_t)(end - syntax)}, NULL);
-    }
+    fc_resp_put_aggregate(out, FC_RESP_MAP, count + 1);
+    for (const char *line = subcommands; count--; line += strcspn(line, "\n") + 1)
+        put_subcommand_doc(out, c, line);
+    put_subcommand_doc(out, c, "HELP");
 }
 
-static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
+/* Writes the entry for a name such as "get" or "config|get", unless `out` is NULL. Returns whether there is one. */
+static bool put_docs_by_name(fc_resp_out *out, fc_slice name)
 {
-    const fc_command *all[COMMANDS_MAX];
-    uint32_t count = named ? 0 : kvs_list_commands(all, COMMANDS_MAX);
-    for (uint32_t i = 0; i < named && count < COMMANDS_MAX; i++)
-        if ((all[count] = kvs_command_find(names[i])))
-            count++;
+    const char *bar = memchr(name.p, '|', name.n), *line = NULL;
+    size_t n = bar ? (size_t)(bar - name.p) : name.n;
+    const fc_command *c = kvs_command_find((fc_slice){name.p, n});
+    if (c && bar && subcommands_of(c)) {
+        fc_slice word = {bar + 1, name.n - n - 1};
+        line = arg_is(word, "help") ? "HELP" : kvs_find_subcommand(subcommands_of(c), word);
+    }
+    if (out && line)
+        put_subcommand_doc(out, c, line);
+    else if (out && c && !bar)
+        put_docs(out, c);
+    return bar ? line != NULL : c != NULL;
+}
+
+void fc_kvserver_command_docs(fc_resp_out *out)
+{
+    const fc_command *all[SPECS_MAX];
+    uint32_t count = kvs_list_commands(all, SPECS_MAX);
     fc_resp_put_aggregate(out, FC_RESP_MAP, count);
     for (uint32_t i = 0; i < count; i++)
         put_docs(out, all[i]);
 }
 
-static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc)
+static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
 {
-    uint32_t at[KEYS_MAX];
-    const fc_command *c = kvs_command_find(args[0]);
-    bool is_valid = c && has_arity(c, argc);
-    int n = is_valid && c->run ? kvs_command_keys(c, args, argc, at, KEYS_MAX) : 0;
-    if (!c)
-        PUT_ERROR(out, "ERR Invalid command specified");
-    else if (!is_valid)
-        PUT_ERROR(out, "ERR Invalid number of arguments specified for command");
-    else if (n < 0)
-        PUT_ERROR(out, "ERR Invalid arguments specified for command");
-    else if (n == 0)
-        PUT_ERROR(out, "ERR The command has no key arguments");
-    else
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)n);
-    for (int i = 0; i < n; i++)
-        fc_resp_put_blob(out, args[at[i]].p, args[at[i]].n);
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < named; i++)
+        count += put_docs_by_name(NULL, names[i]);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
+    for (uint32_t i = 0; i < named && !out->failed; i++)
+        put_docs_by_name(out, names[i]);
 }
 
-static void list_by(fc_resp_out *out, fc_slice kind, fc_slice value)
+/* --- COMMAND GETKEYS ---------------------------------------------------------------------------------------------- */
+
+typedef struct key_writer {
+    key_visitor visitor;
+    fc_resp_out *out; /* NULL to only count the keys. */
+    bool with_flags;
+    uint32_t count;
+} key_writer;
+
+static void put_key(key_visitor *v, const fc_slice *key, uint16_t flags)
 {
-    if (arg_is(kind, "pattern"))
-        put_names(out, 0, &value);
-    else if (!arg_is(kind, "aclcat") && !arg_is(kind, "module"))
-        PUT_ERROR(out, "ERR syntax error");
-    else if (arg_is(kind, "module") || !kvs_put_category(out, value)) /* No command belongs to a module. */
+    key_writer *w = FC_CONTAINER_OF(v, key_writer, visitor);
+    w->count++;
+    if (!w->out)
+        return;
+    if (w->with_flags)
+        fc_resp_put_aggregate(w->out, FC_RESP_ARRAY, 2);
+    fc_resp_put_blob(w->out, key->p, key->n);
+    if (w->with_flags)
+        put_bits(w->out, flags, "", kvs_key_flag_names);
+}
+
+static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc, bool with_flags)
+{
+    const command_spec *spec = kvs_spec_of(args, argc);
+    key_writer w = {.visitor.visit = put_key, .with_flags = with_flags};
+    if (!spec) {
+        PUT_ERROR(out, "ERR Invalid command specified");
+    } else if (!(spec->keys[0].flags & ~KEY_NOT_KEY)) {
+        PUT_ERROR(out, "ERR The command has no key arguments");
+    } else if (!arity_allows(kvs_spec_arity(spec), argc)) {
+        PUT_ERROR(out, "ERR Invalid number of arguments specified for command");
+    } else if (kvs_spec_keys(spec, args, argc, &w.visitor) && w.count) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, w.count);
+        w.out = out;
+        kvs_spec_keys(spec, args, argc, &w.visitor);
+    } else if (spec->flags & SPEC_NO_MANDATORY_KEYS) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+    } else {
+        PUT_ERROR(out, "ERR Invalid arguments specified for command");
+    }
+}
+
+static void list(fc_resp_out *out, const fc_slice *args, uint32_t argc)
+{
+    bool filters = argc == 5 && arg_is(args[2], "filterby");
+    if (argc == 2 || (filters && arg_is(args[3], "pattern")))
+        kvs_put_command_names(out, UINT32_MAX, filters ? args[4] : (fc_slice){"*", 1});
+    else if (filters && arg_is(args[3], "aclcat"))
+        kvs_put_command_names(out, kvs_category_find(args[4]), (fc_slice){"*", 1});
+    else if (filters && arg_is(args[3], "module")) /* No command belongs to a module. */
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+    else
+        PUT_ERROR(out, "ERR syntax error");
 }
 
 static void command(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    const fc_command *all[COMMANDS_MAX];
-    uint32_t count = kvs_list_commands(all, COMMANDS_MAX);
+    const command_spec *all[SPECS_MAX];
     if (argc == 1 || (argc == 2 && arg_is(args[1], "info"))) {
+        uint32_t count = list_specs(all);
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
         for (uint32_t i = 0; i < count; i++)
             put_info(out, all[i]);
     } else if (arg_is(args[1], "info")) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
-        for (uint32_t i = 2; i < argc; i++)
-            put_info(out, kvs_command_find(args[i]));
+        for (uint32_t i = 2; i < argc && !out->failed; i++)
+            put_info(out, if_listed(kvs_spec_find(args[i])));
     } else if (arg_is(args[1], "count") && argc == 2) {
-        fc_resp_put_integer(out, count);
-    } else if (arg_is(args[1], "list") && argc == 2) {
-        put_names(out, 0, &(fc_slice){"*", 1});
-    } else if (arg_is(args[1], "list") && argc == 5 && arg_is(args[2], "filterby")) {
-        list_by(out, args[3], args[4]);
+        fc_resp_put_integer(out, list_specs(all));
+    } else if (arg_is(args[1], "list")) {
+        list(out, args, argc);
+    } else if (arg_is(args[1], "docs") && argc == 2) {
+        fc_kvserver_command_docs(out);
     } else if (arg_is(args[1], "docs")) {
         docs(out, args + 2, argc - 2);
-    } else if (arg_is(args[1], "getkeys") && argc > 2) {
-        get_keys(out, args + 2, argc - 2);
+    } else if ((arg_is(args[1], "getkeys") || arg_is(args[1], "getkeysandflags")) && argc > 3) {
+        get_keys(out, args + 2, argc - 2, !arg_is(args[1], "getkeys"));
     } else {
         kvs_reply_subcommand_error(c, args);
     }
@@ -281,7 +317,7 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
 
 const server_command kvs_introspection_commands[] = {
     {COMMAND("command", -1, "server", "2.8.13", "Returns information about commands."), .run = command,
-     .subcommands = "COUNT\nDOCS [command-name...]\nGETKEYS command [arg...]\nINFO [command-name...]\n"
-                    "LIST [FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]"},
+     .subcommands = "COUNT\nDOCS [command-name...]\nGETKEYS command [arg...]\nGETKEYSANDFLAGS command [arg...]\n"
+                    "INFO [command-name...]\nLIST [FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]"},
     {.c = {0}},
 };

@@ -10,11 +10,6 @@
 #define ARGS_MAX 32u /* As in Redis, an entry is truncated to 32 arguments of 128 bytes each. */
 #define ARG_BYTES_MAX 128u
 
-static bool is_secret(const fc_command *command)
-{
-    return !strcmp(command->name, "auth") || !strcmp(command->name, "hello");
-}
-
 static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + 40])
 {
     if (arg.n <= ARG_BYTES_MAX)
@@ -27,7 +22,10 @@ static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + 40])
 void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
 {
     server *s = c->s;
-    if (!s->settings.slowlog_max_len || is_secret(command))
+    if (command == &kvs_change_command) /* The client's own request is recorded instead. */
+        return;
+    kvs_latency_add(s, command, took_us);
+    if (!s->settings.slowlog_max_len || took_us < s->settings.slowlog_threshold_us)
         return;
     if (!s->slowlog && !(s->slowlog = calloc(s->settings.slowlog_max_len, sizeof *s->slowlog)))
         return;
@@ -35,7 +33,7 @@ void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args,
     fc_slice stored[ARGS_MAX];
     uint32_t count = argc < ARGS_MAX ? argc : ARGS_MAX;
     for (uint32_t i = 0; i < count; i++)
-        stored[i] = truncate_arg(args[i], buffers[i]);
+        stored[i] = kvs_is_secret(args, i) ? REDACTED : truncate_arg(args[i], buffers[i]);
     if (argc > ARGS_MAX) {
         int n = snprintf(buffers[count - 1], sizeof buffers[0], "... (%u more arguments)", argc - ARGS_MAX + 1);
         stored[count - 1] = (fc_slice){buffers[count - 1], (size_t)n};

@@ -8,6 +8,7 @@
 #include "consistency.h"
 #include "database.h"
 #include "kv/cluster/routing.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/capacity.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -105,6 +106,14 @@ static bool reads_overdue_key(client *c, shard *sh, const batch *b)
     return c->watched_count > 0;
 }
 
+static bool changes_settings(const batch *commands)
+{
+    for (uint32_t i = 0; i < commands->count; i++)
+        if (commands->items[i].command == &kvs_change_command)
+            return true;
+    return false;
+}
+
 static void submit_transaction(client *c, shard *sh, const batch *commands, bool immediate, fc_kv_write write)
 {
     server *s = c->s;
@@ -120,7 +129,8 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
         b->write = b->write < write ? b->write : write;
         c->written_groups |= group_bit(sh);
         kvs_client_add_pending(c, sh);
-        if (c->queued_db != c->db) /* The database of later requests depends on whether the transaction runs. */
+        /* The database and the permissions of later requests may depend on whether the transaction runs. */
+        if (c->queued_db != c->db || changes_settings(commands))
             kvs_client_hold(c, HELD_ORDER);
         retry_blocked_clients(s, commands);
         kvs_shard_propose_soon(sh);
@@ -152,15 +162,61 @@ static bool exec_must_wait(client *c, const fc_slice *args)
     return false;
 }
 
+static void put_denial(client *c, const fc_slice *args, uint32_t argc)
+{
+    (void)argc;
+    fc_resp_put_error(&c->s->out, args[0].p, args[0].n);
+}
+
+/* Checks the queued commands again, because the user may have changed, and replaces those that are no longer allowed
+ * with their errors. */
+static void check_permissions(client *c)
+{
+    static const server_command denied = {.c.name = "denied", .run = put_denial};
+    batch *queued = c->transaction, *checked = kvs_batch_new();
+    c->queued_db = c->db;
+    c->transaction_failed |= !checked;
+    for (uint32_t i = 0, argc; !c->transaction_failed && i < queued->count; i++) {
+        const fc_command *command = queued->items[i].command;
+        const fc_slice *args = kvs_batch_args(c->s, queued, &queued->items[i], &argc);
+        const char *error = args ? kvs_acl_error(c, args, argc, IN_EXEC) : NULL;
+        if (!args || !(error ? kvs_batch_add(checked, c, &denied.c, ITEM_COMMAND, &(fc_slice){error, strlen(error)}, 1)
+                             : kvs_batch_add(checked, c, command, ITEM_COMMAND, args, argc)))
+            c->transaction_failed = true;
+        else if (!error)
+            kvs_predict_select(c->s, command, args, &c->queued_db);
+    }
+    c->transaction = c->transaction_failed ? queued : checked;
+    kvs_batch_free(c->transaction_failed ? checked : queued);
+}
+
+/* Shows a transaction's commands to the monitors, unless a watched key has already changed. */
+static void feed_monitors(client *c, shard *sh, const batch *commands)
+{
+    fc_grow watched = {.max = SIZE_MAX / 2};
+    char count[FC_VARINT32_MAX];
+    bool runs = fc_grow_add(&watched, count, (size_t)(fc_put_varint(count, c->watched_count) - count)) &&
+                fc_grow_add(&watched, c->watched.p, c->watched.len) &&
+                kvs_watches_unchanged(sh, &(const char *){watched.p}, watched.p + watched.len, kvs_clock_ms(c->s));
+    free(watched.p);
+    for (uint32_t i = 0, argc; runs && i < commands->count; i++) {
+        const fc_slice *args = kvs_batch_args(c->s, commands, &commands->items[i], &argc);
+        if (args)
+            kvs_monitor_feed(c, commands->items[i].db, false, args, argc);
+    }
+}
+
 static void exec(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
     server *s = c->s;
-    batch *commands = c->transaction;
-    if (!commands) {
+    if (!c->transaction) {
         PUT_ERROR(&s->out, "ERR EXEC without MULTI");
         return;
     }
+    if (c->user->restricted)
+        check_permissions(c);
+    batch *commands = c->transaction;
     levels wanted = transaction_levels(c, commands);
     shard *sh = c->slot == NO_SLOT ? kvs_shard_any(s) : kvs_shard_of_slot(s, c->slot);
     exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
@@ -176,6 +232,8 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     } else if (kvs_is_transaction_too_costly(sh, commands)) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because its writes would scan or copy more than 32 GB.");
     } else {
+        if (has_monitors(s))
+            feed_monitors(c, sh, commands);
         /* Temporarily take the client out of MULTI mode, so that the queued commands run as ordinary commands. */
         c->transaction = NULL;
         submit_transaction(c, sh, commands, immediate, wanted.write);

@@ -1,5 +1,9 @@
 /* The CONFIG parameters that change the server's behaviour. */
+#include <inttypes.h>
+#include <stdio.h>
+
 #include "fc/net/accept.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/reply.h"
 #include "parameter.h"
@@ -45,6 +49,7 @@ static int64_t get_slowlog_threshold(const server *s)
 static void set_slowlog_threshold(server *s, int64_t value)
 {
     s->settings.slowlog_threshold_us = value < 0 || value > UINT32_MAX ? UINT32_MAX : (uint32_t)value;
+    kvs_update_timing(s);
 }
 
 static int64_t get_slowlog_max_len(const server *s) { return s->settings.slowlog_max_len; }
@@ -55,7 +60,122 @@ static void set_slowlog_max_len(server *s, int64_t value)
     s->settings.slowlog_max_len = (uint32_t)value;
 }
 
+static int64_t get_latency_threshold(const server *s) { return s->latency_threshold_ms; }
+
+static void set_latency_threshold(server *s, int64_t value)
+{
+    s->latency_threshold_ms = (uint32_t)value;
+    kvs_update_timing(s);
+}
+
+static int64_t get_latency_tracking(const server *s) { return s->latency_tracking; }
+
+static void set_latency_tracking(server *s, int64_t value)
+{
+    s->latency_tracking = value;
+    kvs_update_timing(s);
+}
+
+static int64_t get_keepalive(const server *s) { return s->keepalive_s; }
+static void set_keepalive(server *s, int64_t value) { s->keepalive_s = (uint32_t)value; }
+
+/* --- access control ----------------------------------------------------------------------------------------------- */
+
+static int64_t get_all_channels(const server *s) { return !s->acl->all_channels; }
+static void set_all_channels(server *s, int64_t value) { s->acl->all_channels = !value; }
+static int64_t get_protected_mode(const server *s) { return s->acl->protected_mode; }
+static void set_protected_mode(server *s, int64_t value) { s->acl->protected_mode = value; }
+static int64_t get_acl_log_max(const server *s) { return s->acl->log_max; }
+
+static void set_acl_log_max(server *s, int64_t value)
+{
+    s->acl->log_max = (uint32_t)value;
+    kvs_acl_log_trim(s, s->acl->log_max);
+}
+
+/* The password is not stored, so this reports its hash, as the ACL rule "#<hash>". */
+static void get_password(const server *s, char value[PARAMETER_TEXT_MAX])
+{
+    fc_slice hashes = list_text(&s->acl->default_user->rules.passwords);
+    snprintf(value, PARAMETER_TEXT_MAX, "%s%.*s", hashes.n ? "#" : "", hashes.n ? (int)PASSWORD_HASH_BYTES : 0,
+             hashes.p);
+}
+
+/* Replaces a password with its hash. The current result of CONFIG GET stays as it is, because tools write it back. */
+static const char *check_password(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
+{
+    get_password(s, value);
+    if (fc_slice_equal(text, (fc_slice){value, strlen(value)}))
+        return NULL;
+    value[0] = text.n ? '#' : 0;
+    kvs_hash_password(text, value + 1);
+    value[1 + PASSWORD_HASH_BYTES] = 0;
+    return NULL;
+}
+
+/* --- client-output-buffer-limit ----------------------------------------------------------------------------------- */
+
+static const char *const CLASS_NAMES[CLIENT_CLASSES] = {"normal", "slave", "pubsub"};
+
+/* Updates the classes that `text` names. Returns the reason why it is invalid, or NULL. */
+static const char *parse_output_limits(fc_slice text, output_limit limits[CLIENT_CLASSES])
+{
+    for (fc_slice name, hard, soft, seconds; kvs_next_word(&text, &name);) {
+        if (!kvs_next_word(&text, &hard) || !kvs_next_word(&text, &soft) || !kvs_next_word(&text, &seconds))
+            return "Wrong number of arguments in buffer limit configuration.";
+        int class = arg_is(name, "replica") ? CLASS_REPLICA : 0;
+        while (class < CLIENT_CLASSES && !arg_is(name, "replica") && !arg_is(name, CLASS_NAMES[class]))
+            class++;
+        if (class == CLIENT_CLASSES)
+            return "Invalid client class specified in buffer limit configuration.";
+        int64_t v[3];
+        if (!kvs_parse_memory(hard, &v[0]) || !kvs_parse_memory(soft, &v[1]) || !arg_number(seconds, &v[2]) || v[2] < 0)
+            return "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
+        limits[class] = (output_limit){(uint64_t)v[0], (uint64_t)v[1], (uint64_t)v[2]};
+    }
+    return NULL;
+}
+
+static void format_output_limits(const output_limit limits[CLIENT_CLASSES], char value[PARAMETER_TEXT_MAX])
+{
+    for (size_t i = 0, n = 0; i < CLIENT_CLASSES; i++)
+        n += (size_t)snprintf(value + n, PARAMETER_TEXT_MAX - n, "%s%s %" PRIu64 " %" PRIu64 " %" PRIu64, i ? " " : "",
+                              CLASS_NAMES[i], limits[i].hard, limits[i].soft, limits[i].soft_s);
+}
+
+static void get_output_limits(const server *s, char value[PARAMETER_TEXT_MAX])
+{
+    format_output_limits(s->output_limits, value);
+}
+
+static void set_output_limits(server *s, const char *value)
+{
+    parse_output_limits((fc_slice){value, strlen(value)}, s->output_limits);
+}
+
+static const char *check_output_limits(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
+{
+    output_limit limits[CLIENT_CLASSES];
+    memcpy(limits, s->output_limits, sizeof limits);
+    const char *reason = parse_output_limits(text, limits);
+    format_output_limits(limits, value);
+    if (!reason &&
+        (limits[CLASS_NORMAL].hard > s->settings.output_bytes || limits[CLASS_PUBSUB].hard > s->settings.output_bytes))
+        return "the hard limit must not exceed `limits.output` of the configuration file, which always applies";
+    return reason;
+}
+
 const parameter kvs_active_parameters[] = {
+    {"acl-pubsub-default", NULL, ENUM("allchannels, resetchannels"), .get = get_all_channels, .set = set_all_channels},
+    {"acllog-max-len", NULL, INTEGER(0, 100000), .get = get_acl_log_max, .set = set_acl_log_max},
+    {"client-output-buffer-limit", NULL, .get_text = get_output_limits, .set_text = set_output_limits,
+     .check = check_output_limits},
+    {"latency-monitor-threshold", NULL, INTEGER(0, UINT32_MAX), .get = get_latency_threshold,
+     .set = set_latency_threshold},
+    {"latency-tracking", NULL, BOOLEAN, .get = get_latency_tracking, .set = set_latency_tracking},
+    {"protected-mode", NULL, BOOLEAN, .get = get_protected_mode, .set = set_protected_mode},
+    {"requirepass", NULL, .get_text = get_password, .check = check_password, .is_password = true},
+    {"tcp-keepalive", NULL, INTEGER(0, 32767), .get = get_keepalive, .set = set_keepalive},
     {"busy-reply-threshold", "lua-time-limit", INTEGER(0, UINT32_MAX), SETTING(script_busy_ms)},
     {"maxclients", NULL, INTEGER(1, UINT32_MAX), .get = get_clients, .set = set_clients, .check = check_clients},
     {"slowlog-log-slower-than", NULL, INTEGER(-1, INT64_MAX), .get = get_slowlog_threshold,

@@ -1,5 +1,7 @@
 /* CONFIG GET, SET, RESETSTAT and REWRITE. */
+#include "effective.h"
 #include "fc/base/glob.h"
+#include "kv/server/acl/acl.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "parameter.h"
@@ -35,49 +37,77 @@ static void get(server *s, const fc_slice *patterns, uint32_t count)
     }
 }
 
-static bool reject_value(server *s, uint32_t index, fc_slice name, const char *reason)
+static bool reject_value(change *ch, fc_slice name, const char *reason)
 {
-    const parameter *p = kvs_parameter_at(index);
-    kvs_reply_error(&s->out, "ERR CONFIG SET failed (possibly related to argument '%s') - %s",
-                    arg_is(name, p->name) ? p->name : p->alias, reason);
+    kvs_change_fail(ch, "ERR CONFIG SET failed (possibly related to argument '%.*s') - %s", (int)name.n, name.p,
+                    reason);
     return false;
 }
 
-/* Validates the names and values of CONFIG SET. Returns false after replying with an error. */
-static bool validate(server *s, const fc_slice *args, uint32_t argc)
+static bool check_names(const fc_slice *args, uint32_t argc, change *ch)
 {
-    char value[PARAMETER_TEXT_MAX];
     if (argc % 2) {
-        PUT_ERROR(&s->out, "ERR syntax error");
+        kvs_change_fail(ch, "ERR syntax error");
         return false;
     }
     for (uint32_t i = 2; i < argc; i += 2) {
-        int index = kvs_parameter_find(args[i]);
-        if (index < 0) {
-            kvs_reply_error(&s->out, "ERR Unknown option or number of arguments for CONFIG SET - '%.*s'",
+        if (kvs_parameter_find(args[i]) < 0) {
+            kvs_change_fail(ch, "ERR Unknown option or number of arguments for CONFIG SET - '%.*s'",
                             (int)(args[i].n < 128 ? args[i].n : 128), args[i].p);
             return false;
         }
         for (uint32_t j = 2; j < i; j += 2)
             if (fc_slice_equal_nocase(args[i], args[j]))
-                return reject_value(s, (uint32_t)index, args[i], "duplicate parameter");
-    }
-    for (uint32_t i = 2; i < argc; i += 2) {
-        uint32_t index = (uint32_t)kvs_parameter_find(args[i]);
-        if (!kvs_parameter_parse(s, index, args[i + 1], value))
-            return reject_value(s, index, args[i], value);
+                return reject_value(ch, args[i], "duplicate parameter");
     }
     return true;
 }
 
-static void set(server *s, const fc_slice *args, uint32_t argc)
+/* Adds the step for requirepass, whose `value` is the rule that gives the default user its password. */
+static void add_password(server *s, uint32_t index, const char *value, change *ch)
+{
+    char current[PARAMETER_TEXT_MAX];
+    const fc_slice rules[] = {{"resetpass", 9}, value[0] ? (fc_slice){value, strlen(value)} : (fc_slice){"nopass", 6}};
+    kvs_parameter_get(s, index, current);
+    if (!is_sharded(s) || strcmp(value, current))
+        kvs_acl_prepare_rules(s, DEFAULT_USER, rules, FC_ARRAY_LEN(rules), ch);
+}
+
+/* Validates CONFIG SET and adds its steps to `ch`, or sets the error of `ch`. */
+static void add_steps(server *s, const fc_slice *args, uint32_t argc, change *ch)
+{
+    if (!check_names(args, argc, ch))
+        return;
+    for (uint32_t i = 2; i < argc && !ch->error[0]; i += 2) {
+        char value[PARAMETER_TEXT_MAX];
+        uint32_t index = (uint32_t)kvs_parameter_find(args[i]);
+        const parameter *p = kvs_parameter_at(index);
+        setting configured = kvs_config_configured(s, SETTING_PARAMETER, (fc_slice){p->name, strlen(p->name)});
+        const char *name = arg_is(args[i], p->name) ? p->name : p->alias;
+        if (!kvs_parameter_parse(s, index, args[i + 1], value))
+            reject_value(ch, (fc_slice){name, strlen(name)}, value);
+        else if (p->is_password)
+            add_password(s, index, value, ch);
+        else if (!p->fixed)
+            kvs_change_add(ch, STEP_SET, &configured, (fc_slice){value, strlen(value)});
+    }
+}
+
+static bool prepare(client *c, const fc_slice *args, uint32_t argc, change *ch)
+{
+    if (!arg_is(args[1], "set") || argc < 4)
+        return false;
+    add_steps(c->s, args, argc, ch);
+    return ch->error[0] || (ch->steps.len && !is_sharded(c->s));
+}
+
+/* Runs a CONFIG SET that is not logged. In a sharded cluster it affects only this node, as in Redis Cluster. */
+static void set_locally(server *s, const fc_slice *args, uint32_t argc)
 {
     char value[PARAMETER_TEXT_MAX];
-    if (!validate(s, args, argc))
-        return;
     for (uint32_t i = 2; i < argc; i += 2) {
         uint32_t index = (uint32_t)kvs_parameter_find(args[i]);
-        if (kvs_parameter_parse(s, index, args[i + 1], value))
+        if (!kvs_parameter_at(index)->is_password && kvs_parameter_parse(s, index, args[i + 1], value))
             kvs_parameter_set(s, index, value);
     }
     PUT_OK(&s->out);
@@ -89,12 +119,15 @@ static void config(client *c, const fc_slice *args, uint32_t argc)
     if (arg_is(args[1], "get") && argc > 2) {
         get(s, args + 2, argc - 2);
     } else if (arg_is(args[1], "set") && argc > 3) {
-        set(s, args, argc);
+        set_locally(s, args, argc);
     } else if (arg_is(args[1], "resetstat") && argc == 2) {
         kvs_reset_stats(s);
         PUT_OK(&s->out);
-    } else if (arg_is(args[1], "rewrite") && argc == 2) {
-        PUT_ERROR(&s->out, "ERR The server is running without a config file");
+    } else if (arg_is(args[1], "rewrite") && argc == 2 && is_sharded(s)) {
+        PUT_ERROR(&s->out, "ERR In a sharded cluster, values from CONFIG SET last until the node restarts. To keep "
+                           "them, edit the configuration file of each node");
+    } else if (arg_is(args[1], "rewrite") && argc == 2) { /* CONFIG SET has already stored the values. */
+        PUT_OK(&s->out);
     } else {
         kvs_reply_subcommand_error(c, args);
     }
@@ -102,6 +135,7 @@ static void config(client *c, const fc_slice *args, uint32_t argc)
 
 const server_command kvs_config_commands[] = {
     {COMMAND("config", -2, "server", "2.0.0", "Gets or sets configuration parameters."), .run = config,
+     .prepare = prepare, .flags = CMD_READS_STATE,
      .subcommands = "GET parameter...\nSET (parameter value)...\nRESETSTAT\nREWRITE"},
     {.c = {0}},
 };

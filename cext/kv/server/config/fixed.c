@@ -1,5 +1,7 @@
 /* Parameters that CONFIG SET cannot change, because they belong to the configuration file or promise behaviour that
  * this server lacks. Setting one to its current value succeeds. */
+#include <stdio.h>
+
 #include "parameter.h"
 
 static const char IMMUTABLE[] = "can't set immutable config";
@@ -18,7 +20,6 @@ static const char SHUTDOWN[] = "a shutdown always saves all acknowledged writes.
                                "the configuration file";
 static const char PROCESS[] = "the process's log level, title and OOM score cannot be changed at run time";
 static const char REQUEST[] = "the request size is limited by `limits.request` in the configuration file";
-static const char UNSUPPORTED[] = "this parameter cannot be changed at run time";
 
 static int64_t get_port(const server *s) { return s->settings.port; }
 static int64_t get_memory(const server *s) { return (int64_t)s->settings.memory_bytes; }
@@ -26,6 +27,11 @@ static int64_t get_request_bytes(const server *s) { return s->settings.request_b
 static int64_t get_election_ms(const server *s) { return s->settings.election_ms; }
 static int64_t has_log(const server *s) { return s->settings.write != FC_KV_MEMORY; }
 static int64_t get_cluster_enabled(const server *s) { return is_sharded(s); }
+
+static void get_acl_file(const server *s, char value[PARAMETER_TEXT_MAX])
+{
+    snprintf(value, PARAMETER_TEXT_MAX, "%.255s", s->settings.acl_file);
+}
 
 static int64_t get_fsync_policy(const server *s)
 {
@@ -35,6 +41,9 @@ static int64_t get_fsync_policy(const server *s)
 const parameter kvs_fixed_parameters[] = {
     {"maxmemory", NULL, MEMORY(0, INT64_MAX), .get = get_memory, .fixed = IMMUTABLE},
     {"maxmemory-policy", NULL, .initial = "noeviction", .fixed = IMMUTABLE},
+    {"aclfile", NULL, .get_text = get_acl_file, .fixed = IMMUTABLE},
+    {"latency-tracking-info-percentiles", NULL, .initial = "50 99 99.9",
+     .fixed = "INFO reports only these percentiles. Compute others from LATENCY HISTOGRAM"},
     {"activedefrag", NULL, BOOLEAN, .initial = "no", .fixed = "active defragmentation is not supported"},
     {"appendfsync", NULL, ENUM("everysec, always, no"), .get = get_fsync_policy, .fixed = DURABILITY},
     {"appendonly", NULL, BOOLEAN, .get = has_log, .fixed = DURABILITY},
@@ -48,7 +57,6 @@ const parameter kvs_fixed_parameters[] = {
      .fixed = "there is no limit for all clients together. Use maxclients and client-output-buffer-limit"},
     {"port", NULL, INTEGER(0, 65535), .get = get_port, .fixed = LISTEN},
     {"proto-max-bulk-len", NULL, MEMORY(0, INT64_MAX), .get = get_request_bytes, .fixed = REQUEST},
-    {"aclfile", NULL, .initial = "", .fixed = IMMUTABLE},
     {"always-show-logo", NULL, .initial = "no", .fixed = IMMUTABLE},
     {"aof_rewrite_cpulist", NULL, .initial = "", .fixed = IMMUTABLE},
     {"appenddirname", NULL, .initial = "", .fixed = IMMUTABLE},
@@ -135,14 +143,5 @@ const parameter kvs_fixed_parameters[] = {
     {"oom-score-adj", NULL, .initial = "no", .fixed = PROCESS},
     {"oom-score-adj-values", NULL, .initial = "0 200 800", .fixed = PROCESS},
     {"proc-title-template", NULL, .initial = "", .fixed = PROCESS},
-    {"acl-pubsub-default", NULL, .initial = "resetchannels", .fixed = UNSUPPORTED},
-    {"acllog-max-len", NULL, .initial = "128", .fixed = UNSUPPORTED},
-    {"client-output-buffer-limit", NULL, .initial = "", .fixed = UNSUPPORTED},
-    {"latency-monitor-threshold", NULL, .initial = "0", .fixed = UNSUPPORTED},
-    {"latency-tracking", NULL, .initial = "no", .fixed = UNSUPPORTED},
-    {"latency-tracking-info-percentiles", NULL, .initial = "", .fixed = UNSUPPORTED},
-    {"protected-mode", NULL, .initial = "yes", .fixed = UNSUPPORTED},
-    {"requirepass", NULL, .initial = "", .fixed = UNSUPPORTED},
-    {"tcp-keepalive", NULL, .initial = "300", .fixed = UNSUPPORTED},
     {.name = NULL},
 };

@@ -26,6 +26,7 @@ typedef struct parameter {
     /* Optional. Returns the reason why `text` is invalid, or NULL. It may rewrite `value`, which holds the text, into
      * the form that CONFIG GET reports. */
     const char *(*check)(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX]);
+    bool is_password;    /* requirepass, which is stored as a rule of the default user. */
     const char *initial; /* The value of a parameter without accessors. */
     const char *fixed;   /* The reason why the value cannot be changed, or NULL if it can. */
 } parameter;

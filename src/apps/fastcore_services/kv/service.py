@@ -2,6 +2,8 @@
 
 import errno
 import logging
+import os
+import signal
 import socket
 import sys
 import time
@@ -99,6 +101,7 @@ class KvService:
             flush_events()
         self.node_metrics = NodeMetrics(self.node, self.cluster, self.settings.limits, worker.metrics)
         self.history = History(worker.metrics, CHARTED, self.node_metrics.publish_local)
+        self.node.watch_shutdown(lambda: _stop_master(worker))
         self.node.start(reactor)
         for sock in peers:
             self.node.listen_peers(sock)
@@ -165,6 +168,15 @@ class KvService:
         pass  # This service logs only to standard error.
 
 
+def _stop_master(worker: FastcoreWorker) -> bool:
+    """Ask the gunicorn master to shut down, because it would replace a worker that exits. Return False on failure."""
+    try:
+        os.kill(worker.ppid, signal.SIGTERM)
+    except OSError:
+        return False
+    return True
+
+
 def _send_heartbeats(worker: FastcoreWorker) -> None:
     while True:
         worker.notify()
@@ -210,6 +222,7 @@ def open_node(
         port=announced.port,
         master_name=settings.master_name,
         password=settings.password.get_secret_value() if settings.password else None,
+        acl_file=settings.acl_file,
         id=identity.node if identity else 0,
         cluster_id=identity.cluster_id if identity else "",
         replicated=settings.is_replicated,

@@ -8,6 +8,7 @@ from pydantic import AfterValidator, Field, SecretStr
 
 from fastcore_services.common.config.addresses import check_addresses, collide
 from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
@@ -156,9 +157,12 @@ class Kv(ProcessSettings):
     loses all writes since the last snapshot. A connection can override this with `CONSISTENCY WRITE`.
     """
     password: SecretStr | None = None
-    """The password for clients; required when `listen` is reachable from other machines."""
+    """The password of the default user. It or `acl_file` is required when `listen` is reachable from other machines."""
     password_file: str | None = None
     """File that holds the password."""
+    acl_file: Annotated[str, Field(min_length=1, max_length=1000)] | None = None
+    """File that defines [users](access-control.md), in the format of Redis's `aclfile`. It is read at startup and by
+    `ACL LOAD`. If `password` is set, it replaces the default user's passwords in the file."""
     tls: Tls | None = None
     """Enables TLS on all `listen` addresses except Unix sockets. Clients then use `rediss://`."""
     peers: Annotated[tuple[PeerAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
@@ -250,7 +254,9 @@ class Kv(ProcessSettings):
 def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
     has_token = settings.control_token is not None or settings.control_token_file is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
-    if settings.password is None and settings.password_file is None:
+    if settings.acl_file is not None and (problem := find_problem(settings.acl_file)):
+        yield ("acl_file",), problem
+    if settings.password is None and settings.password_file is None and settings.acl_file is None:
         for number, address in enumerate(settings.listen):
             if not address.is_loopback:
                 message = f"{address} can be reached from other machines, so clients need password or password_file"

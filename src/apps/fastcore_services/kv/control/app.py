@@ -5,7 +5,7 @@ from typing import Any
 import falcon
 
 from fastcore_services.common.control.app import create_control_app
-from fastcore_services.common.control.guard import data_plane_auth
+from fastcore_services.common.control.guard import DataPlaneAuth, data_plane_auth
 from fastcore_services.common.control.statistics import statistics
 from fastcore_services.common.ui import pages
 from fastcore_services.kv.config import load_settings
@@ -35,7 +35,9 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
             *pages.endpoints("kv"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
-        data_plane=data_plane_auth(service.settings.password, service.settings.tls),
+        data_plane=DataPlaneAuth(service.settings.password)
+        if service.settings.acl_file
+        else data_plane_auth(service.settings.password, service.settings.tls),
     )
 
 

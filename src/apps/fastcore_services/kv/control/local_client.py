@@ -22,13 +22,11 @@ def execute(service: ServiceState, *command: str | int) -> Any:
     """Run a command on a new connection and return the reply, with strings decoded. Raises LocalCommandError."""
     if service.node is None or service.draining:
         raise LocalCommandError("cannot run the command while the node is starting or shutting down")
-    secret = service.settings.password.get_secret_value() if service.settings.password else None
-    commands: list[tuple[str | int, ...]] = [("AUTH", secret)] if secret else []
-    commands.append(("CLIENT", "SETNAME", NAME))
+    commands: list[tuple[str | int, ...]] = [("CLIENT", "SETNAME", NAME)]
     reader = Reader(encoding="utf-8", errors="replace")
     reply: Any = False
     try:
-        # Connect through a socket pair, because the node's network listeners may require a TLS client certificate.
+        # Connect through a socket pair, which needs neither a TLS client certificate nor an ACL user.
         node, server_side = socket.socketpair()
         with gevent.Timeout(TIMEOUT), node, server_side:
             service.node.add_client(server_side)

@@ -1,0 +1,353 @@
+"""ACL users on a standalone node. Where Redis has the command, it is the reference."""
+
+import contextlib
+import hashlib
+import random
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.kv.command_generator import plain
+from tests.support.kv.process import KvProcess
+from tests.support.kv.session import CLOSED, Session
+from tests.support.redis_server import RedisServer
+from tests.support.seeds import SEED
+from tests.support.waiting import eventually
+
+Connect = Callable[..., Session]
+HASH = hashlib.sha256(b"secret").hexdigest()
+
+SESSIONS = {
+    "definitions": f"""
+        ACL SETUSER u
+        ACL GETUSER u
+        ACL SETUSER u on >secret >other ~a* %R~b* %W~b* %W~c %RW~d %r~e ~a* &ch* &ch* +@read -get
+        ACL SETUSER u "(+set ~x)" (+get ~y &z) ()
+        ACL GETUSER u
+        ACL LIST
+        ACL SETUSER u <other !{HASH} clearselectors resetkeys allchannels allcommands -get +get -@dangerous
+        ACL LIST
+        ACL SETUSER u nopass skip-sanitize-payload nocommands +CONFIG|GET allkeys ""
+        ACL GETUSER u
+        ACL SETUSER u reset #{HASH} +select|0
+        ACL LIST
+        ACL USERS
+        ACL DELUSER u u nobody "a b"
+        ACL DELUSER default
+        CONFIG SET acl-pubsub-default allchannels
+        ACL SETUSER u (+get)
+        ACL LIST
+        CONFIG SET acl-pubsub-default resetchannels""",
+    "invalid rules change nothing": """
+        ACL SETUSER u on ~* ~a
+        ACL SETUSER u &* &a
+        ACL SETUSER u <nosuch
+        ACL SETUSER u '#abc'
+        ACL SETUSER u +nosuch
+        ACL SETUSER u +
+        ACL SETUSER u +@nosuch
+        ACL SETUSER u +config|nosuch
+        ACL SETUSER u +config|get|x
+        ACL SETUSER u -select|0
+        ACL SETUSER u +select|
+        ACL SETUSER u on nosuch
+        ACL SETUSER u (+get ~a
+        ACL SETUSER u (on)
+        ACL SETUSER u (+nosuch)
+        ACL SETUSER u "(+get (+set))"
+        ACL SETUSER u %X~a
+        ACL SETUSER u "~a b"
+        ACL SETUSER u "on nopass"
+        ACL SETUSER "u v"
+        ACL SETUSER
+        ACL LOG x
+        ACL CAT a b
+        ACL GENPASS x
+        ACL DRYRUN nobody GET a
+        ACL DRYRUN default NOSUCH
+        ACL DRYRUN default CONFIG GET
+        ACL CAT
+        ACL USERS""",
+    "authentication": """
+        ACL SETUSER u >secret +acl|whoami
+        AUTH u secret
+        ACL SETUSER u on
+        AUTH u wrong
+        AUTH nobody secret
+        HELLO 2 AUTH u wrong
+        ACL WHOAMI
+        AUTH u secret
+        ACL WHOAMI
+        PING
+        RESET
+        ACL WHOAMI
+        CONFIG SET requirepass "a password"
+        PING
+        RESET
+        PING
+        AUTH wrong
+        AUTH "a password"
+        CONFIG SET requirepass ""
+        AUTH x""",
+    "enforcement": """
+        MSET a1 1 b1 2 r1 3
+        ACL SETUSER u on nopass ~a* %R~r* %W~w* &news.* +@all -@admin -flushall -select +select|0
+        AUTH u x
+        GET a1
+        GET b1
+        MGET a1 r1 b1
+        SET r1 x
+        SET w1 x
+        SET w1 x GET
+        STRLEN w1
+        COPY r1 w2
+        COPY w1 a2
+        BITFIELD r1 GET u8 0
+        BITFIELD r1 GET u8 0 SET u8 0 1
+        SORT a9 BY b*
+        SORT a9 BY nosort
+        SORT a9 GET b*
+        SORT a9 STORE a8 STORE b1
+        SORT a9 LIMIT 0 1 STORE store
+        GEORADIUS a9 0 0 1 m STOREDIST b1
+        ZUNIONSTORE a8 2 a9 b1
+        XREAD COUNT 1 STREAMS a9 b1 0 0
+        OBJECT ENCODING b1
+        WATCH b1
+        BLPOP b1 1
+        FLUSHALL
+        CONFIG GET timeout
+        CONFIG NOSUCH
+        NOSUCH
+        GET
+        SELECT 0
+        SELECT 1
+        PUBLISH news.a x
+        PUBLISH other x
+        SPUBLISH other x
+        SUBSCRIBE news.a other
+        PSUBSCRIBE news.a*
+        MULTI
+        SET a1 2
+        SET b1 2
+        EXEC
+        EVAL "return 1" 1 b1
+        EVAL "return redis.pcall('get', 'b1')" 0
+        EVAL "return redis.pcall('flushall')" 0
+        EVAL "return redis.pcall('publish', 'other', 'x')" 0
+        EVAL "return redis.call('get', 'a1')" 0""",
+    "a pipelined change applies to the next request": """
+        ACL SETUSER u on nopass ~* +@all
+        AUTH u x
+        ACL SETUSER u -set
+        SET a 1
+        MULTI
+        ACL SETUSER u -incr
+        ACL SETUSER v on
+        ACL SETUSER v nopass
+        ACL GETUSER v
+        EXEC
+        INCR a""",
+}
+
+
+@pytest.fixture(scope="module")
+def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
+    leaderless = "leaderless: [{prefix: 'cart:', kind: siblings, n: 1, r: 1, w: 1}]\n"
+    node = KvProcess(tmp_path_factory.mktemp("kv"), leaderless)
+    yield node
+    node.stop()
+
+
+@pytest.fixture(scope="module")
+def reference(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+    with contextlib.closing(RedisServer(tmp_path_factory.mktemp("redis"))) as server:
+        yield server
+
+
+@pytest.fixture
+def connect(kv: KvProcess, reference: RedisServer) -> Iterator[Connect]:
+    """Opens sessions, by default to fastcore. Afterwards, resets both servers."""
+    with contextlib.ExitStack() as stack:
+        cleaners = [stack.enter_context(Session(port)) for port in (kv.port, reference.port)]
+        yield lambda port=kv.port, protocol=2: stack.enter_context(Session(port, protocol))
+        for session in cleaners:
+            for line in ("ACL DELUSER u v", "ACL SETUSER default on nopass", "ACL LOG RESET", "FLUSHALL"):
+                session(line)
+
+
+def log_in(connect: Connect, rules: str, *arguments: Any) -> tuple[Session, Session]:
+    """Return sessions of the default user and of a user `u` with the given rules."""
+    admin, user = connect(*arguments), connect(*arguments)
+    assert admin(f"ACL SETUSER u on nopass {rules}") == "OK"
+    assert user("AUTH u x") == "OK"
+    return admin, user
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("name", SESSIONS)
+def test_replies_match_redis(connect: Connect, kv: KvProcess, reference: RedisServer, name: str, protocol: int) -> None:
+    lines = SESSIONS[name].strip().splitlines()
+    ours, theirs = connect(kv.port, protocol), connect(reference.port, protocol)
+    ours.send(*lines)
+    for line in lines:
+        assert ours.receive() == theirs.typed(line), line
+
+
+def test_random_rules_allow_the_same_requests_as_in_redis(connect: Connect, reference: RedisServer) -> None:
+    rng = random.Random(SEED)
+    names = ["get", "set", "copy", "config", "config|get", "select", "@all", "@read", "@write", "@admin", "@slow"]
+    rules = [sign + name for sign in "++-" for name in [*names, "@pubsub", "@keyspace", "publish"]]
+    rules += ["+select|1", "resetkeys", "resetchannels", "allkeys", "allchannels", "&a*", "&b"]
+    rules += [access + pattern for access in ("~", "%R~", "%W~") for pattern in ("a*", "b", "?b")]
+    requests = ["GET a", "GET b", "SET ab 1", "SET b 1 GET", "COPY a b", "EXISTS b", "CONFIG GET a", "CONFIG SET a b"]
+    requests += ["SELECT 1", "SELECT 2", "PUBLISH ab x", "SUBSCRIBE a b", "PSUBSCRIBE a*", "PSUBSCRIBE ab", "AUTH x"]
+    ours, theirs = connect(), connect(reference.port)
+    for _ in range(100):
+        selectors = [f"({' '.join(rng.choices(rules, k=4))})" for _ in range(rng.randrange(3))]
+        lines = ["ACL SETUSER u reset", *(f"ACL SETUSER u {rule}" for rule in [*rng.choices(rules, k=6), *selectors])]
+        lines += [f"ACL DRYRUN u {request}" for request in requests]
+        ours.send(*lines)
+        theirs.send(*lines)
+        for line in lines:
+            assert ours.receive() == theirs.receive(), f"seed {SEED}: {line} after {lines[: -len(requests)]}"
+
+
+def test_log_and_revocation_during_a_transaction_match_redis(
+    connect: Connect, kv: KvProcess, reference: RedisServer
+) -> None:
+    def run(port: int) -> Any:
+        admin, user = log_in(connect, "~a* +@all", port, 3)
+        for line in ("GET b", "GET b", "AUTH u2 x", "PUBLISH c x", """EVAL "redis.call('get', 'c')" 0"""):
+            user(line)
+        for line in ("MULTI", "SET a1 1", "INCR a2", "GET a1"):
+            user(line)
+        admin("ACL SETUSER u -incr")
+        executed, log = user.typed("EXEC"), admin("ACL LOG")
+        assert all(" user=u " in entry.pop("client-info") and entry.pop("age-seconds") >= 0 for entry in log)
+        return executed, log, admin("EXISTS a2")
+
+    assert run(kv.port) == run(reference.port)
+
+
+@pytest.mark.parametrize(
+    "request_line",
+    [
+        "ONCE token 1000 SET b 1",
+        "ONCE token 1000 DEL a",
+        "ONCE token 1000 SORT a STORE b",
+        "ONCE token 1000 EVAL 'return 1' 1 b",
+        "DELIFEQ b old",
+        "SET w new IFEQ guess",
+        "KEYRANGE - + WITHVALUES",
+        "BACKUP BEGIN 0",
+        "GET cart:1",
+        "SET cart:1 x",
+        "SIBLINGS cart:1",
+        "DELSEEN cart:1 x",
+        "XREADGROUP COUNT 1 GROUP streams a STREAMS b >",
+        "GEORADIUS a 0 0 1 m STOREDIST STORE STORE b",
+    ],
+)
+def test_requests_that_redis_lacks_or_misparses_are_checked(connect: Connect, request_line: str) -> None:
+    _, user = log_in(connect, "~a* ~S* %W~w +@all -del")
+    assert user(request_line).startswith("NOPERM")
+
+
+def test_own_commands_work_on_permitted_keys(connect: Connect) -> None:
+    _, user = log_in(connect, "~a ~cart:* %R~* +@all")
+    assert [user(line) for line in ("ONCE t 1000 SET a 1", "KEYRANGE - [b", "SET cart:2 x")] == ["OK", ["a"], "OK"]
+    assert user.typed("SIBLINGS cart:2")[0] == "*"
+
+
+def test_once_does_not_return_the_reply_stored_by_another_user(connect: Connect) -> None:
+    admin, user = log_in(connect, "~a +@all")
+    admin("SET b confidential")
+    assert admin("ONCE shared 60000 GETDEL b") == "confidential"
+    assert [user("ONCE shared 60000 INCR a") for _ in range(2)] == [1, 1]
+
+
+def test_the_logged_form_of_a_change_is_not_a_command(connect: Connect) -> None:
+    assert connect()("fastcore:change a acl setuser").startswith("ERR unknown command")
+
+
+@pytest.mark.parametrize(
+    ("listening", "change"),
+    [
+        ("SUBSCRIBE news", "ACL SETUSER u resetchannels &other"),
+        ("PSUBSCRIBE n*", "ACL SETUSER u resetchannels &news"),
+        ("MONITOR", "ACL SETUSER u -monitor"),
+        ("PING", "ACL DELUSER u"),
+        ("PING", "CLIENT KILL USER u"),
+    ],
+)
+def test_client_is_disconnected_when_it_loses_its_permission(connect: Connect, listening: str, change: str) -> None:
+    admin, user = log_in(connect, "&* +@all")
+    user(listening)
+    admin(change)
+    assert user.receive() == CLOSED
+
+
+def test_subscriber_stays_connected_while_its_channel_is_allowed(connect: Connect) -> None:
+    admin, user = log_in(connect, "&* +@all")
+    user("SUBSCRIBE news")
+    admin("ACL SETUSER u off resetpass resetchannels &n*")
+    assert admin("PUBLISH news x") == 1
+
+
+@pytest.mark.parametrize("change", ["ACL SETUSER u resetkeys", "ACL DELUSER u"])
+def test_blocked_client_takes_no_element_after_losing_its_permission(connect: Connect, change: str) -> None:
+    admin, user = log_in(connect, "~q +@all")
+    user.send("BLPOP q 0")
+    eventually(lambda: "blocked_clients:1" in admin("INFO clients"))
+    admin.send(change, "RPUSH q job", "LLEN q")
+    assert [plain(admin.receive()) for _ in range(3)][-1] == 1
+    reply = user.receive()
+    assert reply == CLOSED or reply[1].startswith(b"NOPERM")
+
+
+def test_user_that_deletes_itself_receives_the_reply(connect: Connect) -> None:
+    _, user = log_in(connect, "+@all")
+    user.send("ACL DELUSER u", "PING")
+    assert (user.receive(), user.receive()) == ((":", 1), CLOSED)
+
+
+def test_passwords_reach_neither_the_disk_nor_slowlog_nor_monitors(connect: Connect, kv: KvProcess) -> None:
+    admin, monitor = connect(), connect()
+    monitor("MONITOR")
+    admin("CONFIG SET slowlog-log-slower-than 0")
+    for line in (
+        "ACL SETUSER u on >hunter2 <hunter2 >hunter2 +@all",
+        "ACL SETUSER u >hunter2 nosuch",
+        "CONFIG SET timeout 0 requirepass hunter2",
+        "AUTH u hunter2",
+        "HELLO 2 AUTH default hunter2",
+        "SAVE",
+        "ECHO end",
+    ):
+        admin(line)
+    seen = [str(admin("SLOWLOG GET 20")), str(admin("CONFIG GET requirepass"))]
+    admin("CONFIG SET slowlog-log-slower-than 10000")
+    while "ECHO" not in seen[-1] or len(seen) < 3:
+        seen.append(str(monitor.receive()))
+    assert "(redacted)" in seen[0] and "(redacted)" in seen[2]
+    assert "hunter2" not in "".join(seen)
+    for path in filter(Path.is_file, kv.data.rglob("*")):
+        with path.open("rb") as file:
+            assert b"hunter2" not in file.read(1 << 22), path
+
+
+def test_control_plane_works_while_the_default_user_is_disabled(connect: Connect, kv: KvProcess) -> None:
+    connect()("ACL SETUSER default off")
+    assert connect()("PING").startswith("NOAUTH")
+    assert "127.0.0.1" in str(kv.get("/clients"))
+
+
+def test_oversized_rules_are_rejected(connect: Connect) -> None:
+    admin = connect()
+    assert admin(f"ACL SETUSER u ~{'a' * 20_000}") == "OK"
+    assert "32 KB" in admin(f"ACL SETUSER u ~{'b' * 20_000}")
+    assert "64 selectors" in admin("ACL SETUSER v" + " (+get)" * 65)
+    assert admin("ACL USERS") == ["default", "u"]

@@ -1,0 +1,81 @@
+"""Users, parameters and MONITOR in replicated mode."""
+
+import contextlib
+from collections.abc import Iterator
+
+import pytest
+
+from tests.kv.integration.replicated.test_failover import Network
+from tests.support.kv.command_generator import plain
+from tests.support.kv.session import CLOSED, Session
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.full
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
+    with contextlib.ExitStack() as stack:
+        yield Network(tmp_path_factory.mktemp("kv"), stack)
+
+
+def test_a_change_through_one_follower_is_visible_at_once_on_the_other(network: Network) -> None:
+    first, second = network.cluster.followers()
+    with Session(first.port) as admin, Session(second.port) as other:
+        for i in range(20):
+            assert admin(f"ACL SETUSER u on resetpass >password{i} +config +get ~a") == "OK"
+            assert other(f"AUTH u password{i}") == "OK"
+            assert admin(f"CONFIG SET slowlog-max-len {i}") == "OK"
+            assert other("CONFIG GET slowlog-max-len") == ["slowlog-max-len", str(i)]
+        assert other("GET b").startswith("NOPERM")
+        admin("ACL DELUSER u")
+        assert other.receive() == CLOSED
+
+
+@pytest.mark.parametrize("change", ["ACL SETUSER u resetkeys", "ACL DELUSER u"])
+@pytest.mark.parametrize("line", ["SET k stolen", "GET k", """EVAL "return redis.call('getset', KEYS[1], 1)" 1 k"""])
+def test_lagging_follower_does_not_use_a_revoked_permission(network: Network, change: str, line: str) -> None:
+    leader, follower = network.cluster.leader(), network.cluster.followers()[0]
+    with Session(leader.port) as admin, Session(follower.port) as user, Session(follower.port) as other:
+        admin("SET k secret")
+        admin("ACL SETUSER u on nopass ~k +@all")
+        assert user("AUTH u x") == "OK"
+        network.deafen(follower)
+        admin(change)
+        before = admin("INCR count")
+        other.send("INCR count")
+        user.send(line)
+        with Session(follower.port) as probe:
+            eventually(lambda: f"cmd={line.split()[0].lower()} user=u" in probe("CLIENT LIST"))
+        network.heal()
+        reply = user.receive()
+        assert reply == CLOSED or reply[1].startswith(b"NOPERM")
+        assert plain(other.receive()) == before + 1
+        assert admin("MGET k count") == ["secret", str(before + 1)]
+
+
+def test_monitor_sees_the_commands_of_all_nodes(network: Network) -> None:
+    first, second = network.cluster.followers()
+    with Session(first.port) as monitor, Session(second.port) as client:
+        monitor("MONITOR")
+        monitor("SUBSCRIBE c")  # The nodes learn of monitors and subscribers in order.
+        eventually(lambda: client("PUBSUB NUMSUB c") == ["c", 1])
+        client("""EVAL "redis.call('set', 'seen', 1)" 0""")
+        while b'lua] "set" "seen"' not in monitor.receive()[1]:
+            pass
+
+
+def test_settings_survive_a_failover_and_bind_a_node_that_was_down(network: Network) -> None:
+    cluster = network.cluster
+    leader, (absent, survivor) = cluster.leader(), cluster.followers()
+    absent.kill()
+    with Session(survivor.port) as admin:
+        assert admin("CONFIG SET requirepass secret timeout 500") == "OK"
+        leader.kill()
+        absent.launch()
+        eventually(absent.ready)
+    for node in (absent, survivor):
+        with Session(node.port) as session:
+            assert session("GET k") in (None, "NOAUTH Authentication required.")
+        with Session(node.port) as session:
+            assert [session("AUTH secret"), session("CONFIG GET timeout")] == ["OK", ["timeout", "500"]]
