@@ -319,7 +319,8 @@ const char *kvs_forward_refuse_client(server *s)
 {
     if (s->current)
         kvs_client_close_after_reply(s->current);
-    return "CLUSTERDOWN This node cannot reach a majority of the nodes, so the command was not executed. Connect to "
+    /* Clients that are unaware of clusters reconnect after LOADING, whereas CLUSTERDOWN stops a Celery worker. */
+    return "LOADING This node cannot reach a majority of the nodes, so the command was not executed. Connect to "
            "another node or try again later";
 }
 

@@ -19,6 +19,7 @@ This needs root or unprivileged user namespaces.
 import argparse
 import itertools
 import json
+import math
 import os
 import shutil
 import subprocess
@@ -46,7 +47,7 @@ from tests.support.waiting import eventually
 MODULE = "perf.load.kv.job_failover"
 BEFORE_SECONDS, FAULT_SECONDS, AFTER_SECONDS = 1.0, 6.0, 1.0
 """The phases of a round, during all of which jobs arrive at a steady rate."""
-RECOVERY_SECONDS = 120.0
+RECOVERY_SECONDS, EXIT_SECONDS = 120.0, 5.0
 
 
 class Result(msgspec.Struct):
@@ -104,7 +105,8 @@ class Trial:
     def __init__(self, servers: Servers, library: Library):
         self.servers, self.library = servers, library
         self.producer, self.worker = LoggedProcess(), LoggedProcess()
-        self._submitted = self._exits = 0
+        self._submitted = self._exits = self._lines_read = 0
+        self._exit_deadline = math.inf
         self._environment = {**os.environ, "KV_URL": URL}
 
     def run(self, jobs: int, faults: int, settle: float) -> Result:
@@ -119,23 +121,29 @@ class Trial:
                 leader = self._wait_for_leader()
                 seconds = BEFORE_SECONDS + FAULT_SECONDS + AFTER_SECONDS
                 submitting = pool.submit(self._submit, jobs * number // faults - self._submitted, seconds)
-                time.sleep(BEFORE_SECONDS)
+                self._sleep(BEFORE_SECONDS)
                 with fault(leader):
-                    time.sleep(FAULT_SECONDS)
+                    self._sleep(FAULT_SECONDS)
                 submitting.result()
                 self._wait(lambda: len(lines_of(self.producer, "accepted")) == self._submitted, "all are accepted")
         self._wait_for_leader()
         deadline = time.monotonic() + settle
         while (result := self._count()).queued and time.monotonic() < deadline:
-            self._restart_worker()
-            time.sleep(1)
+            self._sleep(1)
         time.sleep(1)  # A job that is no longer queued may still be on its way to the worker's output.
         return self._count() if result.dropped else result
 
     def _restart_worker(self) -> None:
-        if hasattr(self.worker, "process") and self.worker.process.poll() is not None:
-            self._exits += 1
+        """Restart the worker if it has exited, or has hung while it was exiting after a fatal error."""
+        if not self._submitted:
+            return
+        lines = self.worker.log[self._lines_read :]
+        self._lines_read += len(lines)
+        if any("Unrecoverable error" in line for line in lines):
+            self._exit_deadline = time.monotonic() + EXIT_SECONDS
+        if self.worker.process.poll() is not None or time.monotonic() > self._exit_deadline:
             self.worker.kill()
+            self._exits, self._lines_read, self._exit_deadline = self._exits + 1, len(self.worker.log), math.inf
             self.worker.spawn(self.library.worker, env=self._environment)
 
     def _wait(self, condition: Callable[[], Any], description: str) -> Any:
@@ -145,6 +153,10 @@ class Trial:
             return condition()
 
         return eventually(check, description, RECOVERY_SECONDS)
+
+    def _sleep(self, seconds: float) -> None:
+        until = time.monotonic() + seconds
+        self._wait(lambda: time.monotonic() >= until, "the end of a pause")
 
     def _wait_for_leader(self) -> int:
         return self._wait(lambda: self._is_proxied() and self.servers.find_leader(), "a leader with two replicas")
@@ -161,7 +173,6 @@ class Trial:
         began = time.monotonic()
         for number in range(count):
             time.sleep(max(0.0, began + seconds * number / count - time.monotonic()))
-            self._restart_worker()
             self._submitted += 1
             self.producer.process.stdin.write(b"%d\n" % self._submitted)
 

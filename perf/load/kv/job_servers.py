@@ -77,6 +77,8 @@ def documented_haproxy_config() -> str:
 class Servers(ABC):
     """Starts the machines and haproxy. `processes` holds each machine's processes."""
 
+    sentinel_port = PORT
+
     def __init__(self, directory: Path):
         _create_network()
         self.directory = directory
@@ -113,8 +115,6 @@ class Servers(ABC):
     def _knows_leader(self, machine: int, leader: int) -> bool:
         master = self.execute(machine, self.sentinel_port, "SENTINEL MASTER", "mymaster")
         return master["ip"] == _address(leader) and not master["is_sdown"] and master["num-other-sentinels"] == 2
-
-    sentinel_port = PORT
 
     @staticmethod
     def execute(machine: int, port: int, *command: str) -> Any:

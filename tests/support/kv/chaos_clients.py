@@ -98,6 +98,8 @@ class RetryingConnection:
                     ):
                         raise
                     self._switch_node()
+                except redis.BusyLoadingError:
+                    self._switch_node()
                 except (redis.ConnectionError, redis.TimeoutError):
                     self._switch_node()
                     raise UnknownOutcomeError from None

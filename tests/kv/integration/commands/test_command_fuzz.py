@@ -28,7 +28,7 @@ from tests.support.waiting import SECONDS, eventually
 COMMANDS = int(os.environ.get("FASTCORE_FUZZ_COMMANDS", "12000"))
 CASES_PER_PIPELINE = 300
 COMMANDS_PER_RESTART = min(COMMANDS // 3, 10_000)
-ELECTION_ERRORS = (b"MOVED", b"UNKNOWN", b"CLUSTERDOWN", b"TRYAGAIN", b"UNBLOCKED")
+ELECTION_ERRORS = (b"MOVED", b"UNKNOWN", b"CLUSTERDOWN", b"TRYAGAIN", b"UNBLOCKED", b"LOADING")
 DISRUPTIVE = {"client|pause", "client|kill", "config|set"}
 """These would disturb the test's other connections."""
 

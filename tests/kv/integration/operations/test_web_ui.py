@@ -157,3 +157,25 @@ def test_standalone_ui_requires_login_and_hides_the_groups_page(tmp_path: Path) 
     finally:
         browser.close()
         standalone.stop()
+
+
+@pytest.mark.full
+def test_replicated_ui_shows_roles_and_removes_a_node_that_is_down(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, settings=SMALL, replicated=True)
+    browser = Browser(tmp_path / "browser")
+    try:
+        browser.open(f"http://127.0.0.1:{cluster.nodes[1].control}/")
+        for role in "leader", "follower":
+            browser.wait_for(role)
+        assert not browser.sees("Groups") and not browser.sees("replicas of each key")
+        cluster.nodes[3].kill()
+        for action in "Mark as failed", "Drain", "Remove":
+            eventually(lambda: all(group["leader"] for group in cluster.nodes[1].get("/cluster")["groups"]), "leaders")
+            press(browser, f"{action}…", "tr[data-key='3']")
+            press(browser, action, "dialog")
+        browser.wait_for("With 2 node(s)")
+        eventually(lambda: len(cluster.nodes[1].get("/cluster")["nodes"]) == 2, "the node has been removed")
+        assert browser.errors == []
+    finally:
+        browser.close()
+        cluster.kill()

@@ -42,6 +42,7 @@ def crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
             client.set("expiring", "in the log", exat=1 << 33)
             client.execute_command(*ONCE)
             client.incrby("views:home", 5)
+            client.copy("hash", "hash", destination_db=3)
     finally:
         node.kill()
     return node.data
@@ -103,6 +104,7 @@ def test_converted_node_keeps_its_keys_and_settings(
     node.check_keys()
     with node.client() as client:
         assert client.execute_command(*ONCE) == 1
+        assert client.info("keyspace")["db3"]["keys"] == 1
     assert convert(old) == 1 and "stop the node first" in capsys.readouterr().err
     eventually(lambda: main(["kv", "status", "-c", str(node.file)]) == 0, "a healthy cluster")
     output = capsys.readouterr().out
@@ -179,6 +181,17 @@ def test_conversion_can_be_interrupted_at_any_step(crashed: Path, tmp_path: Path
         assert read_settings(str(tmp_path / "node/new/kv.yaml")).is_replicated
         shutil.rmtree(tmp_path / "node")
     assert pending > 5
+
+
+def test_node_without_a_config_file_gets_a_password_if_other_machines_can_reach_it(
+    crashed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    monkeypatch.setattr("fastcore_services.cli.kv.convert.free_ports", lambda host, count, preferred: [7000])
+    data, new = copy_of(crashed, tmp_path).data, tmp_path / "new"
+    assert main(["kv", "convert", "--data", str(data), "--host", "10.0.0.1", "--dir", str(new)]) == 0
+    assert f"clients need the password in {new / 'clients.secret'}" in capsys.readouterr().out
+    settings = read_settings(str(new / "kv.yaml"))
+    assert settings.password and [str(each) for each in settings.listen] == ["127.0.0.1:6380", "10.0.0.1:6380"]
 
 
 def test_prepared_cluster_settings_are_used_as_they_are(crashed: Path, tmp_path: Path) -> None:

@@ -216,7 +216,7 @@ def test_node_that_is_cut_off_releases_its_clients_and_recovers(network: Network
         with pytest.raises(redis.ConnectionError):
             connection.read_response()
     for connection in (reader, network.send(node, "INCR", "k")):
-        with pytest.raises(redis.ResponseError, match="cannot reach a majority"):
+        with pytest.raises(redis.BusyLoadingError, match="cannot reach a majority"):
             connection.read_response()
     assert not node.ready()
     with node.client() as client:
