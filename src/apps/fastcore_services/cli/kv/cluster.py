@@ -9,9 +9,9 @@ from fastcore import logstream
 from fastcore_services.cli import supervisor
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.node_directory import (
-    DEFAULT_MODE,
     PEERS_SECRET,
     add_mode_flag,
+    choose_mode,
     create_cluster,
     free_ports,
     preparing,
@@ -53,7 +53,7 @@ def run(arguments: argparse.Namespace) -> int:
     directory = Path(arguments.data)
     if arguments.nodes is not None and not 1 <= arguments.nodes <= NODES_MAX:
         raise CommandError(f"--nodes must be between 1 and {NODES_MAX}, not {arguments.nodes}", CONFIG)
-    files = write_settings(directory, arguments.nodes or 3, arguments.mode or DEFAULT_MODE)
+    files = write_settings(directory, arguments.nodes or 3, choose_mode(arguments))
     if arguments.nodes not in (None, len(files)):
         raise CommandError(
             f"the existing cluster in {directory} has {len(files)} nodes, not {arguments.nodes}; omit --nodes, "

@@ -19,12 +19,11 @@ from fastcore_services.common.config.referenced_files import describe_error, rea
 from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, CommandError
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.startup import bootstrap_local
-from fastcore_services.kv.config import CONFIG_VARIABLE, Flags, Kv, checked
+from fastcore_services.kv.config import CONFIG_VARIABLE, PREFIX, Flags, Kv, checked
 
 # These are file names, not secrets.
 PEERS_SECRET = "peers.secret"  # noqa: S105
 CLIENTS_SECRET = "clients.secret"  # noqa: S105
-DEFAULT_MODE = "replicated"
 STAGED = ".staged"
 COMMENT = "# Written by `fastcore kv`; all keys: docs/kv/configuration.md\n"
 
@@ -79,8 +78,14 @@ def add_mode_flag(parser: argparse.ArgumentParser) -> None:
         "--mode",
         choices=["replicated", "sharded"],
         help="replicated: every node has all keys and serves any Redis client. sharded: the keys are divided among the "
-        f"nodes, for Redis Cluster clients ({DEFAULT_MODE})",
+        "nodes, for Redis Cluster clients (replicated)",
     )
+
+
+def choose_mode(arguments: argparse.Namespace) -> str:
+    """Return the mode of a new cluster. Settings in the environment that only apply to sharded mode imply it."""
+    implies_sharding = any(f"{PREFIX}{name}" in os.environ for name in ("GROUPS", "REPLICAS"))
+    return arguments.mode or os.environ.get(f"{PREFIX}MODE") or ("sharded" if implies_sharding else "replicated")
 
 
 def read_settings(file: str | None, flags: Flags | None = None) -> Kv:

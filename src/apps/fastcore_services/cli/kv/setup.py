@@ -14,9 +14,9 @@ from fastcore import directories
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.node_directory import (
     CLIENTS_SECRET,
-    DEFAULT_MODE,
     PEERS_SECRET,
     add_mode_flag,
+    choose_mode,
     create_cluster,
     free_ports,
     preparing,
@@ -76,7 +76,7 @@ def init(arguments: argparse.Namespace) -> int:
         secret, file = write_secret(directory / PEERS_SECRET), directory / CONFIG_FILE
         if not address.is_loopback:
             write_secret(directory / CLIENTS_SECRET)
-        membership = {"mode": arguments.mode or DEFAULT_MODE, "node": 1}
+        membership = {"mode": choose_mode(arguments), "node": 1}
         peer, settings = _make_settings(directory, arguments, arguments.host, secret, membership)
         cluster_id = create_cluster({file: settings})
     print(f"Bootstrapped cluster {cluster_id} in {settings['mode']} mode. Start its first node:")
