@@ -28,7 +28,6 @@ const server_command kvs_unsupported_commands[] = {
     UNSUPPORTED("psync", "PSYNC", -3, "2.8.0", REPLICATION),
     UNSUPPORTED("replconf", "REPLCONF", -1, "3.0.0", REPLICATION),
     UNSUPPORTED("replicaof", "REPLICAOF", 3, "5.0.0", REPLICATION),
-    UNSUPPORTED("restore-asking", "RESTORE-ASKING", -4, "3.0.0", MIGRATION),
     UNSUPPORTED("slaveof", "SLAVEOF", 3, "1.0.0", REPLICATION),
     UNSUPPORTED("sync", "SYNC", 1, "1.0.0", REPLICATION),
     {.c = {0}},

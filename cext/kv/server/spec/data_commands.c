@@ -79,6 +79,7 @@ const command_spec kvs_data_specs[] = {
     {"renamenx", SPEC_WRITE | SPEC_FAST, .categories = CAT_KEYSPACE,
      .keys = {KEY(1, POPS), KEY(2, KEY_OW | KEY_INSERT)}},
     {"restore", GROWS, .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES)}},
+    {"restore-asking", GROWS | SPEC_ASKING, .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES)}},
     {"scan", SPEC_READONLY, .categories = CAT_KEYSPACE, .tips = VARIES REQUEST("special")},
     {"sort", GROWS, .categories = CAT_SET | CAT_SORTEDSET | CAT_LIST | CAT_DANGEROUS,
      .keys = {KEY(1, READS), UNKNOWN_KEYS(READS), UNKNOWN_KEYS(OVERWRITES)}, .find_keys = kvs_find_sort_keys},
@@ -232,11 +233,13 @@ const command_spec kvs_data_specs[] = {
     {"xsetid", GROWS | SPEC_FAST, .categories = CAT_STREAM, .keys = {KEY(1, UPDATES)}},
     {"xtrim", SPEC_WRITE, .categories = CAT_STREAM, .keys = {KEY(1, DELETES)}, .tips = VARIES},
     /* Commands that Redis does not have. */
+    {"checksum", SPEC_READONLY, .categories = CAT_KEYSPACE, .keys = {KEY(1, READS)}},
     {"delifeq", SPEC_WRITE | SPEC_FAST, .categories = CAT_STRING, .keys = {KEY(1, POPS)}},
     {"delseen", SPEC_WRITE | SPEC_FAST, .categories = CAT_STRING, .keys = {KEY(1, DELETES)}},
     {"keyrange", SPEC_READONLY | SPEC_READS_ANY_KEY, .categories = CAT_KEYSPACE | CAT_DANGEROUS,
      .tips = REQUEST("all_shards")},
     {"once", GROWS | SPEC_NOSCRIPT, .keys = {UNKNOWN_KEYS(UPDATES | KEY_ACCESS)}, .find_keys = kvs_find_once_keys},
+    {"restorefrom", GROWS, .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES), KEY(3, POPS)}},
     {"siblings", SPEC_READONLY | SPEC_FAST, .categories = CAT_STRING, .keys = {KEY(1, READS)}},
     {.name = NULL},
 };

@@ -159,7 +159,6 @@ const command_spec kvs_server_specs[] = {
     {"psync", ADMIN | SPEC_NO_ASYNC_LOADING | SPEC_NO_MULTI, .categories = 0},
     {"replconf", ADMIN | ANY_STATE | SPEC_ALLOW_BUSY, .categories = 0},
     {"replicaof", ADMIN | SPEC_STALE | SPEC_NO_ASYNC_LOADING, .categories = 0},
-    {"restore-asking", GROWS | SPEC_ASKING, .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES)}},
     {"role", ANY_STATE | SPEC_NOSCRIPT | SPEC_FAST, .categories = CAT_ADMIN | CAT_DANGEROUS},
     {"save", ADMIN | SPEC_NO_ASYNC_LOADING | SPEC_NO_MULTI, .categories = 0},
     {"shutdown", ADMIN | ANY_STATE | SPEC_NO_MULTI | SPEC_ALLOW_BUSY, .categories = 0},
