@@ -126,9 +126,9 @@ static void put_info(fc_resp_out *out, const command_spec *spec)
             flags |= SPEC_MOVABLEKEYS;
             continue;
         }
+        step = first && k->index > last ? k->index - last : k->step;
         first = first ? first : k->index;
         last = k->last < 0 ? k->last : k->index + k->last;
-        step = k->step;
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 10);
     kvs_reply_text(out, spec->name);
