@@ -160,6 +160,8 @@ nav:
           - kv/runtime-settings.md
           - kv/compatibility.md
           - kv/cluster-clients.md
+          - kv/databases.md
+          - kv/notifications.md
           - kv/scripting.md
           - kv/clocks.md
           - kv/forwarding.md

@@ -189,8 +189,14 @@ void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
 
 void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 {
+    if (is_sharded(s))
+        kvs_peers_send_publish(s, shard, channel, text);
+}
+
+void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text)
+{
     fc_grow *out = &s->peer_message;
-    if (!is_sharded(s) || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
+    if (!s->host || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
         return;
     out->p[0] = shard ? PEER_SPUBLISH : PEER_PUBLISH;
     out->len = (size_t)(fc_put_varint(out->p + 1, channel.n) - out->p);

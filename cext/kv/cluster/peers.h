@@ -64,5 +64,7 @@ void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_sli
 void kvs_peers_send_replication_id(server *s, uint64_t to);
 /* Forwards a Pub/Sub message to all connected nodes of a sharded cluster. */
 void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text);
+/* The same in any mode, for a message that is not in the log. */
+void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text);
 
 #endif

@@ -40,7 +40,7 @@ static void overwrite(bitmap_edit *x, uint64_t at, fc_slice bytes)
 bool bitmap_edit_begin(bitmap_edit *x, fc_keyspace *k, fc_slice key, uint64_t bits, const fc_call *call,
                        fc_resp_out *out)
 {
-    *x = (bitmap_edit){.k = k, .call = call, .key = key, .e = ks_find(k, key, call)};
+    *x = (bitmap_edit){.k = k, .call = call, .key = key, .e = (bits ? ks_find : ks_find_source)(k, key, call)};
     if (!ks_check_type(x->e, KV_STRING, out))
         return false;
     uint64_t length = x->e != NULL ? string_of(x->e).n : 0, needed = bytes_for(bits);
@@ -67,7 +67,11 @@ void bitmap_write(bitmap_edit *x, uint64_t offset, uint32_t width, uint64_t valu
     overwrite(x, from, (fc_slice){bytes, end - from});
 }
 
-void bitmap_edit_end(const bitmap_edit *x) { (void)x; }
+void bitmap_edit_end(const bitmap_edit *x)
+{
+    if (x->changed)
+        ks_notify(x->k, FC_NOTIFY_STRING, "setbit", x->key);
+}
 
 /* --- BITFIELD ----------------------------------------------------------------------------------------------------- */
 

@@ -196,7 +196,7 @@ static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         return ks_reply_error(out, "ERR BITOP NOT must be called with a single source key.");
     size_t longest = 0;
     for (uint32_t i = 3; i < argc; i++) {
-        const entry *e = ks_find(k, args[i], call);
+        const entry *e = ks_find_source(k, args[i], call);
         if (!ks_check_type(e, KV_STRING, out))
             return 0;
         if (e != NULL && string_of(e).n > longest)
@@ -211,10 +211,11 @@ static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         source_key *sources = ks_distinct_sources(k, args + 3, &n, call);
         char *result = combine_all(operation, sources, n, longest);
         ks_put_string(k, args[2], old, (fc_slice){result, longest}, false, call)->flags |= EDITED;
+        ks_notify(k, FC_NOTIFY_STRING, "set", args[2]);
         free(result);
         free(sources);
     } else if (old != NULL) {
-        ks_remove_entry(k, old);
+        ks_delete_key(k, old);
     }
     fc_resp_put_integer(out, (int64_t)longest);
     return 0;

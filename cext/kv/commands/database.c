@@ -29,6 +29,7 @@ static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 {
     if (argc > 2 || (argc == 2 && !fc_arg_is(args[1], "async") && !fc_arg_is(args[1], "sync")))
         return ks_reply_syntax(out);
+    ks_notify_expired(k);
     FOR_DATABASES (k, db)
         if (all ? db != FC_SYSTEM_DB : db == call->db) {
             ks_flush_database(k, db);
@@ -54,6 +55,7 @@ static int swapdb(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (a < 0 || a >= FC_DATABASES || b < 0 || b >= FC_DATABASES)
         return ks_reply_error(out, OUT_OF_RANGE);
     if (a != b) {
+        ks_notify_expired(k);
         ks_exchange_tables(k, (uint8_t)a, (uint8_t)b);
         if (k->trial.on)
             ks_trial_tables_exchanged(k, (uint8_t)a, (uint8_t)b);

@@ -66,10 +66,11 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
                    (conditions & GT && (current == 0 || at <= current)) ||
                    (conditions & LT && current != 0 && at >= current);
     if (!refused && at <= (int64_t)call->now_ms) {
-        ks_remove_entry(k, e);
+        ks_delete_key(k, e);
     } else if (!refused) {
         ks_before_change(k, e);
         ks_after_change(k, ks_set_expiry(k, e, (uint64_t)at), 0, call);
+        ks_notify(k, FC_NOTIFY_GENERIC, "expire", args[1]);
     }
     fc_resp_put_integer(out, !refused);
     return 0;
@@ -88,6 +89,7 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     if (had_ttl) {
         ks_before_change(k, e);
         ks_after_change(k, ks_set_expiry(k, e, 0), 0, call);
+        ks_notify(k, FC_NOTIFY_GENERIC, "persist", args[1]);
     }
     fc_resp_put_integer(out, had_ttl);
     return 0;

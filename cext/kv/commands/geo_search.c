@@ -211,18 +211,19 @@ static void store_matches(fc_keyspace *k, const search *q, const match *matches,
         bytes += sizeof(rank_node) + matches[i].item.name.n;
     if (!ks_reserve_memory(k, bytes, call, out))
         return;
+    const char *event = q->form == BY_OPTIONS ? "geosearchstore" : "georadiusstore";
     zset *result = zset_new(ks_hash_key(k));
     for (uint32_t i = 0; i < n; i++)
         zset_put(result, matches[i].item.name,
                  q->stores_distance ? matches[i].metres / q->unit : matches[i].item.score);
-    fc_resp_put_integer(out, (int64_t)ks_store_collection(k, *q->destination, KV_ZSET, result, call));
+    fc_resp_put_integer(out, (int64_t)ks_store_collection(k, *q->destination, KV_ZSET, result, event, call));
 }
 
 static int run_search(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                       search_form form, bool writes)
 {
     search q = {.form = form, .writes = writes, .destination = form == BY_OPTIONS && writes ? &args[1] : NULL};
-    const entry *e = ks_find(k, args[q.destination != NULL ? 2 : 1], call);
+    const entry *e = ks_find_source(k, args[q.destination != NULL ? 2 : 1], call);
     if (!ks_check_type(e, KV_ZSET, out))
         return 0;
     q.source = e != NULL ? entry_value(e) : NULL;

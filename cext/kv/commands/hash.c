@@ -16,7 +16,7 @@ static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     int64_t added = 0;
     for (uint32_t i = 2; i < argc; i += 2)
         added += dict_put(x.value, args[i], args[i + 1]);
-    edit_end(&x, true);
+    edit_end_with_event(&x, true, "hset");
     if (return_count)
         fc_resp_put_integer(out, added);
     else
@@ -36,7 +36,7 @@ static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     bool exists = dict_find(x.value, args[2], NULL);
     if (!exists)
         dict_put(x.value, args[2], args[3]);
-    edit_end(&x, !exists);
+    edit_end_with_event(&x, !exists, "hset");
     fc_resp_put_integer(out, !exists);
     return 0;
 }
@@ -64,7 +64,7 @@ static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
         fc_resp_put_integer(out, v);
         ok = true;
     }
-    edit_end(&x, ok);
+    edit_end_with_event(&x, ok, "hincrby");
     return 0;
 }
 
@@ -92,7 +92,7 @@ static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
         fc_resp_put_blob(out, text, n);
         ok = true;
     }
-    edit_end(&x, ok);
+    edit_end_with_event(&x, ok, "hincrbyfloat");
     return 0;
 }
 

@@ -139,6 +139,7 @@ static void store_encoded(fc_keyspace *k, fc_slice key, entry *e, char *encoded,
 {
     fc_put64(encoded + CACHE_AT, fc_get64(encoded + CACHE_AT) | CACHE_STALE);
     ks_put_string(k, key, e, (fc_slice){encoded, n}, true, call)->flags |= EDITED;
+    ks_notify(k, FC_NOTIFY_STRING, "pfadd", key);
 }
 
 static void store(fc_keyspace *k, fc_slice key, entry *e, const sketch *s, const fc_call *call)
@@ -167,7 +168,7 @@ static bool merge_keys(sketch *s, fc_keyspace *k, const fc_slice *keys, uint32_t
                        fc_resp_out *out)
 {
     for (uint32_t i = 0; i < n; i++)
-        if (!check_sketch(ks_find(k, keys[i], call), out))
+        if (!check_sketch(ks_find_source(k, keys[i], call), out))
             return false;
     source_key *sources = ks_distinct_sources(k, keys, &n, call);
     bool valid = true;

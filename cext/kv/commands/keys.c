@@ -10,7 +10,7 @@ static int del(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     for (uint32_t i = 1; i < argc; i++) {
         entry *e = ks_find(k, args[i], call);
         if (e != NULL) {
-            ks_remove_entry(k, e);
+            ks_delete_key(k, e);
             n++;
         }
     }
@@ -109,7 +109,7 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     }
     if (db == call->db && fc_slice_equal(args[1], args[2]))
         return ks_reply_error(out, SAME_OBJECT);
-    entry *e = ks_find(k, args[1], call);
+    entry *e = ks_find_source(k, args[1], call);
     use_database(k, db);
     entry *target = e != NULL ? ks_find(k, args[2], call) : NULL;
     bool can_copy = e != NULL && (target == NULL || replace);
@@ -156,6 +156,7 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     static const char *const NAMES[] = {"encoding", "refcount", "idletime", "freq"};
     const char *name = NULL;
+    k->count_lookups = false; /* Inspecting a key is not a hit or a miss. */
     for (size_t i = 0; i < FC_ARRAY_LEN(NAMES); i++)
         if (fc_arg_is(args[1], NAMES[i]))
             name = NAMES[i];
@@ -181,6 +182,7 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     int64_t samples;
     bool usage = fc_arg_is(args[1], "usage");
+    k->count_lookups = false;
     if (!usage || argc < 3) {
         reply_no_subcommand(out, "memory", args[1], usage ? "usage" : NULL);
         return 0;

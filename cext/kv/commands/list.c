@@ -16,7 +16,7 @@ static int push(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     for (uint32_t i = 2; i < argc; i++)
         list_push(x.value, back, args[i]);
     fc_resp_put_integer(out, (int64_t)((list *)x.value)->count);
-    edit_end(&x, true);
+    edit_end_with_event(&x, true, back ? "rpush" : "lpush");
     return 0;
 }
 
@@ -43,7 +43,7 @@ static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     if (found)
         list_insert(l, after ? list_after(l, at) : at, args[4]);
     fc_resp_put_integer(out, found ? (int64_t)l->count : -1);
-    edit_end(&x, found);
+    edit_end_with_event(&x, found, "linsert");
     return 0;
 }
 
@@ -102,7 +102,7 @@ static int lset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (index < 0 || (uint64_t)index >= l->count)
         return ks_reply_error(out, "ERR index out of range");
     list_set(l, list_seek(l, (uint64_t)index), args[3]);
-    edit_end(&x, true);
+    edit_end_with_event(&x, true, "lset");
     ks_reply_ok(out);
     return 0;
 }
@@ -137,7 +137,7 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     uint64_t from, to;
     range_in(start, stop, ((list *)x.value)->count, &from, &to);
     list_trim(x.value, from, to);
-    edit_end(&x, true);
+    edit_end_with_event(&x, true, "ltrim");
     ks_reply_ok(out);
     return 0;
 }
@@ -168,7 +168,7 @@ static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         }
     }
     fc_resp_put_integer(out, (int64_t)(before - l->count));
-    edit_end(&x, before > l->count);
+    edit_end_with_event(&x, before > l->count, "lrem");
     return 0;
 }
 

@@ -11,7 +11,7 @@ static void pop_items(edit *x, bool back, uint64_t count, fc_resp_out *out)
         ks_reply_text(out, list_end(x->value, back));
         list_drop_end(x->value, back);
     }
-    edit_end(x, true);
+    edit_end_with_event(x, true, back ? "rpop" : "lpop");
 }
 
 static uint64_t at_most(const edit *x, int64_t count)
@@ -115,17 +115,18 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
     item.p = copy;
     ks_reply_text(out, item);
     list_drop_end(source.value, from_back);
-    /* If the source is also the destination, push the item back before calling edit_end. A one-item list is empty at
-     * this point, so edit_end would delete the key and lose its TTL. */
+    /* Push the item before the source's edit ends. That is the order of Redis's events, and a one-item list that is
+     * also the destination would otherwise be deleted and lose its TTL. */
+    const char *push = to_back ? "rpush" : "lpush";
     if (existing == e) {
         list_push(source.value, to_back, item);
-        edit_end(&source, true);
+        ks_notify(k, FC_NOTIFY_LIST, push, to);
     } else {
-        edit_end(&source, true);
         edit target = edit_begin(k, to, KV_LIST, call, out);
         list_push(target.value, to_back, item);
-        edit_end(&target, true);
+        edit_end_with_event(&target, true, push);
     }
+    edit_end_with_event(&source, true, from_back ? "rpop" : "lpop");
     free(copy);
     return 0;
 }

@@ -17,6 +17,7 @@ static int add_to(fc_keyspace *k, const fc_slice *args, int64_t by, const fc_cal
     } else {
         char text[FC_RESP_INTEGER_MAX];
         ks_put_string(k, args[1], e, (fc_slice){text, fc_resp_format_integer(text, v)}, true, call);
+        ks_notify(k, FC_NOTIFY_STRING, "incrby", args[1]);
         fc_resp_put_integer(out, v);
     }
     return 0;
@@ -67,6 +68,7 @@ static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
         char text[LONG_DOUBLE_MAX];
         size_t n = ks_write_long_double(text, v);
         ks_put_string(k, args[1], e, (fc_slice){text, n}, true, call);
+        ks_notify(k, FC_NOTIFY_STRING, "incrbyfloat", args[1]);
         fc_resp_put_blob(out, text, n);
     }
     return 0;

@@ -11,7 +11,7 @@ static int sadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     int64_t added = 0;
     for (uint32_t i = 2; i < argc; i++)
         added += dict_put(x.value, args[i], (fc_slice){0});
-    edit_end(&x, added > 0);
+    edit_end_with_event(&x, added > 0, "sadd");
     fc_resp_put_integer(out, added);
     return 0;
 }
@@ -31,9 +31,9 @@ static int smove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         return 0;
     edit source = edit_entry(k, from, KV_SET, call, out);
     dict_remove(source.value, args[3]);
-    edit_end(&source, true);
+    edit_end_with_event(&source, true, "srem");
     edit target = edit_begin(k, args[2], KV_SET, call, out);
-    edit_end(&target, dict_put(target.value, args[3], (fc_slice){0}));
+    edit_end_with_event(&target, dict_put(target.value, args[3], (fc_slice){0}), "sadd");
     return 0;
 }
 
@@ -60,7 +60,7 @@ static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         ks_reply_text(out, name);
         dict_remove(x.value, name);
     }
-    edit_end(&x, count > 0);
+    edit_end_with_event(&x, count > 0, "spop");
     return 0;
 }
 

@@ -12,7 +12,7 @@ static const dict **find_sets(fc_keyspace *k, const fc_slice *keys, uint32_t n, 
 {
     const dict **sets = ks_malloc(n * sizeof *sets);
     for (uint32_t i = 0; i < n; i++) {
-        const entry *e = ks_find(k, keys[i], call);
+        const entry *e = ks_find_source(k, keys[i], call);
         if (!ks_check_type(e, KV_SET, out)) {
             free(sets);
             return NULL;
@@ -124,20 +124,20 @@ static int reply_result(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
 }
 
 static int store(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                 set_operation *op)
+                 set_operation *op, const char *event)
 {
     dict *d = result_of(k, op, args + 2, argc - 2, call, out);
     if (d)
-        fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_SET, d, call));
+        fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_SET, d, event, call));
     return 0;
 }
 
 KS_VARIANT(ks_cmd_sinter, reply_result, intersect);
 KS_VARIANT(ks_cmd_sunion, reply_result, unite);
 KS_VARIANT(ks_cmd_sdiff, reply_result, subtract);
-KS_VARIANT(ks_cmd_sinterstore, store, intersect);
-KS_VARIANT(ks_cmd_sunionstore, store, unite);
-KS_VARIANT(ks_cmd_sdiffstore, store, subtract);
+KS_VARIANT(ks_cmd_sinterstore, store, intersect, "sinterstore");
+KS_VARIANT(ks_cmd_sunionstore, store, unite, "sunionstore");
+KS_VARIANT(ks_cmd_sdiffstore, store, subtract, "sdiffstore");
 
 /* Implements `SINTERCARD numkeys key [key ...] [LIMIT n]`. */
 int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)

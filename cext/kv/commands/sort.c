@@ -81,7 +81,7 @@ static fc_slice next_get(const request *r, uint32_t *at)
 /* Resolves a BY or GET pattern for the item `text`, which replaces the '*'. Returns the value of the resulting string
  * key ("weight_*") or hash field ("user:*->age"), or a NULL slice if it is missing. The result is valid until the next
  * write. */
-static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const fc_call *call)
+static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const fc_call *call, bool counts)
 {
     if (pattern.n == 1 && pattern.p[0] == '#')
         return text;
@@ -99,7 +99,8 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
     memcpy(name, pattern.p, before);
     memcpy(name + before, text.p, text.n);
     memcpy(name + before + text.n, star + 1, after);
-    const entry *e = ks_peek(k, (fc_slice){name, before + text.n + after}, call->now_ms);
+    fc_slice key = {name, before + text.n + after};
+    const entry *e = counts ? ks_find_source(k, key, call) : ks_peek(k, key, call->now_ms);
     free(name);
     if (e != NULL && field.p == NULL && e->type == KV_STRING)
         return string_of(e);
@@ -141,7 +142,7 @@ static void reverse_items(item *items, size_t n)
 static bool sort_by_weights(fc_keyspace *k, const request *r, item *items, size_t n, const fc_call *call)
 {
     for (size_t i = 0; i < n; i++) {
-        items[i].weight = r->by.p != NULL ? look_up(k, r->by, items[i].text, call) : items[i].text;
+        items[i].weight = r->by.p != NULL ? look_up(k, r->by, items[i].text, call, true) : items[i].text;
         if (!r->alpha && items[i].weight.n > 0 && !ks_read_double(items[i].weight, &items[i].number))
             return false;
     }
@@ -175,6 +176,8 @@ static item *items_of(const entry *e, size_t *count)
     return items;
 }
 
+static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += LOOKUP_BYTES + text.n; }
+
 /* Emits the item itself, or the result of each GET pattern. A missing value is emitted as a NULL slice. */
 static void emit_item(fc_keyspace *k, const request *r, const item *i, const fc_call *call,
                       void (*emit)(void *, fc_slice), void *ctx)
@@ -183,7 +186,7 @@ static void emit_item(fc_keyspace *k, const request *r, const item *i, const fc_
     if (r->gets == 0)
         emit(ctx, i->text);
     for (uint32_t n = 0; n < r->gets; n++)
-        emit(ctx, look_up(k, next_get(r, &at), i->text, call));
+        emit(ctx, look_up(k, next_get(r, &at), i->text, call, emit != add_size));
 }
 
 static void emit_to_client(void *out, fc_slice text)
@@ -196,15 +199,13 @@ static void emit_to_client(void *out, fc_slice text)
 
 static void emit_to_list(void *l, fc_slice text) { list_push(l, true, text.p != NULL ? text : (fc_slice){"", 0}); }
 
-static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += LOOKUP_BYTES + text.n; }
-
 /* Returns the cost in bytes of resolving a BY or GET pattern for all `items`: the key names, the values found and a
  * fixed overhead per lookup. Stops counting once the cost exceeds PATTERN_BYTES_MAX. */
 static uint64_t pattern_cost(fc_keyspace *k, fc_slice pattern, const item *items, size_t n, const fc_call *call)
 {
     uint64_t cost = 0;
     for (size_t i = 0; i < n && cost <= PATTERN_BYTES_MAX; i++)
-        cost += LOOKUP_BYTES + pattern.n + items[i].text.n + look_up(k, pattern, items[i].text, call).n;
+        cost += LOOKUP_BYTES + pattern.n + items[i].text.n + look_up(k, pattern, items[i].text, call, false).n;
     return cost;
 }
 
@@ -239,7 +240,7 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     request r;
     if (!read_request(args, argc, stores, &r, out))
         return 0;
-    const entry *e = ks_find(k, args[1], call);
+    const entry *e = ks_find_source(k, args[1], call);
     if (e != NULL && e->type != KV_LIST && e->type != KV_SET && e->type != KV_ZSET)
         return ks_reply_wrong_type(out);
     /* As in Redis, SORT with STORE sorts a set alphabetically even if BY disables sorting, so that the stored list is
@@ -273,7 +274,7 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         list *l = list_new();
         for (size_t i = 0; i < count; i++)
             emit_item(k, &r, &items[from + i], call, emit_to_list, l);
-        ks_store_collection(k, r.store, KV_LIST, l, call);
+        ks_store_collection(k, r.store, KV_LIST, l, "sortstore", call);
         fc_resp_put_integer(out, (int64_t)result_count);
     } else {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, result_count);

@@ -141,7 +141,7 @@ static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         return 0;
     uint64_t removed = apply_trim(x.value, &t);
     fc_resp_put_integer(out, (int64_t)removed);
-    edit_end(&x, removed > 0);
+    edit_end_with_event(&x, removed > 0, "xtrim");
     return 0;
 }
 
@@ -191,14 +191,17 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return 0;
     /* choose_id cannot fail for a new stream, so an error never leaves an empty stream behind. */
     const char *error = choose_id(x.value, any, any_seq, call->now_ms, &id);
+    bool trimmed = false;
     if (error) {
         ks_reply_error(out, error);
     } else {
         stream_add(x.value, id, args + i + 1, argc - i - 1);
-        apply_trim(x.value, &t);
+        trimmed = apply_trim(x.value, &t) > 0;
         stream_reply_id(id, out);
     }
-    edit_end(&x, !error);
+    edit_end_with_event(&x, !error, "xadd");
+    if (trimmed)
+        ks_notify(k, FC_NOTIFY_STREAM, "xtrim", args[1]);
     if (!error)
         ks_signal_ready(k, args[1]);
     return 0;
@@ -226,7 +229,7 @@ static int xdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         removed++;
     }
     fc_resp_put_integer(out, removed);
-    edit_end(&x, removed > 0);
+    edit_end_with_event(&x, removed > 0, "xdel");
     return 0;
 }
 

@@ -59,7 +59,7 @@ int ks_run_stream_subcommand(fc_keyspace *k, const fc_slice *args, uint32_t argc
 entry *ks_find_stream_group(fc_keyspace *k, const fc_slice *args, const fc_call *call, stream_group *g,
                             fc_resp_out *out)
 {
-    entry *e = ks_find(k, args[1], call);
+    entry *e = ks_find_source(k, args[1], call);
     if (!ks_check_type(e, KV_STREAM, out))
         return NULL;
     if (e && stream_group_find(entry_value(e), args[2], g))
@@ -232,8 +232,10 @@ int ks_cmd_xack(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     stream_id id;
     stream_group g;
     int64_t removed = 0;
-    entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_zero);
+    entry *e = ks_find_source(k, args[1], call);
     if (e == NULL)
+        ks_reply_zero(out);
+    if (e == NULL || !ks_check_type(e, KV_STREAM, out))
         return 0;
     if (!stream_group_find(entry_value(e), args[2], &g)) {
         ks_reply_zero(out);

@@ -132,7 +132,7 @@ static bool check_streams(fc_keyspace *k, const fc_slice *args, const fc_stream_
     for (uint32_t i = r->first; i < r->first + r->keys; i++) {
         stream_id id;
         stream_group g;
-        const entry *e = ks_find(k, args[i], call);
+        const entry *e = ks_find_source(k, args[i], call);
         if (call->waited && (e == NULL || entry_type(e) != KV_STREAM))
             return ks_reply_error(out, "UNBLOCKED the stream key no longer exists");
         if (!ks_check_type(e, KV_STREAM, out))

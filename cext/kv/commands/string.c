@@ -84,13 +84,32 @@ static bool read_time(const options *o, const char *command, const fc_call *call
     return ks_reply_bad_expiry(out, command);
 }
 
-/* Sets the expiry time, or deletes the key if that time has passed. */
+static entry *put(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool keep_ttl, const fc_call *call)
+{
+    e = ks_put_string(k, key, e, value, keep_ttl, call);
+    if (FC_UNLIKELY(k->observed))
+        ks_notify(k, FC_NOTIFY_STRING, "set", key);
+    return e;
+}
+
+/* Sets the expiry time. If that time has passed, the key expires at once. */
 static void expire_at(fc_keyspace *k, entry *e, int64_t at_ms, const fc_call *call)
 {
+    ks_notify(k, FC_NOTIFY_GENERIC, "expire", entry_key(e));
     if (at_ms <= (int64_t)call->now_ms)
-        ks_remove_entry(k, e);
+        ks_expire_entry(k, e);
     else
         ks_set_expiry(k, e, (uint64_t)at_ms);
+}
+
+/* Returns the entry of a string that the command reads and may then change. Replies with null if the key is missing,
+ * or with WRONGTYPE, and returns NULL. */
+static entry *read_string(fc_keyspace *k, fc_slice key, const fc_call *call, fc_resp_out *out)
+{
+    entry *e = ks_find_source(k, key, call);
+    if (e == NULL)
+        fc_resp_put_null(out);
+    return ks_check_type(e, KV_STRING, out) ? e : NULL;
 }
 
 /* --- SET and related commands ------------------------------------------------------------------------------------- */
@@ -102,7 +121,7 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     if (argc > 3 && (!read_options(args, argc, 3, NX | XX | IFEQ | GET | KEEPTTL, &o, out) ||
                      !read_time(&o, "set", call, &at_ms, out)))
         return 0;
-    entry *e = ks_find(k, args[1], call);
+    entry *e = (o.given & GET ? ks_find_source : ks_find)(k, args[1], call);
     if (e != NULL && e->type != KV_STRING && o.given & (GET | IFEQ))
         return ks_reply_wrong_type(out);
     bool refused = (o.given & NX && e != NULL) || (o.given & XX && e == NULL) ||
@@ -114,7 +133,7 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     else
         ks_reply_ok(out);
     if (!refused) {
-        e = ks_put_string(k, args[1], e, args[2], o.given & KEEPTTL, call);
+        e = put(k, args[1], e, args[2], o.given & KEEPTTL, call);
         if (at_ms != 0)
             expire_at(k, e, at_ms, call);
     }
@@ -126,7 +145,7 @@ static int setnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     (void)argc;
     bool absent = ks_find(k, args[1], call) == NULL;
     if (absent)
-        ks_put_string(k, args[1], NULL, args[2], false, call);
+        put(k, args[1], NULL, args[2], false, call);
     fc_resp_put_integer(out, absent);
     return 0;
 }
@@ -139,7 +158,7 @@ static int set_with_ttl(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     int64_t at_ms;
     if (!read_time(&o, name, call, &at_ms, out))
         return 0;
-    ks_set_expiry(k, ks_put_string(k, args[1], ks_find(k, args[1], call), args[3], false, call), (uint64_t)at_ms);
+    expire_at(k, put(k, args[1], ks_find(k, args[1], call), args[3], false, call), at_ms, call);
     ks_reply_ok(out);
     return 0;
 }
@@ -150,24 +169,24 @@ static KS_VARIANT(psetex, set_with_ttl, "psetex", MILLISECONDS);
 static int getset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = ks_find(k, args[1], call);
+    entry *e = ks_find_source(k, args[1], call);
     if (!ks_check_type(e, KV_STRING, out))
         return 0;
     if (e != NULL)
         ks_reply_text(out, string_of(e));
     else
         fc_resp_put_null(out);
-    ks_put_string(k, args[1], e, args[2], false, call);
+    put(k, args[1], e, args[2], false, call);
     return 0;
 }
 
 static int getdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, fc_resp_put_null);
+    entry *e = read_string(k, args[1], call, out);
     if (e != NULL) {
         ks_reply_text(out, string_of(e));
-        ks_remove_entry(k, e);
+        ks_delete_key(k, e);
     }
     return 0;
 }
@@ -178,17 +197,17 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     int64_t at_ms;
     if (!read_options(args, argc, 2, PERSIST, &o, out))
         return 0;
-    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, fc_resp_put_null);
+    entry *e = read_string(k, args[1], call, out);
     if (e == NULL || !read_time(&o, "getex", call, &at_ms, out))
         return 0;
     ks_reply_text(out, string_of(e));
-    if (at_ms != 0 || (o.given & PERSIST && entry_expires(e) != 0)) {
+    if (at_ms != 0 && at_ms <= (int64_t)call->now_ms) {
+        ks_delete_key(k, e);
+    } else if (at_ms != 0 || (o.given & PERSIST && entry_expires(e) != 0)) {
         ks_before_change(k, e);
         ks_after_change(k, e, 0, call);
-        if (at_ms != 0)
-            expire_at(k, e, at_ms, call);
-        else
-            ks_set_expiry(k, e, 0);
+        ks_set_expiry(k, e, (uint64_t)at_ms);
+        ks_notify(k, FC_NOTIFY_GENERIC, at_ms != 0 ? "expire" : "persist", args[1]);
     }
     return 0;
 }
@@ -201,7 +220,7 @@ static int delifeq(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
         return 0;
     bool same = fc_slice_equal(string_of(e), args[2]);
     if (same)
-        ks_remove_entry(k, e);
+        ks_delete_key(k, e);
     fc_resp_put_integer(out, same);
     return 0;
 }
@@ -225,7 +244,7 @@ static int mget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 static void set_pairs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
     for (uint32_t i = 1; i < argc; i += 2)
-        ks_put_string(k, args[i], ks_find(k, args[i], call), args[i + 1], false, call);
+        put(k, args[i], ks_find(k, args[i], call), args[i + 1], false, call);
 }
 
 static int mset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)

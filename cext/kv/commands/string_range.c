@@ -31,6 +31,7 @@ static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         ks_put_string(k, args[1], NULL, args[2], false, call);
     else
         ks_overwrite_string(k, args[1], e, old_len, args[2], call);
+    ks_notify(k, FC_NOTIFY_STRING, "append", args[1]);
     fc_resp_put_integer(out, (int64_t)(old_len + args[2].n));
     return 0;
 }
@@ -55,6 +56,7 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     if (!fits(end, out) || (end > old_len && !ks_reserve_memory(k, end - old_len, call, out)))
         return 0;
     e = ks_overwrite_string(k, args[1], e, (size_t)offset, args[3], call);
+    ks_notify(k, FC_NOTIFY_STRING, "setrange", args[1]);
     fc_resp_put_integer(out, (int64_t)string_of(e).n);
     return 0;
 }

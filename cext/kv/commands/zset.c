@@ -95,7 +95,7 @@ static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t
             fc_resp_put_double(out, scores[0]);
         else
             fc_resp_put_integer(out, outcomes[ADDED] + (r->counts_changed ? outcomes[UPDATED] : 0));
-        edit_end(&x, outcomes[ADDED] + outcomes[UPDATED] > 0);
+        edit_end_with_event(&x, outcomes[ADDED] + outcomes[UPDATED] > 0, r->increment ? "zincr" : "zadd");
     }
     if (scores != stack_scores)
         free(scores);

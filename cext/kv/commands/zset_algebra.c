@@ -143,7 +143,7 @@ typedef enum options { WEIGHTS = 1, SCORES = 2, LIMIT = 4 } options;
 static bool find_sources(fc_keyspace *k, const fc_slice *keys, request *r, const fc_call *call, fc_resp_out *out)
 {
     for (uint32_t i = 0; i < r->n; i++) {
-        const entry *e = ks_find(k, keys[i], call);
+        const entry *e = ks_find_source(k, keys[i], call);
         r->from[i] = (source){.weight = 1, .index = i};
         if (e && entry_type(e) == KV_SET) {
             r->from[i].plain = entry_value(e);
@@ -248,10 +248,11 @@ static int store(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (!read_request(k, args, argc, 2, &r, allowed, call, out, no_keys))
         return 0;
     uint64_t bytes = op == unite ? r.sizes.distinct : op == subtract ? r.sizes.first : r.sizes.smallest;
+    const char *event = op == unite ? "zunionstore" : op == subtract ? "zdiffstore" : "zinterstore";
     if (ks_reserve_memory(k, bytes, call, out)) {
         zset *z = zset_new(ks_hash_key(k));
         op(z, &r);
-        fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, z, call));
+        fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, z, event, call));
     }
     free(r.from);
     return 0;

@@ -18,7 +18,7 @@ static void pop_members(edit *x, bool last, uint32_t n, shape layout, fc_resp_ou
         fc_resp_put_double(out, item.score);
     }
     zset_remove_ranks(z, last ? count - n : 0, last ? count : n);
-    edit_end(x, n > 0);
+    edit_end_with_event(x, n > 0, last ? "zpopmax" : "zpopmin");
 }
 
 static uint32_t at_most(const edit *x, int64_t count)

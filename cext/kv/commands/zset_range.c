@@ -155,7 +155,7 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     range r = {0};
     if (!read_range(args + 2, argc - 2, &r, false, NULL, out))
         return 0;
-    const entry *e = ks_find(k, args[2], call);
+    const entry *e = ks_find_source(k, args[2], call);
     if (!ks_check_type(e, KV_ZSET, out))
         return 0;
     uint32_t from = 0, to = 0;
@@ -173,7 +173,7 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
         for (zset_iter w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
             zset_put(copy, item.name, item.score);
     }
-    fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, copy, call));
+    fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, copy, "zrangestore", call));
     return 0;
 }
 
@@ -209,7 +209,10 @@ static int remove_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     uint32_t from, to;
     ranks_of(x.value, &r, &from, &to);
     zset_remove_ranks(x.value, from, to);
-    edit_end(&x, to > from);
+    edit_end_with_event(&x, to > from,
+                        by == RANKS    ? "zremrangebyrank"
+                        : by == SCORES ? "zremrangebyscore"
+                                       : "zremrangebylex");
     fc_resp_put_integer(out, to - from);
     return 0;
 }

@@ -70,28 +70,51 @@ edit edit_begin(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call,
     return (edit){.k = k, .call = call, .key = key, .type = type, .value = new_collection(type, ks_hash_key(k))};
 }
 
-void edit_end(edit *x, bool is_changed)
+static void notify(fc_keyspace *k, kv_type type, const char *event, fc_slice key)
+{
+    static const uint32_t CLASSES[KV_TYPES] = {[KV_LIST] = FC_NOTIFY_LIST,
+                                               [KV_SET] = FC_NOTIFY_SET,
+                                               [KV_ZSET] = FC_NOTIFY_ZSET,
+                                               [KV_HASH] = FC_NOTIFY_HASH,
+                                               [KV_STREAM] = FC_NOTIFY_STREAM};
+    ks_notify(k, CLASSES[type], event, key);
+}
+
+void edit_end_with_event(edit *x, bool is_changed, const char *event)
 {
     bool empty = ks_collection_count(x->type, x->value) == 0;
     if (x->e == NULL && empty)
         discard_collection(x->type, x->value);
     else if (x->e == NULL)
         add(x->k, x->key, x->type, x->value, x->call);
-    else if (empty)
-        ks_remove_entry(x->k, x->e);
-    else if (is_changed)
+    else if (is_changed && !empty)
         ks_after_change(x->k, x->e, (int64_t)(ks_ops_of(x->type)->bytes(x->value) - x->bytes), x->call);
+    if (FC_UNLIKELY(x->k->observed) && is_changed && event != NULL)
+        notify(x->k, x->type, event, x->e != NULL ? entry_key(x->e) : x->key);
+    if (x->e != NULL && empty)
+        ks_delete_key(x->k, x->e);
 }
 
-uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call)
+void edit_end(edit *x, bool is_changed) { edit_end_with_event(x, is_changed, NULL); }
+
+uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const char *event,
+                             const fc_call *call)
 {
     entry *old = ks_find(k, key, call);
-    if (old)
-        ks_remove_entry(k, old);
     uint64_t count = ks_collection_count(type, value);
-    if (count > 0)
-        add(k, key, type, value, call);
-    else
+    if (count == 0) {
         discard_collection(type, value);
+        if (old)
+            ks_delete_key(k, old);
+        return 0;
+    }
+    uint32_t observed = k->observed;
+    if (old) {
+        ks_remove_entry(k, old);
+        k->observed &= ~(uint32_t)FC_NOTIFY_NEW; /* The key gets another entry, but is not new. */
+    }
+    add(k, key, type, value, call);
+    k->observed = observed;
+    notify(k, type, event, key);
     return count;
 }

@@ -4,7 +4,7 @@
  *     if (x.value == NULL)
  *         return;                  WRONGTYPE has been written to out
  *     ... modify x.value ...
- *     edit_end(&x, modified);      deletes the key if the collection is empty */
+ *     edit_end_with_event(&x, modified, "sadd");      deletes the key if the collection is empty */
 #ifndef FC_KV_KEYSPACE_EDIT_H
 #define FC_KV_KEYSPACE_EDIT_H
 
@@ -30,11 +30,15 @@ edit edit_existing(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *ca
                    void (*absent)(fc_resp_out *out));
 /* Prepares a collection for modification like edit_begin, given its entry `e` instead of its key. */
 edit edit_entry(fc_keyspace *k, entry *e, kv_type type, const fc_call *call, fc_resp_out *out);
+/* Finishes an edit. If the collection has become empty, deletes the key and reports the event "del". */
 void edit_end(edit *x, bool is_changed);
+/* Like edit_end, but first reports `event`, in the class of the collection's type, if `is_changed` is set. */
+void edit_end_with_event(edit *x, bool is_changed, const char *event);
 
-/* Replaces the key's value and takes ownership of `value`. An empty collection deletes the key. Returns the item
- * count. */
-uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call);
+/* Replaces the key's value, takes ownership of `value` and reports `event`. An empty collection deletes the key
+ * instead. Returns the item count. */
+uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const char *event,
+                             const fc_call *call);
 
 uint64_t ks_collection_count(kv_type type, const void *value);
 

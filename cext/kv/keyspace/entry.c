@@ -127,12 +127,25 @@ void ks_remove_entry(fc_keyspace *k, entry *e)
     free_entry(k, e);
 }
 
+void ks_delete_key(fc_keyspace *k, entry *e)
+{
+    ks_notify(k, FC_NOTIFY_GENERIC, "del", entry_key(e));
+    ks_remove_entry(k, e);
+}
+
 /* --- lookup and modification -------------------------------------------------------------------------------------- */
 
 fc_slice entry_key(const entry *e) { return (fc_slice){e->bytes, e->key_n}; }
 kv_type entry_type(const entry *e) { return e->type; }
 void *entry_value(const entry *e) { return e->value; }
 const fc_hash_key *ks_hash_key(const fc_keyspace *k) { return &k->key; }
+
+static inline void count_lookup(fc_keyspace *k, fc_slice key, const entry *found)
+{
+    *(found != NULL ? &k->stats.hits : &k->stats.misses) += 1;
+    if (FC_UNLIKELY(k->observed) && found == NULL)
+        ks_notify_miss(k, key);
+}
 
 entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms)
 {
@@ -145,7 +158,7 @@ entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms)
         e = NULL;
     }
     if (k->count_lookups)
-        *(e != NULL ? &k->stats.hits : &k->stats.misses) += 1;
+        count_lookup(k, key, e);
     return e;
 }
 
@@ -156,6 +169,14 @@ entry *ks_peek(const fc_keyspace *k, fc_slice key, uint64_t now_ms)
 }
 
 entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call) { return ks_find_at(k, key, call->now_ms); }
+
+entry *ks_find_source(fc_keyspace *k, fc_slice key, const fc_call *call)
+{
+    entry *e = ks_find(k, key, call);
+    if (!k->count_lookups)
+        count_lookup(k, key, e);
+    return e;
+}
 
 bool ks_check_type(const entry *e, kv_type type, fc_resp_out *out)
 {
@@ -185,6 +206,8 @@ static entry *add_entry(fc_keyspace *k, fc_slice key, kv_type type, uint32_t cap
         ks_index_add(k, e);
     if (FC_UNLIKELY(k->trial.on))
         ks_trial_entry_added(k, e);
+    if (FC_UNLIKELY(k->observed))
+        ks_notify(k, FC_NOTIFY_NEW, "new", key);
     return e;
 }
 

@@ -178,6 +178,11 @@ void ks_exchange_tables(fc_keyspace *k, uint8_t a, uint8_t b);
 
 /* --- events.c ----------------------------------------------------------------------------------------------------- */
 
+/* Reports the event "keymiss". */
+void ks_notify_miss(fc_keyspace *k, fc_slice key);
+/* Removes the expired keys if their events are wanted. Call it before a flush or swap, which would otherwise lose those
+ * events or attribute them to another database. */
+void ks_notify_expired(fc_keyspace *k);
 /* Reports that any key may have changed. */
 void ks_notify_flushed(fc_keyspace *k);
 /* Records that any key of database `db` may now have data for blocked clients. */

@@ -20,6 +20,20 @@ void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key)
         k->ops->event(k->owner, k->db, event, key);
 }
 
+void ks_notify_miss(fc_keyspace *k, fc_slice key)
+{
+    if (!k->count_lookups)
+        ks_notify(k, FC_NOTIFY_MISS, "keymiss", key);
+    else if ((k->observed & FC_NOTIFY_MISS) && k->db != FC_SYSTEM_DB)
+        k->ops->missed(k->owner, k->db, key);
+}
+
+void ks_notify_expired(fc_keyspace *k)
+{
+    if ((k->observed & FC_NOTIFY_EXPIRED) && !k->trial.on)
+        ks_remove_expired(k, UINT64_MAX);
+}
+
 void ks_notify_flushed(fc_keyspace *k)
 {
     if ((k->observed & FC_NOTIFY_CHANGES) && !k->trial.on)

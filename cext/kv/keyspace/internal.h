@@ -25,6 +25,9 @@ void *entry_value(const entry *e); /* Returns the entry's collection. Must not b
 /* Returns the key's entry, or NULL if it is missing or expired. Deleting the key or changing its string or TTL
  * invalidates the pointer. Must be called before ks_add_collection, to remove an expired entry. */
 entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call);
+/* Looks up a key that a write command reads, such as the source of COPY. Like a lookup by a read command, it counts as
+ * a hit or a miss. */
+entry *ks_find_source(fc_keyspace *k, fc_slice key, const fc_call *call);
 /* Returns the key's entry if it has the given type, and NULL otherwise. For a missing key, calls `absent` to write the
  * reply; for another type, replies with WRONGTYPE. */
 entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
@@ -35,6 +38,8 @@ bool ks_check_type(const entry *e, kv_type type, fc_resp_out *out);
 entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call);
 /* Deletes a key: removes its entry from the table and frees it. */
 void ks_remove_entry(fc_keyspace *k, entry *e);
+/* Deletes a key and reports the event "del". */
+void ks_delete_key(fc_keyspace *k, entry *e);
 /* Call these before and after each change to a value, so that a running snapshot or the undo log can save the old
  * state. `bytes` is the change in size. */
 void ks_before_change(fc_keyspace *k, entry *e);

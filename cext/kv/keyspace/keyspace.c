@@ -77,7 +77,7 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
             !fc_command_is_exempt_from_limit(c, args, argc) && ks_exceeds_limit(k, 0, call->memory.soft))
             return ks_reply_error(out, FC_KEYSPACE_FULL);
     }
-    k->count_lookups = c->flags & FC_COMMAND_READS;
+    k->count_lookups = (c->flags & FC_COMMAND_READS) && !call->waited;
     int waits = c->run(k, args, argc, call, out);
     k->count_lookups = false;
     if (FC_UNLIKELY(k->ready.len > 0))

@@ -36,6 +36,7 @@
 #define DRAIN_NS FC_NS_PER_S /* During shutdown, a script is aborted once it has run this long. */
 /* Maximum total bytes of script replies in one batch, so that offsets into the reply buffer fit in 32 bits. */
 #define REPLIES_MAX (1u << 30)
+#define MISSES_BYTES_MAX (16u << 20) /* A batch drops further `keymiss` events once it holds this many bytes. */
 #define RETAINED_BYTES 65536u
 
 #define NO_EFFECT " The script had no effect."
@@ -115,6 +116,17 @@ void kvs_script_publish(scripts *x, const fc_slice *args)
 {
     if (effects_fit(x, total_bytes(args, 3)))
         require_memory(kvs_args_pack(x->s->settings.replicated ? &x->output->entry : &x->output->unlogged, 0, args, 3));
+}
+
+bool kvs_script_defer_miss(scripts *x, uint8_t db, fc_slice key)
+{
+    if (!x || !x->on_fiber)
+        return false;
+    size_t before = x->output->unlogged.len;
+    if (before + key.n <= MISSES_BYTES_MAX)
+        require_memory(kvs_args_pack(&x->output->unlogged, db, &key, 1));
+    x->output_before += x->output->unlogged.len - before; /* Notifications must not make a script fail. */
+    return true;
 }
 
 void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc)

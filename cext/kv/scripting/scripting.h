@@ -21,6 +21,8 @@ bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t
 const char *kvs_script_busy_error(const server *s);
 /* Aborts the script that this node is running, if any, as SCRIPT KILL does. */
 void kvs_script_stop(server *s);
+/* If a script is executing, records a `keymiss` event among its messages and returns true. `x` may be NULL. */
+bool kvs_script_defer_miss(scripts *x, uint8_t db, fc_slice key);
 void kvs_scripts_free(scripts *x);
 
 #endif

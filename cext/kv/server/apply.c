@@ -13,6 +13,7 @@
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/commands/transaction.h"
 #include "kv/server/config/effective.h"
+#include "notifications.h"
 #include "prefetch.h"
 #include "reply.h"
 
@@ -39,11 +40,16 @@ static void run_result(shard *sh, const batch *b, const item *it)
     if (it->logged && replay(sh, b->entry.p, result.effects, result.effects_end) < 0)
         fc_out_of_memory(0);
     for (const char *p = b->unlogged.p + result.messages, *end = b->unlogged.p + result.reply; p < end;) {
-        uint32_t argc = 0;
-        p = fc_get_varint32(p, end, &argc);
+        uint32_t argc;
+        uint8_t db;
+        p = entry_get_count(p, end, &argc, &db);
         const fc_slice *args = kvs_args_unpack(s, &p, end, argc);
         if (!args)
             fc_out_of_memory(0);
+        if (argc == 1) { /* Recorded by kvs_script_defer_miss. */
+            kvs_on_key_missed(sh, db, args[0]);
+            continue;
+        }
         bool sharded = arg_is(args[0], "spublish");
         kvs_pubsub_publish(s, sharded, args[1], args[2]);
         kvs_peers_publish(s, sharded, args[1], args[2]);

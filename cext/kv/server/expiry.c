@@ -9,8 +9,10 @@
  * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas,
  * except in replicated mode, where they request a new entry like the leader. */
 #include "kv/server/commands/once.h"
+#include "notifications.h"
 
-/* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. */
+/* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. It does not apply
+ * if `expired` events are published. */
 #define LOG_TIME_MS 250u
 /* Maximum number of a command's keys that are checked for expiry. To be safe, a command with more keys is assumed to
  * use a key that has just expired, and waits until the current time is logged. */
@@ -78,7 +80,8 @@ void kvs_shard_log_time(shard *sh)
         return;
     }
     bool rewinds = now_ms + LOG_TIME_MS < sh->written_ms;
-    bool expires = now_ms >= sh->written_ms + LOG_TIME_MS && kvs_shard_may_have_overdue_keys(sh);
+    bool notifies = kvs_notification_classes(sh->s) & FC_NOTIFY_EXPIRED;
+    bool expires = (notifies || now_ms >= sh->written_ms + LOG_TIME_MS) && kvs_shard_may_have_overdue_keys(sh);
     batch *b = (rewinds || expires) && !shard_is_busy(sh) ? kvs_shard_open_batch(sh) : NULL;
     if (b && kvs_batch_begin_entry(sh->s, b)) {
         b->write = FC_KV_FLUSHED;

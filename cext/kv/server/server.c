@@ -22,11 +22,13 @@
 #include "kv/server/config/effective.h"
 #include "kv/snapshot/snapshot.h"
 #include "log.h"
+#include "notifications.h"
 #include "server.h"
 
 #define ACCEPT_BATCH 16
-#define ACCEPT_BACKOFF_MS 100 /* Pause after running out of descriptors. New clients wait in the listen backlog. */
-#define SWEEP_NS 1000000u     /* Time budget for removing expired keys in each housekeeping run. */
+#define ACCEPT_BACKOFF_MS 100     /* Pause after running out of descriptors. New clients wait in the listen backlog. */
+#define NOTIFY_SWEEP_NS 10000000u /* Replaces SWEEP_NS if clients may be waiting for `expired` events. */
+#define SWEEP_NS 1000000u         /* Time budget for removing expired keys in each housekeeping run. */
 /* Bytes by which a log entry may exceed the maximum request size, because the entry may already hold other commands
  * when a request of that size is added. */
 #define ENTRY_EXTRA (2u << 20)
@@ -209,6 +211,7 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     /* The limit applies to each reply. The extra space holds the unsent replies that precede it: those of the pipeline
      * that is being read, and those of a batch that is applied meanwhile. */
     s->out = fc_resp_out_growing(settings->output_bytes + 2 * OUT_FLUSH_BYTES, 2);
+    kvs_notifications_set(s, s->settings.notify_events);
     s->get = fc_command_find((fc_slice){"get", 3});
     s->keepalive_s = KEEPALIVE_S;
     kvs_update_timing(s);
@@ -416,7 +419,8 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
-    uint64_t bytes = 0, until_ns = fc_monotonic_ns() + SWEEP_NS;
+    uint64_t bytes = 0, until_ns = fc_monotonic_ns() +
+                                   (kvs_notification_classes(s) & FC_NOTIFY_EXPIRED ? NOTIFY_SWEEP_NS : SWEEP_NS);
     kvs_clock_tick(s);
     kvs_config_refresh(s); /* A restore can replace the overrides too. */
     FOR_SHARDS (s, sh) {

@@ -11,6 +11,7 @@
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/blocking.h"
 #include "kv/server/config/effective.h"
+#include "notifications.h"
 #include "server.h"
 
 #define SPARES_MAX 64u
@@ -47,15 +48,18 @@ static void release_keyspace(fc_keyspace *k)
         fc_keyspace_free(k);
 }
 
+static void on_key_ready(void *owner, uint8_t db, fc_slice key) { kvs_on_key_ready(((shard *)owner)->s, db, key); }
+
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
 {
-    static const fc_keyspace_ops ops = {.ready = kvs_on_key_ready};
+    static const fc_keyspace_ops ops = {.ready = on_key_ready, .event = kvs_on_key_event, .missed = kvs_on_key_missed};
     /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
     kvs_scripts_cancel(sh);
     release_keyspace(sh->keyspace);
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};
-    fc_keyspace_listen(k, &ops, sh->s);
+    fc_keyspace_listen(k, &ops, sh);
+    kvs_update_observed_events(sh->s);
     kvs_config_refresh(sh->s);
 }
 
@@ -81,10 +85,10 @@ shard *kvs_shard_get_or_create(server *s, uint32_t number)
     sh->proposed_end = &sh->proposed;
     sh->propose.fn = on_propose;
     sh->linger.fn = on_linger_over;
-    kvs_shard_set_keyspace(sh, k);
     s->shards[number] = sh;
     if (s->shards_end <= number)
         s->shards_end = number + 1;
+    kvs_shard_set_keyspace(sh, k);
     return sh;
 }
 

@@ -88,6 +88,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     enum:
         FC_KV_PASSWORD_MAX
         FC_KV_PATH_MAX
+        FC_KV_NOTIFY_MAX
         FC_KV_GROUPS_MAX
         FC_KV_REPLICAS_MAX
         FC_KV_HOST_MAX
@@ -161,6 +162,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         char *master_name
         char *password
         char *acl_file
+        char *notify_events
         fc_leaderless_space *spaces
         uint32_t spaces_count
         uint64_t id

@@ -109,6 +109,7 @@ class Node:
         port: The port announced to clients.
         password: The password of the default user.
         acl_file: Path of a file in Redis's ACL format that defines users.
+        notify_events: The initial flags of Redis's notify-keyspace-events, each at most once.
         id: The node's permanent ID in a cluster. 0 means standalone.
         secret: The shared secret that authenticates nodes.
         alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
@@ -151,6 +152,7 @@ class Node:
         password: str | None = None,
         master_name: str = "mymaster",
         acl_file: str | None = None,
+        notify_events: str = "",
         id: int = 0,
         secret: str | None = None,
         alternate_secret: str | None = None,

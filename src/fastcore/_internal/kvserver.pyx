@@ -235,6 +235,7 @@ cdef class Node:
         port: The port announced to clients.
         password: The password of the default user.
         acl_file: Path of a file in Redis's ACL format that defines users.
+        notify_events: The initial flags of Redis's notify-keyspace-events, each at most once.
         id: The node's permanent ID in a cluster. 0 means standalone.
         secret: The shared secret that authenticates nodes.
         alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
@@ -262,6 +263,7 @@ cdef class Node:
                  uint64_t segment_bytes=64 << 20, uint64_t snapshot_log_bytes=64 << 20, double snapshot_interval=300,
                  double slowlog_threshold=0.01, uint32_t slowlog_max_len=128,
                  str host="", uint16_t port=6380, password=None, str master_name="mymaster", acl_file=None,
+                 str notify_events="",
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
                  double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
@@ -303,6 +305,7 @@ cdef class Node:
         copy_string(settings.master_name, master_name, FC_KV_MASTER_NAME_MAX, "a master name")
         copy_string(settings.password, password, FC_KV_PASSWORD_MAX, "a password")
         copy_string(settings.acl_file, acl_file, FC_KV_PATH_MAX, "a path")
+        copy_string(settings.notify_events, notify_events, FC_KV_NOTIFY_MAX, "notify_events")
         copy_string(settings.secret, secret, FC_KV_PASSWORD_MAX, "a secret")
         copy_string(settings.alternate_secret, alternate_secret, FC_KV_PASSWORD_MAX, "a secret")
         set_leaderless(&settings, leaderless)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from tests.support.kv.command_generator import STREAM_ID_NAMES, Command, CommandGenerator, Spec
+from tests.support.kv.command_generator import DATABASES, STREAM_ID_NAMES, Command, CommandGenerator, Spec
 from tests.support.kv.redis_twin import Reply, Word
 
 PRIVATE_KEYS = (b"{a}scratch", b"fastcore:once:")
@@ -29,7 +29,7 @@ UNORDERED = {"smembers", "sinter", "sunion", "sdiff", "hkeys", "hvals", "keys"}
 RANDOM = {"spop", "srandmember", "hrandfield", "zrandmember"}
 IMPLEMENTATION_DEFINED = {"scan", "sscan", "hscan", "zscan", "randomkey", "dbsize", "object", "memory"}
 TIME_TOLERANCE = {"ttl": 600, "expiretime": 600, "pttl": 600_000, "pexpiretime": 600_000}
-RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3}
+RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3, "swapdb": 0.3}
 NOT_SHARDED = {"move", "swapdb"}
 FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd", "xgroup|create", "xreadgroup", "geoadd"}
 
@@ -103,19 +103,32 @@ class CaseGenerator:
         self.specs = [spec for spec in table if is_data_command(spec) and (databases or spec.name not in NOT_SHARDED)]
         self._weights = [RARE.get(spec.name, 8 if spec.name in FREQUENT else 1) for spec in self.specs]
         self._tokens = 0
+        self._select_rate = 0.05 if databases else 0
 
     def generate(self) -> list[Case]:
         """Return a case, after those that prepare its keys."""
         wrapper = self._random.choice(["plain", "plain", "plain", "multi", "once", "script"])
         command = self._command(wrapper)
+        if select := self._maybe_select():
+            return [self._wrap("plain", select)]
         if not command.values("key"):  # A cluster allows these only at the top level.
             return [self._wrap("plain", [command])]
         if not self._is_ordinary(command, wrapper):
             return [*self._use_scratch_keys(command), self._wrap(wrapper, [command])]
         others = [self._command(wrapper) for _ in range(self._random.randrange(5) * (wrapper in ("multi", "script")))]
-        return [
-            self._wrap(wrapper, [command, *(c for c in others if c.values("key") and self._is_ordinary(c, wrapper))])
-        ]
+        commands = [command]
+        for other in others:
+            if other.values("key") and self._is_ordinary(other, wrapper):
+                commands += [*self._maybe_select(), other]
+        return [self._wrap(wrapper, commands)]
+
+    def _maybe_select(self) -> list[Command]:
+        if self._random.random() >= self._select_rate:
+            return []
+        select = Command(self._redis["select"])
+        select.add("name", "select")
+        select.add("index", self._random.choice([*DATABASES, 16]))
+        return [select]
 
     def _command(self, wrapper: str) -> Command:
         while True:

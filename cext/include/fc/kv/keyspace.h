@@ -181,7 +181,7 @@ enum { /* Classes of events, as in Redis's notify-keyspace-events. */
        FC_NOTIFY_CHANGES = 1 << 11, /* Not a class: enables fc_keyspace_ops.changed. */
 };
 
-/* None of these callbacks is called during a trial. */
+/* None of these callbacks, except `missed`, is called during a trial. */
 typedef struct fc_keyspace_ops {
     /* Called after a command creates a list or sorted set or changes what readers of a stream would get, so that
      * clients blocked on `key` can retry. After SWAPDB or a flush, key.p is NULL, which stands for every key of the
@@ -191,6 +191,8 @@ typedef struct fc_keyspace_ops {
      * lookup, so they must not use the keyspace or append to the command's reply. */
     /* Reports an event of an enabled class, such as "lpush" or "expired". */
     void (*event)(void *owner, uint8_t db, const char *event, fc_slice key);
+    /* Reports the event "keymiss" of a read-only command, which no other replica executes. */
+    void (*missed)(void *owner, uint8_t db, fc_slice key);
     /* Reports that a key was written, deleted, evicted or has expired, possibly more than once per command. After
      * FLUSHDB, FLUSHALL or SWAPDB, it is called once, and key.p is NULL. */
     void (*changed)(void *owner, fc_slice key);

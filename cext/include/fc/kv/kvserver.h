@@ -73,6 +73,7 @@ typedef struct fc_kv_rule {
 } fc_kv_rule;
 
 #define FC_KV_PASSWORD_MAX 512u
+#define FC_KV_NOTIFY_MAX 16u
 #define FC_KV_GROUPS_MAX 1024u
 #define FC_KV_REPLICATED_GROUP 1u
 #define FC_KV_REPLICAS_MAX FC_RAFT_MEMBERS
@@ -121,8 +122,9 @@ typedef struct fc_kv_settings {
     /* The server stores here the ID of the log entry that it is replaying, or zeros. Point it at shared memory to find
      * out which entry caused a crash. May be NULL. */
     volatile fc_kv_entry_id *progress;
-    uint16_t port;             /* Port advertised to clients. */
-    char host[FC_KV_HOST_MAX]; /* Host advertised to clients. Empty: the address that they connected to. */
+    uint16_t port;                        /* Port advertised to clients. */
+    char host[FC_KV_HOST_MAX];            /* Host advertised to clients. Empty: the address that they connected to. */
+    char notify_events[FC_KV_NOTIFY_MAX]; /* Initial value of notify-keyspace-events, NUL-terminated. */
     /* The name under which SENTINEL reports the leader. */
     char master_name[FC_KV_MASTER_NAME_MAX];
     char password[FC_KV_PASSWORD_MAX]; /* The default user's password, NUL-terminated. May be empty. */

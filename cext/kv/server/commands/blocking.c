@@ -354,13 +354,13 @@ static void on_database_ready(server *s, uint8_t db)
     free(names.p);
 }
 
-void kvs_on_key_ready(void *owner, uint8_t db, fc_slice key)
+void kvs_on_key_ready(server *s, uint8_t db, fc_slice key)
 {
     if (FC_UNLIKELY(!key.p)) {
-        on_database_ready(owner, db);
+        on_database_ready(s, db);
         return;
     }
-    const registry_entry *p = kvs_registry_find(owner, BLOCKING_KEYS, key);
+    const registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, key);
     handled_groups handled;
     fc_grow chosen;
     handled.count = 0;

@@ -19,7 +19,7 @@ void kvs_clear_blocked(client *c);
 /* Queues retries for the clients that are blocked on the keys of a write that was just batched. The retries share the
  * write's log entry, which saves a second commit. */
 void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc);
-void kvs_on_key_ready(void *owner, uint8_t db, fc_slice key);
+void kvs_on_key_ready(server *s, uint8_t db, fc_slice key);
 /* Returns whether a retry of the client's blocking command is already in the log and will probably find data. */
 bool kvs_is_being_served(const client *c);
 /* Retries the blocked clients of all keys that have data. */

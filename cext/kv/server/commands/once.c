@@ -62,7 +62,9 @@ bool kvs_once_put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint
     once_record record;
     fc_slice reply = {NULL, 0};
     kvs_once_record_reply(&record, args, reply);
-    if (fc_keyspace_get(sh->keyspace, db, record.args[1], now_ms, &reply) < 0 || !reply.p)
+    /* Check the version first, so that a new token does not count as a miss. */
+    if (!fc_keyspace_version(sh->keyspace, db, record.args[1], now_ms) ||
+        fc_keyspace_get(sh->keyspace, db, record.args[1], now_ms, &reply) < 0)
         return false;
     fc_resp_put_raw(&sh->s->out, reply.p, reply.n);
     return true;

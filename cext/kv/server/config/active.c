@@ -5,6 +5,7 @@
 #include "fc/net/accept.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
+#include "kv/server/notifications.h"
 #include "kv/server/reply.h"
 #include "parameter.h"
 
@@ -178,6 +179,8 @@ const parameter kvs_active_parameters[] = {
     {"tcp-keepalive", NULL, INTEGER(0, 32767), .get = get_keepalive, .set = set_keepalive},
     {"busy-reply-threshold", "lua-time-limit", INTEGER(0, UINT32_MAX), SETTING(script_busy_ms)},
     {"maxclients", NULL, INTEGER(1, UINT32_MAX), .get = get_clients, .set = set_clients, .check = check_clients},
+    {"notify-keyspace-events", NULL, .get_text = kvs_notifications_get, .set_text = kvs_notifications_set,
+     .check = kvs_notifications_check},
     {"slowlog-log-slower-than", NULL, INTEGER(-1, INT64_MAX), .get = get_slowlog_threshold,
      .set = set_slowlog_threshold},
     {"slowlog-max-len", NULL, INTEGER(0, 100000), .get = get_slowlog_max_len, .set = set_slowlog_max_len},

@@ -47,7 +47,6 @@ const parameter kvs_fixed_parameters[] = {
     {"activedefrag", NULL, BOOLEAN, .initial = "no", .fixed = "active defragmentation is not supported"},
     {"appendfsync", NULL, ENUM("everysec, always, no"), .get = get_fsync_policy, .fixed = DURABILITY},
     {"appendonly", NULL, BOOLEAN, .get = has_log, .fixed = DURABILITY},
-    {"notify-keyspace-events", NULL, .initial = "", .fixed = IMMUTABLE},
     {"client-query-buffer-limit", NULL, MEMORY(0, INT64_MAX), .get = get_request_bytes, .fixed = REQUEST},
     {"cluster-enabled", NULL, BOOLEAN, .get = get_cluster_enabled, .fixed = IMMUTABLE},
     {"cluster-node-timeout", NULL, INTEGER(0, INT64_MAX), .get = get_election_ms,

@@ -232,6 +232,7 @@ def open_node(
         incoming=tls.context if tls else None,
         secret=settings.peer_secret.get_secret_value() if settings.peer_secret else None,
         alternate_secret=settings.peer_secret_alternate.get_secret_value() if settings.peer_secret_alternate else None,
+        notify_events=settings.notify_keyspace_events,
         linger=settings.timeouts.linger / 1000,
         stall=settings.timeouts.stall / 1000,
         election=settings.timeouts.election / 1000,

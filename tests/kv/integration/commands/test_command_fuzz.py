@@ -17,7 +17,8 @@ import pytest
 
 from fastcore.resp import pack_many
 from tests.support.kv.command_cases import PRIVATE_KEYS, Case, CaseGenerator, case_matches, is_data_command, normalize
-from tests.support.kv.command_generator import CommandGenerator, Spec, read_table
+from tests.support.kv.command_generator import DATABASES, CommandGenerator, Spec, read_table
+from tests.support.kv.keyspace_events import MARKER, EventSubscriber, events_match, leaves_expired_key
 from tests.support.kv.redis_twin import Reply, Word
 from tests.support.kv.sanitized_node import SanitizedNode, build_node, run_pipeline
 from tests.support.ports import free_ports
@@ -83,10 +84,20 @@ def table_of(port: int) -> list[Spec]:
 
 
 def dump(port: int, keep_until_ms: int, is_redis: bool = False) -> dict[bytes, tuple[Any, ...]]:
+    """Return the result of `dump_database` for all databases, with the database appended to each key."""
+    databases = [db for db in DATABASES if run_pipeline(port, [["SELECT", db]])[0][0] == "+"]
+    return {
+        key + f"@{db}".encode(): row
+        for db in databases
+        for key, row in dump_database(port, db, keep_until_ms, is_redis).items()
+    }
+
+
+def dump_database(port: int, db: Word, keep_until_ms: int, is_redis: bool) -> dict[bytes, tuple[Any, ...]]:
     """Return the type, value, expiry time and size of each key that does not expire before `keep_until_ms`."""
 
     def read(commands: list[list[Word]]) -> list[Reply]:
-        return run_pipeline(port, [["PING" if is_redis else "READONLY"], *commands])[1:]
+        return run_pipeline(port, [["PING" if is_redis else "READONLY"], ["SELECT", db], *commands])[2:]
 
     keys = [key for _, key in read([["KEYS", "*"]])[0][1]]
     types = [kind for _, kind in read([["TYPE", key] for key in keys])]
@@ -159,6 +170,11 @@ def run_cases(servers: Servers, cases: list[Case], protocol: int, succeeded: Cou
     return True
 
 
+def case_generator(servers: Servers) -> CaseGenerator:
+    tables = table_of(servers.standalone.port), table_of(servers.redis.port)
+    return CaseGenerator(SEED, *tables, databases=servers.mode == "replicated")
+
+
 def flush(servers: Servers) -> None:
     for port in (servers.redis.port, servers.standalone.port):
         run_pipeline(port, [["FLUSHALL"]])
@@ -170,7 +186,7 @@ def flush(servers: Servers) -> None:
 
 @pytest.mark.timeout(300 + COMMANDS // 100)
 def test_commands_match_redis_on_all_replicas_and_after_crashes(servers: Servers) -> None:
-    generator = CaseGenerator(SEED, table_of(servers.standalone.port), table_of(servers.redis.port))
+    generator = case_generator(servers)
     succeeded = Counter[str]()
     sent = pipelines = restarts = interruptions = 0
     flush(servers)
@@ -189,6 +205,37 @@ def test_commands_match_redis_on_all_replicas_and_after_crashes(servers: Servers
     never = [spec.name for spec in generator.specs if not succeeded[spec.name]]
     assert len(never) <= len(generator.specs) // 20, f"the generator produces no valid arguments for {never}"
     print(f"{sent} commands, {restarts} restarts, {interruptions} interruptions; never successful: {never}")
+
+
+@pytest.mark.timeout(300 + COMMANDS // 100)
+def test_keyspace_events_match_redis_on_every_node(servers: Servers) -> None:
+    generator = case_generator(servers)
+    flush(servers)
+    writer = servers.entry_point()
+    subscribed = servers.cluster if servers.mode == "replicated" else [writer]
+    ports = [servers.redis.port, servers.standalone.port, *(node.port for node in subscribed)]
+    with contextlib.ExitStack() as stack:
+        for port in ports:
+            stack.callback(run_pipeline, port, [["CONFIG", "SET", "notify-keyspace-events", ""]])
+            assert run_pipeline(port, [["CONFIG", "SET", "notify-keyspace-events", "KEAmn"]]) == [("+", b"OK")]
+        reference, *subscribers = [stack.enter_context(EventSubscriber(port)) for port in ports]
+        for pipeline in range(max(2, COMMANDS // 2000)):
+            cases = [case for _ in range(CASES_PER_PIPELINE) for case in generator.generate()]
+            cases = [case for case in cases if not leaves_expired_key(case)]
+            requests = [request for case in cases for request in (*case.requests, MARKER)]
+            if any(map(is_election_error, run_pipeline(writer.port, requests, 2 + pipeline % 2))):
+                assert servers.mode == "sharded"
+                break
+            run_pipeline(servers.standalone.port, requests, 2 + pipeline % 2)
+            run_pipeline(servers.redis.port, [request for case in cases for request in (*case.redis_requests, MARKER)])
+            for case in cases:
+                expected = reference.read_until_marker()
+                for port, subscriber in zip(ports[1:], subscribers, strict=True):
+                    actual = subscriber.read_until_marker()
+                    assert events_match(case, actual, expected, misses=port == servers.standalone.port), (
+                        f"seed {SEED}, port {port} of {ports}, {case.wrapper}: {case.requests!r:.2000}\n"
+                        f"fastcore: {actual!r:.2000}\nRedis: {expected!r:.2000}"
+                    )
 
 
 @pytest.mark.timeout(300 + COMMANDS // 100)

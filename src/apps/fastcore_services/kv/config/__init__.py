@@ -29,6 +29,7 @@ PEERS_MAX = 100
 SECRET_MIN = 16
 """The minimum length of a peer secret in bytes. A shorter one could be guessed by brute force over the network."""
 SECRET_MAX = 511
+EVENT_FLAGS = "KEg$lshzxetmndA"
 PEER_SECRETS = ("peer_secret", "peer_secret_alternate")
 
 
@@ -42,6 +43,12 @@ def _check_segment_size(size: int) -> int:
     if not 1 << 20 <= size <= 1 << 30:
         raise ValueError("the log segment size must be between 1MB and 1GB")
     return size
+
+
+def _check_event_flags(flags: str) -> str:
+    if unknown := set(flags) - set(EVENT_FLAGS):
+        raise ValueError(f"unknown event class {min(unknown)!r}: each character must be one of {EVENT_FLAGS}")
+    return "".join(dict.fromkeys(flags))
 
 
 class Timeouts(Section):
@@ -237,6 +244,10 @@ class Kv(ProcessSettings):
     """The log of slow commands (SLOWLOG)."""
     scripting: Scripting = Scripting()
     """Lua scripts."""
+    notify_keyspace_events: Annotated[str, AfterValidator(_check_event_flags)] = ""
+    """The keyspace notifications to publish, in the notation of Redis. For example, `Ex` publishes the names of expired
+    keys. Use the same value on every node.
+    """
 
     @property
     def is_clustered(self) -> bool:

@@ -1,0 +1,64 @@
+"""Snapshots and checksums of a keyspace with several databases. The undo log is tested in test_keyspace_undo.c."""
+
+import random
+
+import pytest
+
+from fastcore.keyspace import Keyspace
+from tests.support.seeds import SEED
+
+NOW = 1000
+
+
+def checksum(keyspace: Keyspace) -> int | None:
+    return [*keyspace.checksum(NOW)][-1]
+
+
+def filled() -> Keyspace:
+    keyspace = Keyspace()
+    for db in (0, 1, 15):
+        for i in range(200):
+            keyspace.run("SET", i, f"{db}:{i}", db=db, now=NOW)
+        keyspace.run("RPUSH", f"large{db}", *range(20_000), db=db, now=NOW)
+    return keyspace
+
+
+def change(keyspace: Keyspace, rng: random.Random) -> None:
+    db, other = rng.choices([0, 1, 2, 15], k=2)
+    key = rng.choice([str(rng.randrange(200)), f"large{other}"])
+    commands: list[list[str | int]] = [["MOVE", key, other], ["SWAPDB", db, other], ["LPOP", key], ["APPEND", key, "x"]]
+    keyspace.run(*(["FLUSHDB"] if rng.random() < 0.03 else rng.choice(commands)), db=db, now=NOW)
+
+
+@pytest.mark.parametrize("run", range(5))
+def test_snapshot_and_checksum_ignore_later_moves_swaps_and_flushes(run: int) -> None:
+    rng, expected = random.Random(SEED + run), checksum(filled())
+    keyspace, loaded = filled(), Keyspace()
+    for chunk in keyspace.snapshot(chunk_bytes=2000):
+        loaded.load(chunk)
+        change(keyspace, rng)
+    assert checksum(loaded) == expected
+    for step in loaded.checksum(NOW, step_bytes=2000):
+        assert step in (None, expected)
+        change(loaded, rng)
+
+
+def test_checksum_depends_on_the_database_of_a_key() -> None:
+    keyspaces = Keyspace(), Keyspace()
+    for db, keyspace in enumerate(keyspaces):
+        keyspace.run("SET", "k", "v", db=db, now=NOW)
+    assert checksum(keyspaces[0]) != checksum(keyspaces[1])
+
+
+def test_snapshot_keeps_the_previous_format_while_only_database_0_has_keys() -> None:
+    keyspace = Keyspace()
+    keyspace.run("SET", "k", "v", db=1)
+    assert b"".join(keyspace.snapshot())[:2] != b"K\x01"
+    keyspace.run("MOVE", "k", 0, db=1)
+    assert b"".join(keyspace.snapshot())[:2] == b"K\x01"
+
+
+@pytest.mark.parametrize("db", [-1, 16, 256])
+def test_database_outside_the_range_is_rejected(db: int) -> None:
+    with pytest.raises(ValueError, match="between 0 and 15"):
+        Keyspace().run("GET", "k", db=db)
