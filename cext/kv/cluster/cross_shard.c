@@ -212,12 +212,14 @@ static void join_ranges(client *c, const fc_command *command, const fc_slice *ar
 bool kvs_cross_shard_part_done(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
-    c->part_failed |= out->n > from && out->p[from] == FC_RESP_ERROR;
+    fc_slice reply = {out->p + from, out->n - from};
+    c->part_failed |= fc_arg_starts_with(reply, "-");
+    c->part_applied |= !fc_arg_starts_with(reply, "-ERR") && !fc_arg_starts_with(reply, "-OOM");
     if (--c->parts) {
         out->n = from;
         return false;
     }
-    if (c->part_failed) {
+    if (c->part_failed && c->part_applied) {
         out->n = from;
         PUT_ERROR(out, "UNKNOWN A shard returned an error, so the command might be only partly applied. Retry it");
     }
@@ -225,13 +227,17 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
     return true;
 }
 
-/* Runs FLUSHALL or FLUSHDB on every shard that this node leads. The options are validated first, because any error from
- * a shard is reported as UNKNOWN. */
-static bool flush_shards(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+/* Runs FLUSHALL, FLUSHDB or a change of the function libraries on every shard that this node leads. */
+static bool write_to_shards(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     size_t from = c->s->out.n;
-    if (argc > 2 || (argc == 2 && !arg_is(args[1], "async") && !arg_is(args[1], "sync"))) {
-        PUT_ERROR(&c->s->out, "ERR syntax error");
+    const char *error = NULL;
+    if (command->flags & FC_COMMAND_SCRIPT)
+        error = kvs_shard_any(c->s) ? NULL : "READONLY This node leads no group. Send FUNCTION to every primary";
+    else if (argc > 2 || (argc == 2 && !arg_is(args[1], "async") && !arg_is(args[1], "sync")))
+        error = "ERR syntax error";
+    if (error) {
+        kvs_reply_error(&c->s->out, "%s", error);
         kvs_count_error(c->s, command, from, false);
         return true;
     }
@@ -256,6 +262,7 @@ static bool flush_shards(client *c, const fc_command *command, const fc_slice *a
     PUT_OK(&c->s->out);
     if (kvs_cross_shard_part_done(c, from))
         return true;
+    c->part_applied = c->part_failed || !(command->flags & FC_COMMAND_SCRIPT); /* No script has run yet. */
     c->last_seq = seq + 1;
     kvs_client_hold(c, HELD_ORDER);
     return true;
@@ -266,7 +273,7 @@ bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *a
     if (c->pending)
         return defer_request(c, HELD_ORDER);
     if (command->flags & FC_COMMAND_WRITES)
-        return flush_shards(c, command, args, argc);
+        return write_to_shards(c, command, args, argc);
     if (!strcmp(command->name, "dbsize"))
         count_keys(c);
     else if (!strcmp(command->name, "randomkey"))

@@ -48,6 +48,7 @@ static const char TOO_SLOW_FOR_FOLLOWER[] =
     "ERR A script on a follower must finish in 5 seconds. Run it on the leader.";
 static const char SHUTTING_DOWN[] = "ERR The server is shutting down." NO_EFFECT;
 static const char BUSY[] = "BUSY Redis is busy running a script. You can only call SCRIPT KILL.";
+static const char BUSY_FUNCTION[] = "BUSY Redis is busy running a script. You can only call FUNCTION KILL.";
 
 /* --- effects ------------------------------------------------------------------------------------------------------ */
 
@@ -86,6 +87,8 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     uint64_t memory_max = x->s->settings.script_memory_bytes;
     call.memory = x->memory;
     call.db = x->db;
+    if (x->flags & SCRIPT_ALLOW_OOM)
+        call.memory.soft = 0;
     if (!writes)
         call.seed = fc_hash_next(&x->s->rng);
     else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s))
@@ -99,7 +102,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     if (writes && !effects_fit(x, total_bytes(args, argc)))
         return;
     uint64_t started_ns = writes ? kvs_coarse_ns() : 0;
-    if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* XREAD does not block in a script. */
+    if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* A command never blocks in a script. */
         fc_resp_put_null_array(out);
     if (writes && fc_keyspace_trial_stats(k).changes != before.changes && !is_oom_error(out)) {
         /* Once the script has written, raise its soft memory limit, so that it is unlikely to fail with only some of
@@ -151,7 +154,7 @@ static void limit_reply(scripts *x)
 {
     fc_resp_out *out = &x->s->out;
     uint64_t max = x->s->settings.output_bytes < REPLIES_MAX ? x->s->settings.output_bytes : REPLIES_MAX;
-    if (!out->failed && out->n + x->output->unlogged.len <= max + ENTRY_TARGET_BYTES)
+    if (!out->failed && x->replied + out->n <= max)
         return;
     out->failed = false;
     out->n = 0;
@@ -165,6 +168,7 @@ static void end_result(scripts *x, const item *it, script_result *result)
     limit_reply(x);
     require_memory(kvs_batch_add_result(x->output, it, result, (fc_slice){out->p, out->n}));
     x->output_before += out->n + sizeof *result;
+    x->replied += out->n;
     out->n = 0;
 }
 
@@ -202,6 +206,7 @@ static void run_script(scripts *x, const item *it)
     require_memory(args != NULL);
     x->client = it->client;
     x->slot = result.slot;
+    x->flags = 0;
     x->db = it->db;
     s->out.protocol = it->client->protocol;
     if (as_server_command(it->command)) /* A SCRIPT subcommand that was queued in a transaction. */
@@ -285,6 +290,7 @@ static void run_request(scripts *x, const item *it)
     uint32_t count_before = b->count;
     x->started_ns = kvs_coarse_ns();
     x->writes_ns = 0;
+    x->replied = 0;
     x->output_before = batch_bytes(b);
     x->memory_before = fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes;
     x->memory = x->batch_memory;
@@ -306,6 +312,7 @@ static void run_request(scripts *x, const item *it)
     b->entry.len = entry_before;
     b->unlogged.len = unlogged_before;
     b->count = count_before;
+    x->replied = 0;
     script_result result = begin_result(x, it);
     kvs_reply_error(out, "%s%s", it->kind == ITEM_TRANSACTION ? "EXECABORT Transaction discarded because of: " : "",
                     x->stop);
@@ -417,8 +424,8 @@ static void suspend_trial(scripts *x)
     if (!x->reported_busy && is_busy(x)) {
         x->reported_busy = true;
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
-                     "a script has run for %" PRIu32 " ms, so clients receive BUSY; SCRIPT KILL stops it",
-                     s->settings.script_busy_ms);
+                     "a script has run for %" PRIu32 " ms, so clients receive BUSY; %s KILL stops it",
+                     s->settings.script_busy_ms, x->function ? "FUNCTION" : "SCRIPT");
         kvs_clients_release_all_held(s);
     }
     fc_loop_later(s->loop, &x->resume);
@@ -450,10 +457,9 @@ scripts *kvs_scripts_of(server *s)
     }
     x->s = s;
     x->resume.fn = continue_trial;
-    /* Let the reply buffers grow to at least RETAINED_BYTES even if the output limit is lower, so that an error reply
-     * always fits. */
-    x->out = x->reply =
-        fc_resp_out_growing(s->settings.output_bytes > RETAINED_BYTES ? s->settings.output_bytes : RETAINED_BYTES, 2);
+    /* The buffers exceed the output limit, because a writer reserves more than it uses, and an error must always fit.
+     */
+    x->out = x->reply = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, 2);
     return s->scripts = x;
 }
 
@@ -500,12 +506,16 @@ bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t
     for (size_t i = 0; i < FC_ARRAY_LEN(ALLOWED); i++)
         if (!strcmp(command->name, ALLOWED[i]))
             return false;
+    if (argc == 2 && !strcmp(command->name, "function"))
+        return !arg_is(args[1], "kill") && !arg_is(args[1], "stats");
     return !(argc == 2 && !strcmp(command->name, "script") && arg_is(args[1], "kill"));
 }
 
 const char *kvs_script_busy_error(const server *s)
 {
-    return (s->scripting ? is_busy(s->scripts) : s->remote_script == SCRIPT_BUSY) ? BUSY : NULL;
+    if (!s->scripting)
+        return s->remote_script == SCRIPT_BUSY ? BUSY : NULL;
+    return !is_busy(s->scripts) ? NULL : s->scripts->function ? BUSY_FUNCTION : BUSY;
 }
 
 void kvs_script_stop(server *s)
@@ -517,12 +527,16 @@ void kvs_script_stop(server *s)
     s->scripts->stop = KILLED;
 }
 
-/* Implements SCRIPT KILL. Unlike in Redis, this also kills a script that has modified keys; its changes are rolled
+/* Unlike in Redis, this also kills a script that has modified keys; its changes are rolled
  * back. */
-void kvs_script_kill(server *s)
+void kvs_script_kill(server *s, bool function)
 {
     if (s->scripting ? s->scripts->on_fiber : !s->remote_script) {
         PUT_ERROR(&s->out, "NOTBUSY No scripts in execution right now.");
+        return;
+    }
+    if (s->scripting && function != (s->scripts->function != NULL)) {
+        kvs_reply_error(&s->out, "%s", function ? BUSY : BUSY_FUNCTION);
         return;
     }
     if (s->scripting)

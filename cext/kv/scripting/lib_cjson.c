@@ -218,7 +218,7 @@ void kvs_script_reset_cjson(lua_State *L)
                                    "json.encode_keep_buffer(true)\n"
                                    "json.encode_invalid_numbers(false)\n"
                                    "json.decode_invalid_numbers(true)\n";
-    if (luaL_loadbuffer(L, DEFAULTS, sizeof DEFAULTS - 1, "=sandbox"))
+    if (luaL_loadbuffer(L, DEFAULTS, sizeof DEFAULTS - 1, OWN_CHUNK))
         lua_error(L);
     lua_getfield(L, LUA_REGISTRYINDEX, SHARED);
     lua_call(L, 1, 0);

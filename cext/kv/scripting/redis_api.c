@@ -2,6 +2,7 @@
 #include <math.h>
 #include <stdio.h>
 
+#include "fc/base/event.h"
 #include "interpreter.h"
 #include "kv/cluster/leaderless.h"
 #include "kv/cluster/routing.h"
@@ -14,24 +15,28 @@
 #include "kv/server/reply.h"
 
 #define ARGS_ON_STACK 16
+#define LOG_PER_SECOND 20u /* Low enough to leave most of the server log's own rate limit to other events. */
+#define REPL_ALL 3
 
-static const char NOT_ALLOWED[] = "ERR This Redis command is not allowed from script";
+enum { LOG_NOTICE = 2, LOG_WARNING = 3 };
 
-/* Returns whether a script on a cluster node may run the command. Its keys must be in the script's hash slot.
- * Whole-keyspace commands may only read, and see only the script's shard. */
+/* Returns whether a script on a cluster node may run the command. Its keys must be in the script's hash slot or,
+ * with allow-cross-slot-keys, in its shard. Whole-keyspace commands may only read, and see only the script's shard. */
 static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     uint32_t slot;
     if (c->flags & FC_COMMAND_ALL)
         return !(c->flags & FC_COMMAND_WRITES);
-    return kvs_slot_of_keys(c, args, argc, &slot) && (slot == NO_SLOT || slot == x->slot);
+    if (!kvs_slot_of_keys(c, args, argc, &slot))
+        return false;
+    return slot == NO_SLOT || slot == x->slot ||
+           ((x->flags & SCRIPT_CROSS_SLOT) && kvs_shard_of_slot(x->s, slot) == x->s->scripting);
 }
 
-/* Runs a server command such as PING or PUBLISH for a script, or rejects it. As in Redis, TIME returns the current
+/* Runs a server command such as PING or PUBLISH for a script. As in Redis, TIME returns the current
  * time, although key expiry uses the script's start time. */
 static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
-    static const char *const HARMLESS[] = {"echo", "info", "ping", "pubsub", "time"};
     if (!strcmp(c->name, "select")) {
         kvs_select_database(x->s, args[1], &x->db, &x->reply);
         return;
@@ -42,43 +47,61 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
         fc_resp_put_integer(&x->reply, kvs_pubsub_count_receivers(x->s, sharded, args[1]));
         return;
     }
-    /* Scripts may call only INFO REPLICATION, where a changed replication ID tells them that writes may have been lost.
-     * A cluster rejects that too, because its ID stays the same after a restore from a backup. */
-    if (!strcmp(c->name, "info") && (is_sharded(x->s) || argc != 2 || !arg_is(args[1], "replication"))) {
-        PUT_ERROR(&x->reply,
-                  "ERR The only form of INFO that scripts can call is INFO REPLICATION, and only on a standalone node");
+    /* Scripts read the replication ID to learn that writes may have been lost. In a sharded cluster, it stays the same
+     * after a restore from a backup. */
+    if (!strcmp(c->name, "info") && is_sharded(x->s) && argc == 2 && arg_is(args[1], "replication")) {
+        PUT_ERROR(&x->reply, "ERR Scripts cannot call INFO REPLICATION in a sharded cluster");
         return;
     }
-    for (size_t i = 0; i < FC_ARRAY_LEN(HARMLESS); i++)
-        if (!strcmp(c->name, HARMLESS[i])) {
-            fc_resp_out outer = x->s->out;
-            x->s->out = x->reply;
-            as_server_command(c)->run(x->client, args, argc);
-            x->reply = x->s->out;
-            x->s->out = outer;
-            return;
-        }
-    PUT_ERROR(&x->reply, NOT_ALLOWED);
+    fc_resp_out outer = x->s->out;
+    bool readonly = x->client->readonly; /* A script's READONLY must not affect its client. */
+    x->s->out = x->reply;
+    kvs_run_handler(x->client, as_server_command(c), args, argc);
+    x->reply = x->s->out;
+    x->s->out = outer;
+    x->client->readonly = readonly;
+}
+
+/* Returns whether XREAD or XREADGROUP has the BLOCK option. */
+static bool has_block_option(const fc_slice *args, uint32_t argc)
+{
+    for (uint32_t i = 1; i + 1 < argc && !arg_is(args[i], "streams");) {
+        if (arg_is(args[i], "block"))
+            return true;
+        i += arg_is(args[i], "group") ? 3 : arg_is(args[i], "count") ? 2 : 1;
+    }
+    return false;
+}
+
+static bool is_complete(const fc_command *c, const command_spec *spec, uint32_t argc)
+{
+    return has_arity(c, argc) && (!spec->arity || arity_allows(spec->arity, argc));
 }
 
 static void run(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->reply;
     const fc_command *c = kvs_command_find(args[0]);
+    const command_spec *spec = kvs_spec_of(args, argc);
     const char *refusal;
-    if (!c) {
+    if (c && c->first_key >= (int)argc && kvs_find_keyless(c))
+        c = &kvs_find_keyless(c)->c;
+    if (!c || !spec) {
         PUT_ERROR(out, "ERR Unknown Redis command called from script");
-    } else if (!has_arity(c, argc)) {
+    } else if (!is_complete(c, spec, argc)) {
         PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
+    } else if ((spec->flags & SPEC_NOSCRIPT) || c == &kvs_once_command) {
+        PUT_ERROR(out, "ERR This Redis command is not allowed from script");
     } else if ((refusal = kvs_acl_error(x->client, args, argc, IN_SCRIPT))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
-    } else if (as_server_command(c) || c == &kvs_once_command || (c->flags & FC_COMMAND_SCRIPT)) {
+    } else if (as_server_command(c)) {
         if (has_monitors(x->s))
             kvs_monitor_feed(x->client, x->db, true, args, argc);
         run_server_command(x, c, args, argc);
-    } else if ((c->flags & FC_COMMAND_BLOCKS) && !c->keys_keyword) {
-        PUT_ERROR(out, NOT_ALLOWED);
-    } else if (x->read_only && (c->flags & FC_COMMAND_WRITES)) {
+    } else if (c->keys_keyword && has_block_option(args, argc)) {
+        kvs_reply_error(out, "ERR %.*s command is not allowed with BLOCK option from scripts", (int)args[0].n,
+                        args[0].p);
+    } else if ((x->flags & SCRIPT_NO_WRITES) && (c->flags & FC_COMMAND_WRITES)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
     } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
@@ -95,13 +118,13 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
     }
 }
 
-/* Raises the Lua error {err = message}, as a failed redis.call does. */
-static int fail(lua_State *L, const char *message)
+/* Raises the table {err = message} as a failed redis.call does, or returns it as redis.pcall does. */
+static int fail(lua_State *L, const char *message, bool raise)
 {
     lua_createtable(L, 0, 1);
     lua_pushstring(L, message);
     lua_setfield(L, -2, "err");
-    return lua_error(L);
+    return raise ? lua_error(L) : 1;
 }
 
 /* Converts the number at stack `index` to a string with %.17g, as Redis does. Lua's own conversion keeps only 14
@@ -116,30 +139,39 @@ static void replace_number_with_text(lua_State *L, int index)
     lua_replace(L, index);
 }
 
-static int call(lua_State *L, bool raise)
+/* Returns the Lua arguments as the words of a command, or NULL after setting *error. More than ARGS_ON_STACK arguments
+ * go into Lua userdata instead of `few`, which does not leak if a Lua error unwinds the caller. */
+static const fc_slice *read_arguments(lua_State *L, fc_slice *few, const char **error)
 {
-    scripts *x = kvs_script_context(L);
     int argc = lua_gettop(L);
-    if (argc == 0)
-        return fail(L, "ERR Please specify at least one argument for this redis lib call");
-    /* More than ARGS_ON_STACK arguments go into Lua userdata, which does not leak if a Lua error unwinds this
-     * function. */
-    fc_slice few[ARGS_ON_STACK];
     fc_slice *args = argc <= ARGS_ON_STACK ? few : lua_newuserdata(L, (size_t)argc * sizeof *args);
+    *error = argc ? NULL : "ERR Please specify at least one argument for this redis lib call";
     for (int i = 0; i < argc; i++) {
         if (lua_type(L, i + 1) == LUA_TNUMBER)
             replace_number_with_text(L, i + 1);
         args[i].p = lua_tolstring(L, i + 1, &args[i].n);
         if (!args[i].p)
-            return fail(L, "ERR Lua redis lib command arguments must be strings or integers");
+            *error = "ERR Lua redis lib command arguments must be strings or integers";
     }
+    return *error ? NULL : args;
+}
+
+static int call(lua_State *L, bool raise)
+{
+    scripts *x = kvs_script_context(L);
+    fc_slice few[ARGS_ON_STACK];
+    uint32_t argc = (uint32_t)lua_gettop(L);
+    const char *error;
+    const fc_slice *args = read_arguments(L, few, &error);
+    if (!args)
+        return fail(L, error, raise);
     x->reply.n = 0;
     x->reply.failed = false;
-    run(x, args, (uint32_t)argc);
+    x->reply.protocol = x->protocol;
+    run(x, args, argc);
     kvs_script_check(L);
-    if (x->reply.failed || !fc_resp_reserve(&x->reply, 1))
-        return fail(L, "ERR The reply to a script's command must not exceed limits.output");
-    x->reply.p[x->reply.n] = 0;
+    if (x->reply.failed)
+        return fail(L, "ERR The reply to a script's command must not exceed limits.output", true);
     kvs_script_push_reply(L, x->reply.p);
     return raise && x->reply.p[0] == FC_RESP_ERROR ? lua_error(L) : 1;
 }
@@ -147,33 +179,144 @@ static int call(lua_State *L, bool raise)
 static int redis_call(lua_State *L) { return call(L, true); }
 static int redis_pcall(lua_State *L) { return call(L, false); }
 
+static int redis_acl_check_cmd(lua_State *L)
+{
+    fc_slice few[ARGS_ON_STACK];
+    uint32_t argc = (uint32_t)lua_gettop(L);
+    const char *error;
+    const fc_slice *args = read_arguments(L, few, &error);
+    if (!args)
+        return fail(L, error, true);
+    const fc_command *c = kvs_command_find(args[0]);
+    const command_spec *spec = kvs_spec_of(args, argc);
+    if (!c || !spec)
+        return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
+    const acl_user *user = kvs_script_context(L)->client->user;
+    lua_pushboolean(L, is_complete(c, spec, argc) ? !kvs_acl_check(user, args, argc).reason : !user->restricted);
+    return 1;
+}
+
 static int redis_sha1hex(lua_State *L)
 {
     char name[SCRIPT_NAME_BYTES];
     fc_slice text;
-    text.p = luaL_checklstring(L, 1, &text.n);
-    kvs_script_name(text, name);
+    if (lua_gettop(L) != 1)
+        return fail(L, "ERR wrong number of arguments", true);
+    text.p = lua_tolstring(L, 1, &text.n);
+    kvs_script_name(text.p ? text : (fc_slice){"", 0}, name);
     lua_pushstring(L, name);
     return 1;
 }
 
+static int redis_setresp(lua_State *L)
+{
+    if (lua_gettop(L) != 1)
+        return fail(L, "ERR redis.setresp() requires one argument.", true);
+    lua_Number version = floor(lua_tonumber(L, 1));
+    if (version != 2 && version != 3)
+        return fail(L, "ERR RESP version must be 2 or 3.", true);
+    kvs_script_context(L)->protocol = (uint8_t)version;
+    return 0;
+}
+
+static int redis_set_repl(lua_State *L)
+{
+    if (lua_gettop(L) != 1)
+        return fail(L, "ERR redis.set_repl() requires one argument.", true);
+    lua_Number flags = lua_tonumber(L, 1);
+    if (!(flags >= 0 && flags <= REPL_ALL))
+        return fail(L, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.", true);
+    if (flags != REPL_ALL)
+        return fail(L, "ERR redis.set_repl() must be given REPL_ALL, because every write is logged and replicated",
+                    true);
+    return 0;
+}
+
+/* Returns whether the rate limit allows another message, and warns once per second if it does not. */
+static bool may_log(scripts *x)
+{
+    if (kvs_coarse_ns() - x->log_since_ns >= FC_NS_PER_S) {
+        x->log_since_ns = kvs_coarse_ns();
+        x->log_count = 0;
+    }
+    if (++x->log_count == LOG_PER_SECOND + 1)
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                     "scripts called redis.log more than %u times in a second; further messages are dropped",
+                     LOG_PER_SECOND);
+    return x->log_count <= LOG_PER_SECOND;
+}
+
+static int redis_log(lua_State *L)
+{
+    if (lua_gettop(L) < 2)
+        return fail(L, "ERR redis.log() requires two arguments or more.", true);
+    if (!lua_isnumber(L, 1))
+        return fail(L, "ERR First argument must be a number (log level).", true);
+    lua_Number level = trunc(lua_tonumber(L, 1));
+    if (!(level >= 0 && level <= LOG_WARNING))
+        return fail(L, "ERR Invalid debug level.", true);
+    if (level < LOG_NOTICE || !may_log(kvs_script_context(L)))
+        return 0;
+    char text[FC_EVENT_TEXT_MAX] = "";
+    size_t n = 0;
+    for (int i = 2; i <= lua_gettop(L); i++)
+        if (lua_isstring(L, i) && n < sizeof text)
+            n += (size_t)snprintf(text + n, sizeof text - n, " %.*s", (int)sizeof text, lua_tostring(L, i));
+    /* Keep a script from forging log lines, and from writing invalid UTF-8. */
+    for (char *p = text; *p; p++)
+        *p = *p >= ' ' && *p <= '~' ? *p : '?';
+    fc_event_log(level == LOG_WARNING ? FC_EVENT_WARNING : FC_EVENT_INFO, FC_EVENT_NO_GROUP, "script:%s", text);
+    return 0;
+}
+
+static void set_integer(lua_State *L, const char *name, int value)
+{
+    lua_pushinteger(L, value);
+    lua_setfield(L, -2, name);
+}
+
+void kvs_script_add_log_api(lua_State *L)
+{
+    static const char *const LEVELS[] = {"LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"};
+    int major = 0, minor = 0, patch = 0;
+    for (int level = 0; level <= LOG_WARNING; level++)
+        set_integer(L, LEVELS[level], level);
+    lua_pushcfunction(L, redis_log);
+    lua_setfield(L, -2, "log");
+    sscanf(REDIS_VERSION, "%d.%d.%d", &major, &minor, &patch);
+    set_integer(L, "REDIS_VERSION_NUM", major << 16 | minor << 8 | patch);
+    lua_pushliteral(L, REDIS_VERSION);
+    lua_setfield(L, -2, "REDIS_VERSION");
+}
+
 void kvs_script_open_api(lua_State *L)
 {
-    static const luaL_Reg functions[] = {
-        {"call", redis_call}, {"pcall", redis_pcall}, {"sha1hex", redis_sha1hex}, {NULL, NULL}};
+    static const luaL_Reg functions[] = {{"call", redis_call},
+                                         {"pcall", redis_pcall},
+                                         {"sha1hex", redis_sha1hex},
+                                         {"setresp", redis_setresp},
+                                         {"set_repl", redis_set_repl},
+                                         {"acl_check_cmd", redis_acl_check_cmd},
+                                         {NULL, NULL}};
+    /* As in Redis, breakpoint and debug do nothing outside a debugging session. */
     static const char source[] =
-        "function redis.error_reply(text)\n"
-        "    if type(text) ~= 'string' then return {err = 'ERR wrong number or type of arguments'} end\n"
-        "    text = text:gsub('^%-', '')\n"
-        "    return {err = text:find(' ', 1, true) and text or 'ERR ' .. text}\n"
+        "local function is_text(...) return select('#', ...) == 1 and type(...) == 'string' end\n"
+        "local INVALID = 'ERR wrong number or type of arguments'\n"
+        "function redis.error_reply(...)\n"
+        "    if not is_text(...) then return {err = INVALID} end\n"
+        "    local code, text = (...):match('^%-?([^ ]*) (.*)')\n"
+        "    text = (text or (...):gsub('^%-', '')):match('^[\\r\\n]*(.-)[\\r\\n]*$')\n"
+        "    return {err = (code or 'ERR') .. ' ' .. text}\n"
         "end\n"
-        "function redis.status_reply(text) return {ok = text} end\n"
+        "function redis.status_reply(...) return is_text(...) and {ok = ...} or {err = INVALID} end\n"
         "function redis.replicate_commands() return true end\n"
-        "function redis.log() end\n"
-        "redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 2, 3\n";
+        "function redis.breakpoint() return false end\n"
+        "function redis.debug() end\n"
+        "redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL = 0, 1, 2, 2, 3\n";
     luaL_register(L, "redis", functions);
+    kvs_script_add_log_api(L);
     lua_pop(L, 1);
-    if (luaL_loadbuffer(L, source, sizeof source - 1, "=redis"))
+    if (luaL_loadbuffer(L, source, sizeof source - 1, OWN_CHUNK))
         lua_error(L);
     lua_call(L, 0, 0);
 }

@@ -1,7 +1,7 @@
 /* The standard library that scripts see.
  *
  * Globals and library tables are read-only proxies, so a script leaves nothing behind for the next one. Nothing that
- * loads code, controls the garbage collector or reaches environments and shared metatables is exposed, which rules out
+ * loads bytecode, tunes the garbage collector or reaches environments and shared metatables is exposed, which rules out
  * CVE-2022-0543, CVE-2022-24735, CVE-2024-46981 and CVE-2025-46818.
  *
  * Lua's hook cannot interrupt a C function. Each function whose running time is not bounded by the size of the heap is
@@ -12,17 +12,11 @@
 
 #include "interpreter.h"
 
-#define PROXIES "proxies" /* Lua registry key of the set of read-only tables. */
-#define UNPACK_MAX 8000   /* Limit on the results of unpack(); equals Lua's LUAI_MAXCSTACK. */
+#define UNPACK_MAX 8000 /* Limit on the results of unpack(); equals Lua's LUAI_MAXCSTACK. */
+
+static const char READ_ONLY[] = "Attempt to modify a readonly table";
 
 static const char PRELUDE[] =
-    "local proxies = ...\n"
-    "local function refuse() error('Attempt to modify a readonly table', 2) end\n"
-    "local function read_only(t)\n"
-    "    local proxy = setmetatable({}, {__index = t, __newindex = refuse, __metatable = false})\n"
-    "    proxies[proxy] = true\n"
-    "    return proxy\n"
-    "end\n"
     "getmetatable('').__metatable = false\n"
     "string.dump, string.gfind = nil, string.gmatch\n"
     "function table.foreach(t, f)\n"
@@ -31,18 +25,83 @@ static const char PRELUDE[] =
     "function table.foreachi(t, f)\n"
     "    for i = 1, #t do local result = f(i, rawget(t, i)) if result ~= nil then return result end end\n"
     "end\n"
-    "local globals = {assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next,\n"
-    "    pairs = pairs, pcall = pcall, rawequal = rawequal, select = select, setmetatable = setmetatable,\n"
-    "    tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, xpcall = xpcall,\n"
-    "    math = read_only(math), redis = read_only(redis), string = read_only(string), table = read_only(table),\n"
-    "    bit = read_only(bit), cjson = read_only(cjson), cmsgpack = read_only(cmsgpack), struct = read_only(struct)}\n"
-    "setmetatable(globals, {__index = function(_, name)\n"
-    "    error('Script attempted to access nonexistent global variable \\'' .. tostring(name) .. '\\'', 2)\n"
-    "end})\n"
-    "return read_only(globals)\n";
+    "function load(read, name)\n"
+    "    local pieces = {}\n"
+    "    while true do\n"
+    "        local ok, piece = pcall(read)\n"
+    "        if not ok then return nil, piece end\n"
+    "        if piece == nil or piece == '' then return loadstring(table.concat(pieces), name or '=(load)') end\n"
+    "        if type(piece) ~= 'string' then return nil, 'reader function must return a string' end\n"
+    "        pieces[#pieces + 1] = piece\n"
+    "    end\n"
+    "end\n";
 
 /* Calls the standard library function that the current wrapper replaces, which is stored in its first upvalue. */
 static int call_original(lua_State *L) { return lua_tocfunction(L, lua_upvalueindex(1))(L); }
+
+/* --- read-only tables --------------------------------------------------------------------------------------------- */
+
+static int refuse_write(lua_State *L) { return luaL_error(L, READ_ONLY); }
+
+static int refuse_read(lua_State *L)
+{
+    if (!lua_isstring(L, 2))
+        return luaL_error(L, "the name of a global variable must be a string or number");
+    return luaL_error(L, "Script attempted to access nonexistent global variable '%s'", lua_tostring(L, 2));
+}
+
+/* A proxy is an empty table, whose hidden metatable has the real table as __index. */
+void kvs_script_make_read_only(lua_State *L, bool strict)
+{
+    if (strict) {
+        lua_createtable(L, 0, 1);
+        lua_pushcfunction(L, refuse_read);
+        lua_setfield(L, -2, "__index");
+        lua_setmetatable(L, -2);
+    }
+    lua_newtable(L);
+    lua_createtable(L, 0, 3);
+    lua_pushvalue(L, -3);
+    lua_setfield(L, -2, "__index");
+    lua_pushcfunction(L, refuse_write);
+    lua_setfield(L, -2, "__newindex");
+    lua_pushboolean(L, false);
+    lua_setfield(L, -2, "__metatable");
+    lua_setmetatable(L, -2);
+    lua_remove(L, -2);
+}
+
+/* Returns whether argument 1, which must be a table, is read-only. */
+static bool is_proxy(lua_State *L)
+{
+    luaL_checktype(L, 1, LUA_TTABLE);
+    if (!luaL_getmetafield(L, 1, "__newindex"))
+        return false;
+    bool found = lua_tocfunction(L, -1) == refuse_write;
+    lua_pop(L, 1);
+    return found;
+}
+
+/* Wraps rawget() and next(), which must look at the real table and never return it. */
+static int read_through_proxy(lua_State *L)
+{
+    if (is_proxy(L) && luaL_getmetafield(L, 1, "__index"))
+        lua_replace(L, 1);
+    return call_original(L);
+}
+
+/* Wraps rawset() and setmetatable(). */
+static int write_unless_proxy(lua_State *L) { return is_proxy(L) ? kvs_script_raise(L, READ_ONLY) : call_original(L); }
+
+/* Replaces pairs(). Its upvalue is the wrapper of next(). */
+static int base_pairs(lua_State *L)
+{
+    luaL_checktype(L, 1, LUA_TTABLE);
+    lua_pushvalue(L, lua_upvalueindex(1));
+    lua_pushvalue(L, 1);
+    lua_pushnil(L);
+    return 3;
+}
 
 /* --- Lua's base library ------------------------------------------------------------------------------------------- */
 
@@ -96,21 +155,49 @@ static int base_xpcall(lua_State *L)
     return lua_gettop(L);
 }
 
+static int base_loadstring(lua_State *L)
+{
+    fc_slice source;
+    source.p = luaL_checklstring(L, 1, &source.n);
+    bool compiled = kvs_script_compile(L, source, luaL_optstring(L, 2, source.p));
+    kvs_script_check(L);
+    if (compiled)
+        return 1;
+    lua_pushnil(L);
+    lua_insert(L, -2);
+    return 2;
+}
+
+/* Wraps collectgarbage() without the options that would change the collector for later scripts. */
+static int base_collectgarbage(lua_State *L)
+{
+    static const char *const OPTIONS[] = {"collect", "count", "step", NULL};
+    luaL_checkoption(L, 1, "collect", OPTIONS);
+    luaL_argcheck(L, luaL_optnumber(L, 2, 0) >= 0 && luaL_optnumber(L, 2, 0) <= INT_MAX, 2, "invalid step size");
+    kvs_script_check(L);
+    return call_original(L);
+}
+
+/* Wraps coroutine.create() and coroutine.wrap(). The latter returns a function whose upvalue is the coroutine. */
+static int coroutine_new(lua_State *L)
+{
+    call_original(L);
+    int result = lua_gettop(L);
+    if (lua_isfunction(L, result))
+        lua_getupvalue(L, result, 1);
+    kvs_script_watch(lua_tothread(L, -1));
+    lua_settop(L, result);
+    return 1;
+}
+
 /* --- Lua's table library ------------------------------------------------------------------------------------------ */
 
 /* Raises an error if argument 1 is a read-only table, and otherwise returns its length. This check is needed because
  * the table library bypasses __newindex. */
 static int check_writable(lua_State *L)
 {
-    luaL_checktype(L, 1, LUA_TTABLE);
-    if (lua_getmetatable(L, 1)) {
-        lua_getfield(L, LUA_REGISTRYINDEX, PROXIES);
-        lua_pushvalue(L, 1);
-        lua_rawget(L, -2);
-        if (lua_toboolean(L, -1))
-            luaL_error(L, "Attempt to modify a readonly table");
-        lua_pop(L, 3);
-    }
+    if (is_proxy(L))
+        kvs_script_raise(L, READ_ONLY);
     size_t length = lua_objlen(L, 1);
     luaL_argcheck(L, length < INT_MAX, 1, "table is too long");
     return (int)length;
@@ -224,42 +311,89 @@ static int bit_tohex(lua_State *L)
 
 /* --- the environment ---------------------------------------------------------------------------------------------- */
 
-static void open_library(lua_State *L, lua_CFunction open, const char *name, const luaL_Reg *replacements)
+/* Replaces functions of the global table `name`. Each replacement has the original as its upvalue. */
+static void replace_functions(lua_State *L, const char *name, const luaL_Reg *replacements)
 {
-    lua_pushcfunction(L, open);
-    lua_call(L, 0, 0);
     lua_getglobal(L, name);
     for (const luaL_Reg *r = replacements; r->name; r++) {
         lua_getfield(L, -1, r->name);
         lua_pushcclosure(L, r->func, 1);
         lua_setfield(L, -2, r->name);
     }
-    if (open == luaopen_string)
-        luaL_register(L, NULL, kvs_script_pattern_functions);
     lua_pop(L, 1);
+}
+
+static void open_libraries(lua_State *L)
+{
+    static const lua_CFunction OPENERS[] = {
+        luaopen_base, luaopen_table,         luaopen_string,           luaopen_math,
+        luaopen_bit,  kvs_script_open_cjson, kvs_script_open_cmsgpack, kvs_script_open_struct};
+    static const luaL_Reg base[] = {{"unpack", base_unpack},
+                                    {"pcall", base_pcall},
+                                    {"xpcall", base_xpcall},
+                                    {"next", read_through_proxy},
+                                    {"rawget", read_through_proxy},
+                                    {"rawset", write_unless_proxy},
+                                    {"setmetatable", write_unless_proxy},
+                                    {"loadstring", base_loadstring},
+                                    {"collectgarbage", base_collectgarbage},
+                                    {NULL, NULL}},
+                          coroutine[] = {{"create", coroutine_new}, {"wrap", coroutine_new}, {NULL, NULL}},
+                          table[] = {{"insert", table_insert},
+                                     {"remove", table_remove},
+                                     {"sort", table_sort},
+                                     {NULL, NULL}},
+                          string[] = {{"rep", string_rep}, {NULL, NULL}},
+                          math[] = {{"random", math_random}, {"randomseed", math_randomseed}, {NULL, NULL}},
+                          bit[] = {{"tohex", bit_tohex}, {NULL, NULL}};
+    for (size_t i = 0; i < FC_ARRAY_LEN(OPENERS); i++) {
+        lua_pushcfunction(L, OPENERS[i]);
+        lua_call(L, 0, 0);
+    }
+    replace_functions(L, "_G", base);
+    replace_functions(L, "coroutine", coroutine);
+    replace_functions(L, "table", table);
+    replace_functions(L, "string", string);
+    replace_functions(L, "math", math);
+    replace_functions(L, "bit", bit);
+    luaL_register(L, "string", kvs_script_pattern_functions);
+    lua_getglobal(L, "next");
+    lua_pushcclosure(L, base_pairs, 1);
+    lua_setglobal(L, "pairs");
+    kvs_script_open_api(L);
+    if (luaL_loadbuffer(L, PRELUDE, sizeof PRELUDE - 1, OWN_CHUNK))
+        lua_error(L);
+    lua_call(L, 0, 0);
 }
 
 void kvs_script_open_sandbox(lua_State *L)
 {
-    static const luaL_Reg
-        base[] = {{"unpack", base_unpack}, {"pcall", base_pcall}, {"xpcall", base_xpcall}, {NULL, NULL}},
-        table[] = {{"insert", table_insert}, {"remove", table_remove}, {"sort", table_sort}, {NULL, NULL}},
-        string[] = {{"rep", string_rep}, {NULL, NULL}},
-        math[] = {{"random", math_random}, {"randomseed", math_randomseed}, {NULL, NULL}},
-        bit[] = {{"tohex", bit_tohex}, {NULL, NULL}};
-    open_library(L, luaopen_base, "_G", base);
-    open_library(L, luaopen_table, "table", table);
-    open_library(L, luaopen_string, "string", string);
-    open_library(L, luaopen_math, "math", math);
-    open_library(L, luaopen_bit, "bit", bit);
-    kvs_script_open_cjson(L);
-    kvs_script_open_cmsgpack(L);
-    kvs_script_open_struct(L);
-    kvs_script_open_api(L);
-    if (luaL_loadbuffer(L, PRELUDE, sizeof PRELUDE - 1, "=sandbox"))
-        lua_error(L);
+    static const char *const EXPOSED[] = {
+        "_VERSION", "assert",       "bit",      "cjson",    "cmsgpack",   "collectgarbage", "coroutine",    "error",
+        "gcinfo",   "getmetatable", "ipairs",   "load",     "loadstring", "math",           "next",         "pairs",
+        "pcall",    "rawequal",     "rawget",   "rawset",   "redis",      "select",         "setmetatable", "string",
+        "struct",   "table",        "tonumber", "tostring", "type",       "unpack",         "xpcall"};
+    open_libraries(L);
     lua_newtable(L);
+    for (size_t i = 0; i < FC_ARRAY_LEN(EXPOSED); i++) {
+        lua_getglobal(L, EXPOSED[i]);
+        if (lua_istable(L, -1))
+            kvs_script_make_read_only(L, false);
+        lua_setfield(L, -2, EXPOSED[i]);
+    }
     lua_pushvalue(L, -1);
-    lua_setfield(L, LUA_REGISTRYINDEX, PROXIES);
-    lua_call(L, 1, 1);
+    kvs_script_make_read_only(L, true);
+    lua_pushvalue(L, -1);
+    lua_setfield(L, LUA_REGISTRYINDEX, ENVIRONMENT);
+    lua_setfield(L, -2, "_G");
+    lua_setfield(L, LUA_REGISTRYINDEX, GLOBALS);
+}
+
+void kvs_script_set_arguments(lua_State *L)
+{
+    lua_getfield(L, LUA_REGISTRYINDEX, GLOBALS);
+    lua_insert(L, -3);
+    lua_setfield(L, -3, "ARGV");
+    lua_setfield(L, -2, "KEYS");
+    lua_pop(L, 1);
 }

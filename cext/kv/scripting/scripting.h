@@ -6,7 +6,8 @@
 
 typedef struct scripts scripts;
 
-extern const fc_command kvs_eval_command, kvs_evalsha_command, kvs_eval_ro_command, kvs_evalsha_ro_command;
+extern const fc_command kvs_eval_command, kvs_evalsha_command, kvs_eval_ro_command, kvs_evalsha_ro_command,
+    kvs_fcall_command, kvs_fcall_ro_command;
 /* Starts running the batch `input`, which contains scripts, and records the results in `output`. Calls
  * kvs_shard_scripts_done on completion, possibly before returning. Returns false if out of memory. REQUIRES: all of the
  * shard's log entries are applied, no script is running, and the entry of `output` has been started. */

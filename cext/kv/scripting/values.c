@@ -13,11 +13,38 @@ static void push_table_of(lua_State *L, const char *name, const char *p, size_t 
     lua_setfield(L, -2, name);
 }
 
-/* Converts the RESP2 reply at `p` to a Lua value. The reply is not validated, because this server produced it. */
+/* Replaces the value on top of the stack with a table that holds it in the field `name`. */
+static void wrap_in_table(lua_State *L, const char *name)
+{
+    lua_createtable(L, 0, 1);
+    lua_insert(L, -2);
+    lua_setfield(L, -2, name);
+}
+
+static const char *push_aggregate(lua_State *L, char type, int count, const char *next)
+{
+    bool is_array = type != FC_RESP_MAP && type != FC_RESP_SET;
+    lua_createtable(L, is_array ? count : 0, is_array ? 0 : count);
+    for (int i = 1; i <= count; i++) {
+        next = kvs_script_push_reply(L, next);
+        if (type == FC_RESP_MAP)
+            next = kvs_script_push_reply(L, next);
+        else if (type == FC_RESP_SET)
+            lua_pushboolean(L, true);
+        if (is_array)
+            lua_rawseti(L, -2, i);
+        else
+            lua_rawset(L, -3);
+    }
+    if (!is_array)
+        wrap_in_table(L, type == FC_RESP_MAP ? "map" : "set");
+    return next;
+}
+
+/* The reply is not validated, because this server produced it. No command replies with a boolean or a big number. */
 const char *kvs_script_push_reply(lua_State *L, const char *p)
 {
-    char *line = strchr(p, '\r');
-    const char *next = line + 2;
+    const char *line = rawmemchr(p, '\r'), *next = line + 2;
     long long n = strtoll(p + 1, NULL, 10);
     luaL_checkstack(L, 4, "the reply is too deeply nested");
     switch (*p) {
@@ -28,21 +55,28 @@ const char *kvs_script_push_reply(lua_State *L, const char *p)
     case FC_RESP_ERROR:
         push_table_of(L, *p == FC_RESP_ERROR ? "err" : "ok", p + 1, (size_t)(line - p - 1));
         return next;
+    case FC_RESP_NULL:
+        lua_pushnil(L);
+        return next;
+    case FC_RESP_DOUBLE:
+        lua_pushnumber(L, strtod(p + 1, NULL));
+        wrap_in_table(L, "double");
+        return next;
+    case FC_RESP_VERBATIM: /* Three letters and a colon precede the text. */
+        push_table_of(L, "format", next, 3);
+        lua_pushlstring(L, next + 4, (size_t)n - 4);
+        lua_setfield(L, -2, "string");
+        wrap_in_table(L, "verbatim_string");
+        return next + n + 2;
     }
     if (n < 0) {
         lua_pushboolean(L, false);
         return next;
     }
-    if (*p == FC_RESP_BLOB) {
-        lua_pushlstring(L, next, (size_t)n);
-        return next + n + 2;
-    }
-    lua_createtable(L, (int)n, 0);
-    for (int i = 1; i <= n; i++) {
-        next = kvs_script_push_reply(L, next);
-        lua_rawseti(L, -2, i);
-    }
-    return next;
+    if (*p != FC_RESP_BLOB)
+        return push_aggregate(L, *p, (int)n, next);
+    lua_pushlstring(L, next, (size_t)n);
+    return next + n + 2;
 }
 
 bool kvs_script_string_field(lua_State *L, const char *name, fc_slice *value)
@@ -106,11 +140,11 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
 {
     fc_slice text;
     if (kvs_script_string_field(L, "err", &text)) {
-        fc_resp_put_error(out, text.p, text.n);
+        fc_resp_put_error(out, text.p, strlen(text.p));
         return;
     }
     if (kvs_script_string_field(L, "ok", &text)) {
-        fc_resp_put_simple(out, text.p, text.n);
+        fc_resp_put_simple(out, text.p, strlen(text.p));
         return;
     }
     if (push_field(L, "double", LUA_TNUMBER)) {
@@ -164,11 +198,13 @@ void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth)
         put_table(L, out, depth);
         break;
     case LUA_TBOOLEAN:
-        if (lua_toboolean(L, -1)) {
+        if (kvs_script_context(L)->protocol == 3)
+            fc_resp_put_boolean(out, lua_toboolean(L, -1));
+        else if (lua_toboolean(L, -1))
             fc_resp_put_integer(out, 1);
-            break;
-        }
-        /* fall through */
+        else
+            fc_resp_put_null(out);
+        break;
     default:
         fc_resp_put_null(out);
     }

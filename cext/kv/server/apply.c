@@ -180,7 +180,7 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
                 run_item(sh, b, it, false);
             i += 1 + it->count;
             completed++;
-            if (FC_UNLIKELY(it->kind == ITEM_PART) && !kvs_cross_shard_part_done(c, from))
+            if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !kvs_cross_shard_part_done(c, from))
                 continue;
             kvs_client_finish_reply(c, from);
             kvs_client_order_reply(c, it->reply_seq, from);

@@ -148,6 +148,7 @@ bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_sl
                                   .at = (uint32_t)b->unlogged.len,
                                   .reply_seq = it->reply_seq,
                                   .kind = ITEM_RESULT,
+                                  .is_part = it->kind == ITEM_PART,
                                   .logged = result->effects_end > result->effects};
     return fc_grow_add(&b->unlogged, (const char *)result, sizeof *result);
 }

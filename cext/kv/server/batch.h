@@ -30,7 +30,8 @@ typedef struct item {
     uint8_t kind;
     uint8_t db;
     bool logged;
-    bool script; /* The command needs the Lua interpreter. */
+    bool is_part; /* ITEM_RESULT: the request was an ITEM_PART. */
+    bool script;  /* The command needs the Lua interpreter. */
     /* For a transaction: WATCH has already been checked, so the versions of the watched keys are not stored or checked
      * again. */
     bool watches_checked;

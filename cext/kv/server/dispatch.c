@@ -32,8 +32,9 @@ static const server_command *const SERVER_COMMANDS[] = {
     kvs_database_commands,   kvs_sentinel_commands};
 
 /* Commands that have keys but are not implemented by the keyspace. */
-static const fc_command *const KEYED[] = {&kvs_eval_command, &kvs_evalsha_command, &kvs_eval_ro_command,
-                                          &kvs_evalsha_ro_command, &kvs_once_command};
+static const fc_command *const KEYED[] = {&kvs_eval_command,       &kvs_evalsha_command, &kvs_eval_ro_command,
+                                          &kvs_evalsha_ro_command, &kvs_fcall_command,   &kvs_fcall_ro_command,
+                                          &kvs_once_command};
 
 /* Returns the server command called `name`, or NULL. A linear search suffices: there are about fifty of them, mostly
  * used during connection setup. */
@@ -284,12 +285,25 @@ static bool must_catch_up(client *c, const fc_command *command)
     return true;
 }
 
+static bool is_help(const server_command *handler, const fc_slice *args, uint32_t argc)
+{
+    return handler->subcommands && argc == 2 && arg_is(args[1], "help");
+}
+
+void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
+{
+    if (is_help(handler, args, argc))
+        put_help(&c->s->out, handler->subcommands);
+    else
+        handler->run(c, args, argc);
+}
+
 /* Runs a server command after the client's pending commands. Returns false if it must wait. */
 static bool run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
     bool replicated = c->s->settings.replicated;
-    bool is_help = handler->subcommands && argc == 2 && arg_is(args[1], "help");
-    if (replicated && (handler->flags & CMD_BROADCAST) && !is_help && kvs_script_blocks(&handler->c, args, argc))
+    if (replicated && (handler->flags & CMD_BROADCAST) && !is_help(handler, args, argc) &&
+        kvs_script_blocks(&handler->c, args, argc))
         return broadcast(c, &handler->c, args, argc);
     shard *last = c->pending && (handler->flags & CMD_BATCHABLE) ? c->s->shards[c->last_shard] : NULL;
     if (last)
@@ -302,10 +316,7 @@ static bool run_server_command(client *c, const server_command *handler, const f
         return false;
     c->caught_up = false;
     size_t from = c->s->out.n;
-    if (is_help)
-        put_help(&c->s->out, handler->subcommands);
-    else
-        handler->run(c, args, argc);
+    kvs_run_handler(c, handler, args, argc);
     count_if_error(c->s, &handler->c, from);
     return true;
 }
@@ -551,6 +562,10 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
     if (FC_UNLIKELY(!command || !has_arity(command, argc) ||
                     (reason = check_admission(c, command, handler ? handler->flags : 0, args, argc))))
         return reject(c, command, reason, args, argc);
+    if (FC_UNLIKELY(handler && handler->delegate) && handler->delegate(args, argc)) {
+        command = handler->delegate(args, argc);
+        handler = NULL;
+    }
     if (FC_UNLIKELY(s->paused_until_ms) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES))
         return defer_request(c, HELD_RETRY);
     if (FC_UNLIKELY(s->scripting || s->remote_script) && kvs_script_blocks(command, args, argc))

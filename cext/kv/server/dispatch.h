@@ -14,6 +14,8 @@ typedef struct server_command {
     /* Optional. Returns whether the request changes replicated settings, and then fills `ch`, which is logged instead
      * of the request. */
     bool (*prepare)(client *c, const fc_slice *args, uint32_t argc, change *ch);
+    /* Optional. Returns the command that is routed and queued in place of this one for these arguments, or NULL. */
+    const fc_command *(*delegate)(const fc_slice *args, uint32_t argc);
     uint16_t flags;
     const char *subcommands; /* The syntax of each subcommand, one per line, for HELP. NULL if there are none. */
 } server_command;
@@ -68,6 +70,8 @@ static inline bool is_broadcast(const server *s, const fc_command *c)
     return !c->run && s->settings.replicated && (as_server_command(c)->flags & CMD_BROADCAST) &&
            !(c->flags & FC_COMMAND_SCRIPT);
 }
+/* Runs a server command now, or replies to its HELP subcommand. */
+void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc);
 /* Handles the request that was parsed last. Returns false if it must wait, in which case it is not consumed. */
 bool kvs_handle_request(client *c);
 /* Adds a command to the shard's open batch, or replies with an OOM error. Returns false if the command must be retried

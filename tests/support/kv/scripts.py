@@ -7,6 +7,7 @@ import redis
 
 from tests.support.kv.process import KvProcess
 from tests.support.kv.redis_twin import Reply, Word, read_reply, words_of
+from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 
 SOON_BUSY = "scripting: {busy_threshold: 100ms}\n"
@@ -16,7 +17,7 @@ SOON_BUSY = "scripting: {busy_threshold: 100ms}\n"
 class Pending:
     """Commands that were sent in one write on a connection of their own, and whose replies are read later."""
 
-    def __init__(self, node: KvProcess, *commands: tuple[Word, ...]) -> None:
+    def __init__(self, node: KvProcess | RedisServer, *commands: tuple[Word, ...]) -> None:
         self._socket = socket.create_connection(("127.0.0.1", node.port), timeout=3 * SECONDS)
         self._received = b""
         self.send(*commands)
@@ -60,3 +61,14 @@ def wait_until_busy(client: "redis.Redis") -> None:
         return False
 
     eventually(is_busy, "the server replies BUSY")
+
+
+def assert_same_replies(kv: KvProcess, real: RedisServer, protocol: int, commands: list[tuple[Word, ...]]) -> None:
+    """Send the commands to both servers in the RESP version `protocol`, and compare the replies."""
+    with Pending(kv, ("HELLO", protocol)) as ours, Pending(real, ("HELLO", protocol)) as theirs:
+        ours.reply(), theirs.reply()
+        for command in commands:
+            ours.send(command)
+            theirs.send(command)
+            actual, expected = ours.reply(), theirs.reply()
+            assert actual == expected, f"{command}: {actual} instead of {expected}"

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from redis import ResponseError
 from redis.cluster import RedisCluster
 
 from tests.support import node
@@ -44,6 +45,18 @@ def test_redis_py_runs_pipelines_scans_scripts_and_locks_on_a_cluster(client: Re
     assert client.register_script("return redis.call('INCR', KEYS[1])")(keys=["k7"]) == 8
     with client.lock("lock", timeout=SECONDS) as lock:
         assert lock.owned() and not client.lock("lock").acquire(blocking=False)
+
+
+def test_library_that_redis_py_loads_on_every_primary_serves_every_slot(client: RedisCluster) -> None:
+    library = "#!lua name=l\nredis.register_function('f', function(keys) return redis.call('incr', keys[1]) end)"
+    client.function_load(library)
+    assert [client.fcall("f", 1, f"k{n}") for n in range(100)] == [1] * 100
+    with pytest.raises(ResponseError, match="Library 'l' already exists"):
+        client.function_load(library)
+    client.function_flush()
+    for n in range(20):
+        with pytest.raises(ResponseError, match="Function not found"):
+            client.fcall("f", 1, f"k{n}")
 
 
 def test_redis_py_runs_a_transaction_within_one_slot(client: RedisCluster) -> None:

@@ -230,3 +230,17 @@ def test_follower_applies_a_log_entry_that_exceeds_its_own_request_size_limit(tm
             small.kill()
     finally:
         cluster.kill()
+
+
+def test_script_flags_decide_what_a_script_may_do_in_a_cluster(call: RedirectingClient) -> None:
+    body = "return redis.call('exists', '{other}k')"
+    assert call("EVAL", f"#!lua flags=allow-cross-slot-keys\n{body}", 1, "{a}") == 0
+    for flags, error in [("", "outside the slot"), ("no-cluster", "'no-cluster' flag is set")]:
+        with pytest.raises(redis.ResponseError, match=error):
+            call("EVAL", f"#!lua flags={flags}\n{body}", 1, "{a}")
+
+
+def test_new_leader_runs_the_functions_that_its_predecessor_loaded(cluster: KvCluster, call: RedirectingClient) -> None:
+    cluster.retry("FUNCTION LOAD", "REPLACE", "#!lua name=l\nredis.register_function('f', function() return 7 end)")
+    cluster.leader().kill()
+    assert cluster.retry("FCALL", "f", 1, "k") == 7

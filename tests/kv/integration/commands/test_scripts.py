@@ -325,6 +325,15 @@ def test_evalsha_retried_with_the_same_idempotency_token_runs_only_once(kv: KvPr
         "setmetatable(table, {})",
         "getmetatable('').__index.len = nil",
         "getmetatable(string).__index.len = nil",
+        "rawset(_G, 'tostring', nil)",
+        "rawset(math, 'pi', 3)",
+        "rawget(_G, 'math').pi = 3",
+        "select(2, pairs(math)).pi = 3",
+        "for name, value in next, _G do if name == 'math' then value.pi = 3 end end",
+        "loadstring('tostring = nil')()",
+        "coroutine.wrap(function() loadstring('math.pi = 3')() end)()",
+        "cjson.encode = nil",
+        "collectgarbage('stop')",
     ],
 )
 def test_a_script_cannot_leave_state_for_the_next_script(client: "redis.Redis", script: str) -> None:
@@ -333,7 +342,7 @@ def test_a_script_cannot_leave_state_for_the_next_script(client: "redis.Redis", 
     assert client.eval("return {#math, #redis, ('abc'):len(), tostring(math.pi > 3)}", 0) == [0, 0, 3, "true"]
 
 
-@pytest.mark.parametrize("name", ["load", "loadstring", "collectgarbage", "getfenv", "setfenv", "newproxy", "package"])
+@pytest.mark.parametrize("name", ["os", "debug", "require", "dofile", "getfenv", "setfenv", "newproxy", "package"])
 def test_functions_that_escape_the_sandbox_are_absent(client: "redis.Redis", name: str) -> None:
     with pytest.raises(redis.ResponseError, match="nonexistent global"):
         client.eval(f"return {name}", 0)
@@ -349,6 +358,9 @@ def test_functions_that_escape_the_sandbox_are_absent(client: "redis.Redis", nam
         ("error(setmetatable({},{__index=function() error('x') end}))", "unknown error"),
         ("local function f() return f() + 1 end return f()", "stack overflow"),
         ("local function f() return ('x'):gsub('.', f) end return f()", "stack overflow"),
+        ("local function f() return coroutine.wrap(f)() end return f()", "stack overflow"),
+        ("assert(loadstring('\\27Lua'))", "must be source text"),
+        ("redis.set_repl(redis.REPL_NONE)", "must be given REPL_ALL"),
         ("local t = {} t[1] = t return t", "must not nest"),
         ("local t={} for i=1,30 do t={t,t,t} end return t", "limits.output"),
         pytest.param("return " + "(" * 10_000, "too many syntax levels", id="nested parentheses"),
@@ -398,6 +410,8 @@ ENDLESS = [
     "while true do table.insert({}, -2147483647, 1) end",
     "local t, s = {}, ('\\0'):rep(100000) for i = 1, 100000 do t[i] = s end table.sort(t)",
     "while true do (''):rep(2147483647) end",
+    "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
+    "while true do pcall(load, math.random) collectgarbage() end",
 ]
 
 
@@ -596,7 +610,15 @@ def test_server_at_the_memory_limit_runs_scripts_that_add_no_data(tmp_path: Path
                 client.eval("redis.call('set', 'more', 1)", 0)
             with pytest.raises(redis.exceptions.OutOfMemoryError):
                 client.execute_command("ONCE", "token", 60_000, "EVAL", "return 1", 0)
+            for refused in [
+                ("EVAL", "#!lua\nreturn 1", 0),
+                ("FUNCTION LOAD", "#!lua name=l\nredis.register_function('f', function() end)"),
+            ]:
+                with pytest.raises(redis.exceptions.OutOfMemoryError):
+                    client.execute_command(*refused)
             assert client.keys() == ["big"]
+            assert client.eval("#!lua flags=no-writes\nreturn 1", 0) == 1
+            assert client.eval("#!lua flags=allow-oom\nreturn redis.call('incr', 'more')", 0) == 1
     finally:
         node.stop()
 

@@ -121,6 +121,15 @@ def test_script_cache_is_shared_by_all_nodes(nodes: Nodes) -> None:
         assert [other.script_exists(loaded, evaluated) for other in nodes] == [[False, False]] * 3
 
 
+def test_library_loaded_on_any_node_replaces_its_functions_on_all_nodes(nodes: Nodes) -> None:
+    for number, node in enumerate(nodes):
+        body = f"return {{{number}, redis.call('incr', 'calls')}}"
+        node.function_load(f"#!lua name=l\nredis.register_function('f', function() {body} end)", replace=True)
+        assert [other.fcall("f", 0) for other in nodes] == [[number, 3 * number + call] for call in (1, 2, 3)]
+    assert nodes[1].function_delete("l")
+    assert [node.function_list() for node in nodes] == [[]] * 3
+
+
 def test_endless_script_on_a_follower_makes_all_nodes_busy_until_any_kills_it(nodes: Nodes, connect: Connect) -> None:
     def is_busy(node: "redis.Redis") -> bool:
         try:
