@@ -523,7 +523,8 @@ static bool submit_change(client *c, const fc_command *command, const fc_slice *
     return done;
 }
 
-static bool dispatch_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
+__attribute__((noinline)) static bool dispatch_server_command(client *c, const server_command *handler,
+                                                              const fc_slice *args, uint32_t argc)
 {
     if (FC_UNLIKELY(handler->prepare != NULL)) {
         if (c->pending)
@@ -574,7 +575,8 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
 }
 
 /* Dispatches a request that needs a permission check, or that monitors may see. */
-static bool dispatch_observed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
+__attribute__((noinline)) static bool dispatch_observed(client *c, const fc_command *command, fc_slice *args,
+                                                        uint32_t argc)
 {
     server *s = c->s;
     bool is_known = command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));

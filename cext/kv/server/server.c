@@ -422,7 +422,7 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     uint64_t bytes = 0, until_ns = fc_monotonic_ns() +
                                    (kvs_notification_classes(s) & FC_NOTIFY_EXPIRED ? NOTIFY_SWEEP_NS : SWEEP_NS);
     kvs_clock_tick(s);
-    kvs_config_refresh(s); /* A restore can replace the overrides too. */
+    kvs_config_tick(s);
     FOR_SHARDS (s, sh) {
         kvs_shard_log_time(sh);
         uint64_t now_ns = fc_monotonic_ns();

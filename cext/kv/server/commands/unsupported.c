@@ -1,4 +1,5 @@
-/* The Redis commands that this server does not implement. Each returns its summary as an error. */
+/* The Redis commands that this server does not implement. Each returns its summary as an error, and the
+ * compatibility page lists the reason in it. */
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 

@@ -32,7 +32,7 @@ static void set_clients(server *s, int64_t value)
     s->settings.clients_max = (uint32_t)(value < max ? value : max);
 }
 
-static int64_t get_timeout(const server *s) { return s->settings.idle_ms / 1000; }
+static int64_t get_timeout(const server *s) { return ((int64_t)s->settings.idle_ms + 999) / 1000; }
 
 static void set_timeout(server *s, int64_t value)
 {

@@ -5,11 +5,15 @@
 #include <stdio.h>
 
 #include "fc/base/event.h"
+#include "kv/cluster/routing.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/acl/rules.h"
+#include "kv/server/dispatch.h"
 #include "parameter.h"
 
 #define HISTORY_FILE "configured"
+#define ADOPTION_RETRY_MS 1000u
+#define ADOPTION_BYTES_MAX (1u << 19) /* Further steps are logged afterwards. */
 #define HISTORY_BYTES_MAX (16 * SETTINGS_BYTES_MAX)
 
 typedef struct config_state {
@@ -18,6 +22,9 @@ typedef struct config_state {
     bool unsaved;         /* HISTORY_FILE is missing or out of date. */
     bool applied;         /* The settings have been applied since `configured` last changed. */
     uint64_t reported_ms; /* Conflicts have been logged for the overrides up to this time. */
+    change adoption;      /* A STEP_ADOPT for each override that an edit of the configuration replaces. */
+    fc_kv_call call;      /* Receives the reply to `adoption`. on_reply is NULL unless that is pending. */
+    uint64_t adopted_ms;  /* Loop time at which `adoption` was last submitted. */
 } config_state;
 
 /* --- configured settings ------------------------------------------------------------------------------------------ */
@@ -97,6 +104,7 @@ int kvs_config_open(server *s, fc_kv_diagnostic *diagnostic)
     fc_grow users = {.max = SIZE_MAX / 2};
     setting_list list = {0};
     x->text.max = HISTORY_BYTES_MAX;
+    x->adoption.steps.max = SIZE_MAX / 2;
     int error = read_history(s);
     if (error && error != -ENOENT) {
         snprintf(diagnostic->text, sizeof diagnostic->text, "cannot read the file `" HISTORY_FILE "`: %s",
@@ -127,6 +135,7 @@ void kvs_config_free(server *s)
         return;
     free(s->config->configured.items);
     free(s->config->text.p);
+    free(s->config->adoption.steps.p);
     free(s->config);
 }
 
@@ -190,7 +199,9 @@ static void report_conflict(const server *s, const setting *override, const sett
 static void apply(server *s, fc_slice stored)
 {
     const setting_list *configured = &s->config->configured;
+    change *adoption = &s->config->adoption;
     uint64_t latest_ms = 0;
+    adoption->steps.len = 0;
     setting_list overrides = {0}, effective = {0};
     kvs_settings_decode(&overrides, stored);
     kvs_settings_decode(&effective, list_text(&s->config->text));
@@ -201,6 +212,8 @@ static void apply(server *s, fc_slice stored)
         latest_ms = item->changed_ms > latest_ms ? item->changed_ms : latest_ms;
         if (override_applies(item, own))
             kvs_settings_put(&effective, *item);
+        else if (adoption->steps.len < ADOPTION_BYTES_MAX)
+            kvs_change_add(adoption, STEP_ADOPT, own, (fc_slice){"", 0});
     }
     s->config->reported_ms = latest_ms;
     uint32_t i = 0;
@@ -212,12 +225,17 @@ static void apply(server *s, fc_slice stored)
     free(effective.items);
 }
 
+static shard *shard_of_overrides(const server *s)
+{
+    return s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : s->standalone;
+}
+
 void kvs_config_refresh(server *s)
 {
     config_state *x = s->config;
     if (!s->loop || s->stopped || s->scripting) /* A running script's changes are tentative. */
         return;
-    const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : s->standalone;
+    const shard *sh = shard_of_overrides(s);
     uint64_t version = sh ? fc_keyspace_version(sh->keyspace, FC_SYSTEM_DB, OVERRIDES_KEY, sh->written_ms) : 0;
     /* Keep the overrides while a replica is without its data, because they may restrict users. */
     if (x->applied && (version == s->settings_version || !version))
@@ -235,4 +253,37 @@ void kvs_config_refresh(server *s)
                      "the configuration may not replace values from CONFIG SET or ACL: %s",
                      fc_wal_strerror(error));
     x->unsaved &= !version || error;
+}
+
+/* A failure needs no handling, because the steps are submitted again until the overrides have changed. */
+static void on_adopted(fc_kv_call *call, fc_slice reply)
+{
+    (void)reply;
+    call->on_reply = NULL;
+}
+
+void kvs_config_tick(server *s)
+{
+    config_state *x = s->config;
+    shard *sh = shard_of_overrides(s);
+    uint64_t now_ms = fc_loop_now_ms(s->loop);
+    kvs_config_refresh(s);
+    if (!x->adoption.steps.len || x->call.on_reply || !sh || s->scripting || s->stats.error ||
+        now_ms < x->adopted_ms + ADOPTION_RETRY_MS)
+        return;
+    client *c = kvs_client_for_call(s, &x->call);
+    if (!c)
+        return;
+    const fc_command *command = &kvs_change_command;
+    const fc_slice args[] = {
+        {command->name, strlen(command->name)}, list_text(&x->adoption.steps), {"config", 6}, {"set", 3}};
+    size_t begin = s->out.n;
+    x->adopted_ms = now_ms;
+    x->call.on_reply = on_adopted;
+    if (exec_mode_of(c, sh, true, FC_KV_LINEARIZABLE) <= EXEC_VIA_LOG &&
+        kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, FC_ARRAY_LEN(args), FC_KV_FLUSHED) && s->out.n == begin)
+        return;
+    s->out.n = begin;
+    x->call.on_reply = NULL;
+    kvs_client_complete_pending(c, 0);
 }

@@ -149,6 +149,11 @@ static bool run_step(editor *e, const setting *configured, change_step step, fc_
         list->count = position_of(list, SETTING_USER, (fc_slice){"", 0});
         return true;
     }
+    if (step == STEP_ADOPT) {
+        if (override && !override_applies(override, configured))
+            *override = *configured;
+        return true;
+    }
     if (step == STEP_DELETE) {
         e->deleted += (e->deleted < 0) + (current.n > 0);
         if (!configured->value.n) {

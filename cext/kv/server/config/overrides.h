@@ -48,6 +48,7 @@ typedef enum change_step {
     STEP_RULES = 'r',              /* Applies ACL rules to a user, which is created if necessary. */
     STEP_RULES_ALL_CHANNELS = 'c', /* The same, when acl-pubsub-default is allchannels. */
     STEP_DELETE = 'd',             /* Deletes a user. The command then returns the number of deleted users. */
+    STEP_ADOPT = 'a',              /* Replaces an override with the configured value, if that changed later. */
     STEP_RESET_USERS = 'z',        /* Drops the overrides of all users. */
 } change_step;
 

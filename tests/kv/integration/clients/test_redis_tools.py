@@ -1,5 +1,6 @@
 """Unmodified redis-cli, redis-benchmark and Node.js clients work with a standalone node."""
 
+import re
 import subprocess
 from collections.abc import Iterator
 
@@ -30,6 +31,17 @@ def test_redis_cli_works_in_pipe_scan_bigkeys_and_eval_modes(kv: KvProcess) -> N
     assert "1000 strings with 2890 bytes" in cli("--bigkeys")
     assert cli("--eval", "/dev/stdin", "key:7", ",", "1", stdin="return redis.call('GET', KEYS[1]) + ARGV[1]") == "8\n"
     assert cli(stdin="MULTI\nGET key:7\nEXEC\n") == "OK\nQUEUED\n7\n"
+
+
+def test_redis_cli_statistics_modes_find_their_fields(kv: KvProcess) -> None:
+    command = ["redis-cli", "-p", str(kv.port)]
+    with subprocess.Popen(["stdbuf", "-oL", *command, "--stat"], stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        row = [process.stdout.readline() for _ in range(3)][-1]
+        process.kill()
+    assert re.match(r"\d+ +[\d.]+[BKM] +\d+ +0 +\d+ \(\+0\) +\d+ *$", row), row
+    for mode in (["--memkeys"], ["--latency", "--raw", "-i", "0.1"]):
+        assert subprocess.run([*command, *mode], capture_output=True, timeout=SECONDS, check=True).stdout
 
 
 def test_redis_cli_help_shows_command_arguments(kv: KvProcess) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from fastcore_services.cli.main import main
 from tests.support.kv.command_generator import plain
 from tests.support.kv.process import KvProcess
 from tests.support.kv.session import CLOSED, Session
@@ -240,6 +241,8 @@ def test_log_and_revocation_during_a_transaction_match_redis(
         "ONCE token 1000 SORT a STORE b",
         "ONCE token 1000 EVAL 'return 1' 1 b",
         "DELIFEQ b old",
+        "CHECKSUM w",
+        "RESTOREFROM a 0 b",
         "SET w new IFEQ guess",
         "KEYRANGE - + WITHVALUES",
         "BACKUP BEGIN 0",
@@ -343,6 +346,13 @@ def test_control_plane_works_while_the_default_user_is_disabled(connect: Connect
     connect()("ACL SETUSER default off")
     assert connect()("PING").startswith("NOAUTH")
     assert "127.0.0.1" in str(kv.get("/clients"))
+
+
+def test_backup_connects_as_the_given_user(connect: Connect, kv: KvProcess, tmp_path: Path) -> None:
+    admin = connect()
+    admin("ACL SETUSER u on nopass %R~* +@read +@connection +backup +info +cluster")
+    admin("ACL SETUSER default off")
+    assert main(["kv", "backup", str(tmp_path / "backup"), "--port", str(kv.port), "--user", "u"]) == 0
 
 
 def test_oversized_rules_are_rejected(connect: Connect) -> None:

@@ -2,10 +2,12 @@
 
 import contextlib
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.kv.integration.replicated.test_failover import Network
+from tests.support.kv.cluster import KvCluster
 from tests.support.kv.command_generator import plain
 from tests.support.kv.session import CLOSED, Session
 from tests.support.waiting import eventually
@@ -79,3 +81,17 @@ def test_settings_survive_a_failover_and_bind_a_node_that_was_down(network: Netw
             assert session("GET k") in (None, "NOAUTH Authentication required.")
         with Session(node.port) as session:
             assert [session("AUTH secret"), session("CONFIG GET timeout")] == ["OK", ["timeout", "500"]]
+
+
+def test_editing_one_node_replaces_an_earlier_config_set_on_all(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, settings="slowlog: {max_len: 10}\n", replicated=True)
+    try:
+        edited = cluster.followers()[0]
+        with Session(edited.port) as session, Session(cluster.leader().port) as other:
+            assert session("CONFIG SET slowlog-max-len 20") == "OK"
+            edited.kill()
+            edited.file.write_text(edited.file.read_text().replace("max_len: 10", "max_len: 30"))
+            edited.start()
+            eventually(lambda: other("CONFIG GET slowlog-max-len") == ["slowlog-max-len", "30"])
+    finally:
+        cluster.kill()

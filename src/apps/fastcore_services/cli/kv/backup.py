@@ -55,6 +55,7 @@ def add_connection_flags(parser: argparse.ArgumentParser) -> None:
         "--host", default="127.0.0.1", help="any node or a load balancer; several as HOST[:PORT],... (127.0.0.1)"
     )
     parser.add_argument("--port", type=int, default=6380, help="client port (6380)")
+    parser.add_argument("--user", default="", metavar="NAME", help="ACL user (default: the default user)")
     parser.add_argument("--password-file", metavar="FILE", help=f"file with the password (${PASSWORD_VARIABLE})")
     parser.add_argument("--tls", action="store_true", help="connect with TLS")
     parser.add_argument("--ca", metavar="FILE", help="PEM file of trusted CAs (the system's CAs)")
@@ -118,7 +119,7 @@ def connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
     secret = read_password(arguments.password_file)
     tls = load_tls(arguments.ca, arguments.cert) if arguments.tls or arguments.ca or arguments.cert else None
     try:
-        return closing(StoreClient(address, secret, tls, alternatives))
+        return closing(StoreClient(address, secret, tls, alternatives, arguments.user))
     except OSError as error:
         raise CommandError(
             f"cannot connect to {address[0]}:{address[1]}: {error.strerror or error}", UNAVAILABLE

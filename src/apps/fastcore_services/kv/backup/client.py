@@ -117,8 +117,9 @@ class StoreClient:
         password: str = "",
         tls: ssl.SSLContext | None = None,
         alternatives: Sequence[Address] = (),
+        username: str = "",
     ):
-        self._seed, self._password, self._tls = address, password, tls
+        self._seed, self._username, self._password, self._tls = address, username, password, tls
         self._known = deque([address, *alternatives])
         self._connections: dict[Address, Connection] = {}
         self._prepare: Callable[[Connection], None] = lambda connection: None
@@ -175,7 +176,7 @@ class StoreClient:
 
     def connect(self, address: Address, timeout: float | None = None) -> Connection:
         """Open a connection that the caller must close. `timeout` is in seconds, and defaults to TIMEOUT."""
-        return Connection(address, self._password, self._tls, timeout)
+        return Connection(address, self._password, self._tls, timeout, self._username)
 
     def connection(self, address: Address, timeout: float | None = None) -> Connection:
         """Return the cached connection to a node, and open it if necessary. `timeout` replaces its current one."""
