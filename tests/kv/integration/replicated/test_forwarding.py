@@ -229,3 +229,30 @@ def test_message_arrives_only_after_the_preceding_write_is_visible(nodes: Nodes,
 def test_largest_request_passes_through_a_follower(nodes: Nodes) -> None:
     assert nodes[1].set("large", "x" * ((16 << 20) - 100))
     assert nodes[2].strlen("large") == (16 << 20) - 100
+
+
+def test_user_works_at_once_on_every_node_and_loses_a_permission_at_once(nodes: Nodes, connect: Connect) -> None:
+    def execute(connection: Any, *command: Any) -> Any:
+        connection.send_command(*command)
+        return connection.read_response()
+
+    for node, other in itertools.permutations(nodes, 2):
+        assert node.execute_command("ACL", "SETUSER", "app", "on", ">secret", "~app:*", "+@all")
+        user = connect(other)
+        assert execute(user, "AUTH", "app", "secret") == execute(user, "SET", "app:k", 1) == "OK"
+        with pytest.raises(redis.ResponseError, match="can't access"):
+            execute(user, "EVAL", "return redis.call('set', 'private', 1)", 0)
+        assert node.execute_command("ACL", "SETUSER", "app", "resetkeys")
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            execute(user, "INCR", "app:k")
+        assert node.mget("app:k", "private") == ["1", None]
+        assert node.acl_deluser("app") == 1
+
+
+def test_function_can_be_called_on_every_node_as_soon_as_it_is_loaded(nodes: Nodes) -> None:
+    for step, node in enumerate(nodes, 1):
+        body = f"function(keys) return redis.call('incrby', keys[1], {step}) end"
+        assert node.function_load(f"#!lua name=counters\nredis.register_function('add', {body})", replace=True)
+        assert [other.fcall("add", 1, f"k{step}") for other in reversed(nodes)] == [step, 2 * step, 3 * step]
+    assert nodes[1].function_flush()
+    assert [node.function_list() for node in nodes] == [[]] * 3
