@@ -150,6 +150,7 @@ nav:
           - kv/access-control.md
           - kv/consistency.md
           - kv/leaderless.md
+          - kv/memory.md
           - kv/monitoring.md
           - kv/operations.md
           - kv/migrate.md

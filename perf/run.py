@@ -54,6 +54,7 @@ BENCHES = {
     ),
     "keyspace": ("micro.bench_keyspace", "Keyspace commands", ["--quick"]),
     "kv": ("load.kv.standalone", "Key-value server", ["--requests", "30000", "--pairs", "1"]),
+    "kv-cache": ("load.kv.cache", "Key-value server as a cache", ["--only", "hits", "--requests", "20000"]),
     "kv-forwarding": (
         "load.kv.forwarding",
         "Key-value store, through a follower",

@@ -7,6 +7,7 @@
  *     PEER_FORWARD, PEER_REGISTRY   see forward.h and shared_registry.c
  *     PEER_REPLICATION_ID           in replicated mode, the leader's Redis replication ID (40 hex digits)
  *     PEER_MONITOR                  a line for the clients that have sent MONITOR
+ *     PEER_READS                    the keys that were read on a follower (kv/server/eviction.c)
  *     PEER_AGENT, PEER_LEADERLESS   opaque data for the cluster agent or the store of leaderless keys */
 #include <stdio.h>
 #include <string.h>
@@ -309,6 +310,9 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
     case PEER_AGENT:
         if (s->settings.ops)
             s->settings.ops->on_message(s->settings.owner, from, rest);
+        break;
+    case PEER_READS:
+        kvs_eviction_receive_reads(s, rest);
         break;
     case PEER_LEADERLESS:
         kvs_leaderless_receive(s, from, rest);

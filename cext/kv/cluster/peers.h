@@ -55,6 +55,7 @@ typedef enum peer_message_type {
     PEER_REGISTRY,
     PEER_REPLICATION_ID,
     PEER_MONITOR,
+    PEER_READS,
 } peer_message_type;
 /* Sends a message to node `to`, or to all connected nodes if `to` is 0. */
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text);

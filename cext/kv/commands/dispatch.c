@@ -137,9 +137,3 @@ int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, ui
         }
     return (int)n;
 }
-
-bool fc_command_is_exempt_from_limit(const fc_command *c, const fc_slice *args, uint32_t argc)
-{
-    return argc > 1 && strcmp(c->name, "xgroup") == 0 && !fc_arg_is(args[1], "create") &&
-           !fc_arg_is(args[1], "createconsumer");
-}

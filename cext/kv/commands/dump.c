@@ -4,8 +4,8 @@
 #include "commands.h"
 #include "expire.h"
 #include "fc/base/event.h"
+#include "kv/keyspace/access.h"
 #include "kv/keyspace/edit.h"
-#include "kv/keyspace/entry.h"
 #include "kv/keyspace/list.h"
 #include "kv/rdb/value.h"
 
@@ -156,6 +156,10 @@ static void store(const restore_request *q, rdb_value *v)
         e = ks_add_collection(k, q->key, v->type, v->collection, q->call);
         v->collection = NULL;
     }
+    if (q->frequency >= 0 && counts_accesses(k))
+        ks_set_frequency(k, e, (uint8_t)q->frequency);
+    if (q->idle_seconds >= 0 && !counts_accesses(k))
+        ks_set_idle_seconds(k, e, (uint64_t)q->idle_seconds);
     if (q->expires)
         ks_set_expiry(k, e, (uint64_t)q->expires_ms);
     if (v->type == KV_LIST || v->type == KV_ZSET || v->type == KV_STREAM)

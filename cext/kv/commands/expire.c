@@ -69,7 +69,7 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         ks_delete_key(k, e);
     } else if (!refused) {
         ks_before_change(k, e);
-        ks_after_change(k, ks_set_expiry(k, e, (uint64_t)at), 0, call);
+        ks_after_change(ks_set_expiry(k, e, (uint64_t)at), call);
         ks_notify(k, FC_NOTIFY_GENERIC, "expire", args[1]);
     }
     fc_resp_put_integer(out, !refused);
@@ -88,7 +88,7 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     bool had_ttl = e != NULL && entry_expires(e) != 0;
     if (had_ttl) {
         ks_before_change(k, e);
-        ks_after_change(k, ks_set_expiry(k, e, 0), 0, call);
+        ks_after_change(ks_set_expiry(k, e, 0), call);
         ks_notify(k, FC_NOTIFY_GENERIC, "persist", args[1]);
     }
     fc_resp_put_integer(out, had_ttl);
@@ -101,7 +101,7 @@ static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
                       time_unit unit, bool from_now)
 {
     (void)argc;
-    entry *e = ks_find(k, args[1], call);
+    entry *e = ks_find_at(k, args[1], call->now_ms);
     if (e == NULL || entry_expires(e) == 0) {
         fc_resp_put_integer(out, e == NULL ? -2 : -1);
         return 0;

@@ -2,13 +2,13 @@
 #include <stdio.h>
 
 #include "commands.h"
-#include "kv/keyspace/entry.h"
+#include "kv/keyspace/access.h"
 
 static int del(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t n = 0;
     for (uint32_t i = 1; i < argc; i++) {
-        entry *e = ks_find(k, args[i], call);
+        entry *e = ks_find_at(k, args[i], call->now_ms);
         if (e != NULL) {
             ks_delete_key(k, e);
             n++;
@@ -22,7 +22,20 @@ static int exists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     int64_t n = 0;
     for (uint32_t i = 1; i < argc; i++)
-        n += ks_find(k, args[i], call) != NULL;
+        n += ks_find_at(k, args[i], call->now_ms) != NULL;
+    fc_resp_put_integer(out, n);
+    return 0;
+}
+
+static int touch(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    int64_t n = 0;
+    for (uint32_t i = 1; i < argc; i++) {
+        entry *e = ks_find_at(k, args[i], call->now_ms);
+        if (e != NULL)
+            record_access(k, e);
+        n += e != NULL;
+    }
     fc_resp_put_integer(out, n);
     return 0;
 }
@@ -30,7 +43,7 @@ static int exists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int type(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = ks_find(k, args[1], call);
+    entry *e = ks_find_at(k, args[1], call->now_ms);
     const char *name = e != NULL ? ks_type_name(e->type) : "none";
     fc_resp_put_simple(out, name, strlen(name));
     return 0;
@@ -152,6 +165,11 @@ static const char *encoding_of(const entry *e)
     return ks_read_integer(s, &number) ? "int" : s.n <= 44 ? "embstr" : "raw";
 }
 
+/* The end of Redis's errors for OBJECT IDLETIME and OBJECT FREQ. */
+#define POLICY_NOTE                                                                                                   \
+    " not tracked. Please note that when switching between policies at runtime LRU and LFU data will take some time " \
+    "to adjust."
+
 static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     static const char *const NAMES[] = {"encoding", "refcount", "idletime", "freq"};
@@ -164,17 +182,23 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         reply_no_subcommand(out, "object", args[1], name);
         return 0;
     }
-    entry *e = ks_find(k, args[2], call);
+    entry *e = ks_find_at(k, args[2], call->now_ms);
+    if (e != NULL)
+        ks_expand(k, e);
     if (e == NULL)
         fc_resp_put_null(out);
     else if (name == NAMES[0])
         fc_resp_put_blob(out, encoding_of(e), strlen(encoding_of(e)));
     else if (name == NAMES[1])
         fc_resp_put_integer(out, 1);
+    else if (name == NAMES[2] && counts_accesses(k))
+        ks_reply_error(out, "ERR An LFU maxmemory policy is selected, idle time" POLICY_NOTE);
+    else if (name == NAMES[2])
+        fc_resp_put_integer(out, ks_idle_ticks(k, e) / ACCESS_TICKS_PER_S);
+    else if (!counts_accesses(k))
+        ks_reply_error(out, "ERR An LFU maxmemory policy is not selected, access frequency" POLICY_NOTE);
     else
-        ks_reply_error(
-            out,
-            "ERR OBJECT IDLETIME and OBJECT FREQ are not supported: keys are never evicted, so access is not tracked");
+        fc_resp_put_integer(out, ks_frequency(k, e));
     return 0;
 }
 
@@ -193,11 +217,11 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         return 0;
     if (argc == 5 && samples < 0)
         return ks_reply_syntax(out);
-    entry *e = ks_find(k, args[2], call);
+    entry *e = ks_find_at(k, args[2], call->now_ms);
     if (e == NULL)
         fc_resp_put_null(out);
     else
-        fc_resp_put_integer(out, (int64_t)entry_bytes(e));
+        fc_resp_put_integer(out, (int64_t)entry_footprint(ks_compact(k, e)));
     return 0;
 }
 
@@ -221,7 +245,7 @@ const fc_command ks_key_commands[] = {
                TWO_KEYS),
     KS_COMMAND("renamenx", 3, renamenx, "1.0.0", "key newkey", "Rename a key if the destination does not exist", WRITES,
                TWO_KEYS),
-    KS_COMMAND("touch", -2, exists, "3.2.1", "key...", "Count the given keys that exist", READS, ALL_KEYS),
+    KS_COMMAND("touch", -2, touch, "3.2.1", "key...", "Mark keys as used, and count those that exist", READS, ALL_KEYS),
     KS_COMMAND("type", 2, type, "1.0.0", "key", "Get the type of a key's value", READS, ONE_KEY),
     KS_COMMAND("unlink", -2, del, "4.0.0", "key...", "Delete keys (same as DEL; both free memory lazily)", WRITES,
                ALL_KEYS),

@@ -20,6 +20,18 @@ bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
     return total_bytes(k) + extra > limit;
 }
 
+bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    if (!(c->flags & FC_COMMAND_GROWS))
+        return false;
+    if (c->run == ks_cmd_bitfield)
+        return ks_bitfield_length(args, argc) > 0;
+    if (strcmp(c->name, "xgroup") == 0)
+        return argc < 2 || fc_arg_is(args[1], "create") || fc_arg_is(args[1], "createconsumer");
+    uint32_t at[2];
+    return c->key_keyword == NULL || fc_command_keys(c, args, argc, at, FC_ARRAY_LEN(at)) > 1;
+}
+
 bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out)
 {
     if (bytes > 0 && ks_exceeds_limit(k, bytes, call->memory.hard))
@@ -53,7 +65,7 @@ source_key *ks_distinct_sources(const fc_keyspace *k, const fc_slice *keys, uint
     return sources;
 }
 
-static uint64_t size_of(const entry *e) { return e != NULL ? ks_ops_of(e->type)->bytes(e->value) : 0; }
+static uint64_t size_of(const entry *e) { return e != NULL ? entry_value_bytes(e) : 0; }
 
 bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
                         fc_resp_out *out)

@@ -100,13 +100,16 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
     memcpy(name + before, text.p, text.n);
     memcpy(name + before + text.n, star + 1, after);
     fc_slice key = {name, before + text.n + after};
-    const entry *e = counts ? ks_find_source(k, key, call) : ks_peek(k, key, call->now_ms);
+    entry *e = counts ? ks_find_source(k, key, call) : ks_peek(k, key, call->now_ms);
     free(name);
     if (e != NULL && field.p == NULL && e->type == KV_STRING)
         return string_of(e);
-    if (e != NULL && field.p != NULL && e->type == KV_HASH && dict_find(e->value, field, &value))
-        return value.p != NULL ? value : (fc_slice){"", 0};
-    return (fc_slice){NULL, 0};
+    if (e == NULL || field.p == NULL || e->type != KV_HASH)
+        return (fc_slice){NULL, 0};
+    ks_expand(k, e);
+    if (!dict_find(e->value, field, &value))
+        return (fc_slice){NULL, 0};
+    return value.p != NULL ? value : (fc_slice){"", 0};
 }
 
 /* --- order -------------------------------------------------------------------------------------------------------- */

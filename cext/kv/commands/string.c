@@ -205,7 +205,7 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         ks_delete_key(k, e);
     } else if (at_ms != 0 || (o.given & PERSIST && entry_expires(e) != 0)) {
         ks_before_change(k, e);
-        ks_after_change(k, e, 0, call);
+        ks_after_change(e, call);
         ks_set_expiry(k, e, (uint64_t)at_ms);
         ks_notify(k, FC_NOTIFY_GENERIC, at_ms != 0 ? "expire" : "persist", args[1]);
     }

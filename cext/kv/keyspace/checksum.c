@@ -104,14 +104,14 @@ static void add_key(fc_keyspace *k, uint8_t db, const entry *e)
     if (e->type == KV_STRING) {
         v.sum = hash_text(string_of(e));
         c->work += string_of(e).n;
-    } else if (ks_ops_of(e->type)->bytes(e->value) > VIEW_MIN) {
+    } else if (entry_value_bytes(e) > VIEW_MIN) {
         if (!ks_queue_view(k, db, e))
             fc_fatal("cannot compute a replica checksum: out of memory; aborting");
         k->snapshot.views[k->snapshot.view_n - 1].checksum = v;
         return;
     } else {
         c->scratch.len = 0;
-        if (ks_ops_of(e->type)->write(e->value, &c->scratch) < 0)
+        if (ks_write_collection(e, &c->scratch) < 0)
             fc_fatal("cannot compute a replica checksum: out of memory; aborting");
         add_serialized(&v, e->type, &c->scratch);
         c->work += c->scratch.len;

@@ -65,8 +65,8 @@ fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db)
     if (k->trial.on)
         return (fc_keyspace_stats){.keys = k->trial.tables[db].keys,
                                    .expires = k->trial.tables[db].expires,
-                                   .bytes = k->trial.tables[db].bytes};
-    return t ? (fc_keyspace_stats){.keys = t->keys, .expires = t->wheel.count, .bytes = t->bytes}
+                                   .bytes = k->trial.tables[db].footprint};
+    return t ? (fc_keyspace_stats){.keys = t->keys, .expires = t->wheel.count, .bytes = t->footprint}
              : (fc_keyspace_stats){0};
 }
 

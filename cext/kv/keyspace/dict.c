@@ -44,7 +44,13 @@ bool dict_free(void *value, uint32_t items)
 uint64_t dict_bytes(const void *value)
 {
     const dict *d = value;
-    return sizeof *d + (d->pack ? sizeof *d->pack + pack_used(d->pack) : sizeof *d->table + d->table->bytes);
+    return sizeof *d + (d->pack ? sizeof *d->pack + pack_used(d->pack) : members_bytes(d->table));
+}
+
+static uint64_t dict_footprint(const void *value)
+{
+    const dict *d = value;
+    return ks_chunk_size(sizeof *d) + (d->pack ? pack_footprint(d->pack) : members_footprint(d->table));
 }
 
 static pair *pair_new(fc_slice name, fc_slice value)
@@ -106,6 +112,14 @@ static void convert_to_table(dict *d)
         add_pair(d, name, value);
     }
     free(p);
+}
+
+dict *dict_from_pack(pack *p, bool has_values, bool as_table, const fc_hash_key *key)
+{
+    dict *d = new_pack(p, has_values, key);
+    if (as_table)
+        convert_to_table(d);
+    return d;
 }
 
 /* Searches a small dict's compact encoding for `name`. Returns its offset, or d->pack->end if it is absent. If found,
@@ -341,9 +355,9 @@ static const char *encoding_of_set(const void *value)
     return "intset";
 }
 
-#define DICT_OPS                                                                                           \
-    .free = dict_free, .bytes = dict_bytes, .clone = clone_dict, .track = dict_track, .write = dict_write, \
-    .view_begin = dict_view_begin, .view_write = dict_view_write, .view_end = dict_view_end
+#define DICT_OPS                                                                                                   \
+    .free = dict_free, .bytes = dict_bytes, .footprint = dict_footprint, .clone = clone_dict, .track = dict_track, \
+    .write = dict_write, .view_begin = dict_view_begin, .view_write = dict_view_write, .view_end = dict_view_end
 
 const collection_ops ks_hash_ops = {DICT_OPS, .read = read_hash, .encoding = encoding_of_hash};
 const collection_ops ks_set_ops = {DICT_OPS, .read = read_set, .encoding = encoding_of_set};

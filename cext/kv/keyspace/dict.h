@@ -28,6 +28,8 @@ typedef struct dict_item {
 } dict_item;
 
 dict *dict_new(bool has_values, const fc_hash_key *key);
+/* Creates a dict that owns the names, or the alternating names and values, in `p`. */
+dict *dict_from_pack(pack *p, bool has_values, bool as_table, const fc_hash_key *key);
 dict *dict_clone(const dict *d);
 /* Frees up to `items` items, and finally the dict itself. Returns false if another call is needed. */
 bool dict_free(void *d, uint32_t items);

@@ -49,7 +49,18 @@ edit edit_entry(fc_keyspace *k, entry *e, kv_type type, const fc_call *call, fc_
         e->flags |= TRACKED;
         ks_ops_of(type)->track(value);
     }
-    return (edit){.k = k, .call = call, .type = type, .e = e, .value = value, .bytes = ks_ops_of(type)->bytes(value)};
+    if (e->compact) {
+        ks_uncount_entry(k, e);
+        e->compact = false;
+        ks_count_entry(k, e);
+    }
+    return (edit){.k = k,
+                  .call = call,
+                  .type = type,
+                  .e = e,
+                  .value = value,
+                  .bytes = ks_ops_of(type)->bytes(value),
+                  .footprint = ks_ops_of(type)->footprint(value)};
 }
 
 edit edit_existing(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
@@ -80,6 +91,15 @@ static void notify(fc_keyspace *k, kv_type type, const char *event, fc_slice key
     ks_notify(k, CLASSES[type], event, key);
 }
 
+static void finish_change(const edit *x, bool has_new_version)
+{
+    x->k->t->bytes += ks_ops_of(x->type)->bytes(x->value) - x->bytes;
+    x->k->t->footprint += ks_ops_of(x->type)->footprint(x->value) - x->footprint;
+    if (has_new_version)
+        ks_after_change(x->e, x->call);
+    ks_compact_later(x->k, x->e);
+}
+
 void edit_end_with_event(edit *x, bool is_changed, const char *event)
 {
     bool empty = ks_collection_count(x->type, x->value) == 0;
@@ -87,8 +107,8 @@ void edit_end_with_event(edit *x, bool is_changed, const char *event)
         discard_collection(x->type, x->value);
     else if (x->e == NULL)
         add(x->k, x->key, x->type, x->value, x->call);
-    else if (is_changed && !empty)
-        ks_after_change(x->k, x->e, (int64_t)(ks_ops_of(x->type)->bytes(x->value) - x->bytes), x->call);
+    else
+        finish_change(x, is_changed && !empty);
     if (FC_UNLIKELY(x->k->observed) && is_changed && event != NULL)
         notify(x->k, x->type, event, x->e != NULL ? entry_key(x->e) : x->key);
     if (x->e != NULL && empty)

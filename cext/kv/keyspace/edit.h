@@ -18,7 +18,7 @@ typedef struct edit {
     fc_slice key; /* Name of the key to create. */
     /* The collection to modify. NULL if the command cannot proceed and its reply has already been written. */
     void *value;
-    uint64_t bytes;
+    uint64_t bytes, footprint; /* The sizes of the collection before the edit. */
 } edit;
 
 /* Prepares the collection at `key` for modification, creating an empty one if the key is missing. Finish with edit_end.

@@ -1,12 +1,13 @@
-#include "entry.h"
+#include "access.h"
 
 #include <stdlib.h>
 
 /* --- entry allocation --------------------------------------------------------------------------------------------- */
 
 #define HEADER_BYTES offsetof(entry, bytes)
-/* Memory overhead counted for each key: the entry header, 8 bytes for the allocator and 16 bytes for the hash table. */
-#define OVERHEAD (HEADER_BYTES + 8 + 16)
+#define LOGICAL_OVERHEAD 54u /* Logical size of a key without its name, value and TTL. */
+#define LOGICAL_TTL 32u
+#define TABLE_SHARE 19u /* Average bytes of hash table buckets per key. */
 
 static const collection_ops *const COLLECTIONS[KV_TYPES] = {[KV_LIST] = &ks_list_ops,
                                                             [KV_SET] = &ks_set_ops,
@@ -23,10 +24,44 @@ const char *ks_type_name(kv_type type)
     return NAMES[type];
 }
 
+uint64_t entry_value_bytes(const entry *e)
+{
+    if (e->type == KV_STRING)
+        return string_of(e).n;
+    return e->compact ? ks_compact_logical_bytes(e) : ks_ops_of(e->type)->bytes(e->value);
+}
+
 uint64_t entry_bytes(const entry *e)
 {
-    uint64_t n = OVERHEAD + e->key_n + (e->flags & EXPIRES ? sizeof(fc_timer) : 0);
-    return n + (e->type == KV_STRING ? string_of(e).n : ks_ops_of(e->type)->bytes(e->value));
+    return LOGICAL_OVERHEAD + e->key_n + (e->flags & EXPIRES ? LOGICAL_TTL : 0) + entry_value_bytes(e);
+}
+
+uint32_t entry_inline_size(const entry *e)
+{
+    if (e->type == KV_STRING)
+        return e->flags & EXTERNAL ? 0 : e->inlined.capacity;
+    return e->compact ? (uint32_t)ks_compact_size(e) : 0;
+}
+
+/* The temporary copy of a compact collection does not count. */
+uint64_t entry_footprint(const entry *e)
+{
+    uint64_t n = TABLE_SHARE + ks_chunk_size(entry_head(e) + HEADER_BYTES + e->key_n + entry_inline_size(e));
+    if (e->flags & EXTERNAL)
+        return n + ks_chunk_size(sizeof *e->external + e->external->capacity);
+    return e->type == KV_STRING || e->compact ? n : n + ks_ops_of(e->type)->footprint(e->value);
+}
+
+void ks_count_entry(fc_keyspace *k, const entry *e)
+{
+    k->t->bytes += entry_bytes(e);
+    k->t->footprint += entry_footprint(e);
+}
+
+void ks_uncount_entry(fc_keyspace *k, const entry *e)
+{
+    k->t->bytes -= entry_bytes(e);
+    k->t->footprint -= entry_footprint(e);
 }
 
 /* Returns the capacity to allocate for an inline string of n bytes. It includes the spare bytes that malloc's size
@@ -42,7 +77,8 @@ static entry *new_entry(fc_slice key, uint64_t hash, kv_type type, uint32_t capa
     entry *e = ks_malloc(HEADER_BYTES + key.n + capacity);
     e->hash = hash;
     e->key_n = (uint32_t)key.n;
-    e->type = (uint8_t)type;
+    e->type = type & 7;
+    e->compact = e->queued = e->counted = e->victim = 0;
     e->flags = 0;
     e->inlined.n = 0;
     e->inlined.capacity = capacity;
@@ -63,7 +99,7 @@ static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool ti
     if (old_head == head) {
         p = ks_realloc(p, head + size);
     } else {
-        size_t used = HEADER_BYTES + e->key_n + (e->type == KV_STRING && !(e->flags & EXTERNAL) ? e->inlined.n : 0);
+        size_t used = HEADER_BYTES + e->key_n + entry_inline_size(e);
         p = ks_malloc(head + size);
         memset(p, 0, head);
         memcpy(p + head, e, used < size ? used : size);
@@ -74,6 +110,11 @@ static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool ti
     if (at)
         fc_wheel_add(&k->t->wheel, entry_timer(e), at);
     return e;
+}
+
+entry *ks_resize_entry(fc_keyspace *k, entry *e, uint32_t capacity)
+{
+    return realloc_entry(k, e, capacity, e->flags & HAS_TIMER);
 }
 
 /* Number of items that are freed immediately when a collection is deleted. The rest are freed incrementally later. */
@@ -96,7 +137,7 @@ void ks_free_value(fc_keyspace *k, entry *e)
         e->flags &= (uint8_t)~(BORROWED | TRACKED);
     else if (e->flags & EXTERNAL)
         free(e->external);
-    else if (e->type != KV_STRING && !ks_snapshot_adopt(k, e->value))
+    else if (e->type != KV_STRING && e->value != NULL && !ks_snapshot_adopt(k, e->value))
         ks_free_collection(k, e->type, e->value);
 }
 
@@ -121,7 +162,7 @@ static void free_entry(fc_keyspace *k, entry *e)
 void ks_remove_entry(fc_keyspace *k, entry *e)
 {
     ks_before_change(k, e);
-    k->t->bytes -= entry_bytes(e);
+    ks_uncount_entry(k, e);
     table_remove(k->t, e);
     ks_free_value(k, e);
     free_entry(k, e);
@@ -168,7 +209,16 @@ entry *ks_peek(const fc_keyspace *k, fc_slice key, uint64_t now_ms)
     return e != NULL && !is_expired(e, time_of(k, now_ms)) ? e : NULL;
 }
 
-entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call) { return ks_find_at(k, key, call->now_ms); }
+entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call)
+{
+    entry *e = ks_find_at(k, key, call->now_ms);
+    if (e != NULL) {
+        if (FC_LIKELY(!call->no_touch))
+            record_access(k, e);
+        ks_expand(k, e);
+    }
+    return e;
+}
 
 entry *ks_find_source(fc_keyspace *k, fc_slice key, const fc_call *call)
 {
@@ -201,6 +251,7 @@ entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *
 static entry *add_entry(fc_keyspace *k, fc_slice key, kv_type type, uint32_t capacity)
 {
     entry *e = new_entry(key, fc_hash(&k->key, key.p, key.n), type, capacity);
+    e->accessed = k->access.now;
     table_add(k->t, e);
     if (FC_UNLIKELY(k->t->key_index.on))
         ks_index_add(k, e);
@@ -216,7 +267,8 @@ entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value
     entry *e = add_entry(k, key, type, 0);
     e->value = value;
     e->version = call->index;
-    k->t->bytes += entry_bytes(e);
+    ks_count_entry(k, e);
+    ks_compact_later(k, e);
     return e;
 }
 
@@ -230,15 +282,11 @@ void ks_before_change(fc_keyspace *k, entry *e)
         ks_snapshot_before_change(k, e);
 }
 
-void ks_after_change(fc_keyspace *k, entry *e, int64_t bytes, const fc_call *call)
-{
-    e->version = call->index;
-    k->t->bytes += (uint64_t)bytes;
-}
+void ks_after_change(entry *e, const fc_call *call) { e->version = call->index; }
 
 /* --- strings ------------------------------------------------------------------------------------------------------ */
 
-/* Maximum bytes of spare capacity for a growing string. Memory limits ignore spare capacity, so it must stay small. */
+/* Maximum bytes of spare capacity for a growing string. The logical size ignores it, so it must stay small. */
 #define STRING_SLACK_MAX (1u << 20)
 
 /* Resizes a string that is allocated separately from its entry to n bytes, and sets *p to its data. If `edits` is set
@@ -256,7 +304,7 @@ static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool edits, ch
         if (edits)
             memcpy(external->p, e->bytes + e->key_n, e->inlined.n);
         e->flags |= EXTERNAL;
-        e = realloc_entry(k, e, 0, e->flags & HAS_TIMER);
+        e = ks_resize_entry(k, e, 0);
     }
     external->n = n;
     e->external = external;
@@ -268,7 +316,7 @@ static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
 {
     if (n > e->inlined.capacity || n + 64 < e->inlined.capacity / 2) {
         uint32_t capacity = inline_capacity(e->key_n, n);
-        e = realloc_entry(k, e, capacity, e->flags & HAS_TIMER);
+        e = ks_resize_entry(k, e, capacity);
         e->inlined.capacity = capacity;
     }
     e->inlined.n = (uint32_t)n;
@@ -277,20 +325,21 @@ static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
 }
 
 /* Resizes the string at `key` to n bytes and sets *p to its data. A missing key is created, and a value of another type
- * is replaced. If `edits` is set, the old contents are kept. The caller must add entry_bytes() of the returned entry to
- * the memory total, k->t->bytes. */
+ * is replaced. If `edits` is set, the old contents are kept. The caller must pass the returned entry to ks_count_entry.
+ */
 static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bool edits, char **p)
 {
     if (e == NULL) {
         e = add_entry(k, key, KV_STRING, n <= INLINE_MAX ? inline_capacity((uint32_t)key.n, n) : 0);
     } else {
         ks_before_change(k, e);
-        k->t->bytes -= entry_bytes(e);
+        ks_uncount_entry(k, e);
     }
     if (e->type != KV_STRING || (e->flags & EXTERNAL && (n <= INLINE_MAX || (e->flags & BORROWED && !edits)))) {
         signal_if_stream(k, e);
         ks_free_value(k, e);
         e->type = KV_STRING;
+        e->compact = e->queued = false;
         e->flags &= (uint8_t)~EXTERNAL;
         e->inlined.n = e->inlined.capacity = 0;
     }
@@ -304,7 +353,7 @@ entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, boo
     memcpy(p, value.p, value.n);
     e->flags &= (uint8_t)~EDITED;
     e->version = call->index;
-    k->t->bytes += entry_bytes(e);
+    ks_count_entry(k, e);
     return e->flags & EXPIRES && !keep ? ks_set_expiry(k, e, 0) : e;
 }
 
@@ -320,7 +369,7 @@ entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset
     memcpy(p + offset, text.p, text.n);
     e->flags |= EDITED;
     e->version = call->index;
-    k->t->bytes += entry_bytes(e);
+    ks_count_entry(k, e);
     return e;
 }
 
@@ -340,7 +389,9 @@ static entry *add_entry_like(fc_keyspace *k, const entry *from, fc_slice key, vo
     } else {
         e->value = value;
     }
-    k->t->bytes += entry_bytes(e);
+    if (e->type != KV_STRING)
+        ks_compact_later(k, e);
+    ks_count_entry(k, e);
     return from->flags & EXPIRES ? ks_set_expiry(k, e, entry_expires(from)) : e;
 }
 
@@ -363,8 +414,10 @@ entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const
     uint8_t source = ks_select(k, db);
     entry *renamed = add_entry_like(k, e, key, e->value, call);
     renamed->flags |= e->flags & (BORROWED | TRACKED);
+    renamed->accessed = e->accessed;
+    renamed->counted = e->counted;
     use_database(k, source);
-    k->t->bytes -= entry_bytes(e);
+    ks_uncount_entry(k, e);
     table_remove(k->t, e);
     free_entry(k, e);
     use_database(k, db);
@@ -375,16 +428,16 @@ entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const
 
 entry *ks_set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms)
 {
-    k->t->bytes -= entry_bytes(e);
+    ks_uncount_entry(k, e);
     if (at_ms == 0 && e->flags & EXPIRES) {
         fc_wheel_cancel(&k->t->wheel, entry_timer(e));
         e->flags &= (uint8_t)~EXPIRES;
     } else if (at_ms != 0) {
         if (!(e->flags & HAS_TIMER))
-            e = realloc_entry(k, e, e->type == KV_STRING && !(e->flags & EXTERNAL) ? e->inlined.capacity : 0, true);
+            e = realloc_entry(k, e, entry_inline_size(e), true);
         e->flags |= EXPIRES;
         fc_wheel_add(&k->t->wheel, entry_timer(e), at_ms);
     }
-    k->t->bytes += entry_bytes(e);
+    ks_count_entry(k, e);
     return e;
 }

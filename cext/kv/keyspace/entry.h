@@ -46,17 +46,41 @@ typedef struct trial {
     uint64_t now_ms, index, total_bytes;
     fc_keyspace_stats stats;
     struct {
-        uint64_t keys, expires, bytes;
+        uint64_t keys, expires, bytes, footprint;
     } tables[TABLES];
     uint8_t db; /* The database to which the newest undo record applies. */
 } trial;
+
+typedef struct access_state {
+    uint32_t now; /* The current time, in the format of entry.accessed. */
+    bool tracked; /* Accesses are counted or reported. */
+    fc_eviction_options options;
+    uint64_t rng;
+    fc_grow reads; /* The next result of fc_keyspace_take_reads. */
+} access_state;
+
+/* A key that may be evicted. It is identified by its hash, because its entry may move or be deleted. */
+typedef struct candidate {
+    uint64_t score, hash;
+    uint32_t accessed;
+    uint8_t db;
+} candidate;
+
+#define POOL_SIZE 32u
+
+typedef struct eviction_pool {
+    uint32_t count;
+    uint8_t mark;
+    uint64_t cursors[FC_DATABASES];
+    candidate candidates[POOL_SIZE];
+} eviction_pool;
 
 struct fc_keyspace {
     table *t;             /* The table of the selected database. */
     uint8_t db;           /* The selected database. */
     uint32_t allocated;   /* Bit mask of the databases that have a table. Tables are allocated on first use. */
     uint32_t observed;    /* FC_NOTIFY_* bits. */
-    uint64_t other_bytes; /* Total size of the databases that are not selected. */
+    uint64_t other_bytes; /* Logical size of the databases that are not selected. */
     fc_hash_key key;
     fc_keyspace_options options;
     uint64_t now_ms;    /* Time of the last write. Keys that have expired by then may be freed. */
@@ -67,6 +91,8 @@ struct fc_keyspace {
     void *owner;
     /* The keys to which the current command may have added data for blocked clients (events.c). */
     fc_grow ready;
+    access_state access;
+    fc_grow expanded; /* Hashes of the small collections that are waiting to be compacted. */
     table *tables[TABLES];
     trial trial;
     table *flushed;
@@ -85,6 +111,7 @@ struct fc_keyspace {
         uint32_t view_n, view_capacity;
         keyspace_checksum checksum;
     } snapshot;
+    eviction_pool eviction;
     uint64_t expected_keys; /* Set by fc_keyspace_reserve. */
     fc_grow parts;          /* Accumulated parts of the large value being loaded. */
     bool salvaging;         /* A corrupt snapshot is being loaded, and some of its data had to be skipped. */
@@ -102,7 +129,7 @@ static inline void use_database(fc_keyspace *k, uint8_t db)
     if (FC_UNLIKELY(db != k->db))
         ks_select(k, db);
 }
-/* Returns the size of the keys in all databases. */
+/* Returns the logical size of the keys in all databases. */
 static inline uint64_t total_bytes(const fc_keyspace *k) { return k->t->bytes + k->other_bytes; }
 
 static inline fc_timer *entry_timer(const entry *e)
@@ -134,8 +161,7 @@ static inline bool is_expired(const entry *e, uint64_t now_ms)
 
 /* --- entry.c ------------------------------------------------------------------------------------------------------ */
 
-entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms);
-/* Looks up an unexpired key without removing expired entries or updating statistics. */
+/* Looks up an unexpired key without removing expired entries, updating statistics or expanding its value. */
 entry *ks_peek(const fc_keyspace *k, fc_slice key, uint64_t now_ms);
 
 static inline fc_slice string_of(const entry *e)
@@ -161,7 +187,18 @@ entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const
 
 const collection_ops *ks_ops_of(kv_type type);
 const char *ks_type_name(kv_type type);
+/* Returns the logical size of a key (see invariant 6 in fc/kv/keyspace.h). */
 uint64_t entry_bytes(const entry *e);
+uint64_t entry_value_bytes(const entry *e); /* Returns the value's part of entry_bytes. */
+/* Returns the heap memory that a key occupies, including its share of the hash table. */
+uint64_t entry_footprint(const entry *e);
+/* Returns the bytes that follow the key in the entry's allocation and belong to its value. */
+uint32_t entry_inline_size(const entry *e);
+/* These functions add a key's sizes to the totals of the selected database, or subtract them. */
+void ks_count_entry(fc_keyspace *k, const entry *e);
+void ks_uncount_entry(fc_keyspace *k, const entry *e);
+/* Reallocates an entry with `capacity` bytes after its key, and returns its new address. */
+entry *ks_resize_entry(fc_keyspace *k, entry *e, uint32_t capacity);
 
 /* Frees only the entry's value. Large collections are freed lazily. */
 void ks_free_value(fc_keyspace *k, entry *e);
@@ -189,6 +226,27 @@ void ks_notify_flushed(fc_keyspace *k);
 void ks_signal_database_ready(fc_keyspace *k, uint8_t db);
 /* Passes the keys that were recorded as ready to fc_keyspace_ops.ready. */
 void ks_report_ready(fc_keyspace *k);
+
+/* --- compact.c ---------------------------------------------------------------------------------------------------- */
+
+void ks_expand_compact(fc_keyspace *k, entry *e);
+/* Makes e->value usable until the end of the command. The entry does not move. */
+static inline void ks_expand(fc_keyspace *k, entry *e)
+{
+    if (FC_UNLIKELY(e->compact) && e->value == NULL)
+        ks_expand_compact(k, e);
+}
+/* Queues a collection for compaction, if it is small. */
+void ks_compact_later(fc_keyspace *k, entry *e);
+/* Compacts a collection if that saves memory. Returns the entry, which may have moved. */
+entry *ks_compact(fc_keyspace *k, entry *e);
+/* Compacts the queued collections, if `all` is set or the queue is full. Call it between commands. */
+void ks_compact_queued(fc_keyspace *k, bool all);
+/* These functions describe the compact form. REQUIRES: e->compact. */
+size_t ks_compact_size(const entry *e);
+uint64_t ks_compact_logical_bytes(const entry *e);
+/* Serializes a collection in either form, as collection_ops.write does. */
+int ks_write_collection(const entry *e, fc_grow *out);
 
 /* --- snapshot_write.c --------------------------------------------------------------------------------------------- */
 

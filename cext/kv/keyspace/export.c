@@ -256,13 +256,15 @@ static void export_expiry(writer *w, uint64_t at_ms)
     end(w);
 }
 
-static void export_table(writer *w, const table *t)
+static void export_table(writer *w, fc_keyspace *k)
 {
+    const table *t = k->tables[w->db];
     uint64_t at = 0;
     do {
         for (const bucket *b = table_bucket_at(t, at, &at); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++) {
-                const entry *e = b->slot[i];
+                entry *e = b->slot[i];
+                ks_expand(k, e);
                 w->key = entry_key(e);
                 export_value(w, e);
                 if (e->flags & EXPIRES)
@@ -278,7 +280,7 @@ void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *ow
     writer w = {.command = command, .owner = owner, .args = fc_resp_out_growing(SIZE_MAX / 2, 2)};
     FOR_DATABASES (k, db) {
         w.db = db;
-        export_table(&w, k->tables[db]);
+        export_table(&w, k);
         ks_flush_database(k, db);
     }
     fc_resp_out_free(&w.args);

@@ -11,6 +11,8 @@
  * keyspace's memory limit is meant to reject writes before allocation fails. */
 void *ks_malloc(size_t n);
 void *ks_realloc(void *p, size_t n);
+/* Returns the heap memory that an allocation of n bytes occupies with glibc's malloc. */
+static inline uint64_t ks_chunk_size(uint64_t n) { return n < 24 ? 32 : (n + 8 + 15) & ~UINT64_C(15); }
 
 typedef enum kv_type { KV_STRING, KV_LIST, KV_SET, KV_ZSET, KV_HASH, KV_STREAM, KV_TYPES } kv_type;
 
@@ -23,11 +25,14 @@ fc_slice entry_key(const entry *e);
 kv_type entry_type(const entry *e);
 void *entry_value(const entry *e); /* Returns the entry's collection. Must not be called for a string. */
 /* Returns the key's entry, or NULL if it is missing or expired. Deleting the key or changing its string or TTL
- * invalidates the pointer. Must be called before ks_add_collection, to remove an expired entry. */
+ * invalidates the pointer, as does the end of the command. Must be called before ks_add_collection, to remove an
+ * expired entry. */
 entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call);
 /* Looks up a key that a write command reads, such as the source of COPY. Like a lookup by a read command, it counts as
  * a hit or a miss. */
 entry *ks_find_source(fc_keyspace *k, fc_slice key, const fc_call *call);
+/* Looks up a key like ks_find, but does not count as a use of it. entry_value must not be called for the result. */
+entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms);
 /* Returns the key's entry if it has the given type, and NULL otherwise. For a missing key, calls `absent` to write the
  * reply; for another type, replies with WRONGTYPE. */
 entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
@@ -41,9 +46,9 @@ void ks_remove_entry(fc_keyspace *k, entry *e);
 /* Deletes a key and reports the event "del". */
 void ks_delete_key(fc_keyspace *k, entry *e);
 /* Call these before and after each change to a value, so that a running snapshot or the undo log can save the old
- * state. `bytes` is the change in size. */
+ * state. A change in size must go through edit.h. */
 void ks_before_change(fc_keyspace *k, entry *e);
-void ks_after_change(fc_keyspace *k, entry *e, int64_t bytes, const fc_call *call);
+void ks_after_change(entry *e, const fc_call *call);
 /* Records that `key` may now have data for blocked clients. The `ready` callback reports it after the current
  * command. */
 void ks_signal_ready(fc_keyspace *k, fc_slice key);
@@ -117,8 +122,11 @@ typedef struct collection_ops {
     /* Frees a collection incrementally: up to `items` items per call, and then the collection itself. Returns false if
      * another call is needed. */
     bool (*free)(void *value, uint32_t items);
-    /* Returns a size that depends only on the contents, so that replicas agree on memory use. */
+    /* Returns the logical size, which is part of the log format (see invariant 6 in fc/kv/keyspace.h). */
     uint64_t (*bytes)(const void *value);
+    /* Returns the heap memory in use. The result may change only between edit_begin and edit_end, and a rollback must
+     * restore it. */
+    uint64_t (*footprint)(const void *value);
     void *(*clone)(const void *value);             /* Returns a copy of the collection, for the COPY command. */
     void (*track)(void *value);                    /* Starts recording changes to the value in the undo log (undo.h). */
     int (*write)(const void *value, fc_grow *out); /* Serializes the value. Returns 0, or -1 if `out` cannot grow. */

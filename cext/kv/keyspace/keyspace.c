@@ -1,7 +1,9 @@
 #include <stdlib.h>
 
-#include "entry.h"
+#include "access.h"
 #include "stream.h"
+
+#define READS_BYTES_MAX (512u << 10) /* Maximum size of a result of fc_keyspace_take_reads. */
 
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
@@ -14,6 +16,10 @@ fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
     fc_grow_init(&k->ready, SIZE_MAX);
     fc_grow_init(&k->parts, SIZE_MAX);
     fc_grow_init(&k->trial.log, SIZE_MAX);
+    fc_grow_init(&k->expanded, SIZE_MAX);
+    fc_grow_init(&k->access.reads, READS_BYTES_MAX);
+    k->access.rng = options->seed[0];
+    fc_keyspace_forget_victims(k);
     ks_replace_table(k, 0, NULL);
     return k;
 }
@@ -34,16 +40,21 @@ void fc_keyspace_free(fc_keyspace *k)
     fc_grow_reset(&k->ready, 0);
     fc_grow_reset(&k->parts, 0);
     fc_grow_reset(&k->trial.log, 0);
+    fc_grow_reset(&k->expanded, 0);
+    fc_grow_reset(&k->access.reads, 0);
     free(k->lazy_free);
     free(k);
 }
 
-static uint64_t bytes_of(const fc_keyspace *k)
+uint64_t fc_keyspace_bytes(const fc_keyspace *k)
 {
-    uint64_t bytes = total_bytes(k);
-    FOR_DATABASES (k, db)
-        if (k->tables[db]->key_index.on)
-            bytes += fc_skiplist_bytes(&k->tables[db]->key_index.list);
+    uint64_t bytes = 0;
+    if (FC_UNLIKELY(k->trial.on))
+        return k->trial.stats.bytes;
+    FOR_DATABASES (k, db) {
+        const table *t = k->tables[db];
+        bytes += t->footprint + (FC_UNLIKELY(t->key_index.on) ? fc_skiplist_bytes(&t->key_index.list) : 0);
+    }
     return bytes;
 }
 
@@ -57,7 +68,8 @@ fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
             s.keys += k->tables[db]->keys;
             s.expires += k->tables[db]->wheel.count;
         }
-    s.bytes = bytes_of(k);
+    s.bytes = fc_keyspace_bytes(k);
+    s.logical_bytes = total_bytes(k);
     return s;
 }
 
@@ -73,13 +85,15 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
         k->index = call->index;
         if (FC_UNLIKELY(k->lazy_free_n > 0 || k->flushed != NULL))
             ks_lazy_free_step(k, 16);
-        if (FC_UNLIKELY(total_bytes(k) > call->memory.soft) && (c->flags & FC_COMMAND_GROWS) && !call->waited &&
-            !fc_command_is_exempt_from_limit(c, args, argc) && ks_exceeds_limit(k, 0, call->memory.soft))
+        if (FC_UNLIKELY(total_bytes(k) > call->memory.soft) && call->memory.soft && !call->waited &&
+            fc_command_grows(c, args, argc) && ks_exceeds_limit(k, 0, call->memory.soft))
             return ks_reply_error(out, FC_KEYSPACE_FULL);
     }
     k->count_lookups = (c->flags & FC_COMMAND_READS) && !call->waited;
     int waits = c->run(k, args, argc, call, out);
     k->count_lookups = false;
+    if (FC_UNLIKELY(k->expanded.len > 0))
+        ks_compact_queued(k, false);
     if (FC_UNLIKELY(k->ready.len > 0))
         ks_report_ready(k);
     return waits;
@@ -90,6 +104,8 @@ int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, f
     use_database(k, db);
     k->count_lookups = db != FC_SYSTEM_DB;
     entry *e = ks_find_at(k, key, now_ms);
+    if (e != NULL)
+        record_access(k, e);
     k->count_lookups = false;
     *value = (fc_slice){NULL, 0};
     if (e == NULL)
@@ -100,7 +116,10 @@ int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, f
     return 0;
 }
 
-bool fc_keyspace_full(const fc_keyspace *k) { return k->options.memory_max && bytes_of(k) > k->options.memory_max; }
+bool fc_keyspace_full(const fc_keyspace *k)
+{
+    return k->options.memory_max && fc_keyspace_bytes(k) > k->options.memory_max;
+}
 
 void fc_keyspace_prefetch(const fc_keyspace *k, uint8_t db, const fc_slice *keys, uint32_t count)
 {

@@ -119,6 +119,15 @@ list *list_new(void)
     return l;
 }
 
+list *list_from_pack(pack *p)
+{
+    list *l = list_new();
+    link_pack(l, 0, p);
+    l->count = p->count;
+    l->bytes = pack_used(p);
+    return l;
+}
+
 static void insert_in(list *l, uint32_t i, uint32_t at, fc_slice text)
 {
     pack_insert(own_pack(l, i), at, text);
@@ -301,6 +310,15 @@ static uint64_t bytes_of_list(const void *value)
     return sizeof *l + l->used * (sizeof(pack) + sizeof(pack *)) + l->bytes;
 }
 
+/* The spare capacity of a list with several nodes is estimated, so that this function takes constant time. */
+static uint64_t footprint_of_list(const void *value)
+{
+    const list *l = value;
+    uint64_t nodes = l->used == 1 ? pack_footprint(*pack_at(l, 0))
+                                  : l->used * ks_chunk_size(sizeof(pack)) + l->bytes + l->bytes / 24;
+    return ks_chunk_size(sizeof *l) + ks_chunk_size(2 * (uint64_t)l->used * sizeof(pack *)) + nodes;
+}
+
 static void *clone_list(const void *value)
 {
     const list *l = value;
@@ -406,6 +424,7 @@ static const char *encoding_of_list(const void *value)
 const collection_ops ks_list_ops = {
     .free = free_list,
     .bytes = bytes_of_list,
+    .footprint = footprint_of_list,
     .clone = clone_list,
     .track = track_list,
     .write = write_list,

@@ -1,5 +1,6 @@
 #include "member_table.h"
 
+#include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -7,6 +8,8 @@
 #include "fc/base/varint.h"
 #include "internal.h"
 #include "undo.h"
+
+#define LOGICAL_OVERHEAD 48u /* Logical size of an empty table. */
 
 /* Returns the bucket that bucket n (n > 0) was split from: n without its highest bit. */
 static uint32_t parent_of(uint32_t n) { return n & ~(1u << (31 - __builtin_clz(n))); }
@@ -26,6 +29,20 @@ members *members_new(const fc_hash_key *key)
     *t = (members){.key = key};
     return t;
 }
+
+uint64_t members_bytes(const members *t) { return LOGICAL_OVERHEAD + t->bytes; }
+
+/* The number of slots is derived from the count, because a rollback does not restore the capacity. */
+uint64_t members_footprint(const members *t)
+{
+    uint64_t slots = t->count > MEMBER_SLOTS ? ((uint64_t)t->count + MEMBER_SLOTS - 1) / MEMBER_SLOTS * MEMBER_SLOTS
+                     : t->count > 1          ? 1u << (32 - __builtin_clz(t->count - 1))
+                                             : 1;
+    return ks_chunk_size(sizeof *t) + ks_chunk_size(sizeof *t->segments) + ks_chunk_size(slots * sizeof(member_slot)) +
+           t->allocated;
+}
+
+static uint64_t footprint_of(const member *m) { return ks_chunk_size(malloc_usable_size((void *)(uintptr_t)m)); }
 
 member *members_find(const members *t, fc_slice name)
 {
@@ -81,6 +98,7 @@ void members_add(members *t, member *m)
         grow(t);
     m->hash = hash_of(t, member_name(m));
     m->at = t->count++;
+    t->allocated += footprint_of(m);
     member_slot *slot = members_slot(t, m->at);
     *slot = (member_slot){.member = m};
     if (m->at > 0) {
@@ -107,6 +125,7 @@ void members_remove(members *t, member *m)
     members_save_for_view(t, m->at);
     members_save_for_view(t, t->count - 1);
     *link_of(t, m->hash, m) = m->next;
+    t->allocated -= footprint_of(m);
     member_slot *last = members_slot(t, t->count - 1);
     last->member->at = m->at;
     members_slot(t, m->at)->member = last->member;
@@ -148,6 +167,7 @@ void members_replace(members *t, const member *old, member *m)
 {
     members_slot(t, m->at)->member = m;
     *link_of(t, m->hash, old) = m;
+    t->allocated += footprint_of(m) - footprint_of(old);
 }
 
 /* --- snapshots ---------------------------------------------------------------------------------------------------- */

@@ -39,7 +39,8 @@ typedef struct members {
     member_slot **segments;
     const fc_hash_key *key; /* Secret key of the hash function, owned by the keyspace. */
     uint32_t count, capacity;
-    uint64_t bytes;     /* Total size of the members. The dict or sorted set that owns the table updates it. */
+    uint64_t bytes;     /* Logical size of the members. The dict or sorted set that owns the table updates it. */
+    uint64_t allocated; /* Heap memory that the members occupy. */
     members_view *view; /* NULL unless a snapshot is serializing the table. */
     /* Whether the dict or sorted set that owns the table must record its changes in the undo log (undo.h). */
     bool tracked;
@@ -55,6 +56,9 @@ static inline member_slot *members_slot(const members *t, uint32_t at)
 static inline member *members_at(const members *t, uint32_t at) { return members_slot(t, at)->member; }
 
 members *members_new(const fc_hash_key *key);
+/* These functions return the size of the table with its members; see collection_ops.bytes and .footprint. */
+uint64_t members_bytes(const members *t);
+uint64_t members_footprint(const members *t);
 
 member *members_find(const members *t, fc_slice name);
 /* Appends a member. Its name must not be in the table. */

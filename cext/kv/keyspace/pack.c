@@ -1,14 +1,14 @@
 #include "pack.h"
 
+#include "fc/base/slice.h"
 #include "internal.h"
 
 #define CAPACITY_MIN 24u
 /* Maximum capacity of a pack in bytes. It is enough for one item of the maximum size, FC_STRING_MAX. */
 #define CAPACITY_MAX ((1u << 30) - 24)
 
-/* Allocates an empty pack for at least `capacity` bytes of entries. The capacity is rounded up to use the whole malloc
- * chunk, whose usable size is 8 bytes less than a multiple of 16. */
-static pack *alloc_pack(uint32_t capacity)
+/* The capacity is rounded up to use the whole malloc chunk, whose usable size is 8 bytes less than a multiple of 16. */
+pack *pack_with_capacity(uint32_t capacity)
 {
     capacity = (capacity + 7) / 16 * 16 + 8;
     pack *p = ks_malloc(sizeof *p + capacity);
@@ -16,12 +16,12 @@ static pack *alloc_pack(uint32_t capacity)
     return p;
 }
 
-pack *pack_new(void) { return alloc_pack(CAPACITY_MIN); }
+pack *pack_new(void) { return pack_with_capacity(CAPACITY_MIN); }
 
 /* Copies `p` into a new pack of the given capacity, leaving `before` free bytes at the front. */
 static pack *copy_resized(const pack *p, uint32_t capacity, uint32_t before)
 {
-    pack *q = alloc_pack(capacity);
+    pack *q = pack_with_capacity(capacity);
     q->count = p->count;
     q->scratch = p->scratch;
     q->begin = before;
@@ -31,6 +31,8 @@ static pack *copy_resized(const pack *p, uint32_t capacity, uint32_t before)
 }
 
 pack *pack_clone(const pack *p) { return copy_resized(p, p->capacity, p->begin); }
+
+uint64_t pack_footprint(const pack *p) { return ks_chunk_size(sizeof *p + p->capacity); }
 
 uint32_t pack_cost(size_t n)
 {
@@ -73,7 +75,7 @@ static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
     if (front ? p->begin < n : p->capacity - p->end < n) {
         uint32_t capacity = p->capacity;
         if (capacity - used < n) {
-            uint64_t wanted = (uint64_t)used + n + (used + n) / 4;
+            uint64_t wanted = (uint64_t)used + n + used / 8;
             capacity = wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted;
             *where = copy_resized(p, capacity, front ? capacity - used : 0);
             free(p);
@@ -113,6 +115,14 @@ void pack_insert(pack **where, uint32_t at, fc_slice text)
     p->count++;
 }
 
+void pack_append(pack *p, fc_slice text)
+{
+    uint32_t size = pack_varint_size((uint32_t)text.n) + (uint32_t)text.n;
+    put_tail(fc_slice_write(fc_put_varint(p->bytes + p->end, text.n), text), size);
+    p->end += size + pack_varint_size(size);
+    p->count++;
+}
+
 void pack_remove(pack **where, uint32_t from, uint32_t to, uint32_t count)
 {
     pack *p = *where;
@@ -133,7 +143,7 @@ pack *pack_split(pack **where, uint32_t at, uint32_t index)
 {
     pack *p = *where;
     uint32_t n = p->end - at;
-    pack *rest = alloc_pack(n > CAPACITY_MIN ? n : CAPACITY_MIN);
+    pack *rest = pack_with_capacity(n > CAPACITY_MIN ? n : CAPACITY_MIN);
     memcpy(rest->bytes, p->bytes + at, n);
     rest->end = n;
     rest->count = p->count - index;
@@ -178,7 +188,7 @@ pack *pack_read(const char **from, const char *end)
     at = at ? fc_get_varint32(at, end, &n) : NULL;
     if (at == NULL || n > (size_t)(end - at))
         return NULL;
-    pack *p = alloc_pack(n > CAPACITY_MIN ? n : CAPACITY_MIN);
+    pack *p = pack_with_capacity(n > CAPACITY_MIN ? n : CAPACITY_MIN);
     memcpy(p->bytes, at, n);
     p->count = count;
     p->end = n;

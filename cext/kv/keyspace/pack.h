@@ -20,9 +20,13 @@ typedef struct pack {
 } pack;
 
 pack *pack_new(void);
+/* Allocates an empty pack for at least `capacity` bytes of entries. */
+pack *pack_with_capacity(uint32_t capacity);
 /* Returns a copy in which all offsets remain valid. */
 pack *pack_clone(const pack *p);
 
+/* Returns the heap memory that the pack occupies. */
+uint64_t pack_footprint(const pack *p);
 /* Returns the encoded size of an entry with n bytes of text. */
 uint32_t pack_cost(size_t n);
 static inline uint32_t pack_used(const pack *p) { return p->end - p->begin; }
@@ -51,6 +55,8 @@ uint32_t pack_offset(const pack *p, uint32_t index);
 
 /* Inserts an entry at offset `at`. `text` must not point into the pack. */
 void pack_insert(pack **p, uint32_t at, fc_slice text);
+/* Appends an entry to a pack that has the capacity for it. */
+void pack_append(pack *p, fc_slice text);
 /* Removes the `count` entries in the offset range [from, to). */
 void pack_remove(pack **p, uint32_t from, uint32_t to, uint32_t count);
 static inline void pack_replace(pack **p, uint32_t at, fc_slice text)

@@ -38,6 +38,7 @@ static const char *load_header(fc_keyspace *k, const char *p, const char *end)
         return NULL;
     bool has_databases = p[1] == SNAPSHOT_FORMAT_DATABASES;
     p = fc_get_varint(p + 2, end, &k->now_ms);
+    fc_keyspace_set_access_time(k, k->now_ms);
     p = p != NULL ? fc_get_varint(p, end, &k->index) : NULL;
     for (uint8_t db = 0; p != NULL && db < TABLES; db++) {
         uint64_t keys = k->expected_keys;
@@ -88,7 +89,7 @@ static bool load_key(fc_keyspace *k, const record *r)
 {
     const fc_call call = {.index = r->version};
     use_database(k, r->db);
-    entry *e = ks_find(k, r->key, &call);
+    entry *e = ks_find_at(k, r->key, 0);
     if (e != NULL && e->type == KV_STREAM && r->type == KV_STRING && r->value.n == STREAM_COUNTERS_BYTES)
         stream_read_counters(e->value, r->value.p);
     if (e != NULL)
@@ -106,6 +107,8 @@ static bool load_key(fc_keyspace *k, const record *r)
     }
     if (r->expires)
         ks_set_expiry(k, e, r->expires);
+    if (k->expanded.len > 0)
+        ks_compact_queued(k, true);
     return true;
 }
 

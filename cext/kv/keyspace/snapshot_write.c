@@ -56,7 +56,7 @@ static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
     bool written = write_head(db, e, 0, out) && fc_grow_add(out, "\0\0\0\0\0\0\0", 8);
     value = out->len;
     written = written && (e->type == KV_STRING ? fc_grow_add(out, string_of(e).p, string_of(e).n)
-                                               : ks_ops_of(e->type)->write(e->value, out) >= 0);
+                                               : ks_write_collection(e, out) >= 0);
     if (written)
         fc_put64(out->p + value - 8, out->len - value);
     written = written && write_counters(db, e, out);
@@ -131,10 +131,12 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 
 static bool write_entry(fc_keyspace *k, uint8_t db, const entry *e, fc_grow *out)
 {
+    if (e->type == KV_STRING || e->compact)
+        return write_whole(db, e, out);
     /* Skip a collection that a command has just emptied and is deleting: its original contents were already saved. */
-    if (e->type != KV_STRING && ks_collection_count(e->type, e->value) == 0)
+    if (ks_collection_count(e->type, e->value) == 0)
         return true;
-    bool large = e->type != KV_STRING && (ks_ops_of(e->type)->bytes(e->value) > VIEW_MIN || view_of(k, e->value));
+    bool large = entry_value_bytes(e) > VIEW_MIN || view_of(k, e->value);
     return large ? ks_queue_view(k, db, e) : write_whole(db, e, out);
 }
 

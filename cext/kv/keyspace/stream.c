@@ -196,6 +196,13 @@ static uint64_t bytes_of_stream(const void *value)
     return ks_list_ops.bytes(s->entries) + (s->groups ? ks_list_ops.bytes(s->groups) : 0);
 }
 
+static uint64_t footprint_of_stream(const void *value)
+{
+    const stream *s = value;
+    return ks_chunk_size(sizeof *s) + ks_list_ops.footprint(s->entries) +
+           (s->groups ? ks_list_ops.footprint(s->groups) : 0);
+}
+
 static void *clone_stream(const void *value)
 {
     const stream *s = value;
@@ -328,6 +335,7 @@ static const char *encoding_of_stream(const void *value)
 const collection_ops ks_stream_ops = {
     .free = free_stream,
     .bytes = bytes_of_stream,
+    .footprint = footprint_of_stream,
     .clone = clone_stream,
     .track = track_stream,
     .write = write_stream,

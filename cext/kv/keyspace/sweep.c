@@ -65,6 +65,7 @@ void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
             fc_wheel_rewind(&k->tables[db]->wheel, now_ms);
     }
     k->now_ms = now_ms;
+    fc_keyspace_set_access_time(k, now_ms);
 }
 
 uint64_t fc_keyspace_next_expiry(const fc_keyspace *k)
@@ -85,6 +86,11 @@ bool fc_keyspace_is_overdue(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t c
     return e != NULL && is_expired(e, clock_ms);
 }
 
+bool fc_keyspace_needs_sweep(const fc_keyspace *k)
+{
+    return k->lazy_free_n > 0 || k->flushed != NULL || fc_keyspace_next_expiry(k) <= k->now_ms;
+}
+
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
 {
     uint32_t n = 0;
@@ -93,6 +99,7 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
     if (k->trial.on)
         return 0;
     k->now_ms = time_of(k, now_ms);
+    ks_compact_queued(k, true);
     while (more) {
         uint32_t removed = (uint32_t)ks_remove_expired(k, 64);
         n += removed;

@@ -171,6 +171,15 @@ entry *table_find(const table *t, uint64_t hash, fc_slice key)
     return NULL;
 }
 
+entry *table_find_hash(const table *t, uint64_t hash)
+{
+    for (const bucket *b = home_of(t, hash); b != NULL; b = b->next)
+        for (uint32_t i = 0; i < b->used; i++)
+            if (b->tag[i] == tag_of(hash) && b->slot[i]->hash == hash)
+                return b->slot[i];
+    return NULL;
+}
+
 void table_prefetch(const table *t, const uint64_t *hashes, uint32_t n)
 {
     for (uint32_t i = 0; i < n; i++)

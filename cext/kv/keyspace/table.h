@@ -39,14 +39,20 @@ typedef struct external_string {
 struct entry {
     uint64_t version, hash;
     union {
-        void *value; /* A hash, list, set, sorted set or stream. */
+        void *value; /* A hash, list, set, sorted set or stream. NULL if it exists only in compact form. */
         external_string *external;
         struct {
             uint32_t n, capacity;
         } inlined; /* A string stored directly after the key. */
     };
     uint32_t key_n;
-    uint8_t type, flags;
+    uint32_t accessed; /* See access.h. */
+    uint8_t type : 3;
+    uint8_t compact : 1; /* The collection's compact form follows the key (compact.c). */
+    uint8_t queued : 1;  /* The entry is in fc_keyspace.expanded. */
+    uint8_t counted : 1; /* `accessed` includes an access counter. */
+    uint8_t victim : 2;  /* Equals eviction_pool.mark if the key's eviction is on its way through the log. */
+    uint8_t flags;
     char bytes[];
 };
 
@@ -72,7 +78,7 @@ typedef struct table table;
 struct table {
     bucket *segment[48]; /* The bucket arrays. Array i has 2**i buckets; growth adds an array, so buckets never move. */
     uint64_t buckets, keys;
-    uint64_t bytes;
+    uint64_t bytes, footprint; /* The sums of entry_bytes and entry_footprint. */
     key_index key_index;
     /* The table's database when the running snapshot began. SWAPDB may have moved it since. */
     uint8_t snapshot_db;
@@ -85,6 +91,8 @@ struct table {
 
 void table_init(table *t, uint64_t now_ms);
 entry *table_find(const table *t, uint64_t hash, fc_slice key);
+/* Returns an entry with this hash, or NULL. */
+entry *table_find_hash(const table *t, uint64_t hash);
 /* Prefetches the buckets and entries for up to 16 hashes. */
 void table_prefetch(const table *t, const uint64_t *hashes, uint32_t n);
 /* Inserts an entry. Its key must not be in the table. */

@@ -61,6 +61,9 @@ static void undo_change(const undo_record *r)
         ks_index_add(k, e);
     if (e->flags & EXPIRES)
         fc_wheel_add(&k->t->wheel, entry_timer(e), r->number);
+    e->queued = false;
+    if (e->type != KV_STRING)
+        ks_compact_later(k, e);
 }
 
 void ks_trial_entry_added(fc_keyspace *k, entry *e)
@@ -76,8 +79,8 @@ void ks_trial_before_change(fc_keyspace *k, entry *e)
     begin_change(k);
     if (e->flags & SAVED)
         return;
-    bool inlined = e->type == KV_STRING && !(e->flags & EXTERNAL);
-    size_t head = entry_head(e), size = offsetof(entry, bytes) + e->key_n + (inlined ? e->inlined.capacity : 0);
+    bool inlined = e->type == KV_STRING ? !(e->flags & EXTERNAL) : e->value == NULL;
+    size_t head = entry_head(e), size = offsetof(entry, bytes) + e->key_n + entry_inline_size(e);
     char *saved = memset(ks_malloc(head + size), 0, head);
     undo_add((undo_record){undo_change, k, memcpy(saved + head, e, size), entry_expires(e)}, head + size);
     e->flags |= inlined ? SAVED : SAVED | BORROWED;
@@ -157,6 +160,7 @@ void fc_keyspace_trial_begin(fc_keyspace *k)
         k->trial.tables[db].keys = k->tables[db]->keys;
         k->trial.tables[db].expires = k->tables[db]->wheel.count;
         k->trial.tables[db].bytes = k->tables[db]->bytes;
+        k->trial.tables[db].footprint = k->tables[db]->footprint;
     }
 }
 
@@ -182,8 +186,10 @@ void fc_keyspace_trial_rollback(fc_keyspace *k)
     t->on = false;
     k->now_ms = t->now_ms;
     k->index = t->index;
-    FOR_DATABASES (k, db)
+    FOR_DATABASES (k, db) {
         k->tables[db]->bytes = t->tables[db].bytes;
+        k->tables[db]->footprint = t->tables[db].footprint;
+    }
     k->other_bytes = t->total_bytes - k->t->bytes;
     k->stats.expired = t->stats.expired;
 }

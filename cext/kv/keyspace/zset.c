@@ -5,12 +5,14 @@
 #include "internal.h"
 #include "undo.h"
 
-zset *zset_new(const fc_hash_key *key)
+zset *zset_from_pack(pack *p, const fc_hash_key *key)
 {
     zset *z = ks_malloc(sizeof *z);
-    *z = (zset){.pack = pack_new(), .key = key};
+    *z = (zset){.pack = p, .key = key};
     return z;
 }
+
+zset *zset_new(const fc_hash_key *key) { return zset_from_pack(pack_new(), key); }
 
 bool zset_free(void *value, uint32_t items)
 {
@@ -27,8 +29,14 @@ bool zset_free(void *value, uint32_t items)
 static uint64_t zset_bytes(const void *value)
 {
     const zset *z = value;
-    return sizeof *z +
-           (z->pack ? sizeof *z->pack + pack_used(z->pack) : sizeof *z->table + sizeof *z->ranks + z->table->bytes);
+    return sizeof *z + (z->pack ? sizeof *z->pack + pack_used(z->pack) : sizeof *z->ranks + members_bytes(z->table));
+}
+
+static uint64_t zset_footprint(const void *value)
+{
+    const zset *z = value;
+    return ks_chunk_size(sizeof *z) +
+           (z->pack ? pack_footprint(z->pack) : ks_chunk_size(sizeof *z->ranks) + members_footprint(z->table));
 }
 
 /* --- pack encoding (sorted entries) ------------------------------------------------------------------------------- */
@@ -78,7 +86,7 @@ static void put_packed(zset *z, fc_slice name, double score)
 
 /* --- table and skip list encoding --------------------------------------------------------------------------------- */
 
-/* Returns the bytes that a member counts towards memory use. This ignores the skip list node's height, which is random
+/* Returns the logical size of a member. This ignores the skip list node's height, which is random
  * and differs between replicas. */
 static uint64_t cost_of(fc_slice name) { return sizeof(rank_node) + sizeof(rank_link) + name.n + sizeof(member_slot); }
 
@@ -269,12 +277,9 @@ zset_item zset_member(const zset *z, uint32_t index)
 static void *zset_clone(const void *value)
 {
     const zset *z = value;
-    zset *copy = zset_new(z->pack ? z->key : z->table->key);
-    if (z->pack) {
-        free(copy->pack);
-        copy->pack = pack_clone(z->pack);
-        return copy;
-    }
+    if (z->pack)
+        return zset_from_pack(pack_clone(z->pack), z->key);
+    zset *copy = zset_new(z->table->key);
     convert_to_table(copy);
     for (uint32_t i = 0; i < z->table->count; i++) {
         zset_item item = zset_member(z, i);
@@ -380,6 +385,7 @@ static const char *encoding_of_zset(const void *value) { return ((const zset *)v
 const collection_ops ks_zset_ops = {
     .free = zset_free,
     .bytes = zset_bytes,
+    .footprint = zset_footprint,
     .clone = zset_clone,
     .track = zset_track,
     .write = zset_write,

@@ -28,6 +28,8 @@ typedef struct zset_item {
 } zset_item;
 
 zset *zset_new(const fc_hash_key *key);
+/* Creates a sorted set that owns the entries in `p`, which must be in order. */
+zset *zset_from_pack(pack *p, const fc_hash_key *key);
 /* Frees up to `items` members, and finally the set itself. Returns false if another call is needed. */
 bool zset_free(void *z, uint32_t items);
 

@@ -86,6 +86,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     bool writes = is_logged(command);
     uint64_t memory_max = x->s->settings.script_memory_bytes;
     call.memory = x->memory;
+    call.no_touch = x->client->no_touch;
     call.db = x->db;
     if (x->flags & SCRIPT_ALLOW_OOM)
         call.memory.soft = 0;
@@ -265,10 +266,12 @@ static void run_transaction(scripts *x, const item *it)
     size_t entry_before = b->entry.len;
     uint32_t first = b->count;
     bool has_scripts = false;
-    x->memory = kvs_transaction_memory_limits(x->batch_memory);
     require_memory(kvs_batch_add_copy(b, x->input, it, from->p + it->at));
     for (uint32_t i = 1; i <= it->count && !x->stop; i++) {
         has_scripts |= it[i].script;
+        /* Unlike the other commands, a script was not checked against the memory limit when it was queued. */
+        bool is_first_write = it[i].script && b->entry.len == entry_before;
+        x->memory = is_first_write ? x->batch_memory : kvs_transaction_memory_limits(x->batch_memory);
         if (it[i].script)
             run_script(x, it + i);
         else

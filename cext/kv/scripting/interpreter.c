@@ -310,7 +310,8 @@ const char *kvs_script_parse_keys(script_call *call)
 
 bool kvs_script_is_over_memory(const scripts *x)
 {
-    return x->s->standalone ? fc_keyspace_full(x->s->standalone->keyspace) : x->s->over_memory;
+    uint64_t limit = x->s->settings.memory_bytes;
+    return limit && kvs_measure_memory(x->s) > limit && !kvs_can_evict(x->s);
 }
 
 /* Returns the error with which a script's declared flags forbid the call, or NULL. */

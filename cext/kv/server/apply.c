@@ -90,6 +90,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     fc_call call = call_at(sh, b, it);
     call.waited = it->kind == ITEM_RETRY;
     call.db = it->db;
+    call.no_touch = c->no_touch;
     if (in_transaction)
         call.memory = kvs_transaction_memory_limits(call.memory);
     bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
@@ -199,8 +200,11 @@ void kvs_batch_run(shard *sh, batch *b)
         if (FC_UNLIKELY(batch_time(b) < sh->written_ms))
             kvs_clock_report_jump(sh->s, (int64_t)(batch_time(b) - sh->written_ms));
         kvs_shard_set_time(sh, batch_time(b));
-        sh->admitted_cost = 0;
+        if (!b->evicted_bytes)
+            sh->admitted_cost = 0;
     }
+    if (FC_UNLIKELY(b->evicted_bytes) && replay(sh, b->entry.p, ENTRY_HEADER_BYTES, b->entry.len) < 0)
+        fc_out_of_memory(0);
     process_items(sh, b, false, NULL);
 }
 
@@ -225,6 +229,8 @@ static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_cal
 {
     server *s = sh->s;
     const fc_command *command = kvs_command_find(args[0]);
+    if (FC_UNLIKELY(!command) && arg_is(args[0], fc_evict_command.name))
+        command = &fc_evict_command;
     const server_command *handler = as_server_command(command);
     if (FC_UNLIKELY(handler != NULL) && (handler->flags & CMD_BROADCAST) && has_arity(command, argc)) {
         replay_broadcast(s, handler, args, argc);

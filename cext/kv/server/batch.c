@@ -7,6 +7,7 @@
  *     transaction     0, the watched keys (a count, then the length, key and 8-byte version of each), the number
  *                     of commands, and the commands
  *     memory limits   ENTRY_LIMITS, then the soft and the hard limit (8 bytes each) for the commands that follow
+ * An entry that evicts keys holds only commands named `evict` (fc_evict_command).
  * All counts and lengths are varints (fc/base/varint.h). Bits 32 and up of an argument count, and of a watched key's
  * length, hold the database.
  *
@@ -268,7 +269,8 @@ void kvs_batch_clear(batch *b)
     fc_grow_reset(&b->unlogged, RETAINED_BYTES);
     b->count = b->first = 0;
     b->read_round = 0;
-    b->accounted_bytes = 0;
+    b->accounted_bytes = b->evicted_bytes = 0;
+    b->has_room = false;
     b->write = FC_KV_LOCAL;
     b->grows = b->scripts = b->effects = b->on_follower = false;
     b->memory = (fc_memory_limits){0, 0};

@@ -70,6 +70,9 @@ typedef struct batch {
     /* Index of the first item that is still to be processed. Earlier items were moved to another batch when their
      * scripts ran. */
     uint32_t first;
+    /* If not 0, the batch has no items, and its entry evicts keys of this total size (eviction.c). */
+    uint64_t evicted_bytes;
+    bool has_room; /* Keys have been evicted for this batch, if it needed that. */
 
     /* The following fields are used only in replicated mode (kv/cluster/forward.h). */
     /* With `effects`: the batch whose scripts ran, and its first item that ran. The scripts run again if their writes

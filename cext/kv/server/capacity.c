@@ -16,7 +16,7 @@
 #include "kv/server/commands/once.h"
 #include "server.h"
 
-#define TRANSACTION_SLACK (64u << 20)
+#define RATIO_PRIOR 65536.0 /* Keeps the ratio of logical size to memory use near 1 while there are few keys. */
 #define SHARE_SHIFT_MAX 7u
 #define ENTRY_COST_MAX (128ull << 20) /* Work budget of one log entry, in bytes scanned or allocated. */
 #define TRANSACTION_COST_MAX (32ull << 30)
@@ -49,25 +49,41 @@ uint64_t kvs_memory_capacity(void)
     return bytes / 4 * 3; /* Leave a quarter of the memory for buffers, snapshots and allocator overhead. */
 }
 
-/* Returns the memory limits for the shard's next log entry. The soft limit is the node's limit minus what other shards
- * use. The hard limit lets the shard grow by half of the node's free memory, halved again for each other shard with
- * pending writes, which may need memory too. Both are at least 1 for a data shard, because 0 means unlimited. */
+/* Returns the memory use at which commands fail. With an eviction policy, that is the limit only once it is exceeded
+ * and nothing can be evicted, because pending writes may yet add keys that can. */
+static uint64_t rejection_limit(const server *s, uint64_t used)
+{
+    uint64_t limit = s->settings.memory_bytes;
+    bool evicts = s->settings.eviction.policy != FC_NOEVICTION && (used <= limit || kvs_can_evict(s));
+    return limit && !evicts ? smaller(limit, s->memory_capacity) : s->memory_capacity;
+}
+
+/* Returns the memory limits for the shard's next log entry. The soft limit lets the shard grow by the memory that is
+ * left below the node's limit. The hard limit lets it grow by half of the node's free memory, halved again for each
+ * other shard with pending writes, which may need memory too. Both are at least 1 for a data shard, because 0 means
+ * unlimited.
+ *
+ * Memory use is local to a node, so both limits are expressed as logical sizes, on which all replicas and releases
+ * agree. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 {
     const server *s = sh->s;
-    uint64_t own = fc_keyspace_stats_of(sh->keyspace).bytes, others = 0, busy = 0;
+    fc_keyspace_stats own = fc_keyspace_stats_of(sh->keyspace);
+    uint64_t used = own.bytes, busy = 0;
     /* Shard 0 stores the cluster metadata, which must stay writable when memory is full. */
     if (s->host && sh->number == 0)
         return (fc_memory_limits){0, 0};
     FOR_SHARDS (s, other)
-        if (other != sh) {
-            others += fc_keyspace_stats_of(other->keyspace).bytes;
+        if (other != sh && other->number != 0) {
+            used += fc_keyspace_bytes(other->keyspace);
             busy += shard_is_busy(other);
         }
-    uint64_t limit = smaller(s->settings.memory_bytes ? s->settings.memory_bytes : UINT64_MAX, s->memory_capacity);
-    uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, own + others);
-    return (fc_memory_limits){.soft = limit > others ? limit - others : 1,
-                              .hard = 1 + own + (unused >> smaller(1 + busy, SHARE_SHIFT_MAX))};
+    double ratio = ((double)own.logical_bytes + RATIO_PRIOR) / ((double)own.bytes + RATIO_PRIOR);
+    int64_t room = (int64_t)(rejection_limit(s, used) - used);
+    int64_t soft = (int64_t)own.logical_bytes + (int64_t)((double)room * ratio) - (room < 0);
+    uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, used);
+    return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1,
+                              .hard = 1 + own.logical_bytes + (unused >> smaller(1 + busy, SHARE_SHIFT_MAX))};
 }
 
 fc_memory_limits kvs_transaction_memory_limits(fc_memory_limits limits)

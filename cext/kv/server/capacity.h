@@ -4,6 +4,8 @@
 
 #include "server.h"
 
+#define TRANSACTION_SLACK (64u << 20) /* Bytes by which a transaction may exceed the memory limit. */
+
 /* Return the bytes that keys may use, given the machine's memory, the cgroup and the resource limits. */
 uint64_t kvs_memory_capacity(void);
 /* Return the memory limits to record in the shard's next log entry, given what the other shards use. */

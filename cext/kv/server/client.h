@@ -88,7 +88,7 @@ struct client {
     uint8_t db;        /* The selected database. */
     uint8_t queued_db; /* After MULTI, the database that the queued SELECT commands will have selected. */
     uint8_t reply;
-    bool authenticated, no_evict;
+    bool authenticated, no_evict, no_touch;
     bool readonly;           /* Set by READONLY: the client accepts stale reads. */
     int8_t read, write;      /* Levels set with CONSISTENCY (fc_kv_read, fc_kv_write); negative if unset. */
     bool closing;            /* Input is discarded, and the connection closes once its output is sent. */

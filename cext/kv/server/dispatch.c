@@ -152,12 +152,15 @@ static const char SUBSCRIBED[] =
 static const char WRONG_CLUSTER[] =
     "CLUSTERDOWN This node's data directory belongs to a different cluster than its peers";
 
+/* Not an error: check_admission returns it if the command must be retried after keys have been evicted. */
+static const char AWAITS_EVICTION[] = "";
+
 /* Returns the error with which the command must be rejected, or NULL if it may run. */
 static const char *check_admission(const client *c, const fc_command *command, uint16_t server_flags, fc_slice *args,
                                    uint32_t argc)
 {
     const char *reason;
-    const server *s = c->s;
+    server *s = c->s;
     if (FC_UNLIKELY(!c->authenticated) && !(server_flags & CMD_NO_AUTH))
         return "NOAUTH Authentication required.";
     if (FC_UNLIKELY(c->protocol < 3 && kvs_subscription_count(c)) && !(server_flags & CMD_PUBSUB_OK))
@@ -177,12 +180,10 @@ static const char *check_admission(const client *c, const fc_command *command, u
     /* Scripts are admitted even on a full disk, because some only delete keys, for example to release a lock. Each of
      * their commands is checked when it runs. */
     bool is_script = command->flags & FC_COMMAND_SCRIPT;
-    if (is_disk_full(s) && !is_script && !fc_command_is_exempt_from_limit(command, args, argc))
+    if (is_disk_full(s) && !is_script && fc_command_grows(command, args, argc))
         return KV_DISK_FULL;
-    bool full = s->standalone ? fc_keyspace_full(s->standalone->keyspace) : s->over_memory;
-    if (FC_LIKELY(!full) || fc_command_is_exempt_from_limit(command, args, argc))
-        return NULL;
-    return is_script && !c->transaction ? NULL : FC_KEYSPACE_FULL;
+    memory_verdict verdict = kvs_admit_growth(s, command, args, argc);
+    return FC_LIKELY(verdict == MEMORY_AVAILABLE) ? NULL : verdict == MEMORY_WAIT ? AWAITS_EVICTION : FC_KEYSPACE_FULL;
 }
 
 fc_slice *kvs_reserve_args(server *s, uint32_t argc)
@@ -240,6 +241,7 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
 {
     fc_call call = kvs_shard_call(sh);
     call.db = c->db;
+    call.no_touch = c->no_touch;
     if (!sh->log && (command->flags & FC_COMMAND_WRITES)) {
         call.index = ++sh->applied;
         call.memory = kvs_shard_memory_limits(sh);
@@ -465,7 +467,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     if (c->transaction)
         return kvs_transaction_queue(c, command, args, argc);
     if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc)) {
-        if (command == c->s->get && try_fast_get(c->s, sh, c->db, args[1]))
+        if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
             return true;
         if (FC_LIKELY(!needs_interpreter(command, args))) {
             run_now(c, sh, command, args, argc);
@@ -562,7 +564,7 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
     }
     if (FC_UNLIKELY(!command || !has_arity(command, argc) ||
                     (reason = check_admission(c, command, handler ? handler->flags : 0, args, argc))))
-        return reject(c, command, reason, args, argc);
+        return reason == AWAITS_EVICTION ? defer_request(c, HELD_RETRY) : reject(c, command, reason, args, argc);
     if (FC_UNLIKELY(handler && handler->delegate) && handler->delegate(args, argc)) {
         command = handler->delegate(args, argc);
         handler = NULL;
@@ -632,5 +634,8 @@ bool kvs_handle_request(client *c)
      * another command can take their data. */
     if (FC_UNLIKELY(s->standalone && !s->standalone->log && s->standalone->open_batch))
         kvs_shard_propose(s->standalone);
+    if (FC_UNLIKELY(s->settings.eviction.policy != FC_NOEVICTION) && s->standalone && !s->standalone->log && command &&
+        (command->flags & FC_COMMAND_GROWS || !command->run) && !kvs_is_paused(s, true))
+        kvs_shard_evict(s->standalone, false);
     return true;
 }

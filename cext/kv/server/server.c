@@ -27,8 +27,6 @@
 
 #define ACCEPT_BATCH 16
 #define ACCEPT_BACKOFF_MS 100     /* Pause after running out of descriptors. New clients wait in the listen backlog. */
-#define NOTIFY_SWEEP_NS 10000000u /* Replaces SWEEP_NS if clients may be waiting for `expired` events. */
-#define SWEEP_NS 1000000u         /* Time budget for removing expired keys in each housekeeping run. */
 /* Bytes by which a log entry may exceed the maximum request size, because the entry may already hold other commands
  * when a request of that size is added. */
 #define ENTRY_EXTRA (2u << 20)
@@ -277,6 +275,7 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
         return -EMFILE;
     s->started_ms = s->last_snapshot_ms = fc_loop_now_ms(loop);
     kvs_config_refresh(s);
+    kvs_eviction_reset(s);
     error = kvs_leaderless_start(s);
     if (error)
         return error;
@@ -419,19 +418,15 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
-    uint64_t bytes = 0, until_ns = fc_monotonic_ns() +
-                                   (kvs_notification_classes(s) & FC_NOTIFY_EXPIRED ? NOTIFY_SWEEP_NS : SWEEP_NS);
     kvs_clock_tick(s);
     kvs_config_tick(s);
     FOR_SHARDS (s, sh) {
         kvs_shard_log_time(sh);
-        uint64_t now_ns = fc_monotonic_ns();
-        if (now_ns < until_ns)
-            fc_keyspace_sweep(sh->keyspace, sh->written_ms, until_ns - now_ns);
-        bytes += fc_keyspace_stats_of(sh->keyspace).bytes;
+        fc_keyspace_set_access_time(sh->keyspace, kvs_clock_ms(s));
         kvs_replica_tick(sh);
     }
-    s->over_memory = s->settings.memory_bytes && bytes > s->settings.memory_bytes;
+    kvs_eviction_configure(s);
+    kvs_reclaim_step(s);
     if (s->settings.replicated) {
         kvs_forward_tick(s);
         kvs_shared_registry_tick(s);
@@ -439,13 +434,13 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     if (s->host) {
         kvs_peers_tick(s);
         kvs_sentinel_tick(s);
+        kvs_eviction_send_reads(s);
         if (s->draining_ms && fc_loop_now_ms(loop) >= s->draining_ms + s->settings.election_ms)
             stop_accepting(s);
         if (s->draining_ms || s->stats.error)
             fc_raft_host_transfer_all(s->host);
     }
     kvs_clients_release_held(s);
-    s->bytes_peak = bytes > s->bytes_peak ? bytes : s->bytes_peak;
     s->commands_per_second = sample_rate(s->stats.commands, &s->commands_before);
     s->bytes_in_per_second = sample_rate(s->stats.bytes_in, &s->bytes_in_before);
     s->bytes_out_per_second = sample_rate(s->stats.bytes_out, &s->bytes_out_before);
@@ -538,6 +533,7 @@ int fc_kvserver_stop(fc_kvserver *s)
         close_idle(s);
     int error = close_logs(s), leaderless_error = kvs_leaderless_stop(s);
     fc_loop_timer_cancel(s->loop, &s->checksum_timer);
+    kvs_reclaim_stop(s);
     while (s->clients)
         kvs_client_close(s->clients);
     s->stopped = true;
@@ -619,12 +615,20 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
         bool is_metadata = sh != s->standalone && sh->number == 0;
         fc_keyspace_stats one = is_metadata ? (fc_keyspace_stats){0} : fc_keyspace_stats_of(sh->keyspace);
         fc_keyspace_stats *all = &stats.keyspace;
-        *all = (fc_keyspace_stats){all->keys + one.keys, all->expires + one.expires, all->bytes + one.bytes,
-                                   all->hits + one.hits, all->misses + one.misses,   all->expired + one.expired};
+        *all = (fc_keyspace_stats){.keys = all->keys + one.keys,
+                                   .expires = all->expires + one.expires,
+                                   .bytes = all->bytes + one.bytes,
+                                   .logical_bytes = all->logical_bytes + one.logical_bytes,
+                                   .hits = all->hits + one.hits,
+                                   .misses = all->misses + one.misses,
+                                   .expired = all->expired + one.expired,
+                                   .evicted = all->evicted + one.evicted};
         stats.log_bytes += sh->applied_bytes - sh->applied_bytes_at_snapshot;
         stats.snapshot_bytes += sh->snapshot.bytes;
     }
     stats.ready = true;
+    stats.memory_max = s->settings.memory_bytes;
+    stats.evicts = kvs_can_evict(s);
     stats.leaderless = kvs_leaderless_stats(s);
     stats.waiting = s->waiting_bytes;
     stats.slow = s->slowlog_id;

@@ -23,6 +23,7 @@
 #include "fc/base/crc16.h"
 #include "fc/base/hash.h"
 #include "kv/cluster/peers.h"
+#include "reclaim.h"
 #include "registry.h"
 #include "shard.h"
 
@@ -106,7 +107,8 @@ struct fc_kvserver {
     char redirect[FC_KV_HOST_MAX + 64];
     known_master master;
 
-    bool over_memory;           /* Whether the total memory use of all shards exceeds the memory limit. */
+    node_eviction eviction;
+    reclaimer reclaimer;
     uint32_t snapshot_failures; /* Number of failed attempts to write a snapshot. */
     bool wrong_cluster;         /* The data directory belongs to another cluster, so commands on keys are rejected. */
     uint32_t refused_count;

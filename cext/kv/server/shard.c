@@ -21,7 +21,7 @@
 
 fc_keyspace *kvs_keyspace_new(server *s)
 {
-    fc_keyspace_options options = {.memory_max = s->settings.id ? 0 : s->settings.memory_bytes};
+    fc_keyspace_options options = {0};
     /* The nodes of replicated mode share their hash seed, so that a SCAN cursor is valid on all of them. */
     if (s->settings.replicated)
         memcpy(options.seed, s->settings.cluster_id, sizeof options.seed);
@@ -256,11 +256,42 @@ static const char *handle_propose_error(shard *sh, int error)
     }
 }
 
+/* Puts evictions at the head of the queue, if any are needed. `next` is the batch that needs the room, or NULL. */
+static void queue_evictions(shard *sh, const batch *next, bool background)
+{
+    batch *b = take_spare(sh->s);
+    if (b && kvs_eviction_fill(sh, b, next, background)) {
+        b->next = sh->queued;
+        sh->queued = b;
+    } else if (b) {
+        recycle_batch(sh->s, b);
+    }
+}
+
+/* Nothing may come between scripts and their writes, and scripts that wait for an idle log must not be overtaken.
+ * propose_waiting evicts after them instead. */
+void kvs_shard_evict(shard *sh, bool background)
+{
+    const batch *next = first_waiting(sh);
+    if (next && (next->scripts || next->effects))
+        return;
+    queue_evictions(sh, NULL, background);
+    if (first_waiting(sh) != next)
+        kvs_shard_propose(sh);
+}
+
 /* Proposes waiting batches in order. Returns true if it stopped at one whose scripts must run first. */
 static bool propose_waiting(shard *sh)
 {
     server *s = sh->s;
-    for (batch *b; (b = first_waiting(sh));) {
+    bool evicts = s->settings.eviction.policy != FC_NOEVICTION, follows_scripts = false;
+    for (;;) {
+        if (FC_UNLIKELY(evicts) && follows_scripts)
+            queue_evictions(sh, NULL, true);
+        batch *b = first_waiting(sh);
+        if (!b)
+            break;
+        follows_scripts = b->effects;
         if (FC_UNLIKELY(b->scripts || sh->queued) && sh->open_batch &&
             batch_bytes(sh->open_batch) >= ENTRY_TARGET_BYTES)
             queue_open_batch(sh);
@@ -272,6 +303,11 @@ static bool propose_waiting(shard *sh)
         }
         if (b->scripts)
             return true;
+        if (FC_UNLIKELY(evicts) && b->grows && !b->effects && !b->has_room) {
+            b->has_room = true;
+            queue_evictions(sh, b, false);
+            continue;
+        }
         /* Refresh the entry's timestamp, because scripts that ran while this batch waited have logged later ones. */
         if (b->entry.len && !b->effects)
             fc_put64(b->entry.p, kvs_clock_ms(s));
@@ -292,6 +328,8 @@ static bool propose_waiting(shard *sh)
         }
         s->stats.entries += b->entry.len > 0;
         sh->last_proposed = b->position;
+        if (FC_UNLIKELY(evicts))
+            kvs_eviction_on_proposed(sh, b);
         if (FC_UNLIKELY(b->origin)) { /* The follower replies to its clients. This node only replays the entry. */
             recycle_batch(s, b);
             continue;

@@ -6,6 +6,7 @@
 #define FC_KV_SERVER_SHARD_H
 
 #include "batch.h"
+#include "eviction.h"
 #include "fc/kv/kvserver.h"
 #include "fc/raft/raft_host.h"
 #include "fc/storage/wal.h"
@@ -51,6 +52,7 @@ struct shard {
     /* Estimated work, in bytes, of the expensive commands (FC_COMMAND_COSTLY) accepted since a log entry was last
      * applied. */
     uint64_t admitted_cost;
+    shard_eviction eviction;
 
     bool snapshot_requested;
     snapshot_header snapshot; /* Header of the latest snapshot. */
@@ -72,6 +74,8 @@ batch *kvs_shard_open_batch(shard *sh);
 void kvs_shard_propose_soon(shard *sh);
 /* Proposes the waiting batches now. If the shard has no log, executes them. */
 void kvs_shard_propose(shard *sh);
+/* Proposes the eviction of keys if memory use exceeds the limit. See kvs_eviction_fill for `background`. */
+void kvs_shard_evict(shard *sh, bool background);
 /* Called when the scripts in the oldest queued batch have run. Replaces that batch's items before index `next_item`
  * with `output`, which holds the scripts' writes and replies, and proposes `output` to the log. */
 void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item);

@@ -115,7 +115,7 @@ static void serialize(const entry *e, fc_grow *out)
     if (e->type == KV_STRING)
         CHECK(fc_grow_add(out, string_of(e).p, string_of(e).n));
     else
-        CHECK(ks_ops_of(e->type)->write(e->value, out) == 0);
+        CHECK(ks_write_collection(e, out) == 0);
     if (e->type == KV_STREAM)
         CHECK(fc_grow_add(out, (const char *)&((const stream *)e->value)->counters, sizeof(stream_counters)));
 }

@@ -11,7 +11,12 @@ from fastcore._internal.cbase cimport fc_slice
 
 cdef extern from "fc/kv/keyspace.h" nogil:
     ctypedef struct fc_keyspace_stats:
-        uint64_t keys, expires, bytes, hits, misses, expired
+        uint64_t keys, expires, bytes, hits, misses, expired, evicted
+    ctypedef enum fc_eviction_policy:
+        FC_NOEVICTION
+    ctypedef struct fc_eviction_options:
+        fc_eviction_policy policy
+        uint32_t samples, lfu_log_factor, lfu_decay_minutes
 
 
 cdef extern from "fc/base/event.h" nogil:
@@ -151,6 +156,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         fc_kv_write write
         uint32_t clients_max, request_bytes
         uint64_t output_bytes, memory_bytes
+        fc_eviction_options eviction
         uint32_t auth_ms, idle_ms
         uint64_t segment_bytes, snapshot_log_bytes
         uint32_t snapshot_interval_ms, slowlog_threshold_us, slowlog_max_len
@@ -185,6 +191,8 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint64_t published, snapshots_created, snapshot_bytes
         uint32_t clients, blocked, subscribers
         fc_keyspace_stats keyspace
+        uint64_t memory_max
+        bint evicts
         uint64_t log_bytes, syncs, sync_ns, http_requests, slow, clock_jumps
         uint64_t log_pending_bytes "waiting", peer_pending_bytes "peers_waiting"
         int64_t clock_jump_ms, clock_error_ms

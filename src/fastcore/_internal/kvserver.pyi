@@ -92,7 +92,10 @@ class Node:
         clients_max: Maximum number of connections. Further ones receive an error and are closed.
         request_bytes: Maximum size of a request or a transaction.
         output_bytes: Maximum output buffer per client.
-        memory_bytes: Memory limit for keys and values, above which commands that may use more fail. 0: no limit.
+        memory_bytes: Memory limit for keys and values, above which keys are evicted or writes fail. 0: no limit.
+        eviction: The eviction policy, named as in Redis's `maxmemory-policy`.
+        eviction_samples, lfu_log_factor, lfu_decay_minutes: As Redis's `maxmemory-samples`, `lfu-log-factor` and
+            `lfu-decay-time`.
         idle: Seconds until an idle client is disconnected. 0: never.
         auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
         segment_bytes: Size of a log segment. It is increased if `request_bytes` requires it.
@@ -172,6 +175,10 @@ class Node:
         script_busy: float = 5,
         script_memory_bytes: int = ...,
         progress: memoryview | None = None,
+        eviction: str = "noeviction",
+        eviction_samples: int = 5,
+        lfu_log_factor: int = 10,
+        lfu_decay_minutes: int = 1,
     ) -> None: ...
     def start(self, reactor: Reactor) -> None:
         """Attach the node to `reactor`, which runs it from now on."""

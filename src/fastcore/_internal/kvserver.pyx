@@ -59,6 +59,9 @@ __all__ = [
 ]
 
 cdef dict WRITES = {"flushed": FC_KV_FLUSHED, "quorum": FC_KV_QUORUM, "local": FC_KV_LOCAL, "memory": FC_KV_MEMORY}
+# The names of the values of fc_eviction_policy, in order.
+cdef tuple POLICIES = ("noeviction", "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "allkeys-lru",
+                       "allkeys-lfu", "allkeys-random")
 cdef dict READS = {"linearizable": FC_KV_LINEARIZABLE, "lease": FC_KV_LEASE, "session": FC_KV_SESSION, "any": FC_KV_ANY}
 
 
@@ -218,7 +221,10 @@ cdef class Node:
         clients_max: Maximum number of connections. Further ones receive an error and are closed.
         request_bytes: Maximum size of a request or a transaction.
         output_bytes: Maximum output buffer per client.
-        memory_bytes: Memory limit for keys and values, above which commands that may use more fail. 0: no limit.
+        memory_bytes: Memory limit for keys and values, above which keys are evicted or writes fail. 0: no limit.
+        eviction: The eviction policy, named as in Redis's `maxmemory-policy`.
+        eviction_samples, lfu_log_factor, lfu_decay_minutes: As Redis's `maxmemory-samples`, `lfu-log-factor` and
+            `lfu-decay-time`.
         idle: Seconds until an idle client is disconnected. 0: never.
         auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
         segment_bytes: Size of a log segment. It is increased if `request_bytes` requires it.
@@ -268,7 +274,8 @@ cdef class Node:
                  double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
                  uint64_t[::1] progress=None, alternate_secret=None, bint replicated=False,
-                 str cluster_id="", double failover=0):
+                 str cluster_id="", double failover=0, str eviction="noeviction", uint32_t eviction_samples=5,
+                 uint32_t lfu_log_factor=10, uint32_t lfu_decay_minutes=1):
         cdef fc_kv_settings settings
         cdef fc_kv_diagnostic open_error
         cdef fc_disk *disk
@@ -279,6 +286,8 @@ cdef class Node:
             raise ValueError(f"invalid durability level: write must be one of {', '.join(WRITES)}, not {write!r}")
         if read not in READS:
             raise ValueError(f"invalid consistency level: read must be one of {', '.join(READS)}, not {read!r}")
+        if eviction not in POLICIES:
+            raise ValueError(f"eviction must be one of {', '.join(POLICIES)}, not {eviction!r}")
         if id and not secret:
             raise ValueError("cluster mode requires `secret`, the shared key with which nodes authenticate each other")
         if id and write == "memory":
@@ -290,6 +299,10 @@ cdef class Node:
         settings.request_bytes = request_bytes
         settings.output_bytes = output_bytes
         settings.memory_bytes = memory_bytes
+        settings.eviction.policy = <fc_eviction_policy><int>POLICIES.index(eviction)
+        settings.eviction.samples = eviction_samples
+        settings.eviction.lfu_log_factor = lfu_log_factor
+        settings.eviction.lfu_decay_minutes = lfu_decay_minutes
         settings.auth_ms = <uint32_t>(auth_timeout * 1000)
         settings.idle_ms = <uint32_t>(idle * 1000)
         settings.segment_bytes = segment_bytes

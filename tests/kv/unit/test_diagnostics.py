@@ -12,6 +12,8 @@ HEALTHY_STATS = {
     "full": 0,
     "snapshot_error": 0,
     "bytes": 100,
+    "memory_max": 0,
+    "evicts": 0,
     "clock_error_ms": 0,
     "clock_jump_ms": 0,
 }
@@ -37,7 +39,7 @@ def problems(view: ClusterView) -> list[str]:
 def test_healthy_cluster_reports_no_problems() -> None:
     view = cluster(node(1), node(2), node(3))
     assert not problems(view) and assess_health(view) == "healthy"
-    assert not list(diagnose_node(HEALTHY_STATS, 0)) and not list(diagnose_node(HEALTHY_STATS, 200))
+    assert not list(diagnose_node(HEALTHY_STATS)) and not list(diagnose_node(HEALTHY_STATS | {"memory_max": 200}))
 
 
 def test_down_and_failed_nodes_are_reported_with_the_most_severe_problem_first() -> None:
@@ -71,15 +73,16 @@ def test_draining_node_is_reported_only_when_draining_is_blocked_or_finished() -
 
 
 def test_disk_errors_and_high_memory_use_are_reported() -> None:
+    assert not list(diagnose_node(HEALTHY_STATS | {"memory_max": 100, "evicts": 1}))
     assert [
         diagnostic.severe
-        for diagnostic in diagnose_node(HEALTHY_STATS | {"error": -5, "full": 1, "snapshot_error": -5}, 0)
+        for diagnostic in diagnose_node(HEALTHY_STATS | {"error": -5, "full": 1, "snapshot_error": -5})
     ] == [
         True,
         False,
     ]
-    assert [diagnostic.severe for diagnostic in diagnose_node(HEALTHY_STATS | {"leaderless_error": -5}, 0)] == [True]
-    assert [diagnostic.problem for diagnostic in diagnose_node(HEALTHY_STATS | {"full": 1}, 105)] == [
+    assert [diagnostic.severe for diagnostic in diagnose_node(HEALTHY_STATS | {"leaderless_error": -5})] == [True]
+    assert [diagnostic.problem for diagnostic in diagnose_node(HEALTHY_STATS | {"full": 1, "memory_max": 105})] == [
         "The disk is full: this node will soon reject all writes except deletions.",
         "Keys take 95% of limits.memory. At 100 % writes are refused.",
     ]

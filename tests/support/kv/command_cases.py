@@ -243,7 +243,7 @@ def replies_match(command: Command, actual: Reply, expected: Reply) -> bool:
     if name.startswith("restore") and actual[0] == expected[0] == "-":  # We add the reason and the offset.
         return bool(actual[1].startswith(expected[1] + b": "))
     if name.partition("|")[0] in IMPLEMENTATION_DEFINED:
-        return (actual[0] == "-") == (expected[0] == "-") or name in ("object|freq", "object|idletime")
+        return (actual[0] == "-") == (expected[0] == "-")
     if "-" in (actual[0], expected[0]):  # SORT parses weights as C does.
         return (
             name.startswith("sort")

@@ -17,9 +17,11 @@
  *  5. The effect of a command depends only on earlier commands and on fc_call. Hash table order is visible only to
  *  read-only commands (the SCAN family, KEYS, RANDOMKEY). SPOP picks an index in an order that all replicas share.
  *  INCRBYFLOAT and HINCRBYFLOAT use long double, as in Redis, so all replicas must have the same CPU architecture.
- *  6. Replicas free expired keys at different times. A command is therefore rejected for lack of memory only if the
- *  unexpired keys exceed a limit in fc_call. Their size must depend on the commands alone: a change to the accounting
- *  is a change to the log format.
+ *  6. Replicas free expired keys at different times, and use different amounts of memory. A command is therefore
+ *  rejected for lack of memory only if the logical size of the unexpired keys exceeds a limit in fc_call. That size
+ *  depends on the commands alone, and a change to its definition is a change to the log format.
+ *  7. Memory use and the times and frequencies of accesses are local to a replica. They affect the keys only through
+ *  the limits and the fc_evict_command entries that the owner logs.
  *
  * Time: the keyspace's time is that of the last write, or of fc_keyspace_set_time. Keys that have expired by then stay
  * expired, even if the time later moves back. A read may be ahead of that time. It treats the keys that expire in
@@ -46,7 +48,8 @@ typedef struct fc_keyspace_options {
     uint64_t seed[2];    /* Secret hash seed. SCAN cursors are portable between replicas that share it. */
 } fc_keyspace_options;
 
-/* Limits on the size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM error. */
+/* Limits on the logical size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM
+ * error. */
 typedef struct fc_memory_limits {
     uint64_t soft; /* Commands that add data (FC_COMMAND_GROWS) are rejected once this size is exceeded. */
     /* Hard limit: commands that can create large values (SETRANGE, COPY, ...STORE) fail if the data would exceed it. */
@@ -61,7 +64,8 @@ typedef struct fc_call {
     uint64_t index;
     /* The command blocked earlier and is now retried. It then skips keys of the wrong type instead of failing. */
     bool waited;
-    uint8_t db; /* The database in which the command runs. */
+    bool no_touch; /* The command does not count as a use of its keys, unless it is TOUCH. */
+    uint8_t db;    /* The database in which the command runs. */
     /* For reads, the current Unix time, which now_ms may trail. TTL replies and key listings use the later of the
      * two. */
     uint64_t clock_ms;
@@ -112,8 +116,10 @@ const char *fc_command_check(const fc_command *c, uint32_t argc);
  * argument is invalid. */
 int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);
 
-/* Returns whether a command that has FC_COMMAND_GROWS adds no data with these arguments, as in XGROUP DESTROY. */
-bool fc_command_is_exempt_from_limit(const fc_command *c, const fc_slice *args, uint32_t argc);
+
+/* Returns whether this call of a command may add data. Unlike FC_COMMAND_GROWS, that excludes forms that only read or
+ * delete, such as SORT without STORE and XGROUP DESTROY. */
+bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc);
 
 /* Creates an empty keyspace, to be freed with fc_keyspace_free. Aborts if memory is exhausted. */
 fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options);
@@ -203,11 +209,14 @@ void fc_keyspace_listen(fc_keyspace *k, const fc_keyspace_ops *ops, void *owner)
 void fc_keyspace_observe(fc_keyspace *k, uint32_t classes);
 
 typedef struct fc_keyspace_stats {
-    uint64_t keys, expires, bytes;
-    uint64_t hits, misses, expired;
+    uint64_t keys, expires;
+    uint64_t bytes;         /* Heap memory that the keys occupy. */
+    uint64_t logical_bytes; /* The size to which fc_memory_limits apply. */
+    uint64_t hits, misses, expired, evicted;
 } fc_keyspace_stats;
 /* Returns key counts, memory use and lookup counters. Expired keys count until they are freed. */
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k);
+uint64_t fc_keyspace_bytes(const fc_keyspace *k); /* Returns only fc_keyspace_stats.bytes. */
 /* Returns the keys, expires and bytes of one database. The other fields are 0. */
 fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db);
 
@@ -223,6 +232,53 @@ bool fc_keyspace_is_overdue(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t c
 /* Spends about `budget_ns` on freeing expired keys and lazily deleted values. Returns the number of expired keys
  * removed. Later writes must not have a timestamp before `now_ms`, when those keys may still have existed. */
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns);
+
+/* Returns whether fc_keyspace_sweep has memory to free. */
+bool fc_keyspace_needs_sweep(const fc_keyspace *k);
+
+/* --- eviction ----------------------------------------------------------------------------------------------------- */
+
+/* Redis's values of maxmemory-policy. */
+typedef enum fc_eviction_policy {
+    FC_NOEVICTION,
+    FC_VOLATILE_LRU,
+    FC_VOLATILE_LFU,
+    FC_VOLATILE_RANDOM,
+    FC_VOLATILE_TTL,
+    FC_ALLKEYS_LRU,
+    FC_ALLKEYS_LFU,
+    FC_ALLKEYS_RANDOM,
+} fc_eviction_policy;
+
+typedef struct fc_eviction_options {
+    fc_eviction_policy policy;
+    uint32_t samples, lfu_log_factor, lfu_decay_minutes; /* As in Redis. */
+    bool reports_reads;     /* Collect the keys that are read, for fc_keyspace_take_reads. */
+    fc_slice exempt_prefix; /* Unless it is empty, keys that start with it are never evicted. Borrowed. */
+} fc_eviction_options;
+void fc_keyspace_set_eviction(fc_keyspace *k, const fc_eviction_options *options);
+/* Sets the Unix time with which accesses are stamped. Writes set it too, so this is needed only between them. */
+void fc_keyspace_set_access_time(fc_keyspace *k, uint64_t now_ms);
+/* Returns the number of keys to which the eviction policy applies. */
+uint64_t fc_keyspace_evictable_keys(const fc_keyspace *k);
+
+typedef struct fc_victim {
+    uint8_t db;
+    fc_slice key; /* Valid until the next command. */
+    uint64_t version, bytes;
+} fc_victim;
+/* Chooses the next key to evict, without deleting it. Returns false if none was found. A key is chosen only once, until
+ * fc_keyspace_forget_victims is called. */
+bool fc_keyspace_choose_victim(fc_keyspace *k, fc_victim *victim);
+void fc_keyspace_forget_victims(fc_keyspace *k);
+/* `evict key version` deletes a key unless it has changed since it was chosen. The version has 8 bytes. This command is
+ * for the log only, so fc_command_find does not return it. */
+extern const fc_command fc_evict_command;
+
+/* Returns a report of the keys that were read since the last call, which is valid until the next command. A replica
+ * that passes it to fc_keyspace_merge_reads treats those keys as used. Malformed reports are ignored. */
+fc_slice fc_keyspace_take_reads(fc_keyspace *k);
+void fc_keyspace_merge_reads(fc_keyspace *k, fc_slice report);
 
 /* --- trials: tentative execution with rollback -------------------------------------------------------------------- */
 

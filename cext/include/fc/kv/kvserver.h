@@ -101,10 +101,11 @@ typedef struct fc_kv_settings {
     uint32_t clients_max;   /* Connections beyond this limit receive an error and are closed. */
     uint32_t request_bytes; /* Maximum size of a request or transaction. */
     uint64_t output_bytes;  /* Maximum output buffer per client. A client that exceeds it is disconnected. */
-    /* Memory limit for keys and values, above which commands that add data are rejected. 0: no limit. */
+    /* Memory limit for keys and values, above which keys are evicted or writes are rejected. 0: no limit. */
     uint64_t memory_bytes;
-    uint32_t auth_ms; /* Time within which a client must authenticate. 0: no limit. */
-    uint32_t idle_ms; /* Clients that are idle for this long are disconnected. 0: never. */
+    fc_eviction_options eviction; /* The server chooses reports_reads and exempt_prefix. */
+    uint32_t auth_ms;             /* Time within which a client must authenticate. 0: no limit. */
+    uint32_t idle_ms;             /* Clients that are idle for this long are disconnected. 0: never. */
     /* Size of a write-ahead log segment. It is increased if the largest allowed request needs more. New writes are held
      * back while pending writes exceed a quarter of this size. */
     uint64_t segment_bytes;
@@ -160,6 +161,8 @@ typedef struct fc_kv_stats {
     uint64_t published, snapshots_created, snapshot_bytes, last_snapshot_ms; /* last_snapshot_ms is a Unix time. */
     uint32_t clients, blocked, subscribers;
     fc_keyspace_stats keyspace;
+    uint64_t memory_max; /* The current value of fc_kv_settings.memory_bytes. */
+    bool evicts;         /* The eviction policy applies to some of the keys. */
     uint64_t log_bytes, syncs, sync_ns;
     uint64_t waiting;       /* Bytes of write requests that are waiting to be logged and applied. */
     uint64_t peers_waiting; /* Bytes queued for sending to other nodes. */

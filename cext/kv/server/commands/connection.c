@@ -128,7 +128,7 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
     c->db = 0;
     if (c->reply == REPLY_OFF)
         c->reply = REPLY_ON;
-    c->no_evict = c->readonly = false;
+    c->no_evict = c->no_touch = c->readonly = false;
     c->read = c->write = -1;
     kvs_acl_reset_client(c);
     kvs_client_update_limits(c);
@@ -393,8 +393,7 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
         client_reply(c, args[2]);
     } else if ((arg_is(subcommand, "no-evict") || arg_is(subcommand, "no-touch")) && argc == 3 &&
                (arg_is(args[2], "on") || arg_is(args[2], "off"))) {
-        if (arg_is(subcommand, "no-evict"))
-            c->no_evict = arg_is(args[2], "on");
+        *(arg_is(subcommand, "no-evict") ? &c->no_evict : &c->no_touch) = arg_is(args[2], "on");
         PUT_OK(out);
     } else if (arg_is(subcommand, "pause") && (argc == 3 || argc == 4)) {
         kvs_client_pause(c, args, argc);

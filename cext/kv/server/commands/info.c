@@ -7,6 +7,7 @@
 
 #include "admin.h"
 #include "kv/cluster/peers.h"
+#include "kv/server/config/parameter.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/server/server.h"
@@ -73,15 +74,20 @@ static void append_clients(server *s, info_buffer *t)
 static void append_memory(server *s, info_buffer *t)
 {
     memory_usage m = kvs_memory_usage(s);
+    char policy[PARAMETER_TEXT_MAX];
+    kvs_parameter_get(s, (uint32_t)kvs_parameter_find((fc_slice){"maxmemory-policy", 16}), policy);
     append_bytes(t, "used_memory", m.used);
     append_bytes(t, "used_memory_rss", m.resident);
     append_bytes(t, "used_memory_peak", m.peak);
     append_bytes(t, "total_system_memory", m.system);
     append_bytes(t, "maxmemory", s->settings.memory_bytes);
     kvs_info_append(t,
-                    "used_memory_peak_perc:%.2f%%\r\nmaxmemory_policy:noeviction\r\nmem_fragmentation_ratio:%.2f\r\n"
-                    "mem_allocator:libc\r\n",
-                    m.peak ? 100.0 * (double)m.used / (double)m.peak : 0.0, m.ratio);
+                    "used_memory_peak_perc:%.2f%%\r\nused_memory_overhead:0\r\nused_memory_startup:0\r\nused_memory_"
+                    "dataset:%llu\r\n"
+                    "maxmemory_policy:%s\r\nmem_fragmentation_ratio:%.2f\r\nmem_fragmentation_bytes:%lld\r\n"
+                    "mem_allocator:libc\r\nactive_defrag_running:0\r\n",
+                    m.peak ? 100.0 * (double)m.used / (double)m.peak : 0.0, (unsigned long long)m.used, policy, m.ratio,
+                    (long long)(m.resident - m.used));
 }
 
 static void append_persistence(server *s, info_buffer *t)
@@ -114,6 +120,7 @@ static void append_stats(server *s, info_buffer *t)
     fc_keyspace_stats k = fc_kvserver_stats(s).keyspace;
     k.hits = since_reset(k.hits, s->keyspace_at_reset.hits);
     k.misses = since_reset(k.misses, s->keyspace_at_reset.misses);
+    k.evicted = since_reset(k.evicted, s->keyspace_at_reset.evicted);
     k.expired = since_reset(k.expired, s->keyspace_at_reset.expired);
     kvs_info_append(t, "instantaneous_input_kbps:%.2f\r\ninstantaneous_output_kbps:%.2f\r\n",
                     (double)s->bytes_in_per_second / 1024, (double)s->bytes_out_per_second / 1024);
@@ -127,10 +134,11 @@ static void append_stats(server *s, info_buffer *t)
         (unsigned long long)n->errors, (unsigned long long)n->too_slow);
     kvs_info_append(
         t,
-        "expired_keys:%llu\r\nevicted_keys:0\r\nkeyspace_hits:%llu\r\nkeyspace_misses:%llu\r\npubsub_channels:%u\r\n"
+        "expired_keys:%llu\r\nevicted_keys:%llu\r\nkeyspace_hits:%llu\r\nkeyspace_misses:%llu\r\npubsub_channels:%u\r\n"
         "pubsub_patterns:%u\r\npubsubshard_channels:%u\r\n",
-        (unsigned long long)k.expired, (unsigned long long)k.hits, (unsigned long long)k.misses,
-        s->registries[CHANNELS].count, s->registries[PATTERNS].count, s->registries[SHARD_CHANNELS].count);
+        (unsigned long long)k.expired, (unsigned long long)k.evicted, (unsigned long long)k.hits,
+        (unsigned long long)k.misses, s->registries[CHANNELS].count, s->registries[PATTERNS].count,
+        s->registries[SHARD_CHANNELS].count);
 }
 
 /* Returns the value to report as the Redis replication offset: the sum of the committed log positions of this node's

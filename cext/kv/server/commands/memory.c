@@ -1,6 +1,7 @@
 /* The subcommands of MEMORY, OBJECT, XGROUP and XINFO that take no key. The keyspace implements the others. */
 #include <malloc.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <unistd.h>
 
 #include "admin.h"
@@ -16,8 +17,7 @@ memory_usage kvs_memory_usage(server *s)
         pages = 0;
     if (f)
         fclose(f);
-    uint64_t used = fc_kvserver_stats(s).keyspace.bytes;
-    s->bytes_peak = s->bytes_peak > used ? s->bytes_peak : used;
+    uint64_t used = kvs_measure_memory(s);
     return (memory_usage){.used = used,
                           .peak = s->bytes_peak,
                           .resident = pages * page,
@@ -30,17 +30,47 @@ static void put_stats(server *s)
     fc_resp_out *out = &s->out;
     memory_usage m = kvs_memory_usage(s);
     uint64_t keys = fc_kvserver_stats(s).keyspace.keys;
-    fc_resp_put_aggregate(out, FC_RESP_MAP, 8);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 12);
     put_integer_field(out, "peak.allocated", (int64_t)m.peak);
     put_integer_field(out, "total.allocated", (int64_t)m.used);
+    put_integer_field(out, "startup.allocated", 0);
+    put_integer_field(out, "overhead.total", 0);
     put_integer_field(out, "keys.count", (int64_t)keys);
     put_integer_field(out, "keys.bytes-per-key", (int64_t)(keys ? m.used / keys : 0));
     put_integer_field(out, "dataset.bytes", (int64_t)m.used);
     put_integer_field(out, "resident.bytes", (int64_t)m.resident);
+    PUT_TEXT(out, "dataset.percentage");
+    fc_resp_put_double(out, 100);
     PUT_TEXT(out, "peak.percentage");
     fc_resp_put_double(out, m.peak ? 100.0 * (double)m.used / (double)m.peak : 0);
     PUT_TEXT(out, "fragmentation");
     fc_resp_put_double(out, m.ratio);
+    put_integer_field(out, "fragmentation.bytes", (int64_t)(m.resident - m.used));
+}
+
+static void put_allocator_stats(fc_resp_out *out)
+{
+    char *text = NULL;
+    size_t n = 0;
+    FILE *f = open_memstream(&text, &n);
+    bool written = f && malloc_info(0, f) == 0;
+    if (f && fclose(f) == 0 && written)
+        fc_resp_put_blob(out, text, n);
+    else
+        PUT_ERROR(out, "OOM not enough memory for the allocator's statistics");
+    free(text);
+}
+
+static const char *diagnose(server *s)
+{
+    memory_usage m = kvs_memory_usage(s);
+    if (s->settings.memory_bytes && m.used > s->settings.memory_bytes / 10 * 9 && !kvs_can_evict(s))
+        return "Keys take more than 90% of maxmemory, and none can be evicted, so writes are rejected at 100%. Raise "
+               "maxmemory, delete keys, or choose another maxmemory-policy.";
+    if (m.ratio > 1.5 && m.resident - m.used > (128u << 20))
+        return "Resident memory is much larger than the keys. MEMORY PURGE returns entirely free pages to the system; "
+               "pages that deleted keys share with others are reused for new keys.";
+    return "No memory problems were detected.";
 }
 
 static void memory(client *c, const fc_slice *args, uint32_t argc)
@@ -51,16 +81,12 @@ static void memory(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "stats")) {
         put_stats(c->s);
     } else if (arg_is(args[1], "purge")) {
-        malloc_trim(0);
+        kvs_reclaim_purge(c->s);
         PUT_OK(out);
     } else if (arg_is(args[1], "malloc-stats")) {
-        PUT_TEXT(out, "Stats not supported for the current allocator");
+        put_allocator_stats(out);
     } else if (arg_is(args[1], "doctor")) {
-        memory_usage m = kvs_memory_usage(c->s);
-        bool fragmented = m.ratio > 1.5 && m.resident - m.used > (64u << 20);
-        kvs_reply_text(out, fragmented
-                                ? "Memory fragmentation is high. Run MEMORY PURGE to return free memory to the system."
-                                : "No memory problems were detected.");
+        kvs_reply_text(out, diagnose(c->s));
     } else {
         kvs_reply_subcommand_error(c, args);
     }

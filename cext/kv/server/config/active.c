@@ -166,6 +166,35 @@ static const char *check_output_limits(const server *s, fc_slice text, char valu
     return reason;
 }
 
+/* --- eviction ----------------------------------------------------------------------------------------------------- */
+
+/* Like ACCESSORS, for a setting that affects eviction. */
+#define EVICTION_ACCESSORS(name, field)                                               \
+    static int64_t get_##name(const server *s) { return (int64_t)s->settings.field; } \
+    static void set_##name(server *s, int64_t value)                                  \
+    {                                                                                 \
+        s->settings.field = (__typeof__(s->settings.field))value;                     \
+        kvs_eviction_reset(s);                                                        \
+    }
+
+EVICTION_ACCESSORS(memory, memory_bytes)
+EVICTION_ACCESSORS(samples, eviction.samples)
+EVICTION_ACCESSORS(lfu_log_factor, eviction.lfu_log_factor)
+EVICTION_ACCESSORS(lfu_decay, eviction.lfu_decay_minutes)
+
+/* Redis lists the policies in the order of fc_eviction_policy, except that noeviction comes last. */
+#define POLICIES \
+    "volatile-lru, volatile-lfu, volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, noeviction"
+#define POLICY_COUNT (FC_ALLKEYS_RANDOM + 1)
+
+static int64_t get_policy(const server *s) { return (s->settings.eviction.policy + POLICY_COUNT - 1) % POLICY_COUNT; }
+
+static void set_policy(server *s, int64_t value)
+{
+    s->settings.eviction.policy = (fc_eviction_policy)((value + 1) % POLICY_COUNT);
+    kvs_eviction_reset(s);
+}
+
 const parameter kvs_active_parameters[] = {
     {"acl-pubsub-default", NULL, ENUM("allchannels, resetchannels"), .get = get_all_channels, .set = set_all_channels},
     {"acllog-max-len", NULL, INTEGER(0, 100000), .get = get_acl_log_max, .set = set_acl_log_max},
@@ -178,6 +207,11 @@ const parameter kvs_active_parameters[] = {
     {"requirepass", NULL, .get_text = get_password, .check = check_password, .is_password = true},
     {"tcp-keepalive", NULL, INTEGER(0, 32767), .get = get_keepalive, .set = set_keepalive},
     {"busy-reply-threshold", "lua-time-limit", INTEGER(0, UINT32_MAX), SETTING(script_busy_ms)},
+    {"lfu-decay-time", NULL, INTEGER(0, INT32_MAX), SETTING(lfu_decay)},
+    {"lfu-log-factor", NULL, INTEGER(0, INT32_MAX), SETTING(lfu_log_factor)},
+    {"maxmemory", NULL, MEMORY(0, INT64_MAX), SETTING(memory)},
+    {"maxmemory-policy", NULL, ENUM(POLICIES), SETTING(policy)},
+    {"maxmemory-samples", NULL, INTEGER(1, INT32_MAX), SETTING(samples)},
     {"maxclients", NULL, INTEGER(1, UINT32_MAX), .get = get_clients, .set = set_clients, .check = check_clients},
     {"notify-keyspace-events", NULL, .get_text = kvs_notifications_get, .set_text = kvs_notifications_set,
      .check = kvs_notifications_check},

@@ -22,7 +22,6 @@ static const char PROCESS[] = "the process's log level, title and OOM score cann
 static const char REQUEST[] = "the request size is limited by `limits.request` in the configuration file";
 
 static int64_t get_port(const server *s) { return s->settings.port; }
-static int64_t get_memory(const server *s) { return (int64_t)s->settings.memory_bytes; }
 static int64_t get_request_bytes(const server *s) { return s->settings.request_bytes; }
 static int64_t get_election_ms(const server *s) { return s->settings.election_ms; }
 static int64_t has_log(const server *s) { return s->settings.write != FC_KV_MEMORY; }
@@ -39,8 +38,6 @@ static int64_t get_fsync_policy(const server *s)
 }
 
 const parameter kvs_fixed_parameters[] = {
-    {"maxmemory", NULL, MEMORY(0, INT64_MAX), .get = get_memory, .fixed = IMMUTABLE},
-    {"maxmemory-policy", NULL, .initial = "noeviction", .fixed = IMMUTABLE},
     {"aclfile", NULL, .get_text = get_acl_file, .fixed = IMMUTABLE},
     {"latency-tracking-info-percentiles", NULL, .initial = "50 99 99.9",
      .fixed = "INFO reports only these percentiles. Compute others from LATENCY HISTOGRAM"},

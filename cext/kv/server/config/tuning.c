@@ -32,10 +32,7 @@ const parameter kvs_tuning_parameters[] = {
     {"lazyfree-lazy-user-del", NULL, BOOLEAN, .initial = "no"},
     {"lazyfree-lazy-user-flush", NULL, BOOLEAN, .initial = "no"},
     /* The precision of Redis's eviction. */
-    {"lfu-decay-time", NULL, INTEGER(0, INT32_MAX), .initial = "1"},
-    {"lfu-log-factor", NULL, INTEGER(0, INT32_MAX), .initial = "10"},
     {"maxmemory-eviction-tenacity", NULL, INTEGER(0, 100), .initial = "10"},
-    {"maxmemory-samples", NULL, INTEGER(1, INT32_MAX), .initial = "5"},
     /* How Redis writes its AOF and RDB files. */
     {"aof-load-truncated", NULL, BOOLEAN, .initial = "yes"},
     {"aof-rewrite-incremental-fsync", NULL, BOOLEAN, .initial = "yes"},

@@ -8,7 +8,6 @@ from fastcore.metrics import Metrics
 from fastcore_services.common.control.history import Columns
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
 from fastcore_services.kv.cluster.view import find_degraded_groups
-from fastcore_services.kv.config import Limits
 from fastcore_services.kv.storage_errors import has_failed
 
 log = logging.getLogger("fastcore.kv")
@@ -41,6 +40,7 @@ COUNTERS = {
     "hits": ("key_hits", "Reads that found their key"),
     "misses": ("key_misses", "Reads of keys that did not exist"),
     "expired": ("expired_keys", "Keys deleted because their TTL expired"),
+    "evicted": ("evicted_keys", "Keys deleted to stay within the memory limit"),
     "leaderless_commands": ("leaderless_commands", "Commands on leaderless keys from this node's clients"),
     "leaderless_forwarded": (
         "leaderless_forwarded_commands",
@@ -72,6 +72,8 @@ GAUGES = {
     "keys": ("keys", "Keys stored on this node"),
     "expires": ("expiring_keys", "Keys with a TTL"),
     "bytes": ("key_bytes", "Memory used by keys and values"),
+    "memory_max": ("key_bytes_max", "The current memory limit (maxmemory); 0 means no limit"),
+    "evicts": ("eviction_possible", "1 if the eviction policy applies to some key, so that writes are not rejected"),
     "log_bytes": ("log_bytes", "Size of the log since the last snapshot, which is replayed on startup"),
     "snapshot_bytes": ("snapshot_bytes", "Size of the last snapshot"),
     "log_pending_bytes": ("log_pending_bytes", "Bytes of requests waiting to be written to the log"),
@@ -116,7 +118,7 @@ CLUSTER_GAUGES = {
 class NodeMetrics:
     """Publishes a node's statistics as metrics. `cluster` is None for a standalone node."""
 
-    def __init__(self, node: Node, cluster: ClusterRuntime | None, limits: Limits, metrics: Metrics):
+    def __init__(self, node: Node, cluster: ClusterRuntime | None, metrics: Metrics):
         self._node = node
         self._published = dict.fromkeys(COUNTERS, 0)
         self._counters = {key: metrics.counter(f"{PREFIX}_{name}", text) for key, (name, text) in COUNTERS.items()}
@@ -125,7 +127,6 @@ class NodeMetrics:
         self._syncs = metrics.histogram(f"{PREFIX}_log_sync_seconds", "Duration of write-ahead log fsyncs")
         self._published_syncs: dict[float, int] = {}
         self._cluster = ClusterMetrics(cluster, metrics) if cluster else None
-        metrics.gauge(f"{PREFIX}_key_bytes_max", "The setting limits.memory; 0 means no limit").set(limits.memory)
 
     def publish(self) -> None:
         """Update the node's metrics and the cluster's metrics."""

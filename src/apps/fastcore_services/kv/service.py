@@ -99,7 +99,7 @@ class KvService:
         finally:
             gevent.killall(startup_tasks)
             flush_events()
-        self.node_metrics = NodeMetrics(self.node, self.cluster, self.settings.limits, worker.metrics)
+        self.node_metrics = NodeMetrics(self.node, self.cluster, worker.metrics)
         self.history = History(worker.metrics, CHARTED, self.node_metrics.publish_local)
         self.node.watch_shutdown(lambda: _stop_master(worker))
         self.node.start(reactor)
@@ -208,6 +208,10 @@ def open_node(
         request_bytes=limits.request,
         output_bytes=limits.output,
         memory_bytes=limits.memory,
+        eviction=settings.eviction.policy,
+        eviction_samples=settings.eviction.samples,
+        lfu_log_factor=settings.eviction.lfu_log_factor,
+        lfu_decay_minutes=settings.eviction.lfu_decay_minutes,
         idle=settings.timeouts.idle / 1000,
         auth_timeout=settings.timeouts.auth / 1000,
         segment_bytes=limits.segment,

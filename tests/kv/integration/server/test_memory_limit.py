@@ -1,5 +1,6 @@
 """No pipeline or transaction can exhaust the server's memory, and replaying the log does not depend on the limits."""
 
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -81,6 +82,46 @@ def test_log_replay_keeps_accepted_writes_after_limits_are_lowered(node: KvProce
     with node.client() as client:
         assert client.mget("big", "last") == ["y", "1"]
         assert client.strlen("fastcore:once:token") > 2 * MB
+
+
+def test_log_of_the_previous_release_replays_with_the_same_writes_rejected(tmp_path: Path) -> None:
+    """That release wrote the archive while pipelines with all types of values repeatedly crossed its memory limit."""
+    (tmp_path / "data").mkdir(mode=0o700)
+    with tarfile.open(Path(__file__).parents[2] / "data" / "log_at_memory_limit.tar.xz") as archive:
+        for member in archive:
+            if file := archive.extractfile(member):
+                (tmp_path / member.name).write_bytes(file.read())
+    node = KvProcess(tmp_path, "limits: {request: 16KB, segment: 1MB}\n", tmp_path / "data")
+    try:
+        with node.client() as client:
+            assert sorted(client.keys()) == sorted((tmp_path / "acknowledged.txt").read_text().split())
+    finally:
+        node.kill()
+
+
+def test_requests_that_only_read_or_delete_work_at_the_memory_limit(node: KvProcess) -> None:
+    delete, write = "return redis.call('del', KEYS[1])", "return redis.call('set', KEYS[1], 1)"
+    with node.client(2) as client:
+        client.mset({"a": 1, "b": 1, "c": 1, "d": 1})
+        client.rpush("list", 2, 1)
+        client.geoadd("places", (1, 1, "here"))
+        client.setrange("big", 6 * MB, "x")
+        assert client.pipeline().eval(delete, 1, "a").get("b").execute() == [1, "1"]
+        assert client.execute_command("ONCE", "first", 600_000, "DEL", "b") == 1
+        assert client.execute_command("ONCE", "second", 600_000, "EVAL", delete, 1, "c") == 1
+        assert client.sort("list") == ["1", "2"]
+        assert client.eval("return redis.call('sort', KEYS[1])", 1, "list") == ["1", "2"]
+        assert client.georadius("places", 1, 1, 1, "km") == ["here"]
+        assert client.execute_command("BITFIELD", "d", "GET", "u8", 0) == [ord("1")]
+        for command in (
+            ("SORT", "list", "STORE", "new"),
+            ("BITFIELD", "new", "SET", "u8", 0, 1),
+            ("ONCE", "third", 600_000, "SET", "new", 1),
+        ):
+            with pytest.raises(redis.OutOfMemoryError):
+                client.execute_command(*command)
+        [error] = client.pipeline().eval(write, 1, "new").execute(raise_on_error=False)
+        assert isinstance(error, redis.OutOfMemoryError) and not client.exists("new")
 
 
 class SmallProcess(KvProcess):

@@ -92,13 +92,36 @@ class Limits(Section):
     Similar to Redis `client-output-buffer-limit`.
     """
     memory: Size = 0
-    """Maximum memory for keys and values. Above it, commands that may use more memory are rejected. 0 means no
-    limit.
+    """Maximum memory for keys and values. Above it, keys are evicted, or commands that may use more memory are
+    rejected (see `eviction`). 0 means no limit. Redis's `maxmemory`.
     """
     segment: Annotated[Size, AfterValidator(_check_segment_size)] = 64 << 20
     """Size of a write-ahead log segment; three are preallocated. Segments are larger if `request` requires it. Writers
     wait while a quarter of a segment is waiting to be written to disk.
     """
+
+
+class Eviction(Section):
+    policy: Literal[
+        "noeviction",
+        "allkeys-lru",
+        "allkeys-lfu",
+        "allkeys-random",
+        "volatile-lru",
+        "volatile-lfu",
+        "volatile-random",
+        "volatile-ttl",
+    ] = "noeviction"
+    """Which keys are deleted at `limits.memory`: none, any (`allkeys`), or those with a TTL (`volatile`), starting with
+    the least recently used (`lru`), the least frequently used (`lfu`) or the first to expire (`ttl`). Redis's
+    `maxmemory-policy`.
+    """
+    samples: Annotated[int, Field(ge=1, le=64), Whole] = 5
+    """Higher values choose keys more precisely and take more CPU time. Redis's `maxmemory-samples`."""
+    lfu_log_factor: Annotated[int, Field(ge=0, lt=1 << 31), Whole] = 10
+    """Higher values make a key's access counter grow more slowly. Redis's `lfu-log-factor`."""
+    lfu_decay_minutes: Annotated[int, Field(ge=0, lt=1 << 31), Whole] = 1
+    """A key's access counter decreases by one in this many minutes. 0 means never. Redis's `lfu-decay-time`."""
 
 
 class Snapshot(Section):
@@ -238,6 +261,8 @@ class Kv(ProcessSettings):
     """Timeouts for clients, the disk and elections."""
     limits: Limits = Limits()
     """Limits on clients, memory and the log."""
+    eviction: Eviction = Eviction()
+    """What happens when the keys reach `limits.memory`."""
     snapshot: Snapshot = Snapshot()
     """When snapshots are written."""
     slowlog: Slowlog = Slowlog()

@@ -27,8 +27,8 @@ class Diagnostic(Struct, frozen=True):
     """The cluster tolerates fewer failures than it should, so no other node should be stopped."""
 
 
-def diagnose_node(stats: Mapping[str, int], memory_max: int) -> Iterator[Diagnostic]:
-    """Yield the problems of a node, given `Node.stats()` and the setting `limits.memory`."""
+def diagnose_node(stats: Mapping[str, int]) -> Iterator[Diagnostic]:
+    """Yield the problems of a node, given `Node.stats()`."""
     if has_failed(stats):
         yield Diagnostic(
             "The disk failed, so this node rejects writes.",
@@ -46,10 +46,10 @@ def diagnose_node(stats: Mapping[str, int], memory_max: int) -> Iterator[Diagnos
             "The last snapshot failed, so the write-ahead log cannot be truncated.",
             "See the server log for the cause; usually the disk has no space for a second snapshot.",
         )
-    if memory_max and stats["bytes"] > 0.9 * memory_max:
+    if (memory_max := stats["memory_max"]) and stats["bytes"] > 0.9 * memory_max and not stats["evicts"]:
         yield Diagnostic(
             f"Keys take {stats['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
-            "Raise the limit, delete keys, or set TTLs with EXPIRE. In a sharded cluster, add a node.",
+            "Raise the limit, delete keys, set TTLs, or choose an eviction policy. In a sharded cluster, add a node.",
         )
     if error := stats["clock_error_ms"]:
         yield Diagnostic(

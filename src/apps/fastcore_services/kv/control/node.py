@@ -86,7 +86,7 @@ class NodeViews:
         if service.cluster is not None:
             found += diagnostics.diagnose_cluster(service.cluster.view())
         if service.node is not None:
-            found += diagnostics.diagnose_node(service.node.stats(), service.settings.limits.memory)
+            found += diagnostics.diagnose_node(service.node.stats())
         send_json(resp, found)
 
     def _slowlog(self, req: falcon.Request, resp: falcon.Response) -> None:

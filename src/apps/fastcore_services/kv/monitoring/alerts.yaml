@@ -52,12 +52,12 @@ groups:
           description: The node has reached limits.clients. Raise it, or set timeouts.idle to disconnect idle clients, which the Clients page shows.
 
       - alert: KvMemoryHigh
-        expr: max by (instance) (fastcore_kv_key_bytes) / (max by (instance) (fastcore_kv_key_bytes_max) > 0) > 0.9
+        expr: max by (instance) (fastcore_kv_key_bytes) / (max by (instance) (fastcore_kv_key_bytes_max) > 0) > 0.9 unless on (instance) fastcore_kv_eviction_possible == 1
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: keys take {{ $value | humanizePercentage }} of limits.memory"
-          description: Writes are rejected at 100 %. Raise the limit, delete keys or set TTLs. In a cluster, add a node.
+          description: Writes are rejected at 100 %. Raise the limit, delete keys, set TTLs or choose an eviction policy. In a cluster, add a node.
 
       - alert: KvNotInCluster
         expr: min by (instance) (fastcore_kv_cluster_joined) == 0

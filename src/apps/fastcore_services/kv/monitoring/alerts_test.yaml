@@ -73,6 +73,9 @@ tests:
       - {series: 'fastcore_kv_key_bytes_max{instance="c"}', values: '100x30'}
       - {series: 'fastcore_kv_key_bytes{instance="d"}', values: '95x30'}
       - {series: 'fastcore_kv_key_bytes_max{instance="d"}', values: '0x30'}
+      - {series: 'fastcore_kv_key_bytes{instance="e"}', values: '99x30'}
+      - {series: 'fastcore_kv_key_bytes_max{instance="e"}', values: '100x30'}
+      - {series: 'fastcore_kv_eviction_possible{instance="e"}', values: '1x30'}
     promql_expr_test:
       - expr: ALERTS{alertname="KvMemoryHigh",alertstate="firing"}
         eval_time: 15m

@@ -1,0 +1,113 @@
+#include "access.h"
+
+#include "fc/base/varint.h"
+#include "pack.h"
+
+#define FRACTION_MASK (ACCESS_TICKS_PER_S - 1)
+/* Larger idle times mean that the clock has moved back since the access. */
+#define IDLE_TICKS_MAX (UINT32_MAX - 86400 * ACCESS_TICKS_PER_S)
+/* A new key starts with this count, as in Redis, so that it is not evicted before keys that have fallen out of use. */
+#define INITIAL_FREQUENCY 5u
+/* A key's reads are reported at most once in 2**REPORT_SHIFT ticks, unless they raise its counter. */
+#define REPORT_SHIFT 4u
+
+void fc_keyspace_set_eviction(fc_keyspace *k, const fc_eviction_options *options)
+{
+    if (options->policy != k->access.options.policy)
+        k->eviction.count = 0;
+    k->access.options = *options;
+    k->access.tracked = counts_accesses(k) || options->reports_reads;
+}
+
+void fc_keyspace_set_access_time(fc_keyspace *k, uint64_t now_ms)
+{
+    k->access.now = (uint32_t)(now_ms * ACCESS_TICKS_PER_S / 1000);
+}
+
+uint32_t ks_idle_ticks(const fc_keyspace *k, const entry *e)
+{
+    uint32_t idle = k->access.now - (e->counted ? e->accessed & ~FRACTION_MASK : e->accessed);
+    return idle > IDLE_TICKS_MAX ? 0 : idle;
+}
+
+/* The counter loses one for each decay period that has begun since the last access. Counting whole idle periods instead
+ * would let a single access per period preserve a high count forever. */
+uint8_t ks_frequency(const fc_keyspace *k, const entry *e)
+{
+    uint64_t period = (uint64_t)k->access.options.lfu_decay_minutes * 60 * ACCESS_TICKS_PER_S;
+    uint64_t count = e->counted ? e->accessed & FRACTION_MASK : INITIAL_FREQUENCY;
+    uint64_t periods = period ? (ks_idle_ticks(k, e) + (period - 1 - k->access.now % period)) / period : 0;
+    return (uint8_t)(count > periods ? count - periods : 0);
+}
+
+void ks_set_idle_seconds(const fc_keyspace *k, entry *e, uint64_t seconds)
+{
+    uint64_t ticks =
+        seconds < IDLE_TICKS_MAX / 2 / ACCESS_TICKS_PER_S ? seconds * ACCESS_TICKS_PER_S : IDLE_TICKS_MAX / 2;
+    e->accessed = k->access.now - (uint32_t)ticks;
+    e->counted = false;
+}
+
+void ks_set_frequency(const fc_keyspace *k, entry *e, uint8_t frequency)
+{
+    e->accessed = (k->access.now & ~FRACTION_MASK) | frequency;
+    e->counted = true;
+}
+
+static void count_access(fc_keyspace *k, entry *e)
+{
+    uint32_t count = ks_frequency(k, e), above = count > INITIAL_FREQUENCY ? count - INITIAL_FREQUENCY : 0;
+    uint64_t odds = (uint64_t)above * k->access.options.lfu_log_factor + 1;
+    ks_set_frequency(k, e, (uint8_t)(count + (count < UINT8_MAX && fc_hash_next(&k->access.rng) % odds == 0)));
+}
+
+/* --- reports of reads: the database and the counter (a byte each) and the length-prefixed name of each key -------- */
+
+static void report_read(fc_keyspace *k, const entry *e)
+{
+    fc_grow *reads = &k->access.reads;
+    const char head[] = {(char)k->db, (char)(e->counted ? e->accessed & FRACTION_MASK : 0)};
+    size_t before = reads->len;
+    if (!fc_grow_add(reads, head, sizeof head) || !write_text(reads, entry_key(e)))
+        reads->len = before; /* The report is full. The key's next read will be in a later one. */
+}
+
+void ks_track_access(fc_keyspace *k, entry *e)
+{
+    uint32_t before = e->accessed;
+    if (counts_accesses(k))
+        count_access(k, e);
+    else
+        ks_set_idle_seconds(k, e, 0);
+    if (k->access.options.reports_reads && k->count_lookups &&
+        (before ^ e->accessed) >> (e->counted ? 0 : REPORT_SHIFT))
+        report_read(k, e);
+}
+
+fc_slice fc_keyspace_take_reads(fc_keyspace *k)
+{
+    fc_slice report = {k->access.reads.p, k->access.reads.len};
+    k->access.reads.len = 0;
+    return report;
+}
+
+void fc_keyspace_merge_reads(fc_keyspace *k, fc_slice report)
+{
+    uint8_t selected = k->db;
+    fc_slice key;
+    for (const char *p = report.p, *end = p + report.n; end - p > 2;) {
+        uint8_t db = (uint8_t)p[0], theirs = (uint8_t)p[1];
+        if (db >= FC_DATABASES || (p = fc_get_slice(p + 2, end, &key)) == NULL)
+            break;
+        use_database(k, db);
+        entry *e = ks_peek(k, key, 0);
+        if (e == NULL)
+            continue;
+        uint8_t ours = ks_frequency(k, e);
+        if (counts_accesses(k))
+            ks_set_frequency(k, e, ours > theirs ? ours : theirs);
+        else
+            ks_set_idle_seconds(k, e, 0);
+    }
+    use_database(k, selected);
+}

@@ -1,0 +1,266 @@
+/* The compact form of small collections, which is stored in the entry itself.
+ *
+ * The structures that commands work on need two or three allocations per key, keep numbers as text, and leave space for
+ * growth. For a small collection, that overhead exceeds the data. Such a collection is therefore expanded when a
+ * command looks it up, and compacted again after QUEUE_LENGTH other keys have been. A hot key thus pays for a
+ * conversion only now and then. The form is not visible to commands, logs or snapshots, so replicas need not agree on
+ * it.
+ *
+ * It consists of varints: the length of the rest, the logical size (collection_ops.bytes) times two plus one if the
+ * collection is a hash table, and then the items. The low bits of an item's varint give its kind:
+ *
+ *     text    0: a non-negative integer    01: a length, followed by the bytes    11: a negative integer
+ *     score   0: an integer                01: a number of hundredths             11: followed by a double
+ *
+ * An entry with a compact form has no `value`, or an unchanged copy that is dropped without encoding it again. */
+#include <math.h>
+#include <stdlib.h>
+
+#include "dict.h"
+#include "entry.h"
+#include "fc/base/event.h"
+#include "fc/base/slice.h"
+#include "list.h"
+#include "zset.h"
+
+#define QUEUE_LENGTH 128u
+/* These limits keep a conversion within a few microseconds. Hash tables are slower to rebuild than packs. */
+#define ITEMS_MAX 256u
+#define TABLE_MEMBERS_MAX 16u
+#define LOGICAL_BYTES_MAX 4096u
+/* An item is at most one byte longer than its share of the logical size. */
+#define FORM_BYTES_MAX (LOGICAL_BYTES_MAX + 2 * ITEMS_MAX + FC_VARINT64_MAX)
+#define INTEGER_DIGITS_MAX 18u /* Longer integers would not fit in a varint together with their kind. */
+#define SCORE_MAX 1e15         /* Doubles represent all integers up to this size exactly. */
+
+/* --- encoding ----------------------------------------------------------------------------------------------------- */
+
+static char *put_text(char *p, fc_slice text)
+{
+    int64_t v;
+    if (text.n > 0 && text.n <= INTEGER_DIGITS_MAX && text.p[0] <= '9' && ks_read_integer(text, &v))
+        return fc_put_varint(p, v >= 0 ? (uint64_t)v << 1 : (uint64_t)-v << 2 | 3);
+    return fc_slice_write(fc_put_varint(p, text.n << 2 | 1), text);
+}
+
+static uint64_t zigzag(int64_t v) { return (uint64_t)v << 1 ^ (uint64_t)(v >> 63); }
+static int64_t unzigzag(uint64_t v) { return (int64_t)(v >> 1) ^ -(int64_t)(v & 1); }
+
+static char *put_score(char *p, double score)
+{
+    if (fabs(score) < SCORE_MAX && !(score == 0 && signbit(score))) {
+        int64_t hundredths = (int64_t)(score * 100 + (score < 0 ? -0.5 : 0.5));
+        if ((double)(int64_t)score == score)
+            return fc_put_varint(p, zigzag((int64_t)score) << 1);
+        if ((double)hundredths / 100 == score)
+            return fc_put_varint(p, zigzag(hundredths) << 2 | 1);
+    }
+    *p++ = 3;
+    return fc_slice_write(p, (fc_slice){(const char *)&score, sizeof score});
+}
+
+/* Returns the pack that holds all items of a collection, or NULL if it has another structure. */
+static const pack *only_pack(kv_type type, const void *value)
+{
+    const list *l = value;
+    if (type == KV_LIST)
+        return l->used == 1 && l->view == NULL ? l->packs[l->first] : NULL;
+    return type == KV_ZSET ? ((const zset *)value)->pack : ((const dict *)value)->pack;
+}
+
+static bool is_small(kv_type type, const void *value)
+{
+    if (type == KV_STRING || type == KV_STREAM || ks_ops_of(type)->bytes(value) > LOGICAL_BYTES_MAX)
+        return false;
+    const pack *items = only_pack(type, value);
+    const dict *d = value;
+    if (items != NULL)
+        return items->count <= ITEMS_MAX;
+    return (type == KV_HASH || type == KV_SET) && d->table->count <= TABLE_MEMBERS_MAX && d->table->view == NULL;
+}
+
+/* Writes the compact form of a small collection, without its length. Returns the end. */
+static char *encode(char *p, kv_type type, const void *value)
+{
+    const pack *items = only_pack(type, value);
+    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 1 | (items == NULL));
+    if (items == NULL) {
+        dict_item item;
+        for (dict_iter w = {0}; dict_next(value, &w, &item);)
+            p = type == KV_HASH ? put_text(put_text(p, item.name), item.value) : put_text(p, item.name);
+        return p;
+    }
+    for (uint32_t at = items->begin; at < items->end;) {
+        fc_slice text = pack_get(items, at, &at);
+        if (type == KV_ZSET) {
+            double score;
+            memcpy(&score, text.p, sizeof score);
+            p = put_score(p, score);
+            text = (fc_slice){text.p + sizeof score, text.n - sizeof score};
+        }
+        p = put_text(p, text);
+    }
+    return p;
+}
+
+/* --- decoding ----------------------------------------------------------------------------------------------------- */
+
+typedef struct reader {
+    const char *p, *end;
+} reader;
+
+static uint64_t get_varint(reader *r)
+{
+    uint64_t v = 0;
+    r->p = fc_get_varint(r->p, r->end, &v);
+    return v;
+}
+
+static reader read_form(const entry *e)
+{
+    reader r = {e->bytes + e->key_n, e->bytes + e->key_n + 2};
+    uint64_t n = get_varint(&r);
+    return (reader){r.p, r.p + n};
+}
+
+/* Returns the next text item. An integer is formatted into the bytes before `digits_end`. */
+static fc_slice get_text(reader *r, char *digits_end)
+{
+    uint64_t v = get_varint(r);
+    if ((v & 3) == 1) {
+        r->p += v >> 2;
+        return (fc_slice){r->p - (v >> 2), v >> 2};
+    }
+    char *p = digits_end;
+    uint64_t rest = v & 1 ? v >> 2 : v >> 1;
+    do
+        *--p = (char)('0' + rest % 10);
+    while (rest /= 10);
+    if (v & 1)
+        *--p = '-';
+    return (fc_slice){p, (size_t)(digits_end - p)};
+}
+
+static double get_score(reader *r)
+{
+    uint64_t v = get_varint(r);
+    double score;
+    if ((v & 3) != 3)
+        return v & 1 ? (double)unzigzag(v >> 2) / 100 : (double)unzigzag(v >> 1);
+    memcpy(&score, r->p, sizeof score);
+    r->p += sizeof score;
+    return score;
+}
+
+size_t ks_compact_size(const entry *e) { return (size_t)(read_form(e).end - (e->bytes + e->key_n)); }
+
+uint64_t ks_compact_logical_bytes(const entry *e)
+{
+    reader r = read_form(e);
+    return get_varint(&r) >> 1;
+}
+
+static void *decode(const entry *e, const fc_hash_key *key)
+{
+    reader r = read_form(e);
+    uint64_t head = get_varint(&r);
+    pack *items = pack_with_capacity((uint32_t)(head >> 1));
+    char digits[INTEGER_DIGITS_MAX + 1], scored[sizeof(double) + LOGICAL_BYTES_MAX];
+    while (r.p < r.end) {
+        double score = e->type == KV_ZSET ? get_score(&r) : 0;
+        fc_slice text = get_text(&r, digits + sizeof digits);
+        if (e->type == KV_ZSET) {
+            memcpy(scored, &score, sizeof score);
+            text = (fc_slice){scored, (size_t)(fc_slice_write(scored + sizeof score, text) - scored)};
+        }
+        pack_append(items, text);
+    }
+    if (e->type == KV_LIST)
+        return list_from_pack(items);
+    return e->type == KV_ZSET ? (void *)zset_from_pack(items, key)
+                              : dict_from_pack(items, e->type == KV_HASH, head & 1, key);
+}
+
+static void free_copy(kv_type type, void *value) { ks_ops_of(type)->free(value, UINT32_MAX); }
+
+int ks_write_collection(const entry *e, fc_grow *out)
+{
+    static const fc_hash_key any_key;
+    void *value = e->value ? e->value : decode(e, &any_key);
+    int result = ks_ops_of(e->type)->write(value, out);
+    if (value != e->value)
+        free_copy(e->type, value);
+    return result;
+}
+
+/* --- conversions -------------------------------------------------------------------------------------------------- */
+
+static void enqueue(fc_keyspace *k, entry *e)
+{
+    e->queued = true;
+    if (!fc_grow_add(&k->expanded, (const char *)&e->hash, sizeof e->hash))
+        fc_out_of_memory(0);
+}
+
+void ks_expand_compact(fc_keyspace *k, entry *e)
+{
+    e->value = decode(e, &k->key);
+    enqueue(k, e);
+}
+
+void ks_compact_later(fc_keyspace *k, entry *e)
+{
+    if (!e->queued && e->value != NULL && (e->compact || is_small(e->type, e->value)))
+        enqueue(k, e);
+}
+
+/* Returns whether a compact form of n bytes saves enough to be worth the conversions. The byte that each item saves by
+ * having no trailer does not count, so that longer collections of plain text stay as they are. */
+static bool is_worthwhile(const entry *e, size_t n)
+{
+    const pack *items = only_pack(e->type, e->value);
+    uint64_t footprint = ks_ops_of(e->type)->footprint(e->value);
+    return n + (items ? items->count : 0) < footprint - footprint / 12;
+}
+
+entry *ks_compact(fc_keyspace *k, entry *e)
+{
+    e->queued = false;
+    /* The undo log may refer to the entry's address and value, so a trial only drops copies that it has not seen. */
+    if (e->type == KV_STRING || e->value == NULL || (k->trial.on && (!e->compact || e->flags & SAVED)))
+        return e;
+    if (!e->compact) {
+        char form[FORM_BYTES_MAX], length[FC_VARINT32_MAX];
+        size_t n = is_small(e->type, e->value) ? (size_t)(encode(form, e->type, e->value) - form) : 0;
+        if (n == 0 || !is_worthwhile(e, n))
+            return ks_resize_entry(k, e, 0); /* Release the space of an earlier compact form. */
+        size_t head = (size_t)(fc_put_varint(length, n) - length);
+        ks_uncount_entry(k, e);
+        e = ks_resize_entry(k, e, (uint32_t)(head + n));
+        memcpy(e->bytes + e->key_n, length, head);
+        memcpy(e->bytes + e->key_n + head, form, n);
+        e->compact = true;
+        ks_count_entry(k, e);
+    }
+    free_copy(e->type, e->value);
+    e->value = NULL;
+    return e;
+}
+
+/* The queue holds hashes instead of pointers, because entries may move, be deleted or change their database. */
+void ks_compact_queued(fc_keyspace *k, bool all)
+{
+    if (!all && k->expanded.len < QUEUE_LENGTH * sizeof(uint64_t))
+        return;
+    uint8_t selected = k->db;
+    for (size_t at = 0; at < k->expanded.len; at += sizeof(uint64_t))
+        FOR_DATABASES (k, db) {
+            entry *e = table_find_hash(k->tables[db], fc_get64(k->expanded.p + at));
+            if (e != NULL && e->queued) {
+                use_database(k, db);
+                ks_compact(k, e);
+            }
+        }
+    use_database(k, selected);
+    fc_grow_reset(&k->expanded, 4 * QUEUE_LENGTH * sizeof(uint64_t));
+}

@@ -1,0 +1,176 @@
+/* Chooses the keys to evict, and deletes them when the log says so.
+ *
+ * As in Redis, the policies are approximated by sampling. A cursor moves through each database's hash table, whose
+ * order is unrelated to the keys' use, and the best candidates of each stretch form a pool. Unlike random samples, the
+ * cursor examines every key once before it examines any key again. */
+#include "access.h"
+#include "fc/base/varint.h"
+
+/* Keys examined per evicted key, for each unit of maxmemory-samples. The keys of a bucket are prefetched together, so
+ * two cost about as much as one random sample. */
+#define SAMPLE_FACTOR 2u
+#define SAMPLES_MAX 64u
+/* If fewer than one in this many keys has a TTL, such keys are found through their timers instead of the hash table. */
+#define SPARSE_RATIO 32u
+#define VISITS_MAX 32768u /* Maximum number of keys of one database that are visited to fill the pool. */
+#define MARKS 3u          /* Number of non-zero values of entry.victim. */
+
+static bool is_volatile(fc_eviction_policy policy) { return policy < FC_ALLKEYS_LRU; }
+
+static uint64_t eligible_keys(const fc_keyspace *k, uint8_t db)
+{
+    fc_eviction_policy policy = k->access.options.policy;
+    if (db == FC_SYSTEM_DB || policy == FC_NOEVICTION)
+        return 0;
+    return is_volatile(policy) ? k->tables[db]->wheel.count : k->tables[db]->keys;
+}
+
+uint64_t fc_keyspace_evictable_keys(const fc_keyspace *k)
+{
+    uint64_t n = 0;
+    FOR_DATABASES (k, db)
+        n += eligible_keys(k, db);
+    return n;
+}
+
+static bool is_candidate(const fc_keyspace *k, const entry *e)
+{
+    fc_slice exempt = k->access.options.exempt_prefix;
+    return e->victim != k->eviction.mark && (e->flags & EXPIRES || !is_volatile(k->access.options.policy)) &&
+           !(exempt.n > 0 && e->key_n >= exempt.n && memcmp(e->bytes, exempt.p, exempt.n) == 0);
+}
+
+/* Returns a number that is higher for keys that should be evicted sooner. */
+static uint64_t score_of(fc_keyspace *k, const entry *e)
+{
+    switch (k->access.options.policy) {
+    case FC_ALLKEYS_LRU:
+    case FC_VOLATILE_LRU:
+        return ks_idle_ticks(k, e);
+    case FC_ALLKEYS_LFU:
+    case FC_VOLATILE_LFU:
+        return (uint64_t)(UINT8_MAX - ks_frequency(k, e)) << 32 | ks_idle_ticks(k, e);
+    case FC_VOLATILE_TTL:
+        return UINT64_MAX - entry_expires(e);
+    default:
+        return fc_hash_next(&k->access.rng);
+    }
+}
+
+/* --- sampling ----------------------------------------------------------------------------------------------------- */
+
+typedef struct sampler {
+    fc_keyspace *k;
+    uint8_t db;
+    uint64_t wanted, found, visited;
+} sampler;
+
+/* Adds a key to the pool, which is sorted by descending score. Returns true once the database's sample is complete. */
+static bool examine(sampler *s, const entry *e)
+{
+    eviction_pool *pool = &s->k->eviction;
+    if (is_candidate(s->k, e)) {
+        candidate c = {score_of(s->k, e), e->hash, e->accessed, s->db};
+        uint32_t at = pool->count < POOL_SIZE ? pool->count++ : POOL_SIZE;
+        for (; at > 0 && pool->candidates[at - 1].score < c.score; at--)
+            if (at < POOL_SIZE)
+                pool->candidates[at] = pool->candidates[at - 1];
+        if (at < POOL_SIZE)
+            pool->candidates[at] = c;
+        s->found++;
+    }
+    return ++s->visited >= VISITS_MAX || s->found >= s->wanted;
+}
+
+static int examine_timer(fc_timer *timer, void *s) { return examine(s, entry_of_timer(timer)); }
+
+static void sample_table(sampler *s)
+{
+    const table *t = s->k->tables[s->db];
+    uint64_t *cursor = &s->k->eviction.cursors[s->db];
+    bool done = false;
+    for (uint64_t buckets = 0; !done && buckets < t->buckets; buckets++)
+        for (const bucket *b = table_bucket_at(t, *cursor, cursor); b != NULL; b = b->next) {
+            for (uint32_t i = 0; i < b->used; i++)
+                __builtin_prefetch(b->slot[i]);
+            for (uint32_t i = 0; i < b->used; i++)
+                done |= examine(s, b->slot[i]);
+        }
+}
+
+/* Fills the pool from all databases, in proportion to their numbers of eligible keys. */
+static void fill_pool(fc_keyspace *k)
+{
+    uint64_t samples = k->access.options.samples < SAMPLES_MAX ? k->access.options.samples : SAMPLES_MAX;
+    uint64_t per_victim = SAMPLE_FACTOR * (samples ? samples : 1), total = fc_keyspace_evictable_keys(k), found = 0;
+    FOR_DATABASES (k, db) {
+        uint64_t eligible = eligible_keys(k, db);
+        if (eligible == 0)
+            continue;
+        /* Round at random, so that small databases are neither spared nor emptied first. */
+        sampler s = {k, db, (POOL_SIZE * per_victim * eligible + fc_hash_next(&k->access.rng) % total) / total, 0, 0};
+        if (s.wanted > 0 && eligible >= k->tables[db]->keys / SPARSE_RATIO) {
+            sample_table(&s);
+        } else if (s.wanted > 0) {
+            s.wanted *= SPARSE_RATIO; /* Timers are ordered by deadline, so a fair sample needs more of them. */
+            fc_wheel_each(&k->tables[db]->wheel, examine_timer, &s);
+        }
+        found += s.found;
+    }
+    /* A sample that was cut short by a small keyspace justifies fewer evictions. */
+    if (k->eviction.count > found / per_victim + 1)
+        k->eviction.count = (uint32_t)(found / per_victim + 1);
+}
+
+/* Returns the best candidate that has not been used since it was examined, or NULL if there is none. */
+static entry *next_victim(fc_keyspace *k, uint8_t *db)
+{
+    eviction_pool *pool = &k->eviction;
+    for (bool filled = false; pool->count > 0 || !filled;) {
+        if (pool->count == 0) {
+            fill_pool(k);
+            filled = true;
+            continue;
+        }
+        candidate c = pool->candidates[0];
+        memmove(pool->candidates, pool->candidates + 1, --pool->count * sizeof c);
+        entry *e = table_find_hash(k->tables[c.db], c.hash);
+        *db = c.db;
+        if (e != NULL && e->accessed == c.accessed && is_candidate(k, e))
+            return e;
+    }
+    return NULL;
+}
+
+void fc_keyspace_forget_victims(fc_keyspace *k) { k->eviction.mark = k->eviction.mark % MARKS + 1; }
+
+bool fc_keyspace_choose_victim(fc_keyspace *k, fc_victim *victim)
+{
+    entry *e = k->trial.on ? NULL : next_victim(k, &victim->db);
+    if (e == NULL)
+        return false;
+    e->victim = k->eviction.mark & MARKS;
+    victim->key = entry_key(e);
+    victim->version = e->version;
+    victim->bytes = entry_footprint(e);
+    return true;
+}
+
+/* --- deletion ----------------------------------------------------------------------------------------------------- */
+
+static int evict(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    bool valid = argc == 3 && args[2].n == sizeof(uint64_t) && call->db != FC_SYSTEM_DB;
+    entry *e = valid ? ks_find_at(k, args[1], call->now_ms) : NULL;
+    if (e != NULL && e->version == fc_get64(args[2].p)) {
+        ks_notify(k, FC_NOTIFY_EVICTED, "evicted", args[1]);
+        ks_remove_entry(k, e);
+        k->stats.evicted++;
+    } else if (e != NULL) {
+        e->victim = 0;
+    }
+    ks_reply_ok(out);
+    return 0;
+}
+
+const fc_command fc_evict_command = {.name = "evict", .arity = 3, .flags = FC_COMMAND_WRITES, ONE_KEY, .run = evict};

@@ -1,0 +1,191 @@
+/* Compact collections, memory accounting and the choice of keys to evict. */
+#include "fc/base/varint.h"
+#include "keyspace_calls.h"
+#include "kv/keyspace/entry.h"
+
+#define RUN(c, ...) run(c, (snprintf(command_text, sizeof command_text, __VA_ARGS__), command_text))
+
+static char command_text[512];
+static uint64_t rng = 1;
+
+static uint32_t below(uint32_t n) { return (uint32_t)(fc_hash_next(&rng) % n); }
+static entry *peek(calls *c, const char *key) { return ks_peek(c->k, (fc_slice){key, strlen(key)}, 0); }
+static void compact_all(calls *c) { fc_keyspace_sweep(c->k, c->call.now_ms, 1); }
+
+static void check_totals(calls *c)
+{
+    uint64_t at = 0, bytes = 0, footprint = 0;
+    do
+        for (const bucket *b = table_bucket_at(c->k->t, at, &at); b != NULL; b = b->next)
+            for (uint32_t i = 0; i < b->used; i++) {
+                bytes += entry_bytes(b->slot[i]);
+                footprint += entry_footprint(b->slot[i]);
+            }
+    while (at != 0);
+    fc_keyspace_stats stats = fc_keyspace_stats_of(c->k);
+    CHECK(stats.logical_bytes == bytes && stats.bytes == footprint);
+}
+
+static const char *const TEXTS[] = {"0",
+                                    "-0",
+                                    "7",
+                                    "007",
+                                    "-1",
+                                    "+1",
+                                    "1.5",
+                                    "",
+                                    "a",
+                                    "999999999999999999",
+                                    "-99999999999999999",
+                                    "9223372036854775807",
+                                    "-9223372036854775808",
+                                    "this-text-is-too-long-for-the-packed-encoding-of-hashes-and-of-sorted-sets"};
+static const char *const SCORES[] = {
+    "0",    "-0",    "1",   "-3",   "0.25",   "-19.99",           "0.001", "999999999999999",
+    "1e15", "1e300", "inf", "-inf", "5e-324", "99999999999999.98"};
+
+static void random_command(char *text, size_t capacity)
+{
+    static const char *const FORMATS[] = {"hset h%u %s %s",
+                                          "hdel h%u %s %s",
+                                          "sadd s%u %s %s",
+                                          "srem s%u %s %s",
+                                          "rpush l%u %s %s",
+                                          "lrem l%u 0 %s",
+                                          "zrem z%u %s %s",
+                                          "hgetall h%u",
+                                          "smembers s%u",
+                                          "lrange l%u 0 -1",
+                                          "zrange z%u 0 -1 withscores",
+                                          "spop s%u",
+                                          "object encoding h%u",
+                                          "pexpire z%u 100000",
+                                          "persist z%u",
+                                          "rename h%u h0",
+                                          "copy l%u l1 replace",
+                                          "del s%u",
+                                          "ltrim l%u 3 -1",
+                                          "sort l%u by nosort get h0->a get *->a",
+                                          "lmove l%u l0 left right",
+                                          "set z%u x",
+                                          "del z%u"};
+    uint32_t n = below(FC_ARRAY_LEN(FORMATS) + 3);
+    const char *a = TEXTS[below(FC_ARRAY_LEN(TEXTS))], *b = TEXTS[below(FC_ARRAY_LEN(TEXTS))];
+    if (n < FC_ARRAY_LEN(FORMATS))
+        snprintf(text, capacity, FORMATS[n], below(3), a, b);
+    else
+        snprintf(text, capacity, "zadd z%u %s %s", below(3), SCORES[below(FC_ARRAY_LEN(SCORES))], a);
+}
+
+/* One keyspace is compacted after most commands and runs trials that are rolled back; the other has too few keys to be
+ * compacted at all. */
+static void test_compaction_changes_neither_replies_nor_logical_sizes(void)
+{
+    calls compacted = calls_new(1), plain = calls_new(2);
+    char text[256];
+    for (uint32_t step = 0; step < 20000; step++) {
+        random_command(text, sizeof text);
+        fc_grow_reset(&plain.k->expanded, 0);
+        CHECK(strcmp(run(&compacted, text), run(&plain, text)) == 0);
+        CHECK(total_bytes(compacted.k) == total_bytes(plain.k));
+        if (below(4))
+            compact_all(&compacted);
+        if (below(8) == 0) {
+            fc_keyspace_trial_begin(compacted.k);
+            for (uint32_t i = below(20); i > 0; i--) {
+                random_command(text, sizeof text);
+                run(&compacted, text);
+                ks_compact_queued(compacted.k, below(2));
+            }
+            fc_keyspace_trial_rollback(compacted.k);
+        }
+        check_totals(&compacted);
+    }
+    calls_free(&compacted);
+    calls_free(&plain);
+}
+
+static void test_small_collections_take_one_allocation_and_emptied_ones_none(void)
+{
+    calls c = calls_new(1);
+    run(&c, "rpush l a b c d e");
+    run(&c, "hset h a 1 b 2");
+    run(&c, "zadd z 1 a 2 b");
+    run(&c, "sadd s 1 2 3");
+    compact_all(&c);
+    CHECK(!peek(&c, "l")->value && !peek(&c, "h")->value && !peek(&c, "z")->value && !peek(&c, "s")->value);
+    CHECK(fc_keyspace_stats_of(c.k).bytes < 4 * 90);
+    run(&c, "lpop l 5");
+    run(&c, "hdel h a b");
+    run(&c, "zpopmin z 2");
+    run(&c, "srem s 1 2 3");
+    CHECK(fc_keyspace_stats_of(c.k).bytes == 0 && fc_keyspace_stats_of(c.k).logical_bytes == 0);
+    calls_free(&c);
+}
+
+static void evict(calls *c, const fc_victim *victim, const char *key)
+{
+    char version[8];
+    fc_put64(version, victim->version);
+    const fc_slice args[] = {{"evict", 5}, {key, strlen(key)}, {version, 8}};
+    fc_keyspace_run(c->k, &fc_evict_command, args, 3, &c->call, &c->out);
+}
+
+static void test_key_that_changes_after_it_was_chosen_is_not_evicted(void)
+{
+    calls c = calls_new(1);
+    fc_victim victim;
+    fc_keyspace_set_eviction(c.k, &(fc_eviction_options){.policy = FC_VOLATILE_LRU, .samples = 5});
+    for (uint32_t i = 0; i < 1000; i++)
+        RUN(&c, "set k%u v", i);
+    run(&c, "set rare v ex 100");
+    CHECK(fc_keyspace_choose_victim(c.k, &victim) && victim.key.n == 4);
+    CHECK(!fc_keyspace_choose_victim(c.k, &(fc_victim){0}));
+    run(&c, "expire rare 200");
+    evict(&c, &victim, "rare");
+    CHECK(peek(&c, "rare") && fc_keyspace_choose_victim(c.k, &victim));
+    evict(&c, &victim, "rare");
+    CHECK(!peek(&c, "rare") && fc_keyspace_stats_of(c.k).evicted == 1);
+    calls_free(&c);
+}
+
+static void test_system_database_is_never_evicted(void)
+{
+    calls c = calls_new(1);
+    fc_keyspace_set_eviction(c.k, &(fc_eviction_options){.policy = FC_ALLKEYS_RANDOM, .samples = 5});
+    c.call.db = FC_SYSTEM_DB;
+    run(&c, "set state v");
+    CHECK(fc_keyspace_evictable_keys(c.k) == 0 && !fc_keyspace_choose_victim(c.k, &(fc_victim){0}));
+    calls_free(&c);
+}
+
+static void test_frequency_decays_and_is_shared_through_reports(void)
+{
+    calls leader = calls_new(1), follower = calls_new(2);
+    fc_eviction_options options = {.policy = FC_ALLKEYS_LFU, .lfu_decay_minutes = 2};
+    fc_keyspace_set_eviction(leader.k, &options);
+    options.reports_reads = true;
+    fc_keyspace_set_eviction(follower.k, &options);
+    run(&leader, "set k v");
+    run(&follower, "set k v");
+    for (uint32_t i = 0; i < 10; i++)
+        run(&follower, "get k");
+    fc_slice report = fc_keyspace_take_reads(follower.k);
+    for (size_t n = 0; n <= report.n; n++)
+        fc_keyspace_merge_reads(leader.k, (fc_slice){report.p, n});
+    CHECK(replies_with(&leader, "object freq k", ":15\r\n") && fc_keyspace_take_reads(follower.k).n == 0);
+    fc_keyspace_set_access_time(leader.k, BEGIN_MS + 6 * 60000);
+    CHECK(replies_with(&leader, "object freq k", ":12\r\n"));
+    calls_free(&leader);
+    calls_free(&follower);
+}
+
+int main(void)
+{
+    test_compaction_changes_neither_replies_nor_logical_sizes();
+    test_small_collections_take_one_allocation_and_emptied_ones_none();
+    test_key_that_changes_after_it_was_chosen_is_not_evicted();
+    test_system_database_is_never_evicted();
+    test_frequency_decays_and_is_shared_through_reports();
+    return check_done("keyspace_memory");
+}
