@@ -293,8 +293,12 @@ uint64_t stream_consumer_touch(stream *s, const stream_group *g, fc_slice name, 
 void stream_consumer_delete(stream *s, stream_group *g, const stream_consumer *c, fc_slice name)
 {
     list *l = s->groups;
-    for (fc_slice item; (item = get(l, owned_prefix(g->number, c->number))).p;)
-        stream_pending_remove(s, g, id_at(item, 1));
+    record owned = owned_prefix(g->number, c->number);
+    for (list_pos at; match(l, at = seek(l, owned), owned).p; g->pending--) {
+        stream_id id = id_at(list_get(l, at), 1);
+        list_remove(l, at);
+        list_remove(l, seek(l, pending_key(g->number, id)));
+    }
     list_remove(l, seek(l, name_key(g->number, c->number)));
     remove_number(l, g->number, name, c->number);
 }

@@ -209,6 +209,25 @@ def test_group_can_be_destroyed_but_not_created_at_the_memory_limit(tmp_path: Pa
         node.kill()
 
 
+def test_group_commands_send_the_same_notifications_as_redis(node: KvProcess, reference: RedisServer) -> None:
+    commands = """XGROUP CREATE e g 0 MKSTREAM; XADD e 1 f v; XREADGROUP GROUP g a STREAMS e >; XCLAIM e g b 0 1;
+        XAUTOCLAIM e g c 0 0; XGROUP CREATECONSUMER e g c; XGROUP CREATECONSUMER e g d; XACK e g 1; XSETID e 2;
+        XGROUP DELCONSUMER e g d; XGROUP DELCONSUMER e g d; XGROUP SETID e g 0; XGROUP DESTROY e g; DEL e"""
+
+    def events(port: int) -> list[bytes]:
+        with redis.Redis(port=port, socket_timeout=SECONDS) as client, client.pubsub() as listener:
+            client.config_set("notify-keyspace-events", "KA")
+            listener.subscribe("__keyspace@0__:e")
+            messages = (message["data"] for message in listener.listen())
+            next(messages)
+            for command in commands.split(";"):
+                client.execute_command(*command.split())
+            client.config_set("notify-keyspace-events", "")
+            return list(iter(messages.__next__, b"del"))
+
+    assert events(node.port) == events(reference.port)
+
+
 def test_group_can_be_read_from_a_script_and_with_once(client: Any) -> None:
     for number in (1, 2, 3):
         client.xadd("s", {"f": "v"}, str(number))

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from fastcore.hashing import crc16_slot
 from fastcore.resp import pack
 from fastcore_services.cli.main import main
 from fastcore_services.kv.backup.client import Connection, StoreClient
@@ -242,3 +243,33 @@ def test_databases_are_restored_unless_the_cluster_is_sharded(
         else:
             restore(directory, store)
             assert [store.pipeline(db, [(0, pack("LRANGE", "list", 0, -1))]) for db in (0, 7)] == [[[b"0"]], [[b"7"]]]
+
+
+LIBRARY = "#!lua name=library\nredis.register_function('first', function(keys) return keys[1] end)"
+
+
+@pytest.mark.full
+def test_functions_users_and_parameters_are_restored(cluster: KvCluster, tmp_path: Path) -> None:
+    source, target = KvProcess(tmp_path), cluster.nodes[2]
+    try:
+        with source.client() as client:
+            fill(client)
+            client.function_load(LIBRARY)
+            client.config_set("notify-keyspace-events", "Ex")
+            client.execute_command("ACL", "SETUSER", "reader", "on", ">secret", "~key:*", "+get", "(~list +llen)")
+            user = client.execute_command("ACL", "GETUSER", "reader")
+        directory = back_up(source, tmp_path / "backup")
+    finally:
+        source.kill()
+    with connect(target) as store:
+        if store.is_sharded:
+            with pytest.raises(OSError, match="--skip-settings"):
+                restore(directory, store)
+        restore(directory, store, skip_settings=store.is_sharded)
+        for key in (b"a", b"b", b"c"):  # These belong to different groups of a sharded cluster.
+            assert store.execute(crc16_slot(key), "FCALL", "first", 1, key) == key
+        if not store.is_sharded:
+            with target.client() as client:
+                check(client)
+                assert client.execute_command("ACL", "GETUSER", "reader") == user
+                assert client.config_get("notify-keyspace-events") == {"notify-keyspace-events": "xE"}

@@ -14,6 +14,8 @@ OVERRIDES_KEY = b"overrides"
 LIBRARY_PREFIX = b"library:"
 FUNCTION_PREFIX = b"function:"
 """These keys and their encoding are defined in cext/kv/scripting/functions.c."""
+CLEAR_USER = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@all")
+"""Unlike `reset`, these rules do not add the flag `sanitize-payload`."""
 
 
 def find_libraries(store: StoreClient, system: dict[bytes, bytes]) -> list[bytes]:
@@ -56,7 +58,7 @@ def _settings_requests(overrides: bytes) -> list[bytes]:
         if kind == b"p":
             requests.append(pack("CONFIG", "SET", name, value))
         elif value:
-            requests.append(pack("ACL", "SETUSER", name, "reset", *value.split(b" ")))
+            requests.append(pack("ACL", "SETUSER", name, *CLEAR_USER, *value.split(b" ")))
         else:
             requests.append(pack("ACL", "DELUSER", name))
     return requests
