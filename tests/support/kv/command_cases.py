@@ -45,7 +45,9 @@ class Case:
 
 
 def is_data_command(spec: Spec) -> bool:
-    return bool(spec.flags & {"write", "readonly"}) and spec.group != "scripting" and spec.name != "once"
+    is_unsupported = spec.name in ("lolwut", "migrate", "pfdebug")
+    has_keys = bool(spec.flags & {"write", "readonly"}) and not is_unsupported
+    return has_keys and spec.group != "scripting" and spec.name != "once"
 
 
 def _integers(words: list[bytes]) -> list[int]:
