@@ -97,6 +97,14 @@ def fill(client: redis.Redis) -> None:
     pipeline.execute()
 
 
+def add_expanding_stream(client: redis.Redis, key: str) -> None:
+    """Create a stream of 6 MB that Redis dumps in less than 2 KB, because all entries share a long field name."""
+    client.config_set("stream-node-max-bytes", 0)
+    for i in range(1, 100):
+        client.xadd(key, {"n" * 60_000: 1}, id=f"1-{i}")
+    client.config_set("stream-node-max-bytes", 4096)
+
+
 def read_key(client: redis.Redis, key: bytes) -> tuple[Any, ...]:
     """Return the type, the expiry time and the value of a key, read with ordinary commands."""
     value: Any

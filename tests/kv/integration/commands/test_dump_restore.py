@@ -1,5 +1,6 @@
 """DUMP, RESTORE and MIGRATE between a node and a real Redis."""
 
+import itertools
 from collections.abc import Iterator
 from contextlib import closing
 
@@ -7,8 +8,10 @@ import pytest
 import redis
 
 from tests.support.kv.process import KvProcess
-from tests.support.kv.rdb import fill, payload, read_all, repeated, string
+from tests.support.kv.rdb import add_expanding_stream, fill, payload, read_all
+from tests.support.kv.redis_twin import RedisTwin, Word
 from tests.support.redis_server import RedisServer
+from tests.support.waiting import eventually
 
 Clients = tuple[redis.Redis, redis.Redis]
 
@@ -20,15 +23,20 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
     process.stop()
 
 
+@pytest.fixture(scope="module")
+def reference(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+    """Return a Redis that validates payloads completely."""
+    with closing(RedisServer(tmp_path_factory.mktemp("redis"), {"sanitize-dump-payload": "yes"})) as server:
+        yield server
+
+
 @pytest.fixture
-def clients(node: KvProcess, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clients]:
-    """Return clients of the node and of a Redis that validates payloads completely. Both are empty."""
-    with (
-        closing(RedisServer(tmp_path_factory.mktemp("redis"), {"sanitize-dump-payload": "yes"})) as server,
-        node.client(2, decode_responses=False) as ours,
-    ):
+def clients(node: KvProcess, reference: RedisServer) -> Iterator[Clients]:
+    """Return clients of the node and of Redis. Both servers are empty."""
+    with node.client(2, decode_responses=False) as ours, reference.client(protocol=2) as theirs:
         ours.flushall()
-        yield ours, server.client(protocol=2)
+        theirs.flushall()
+        yield ours, theirs
 
 
 def copy_keys(source: redis.Redis, target: redis.Redis) -> None:
@@ -58,14 +66,39 @@ def test_redis_migrates_keys_into_a_database(clients: Clients, node: KvProcess) 
         assert (read_all(ours), theirs.dbsize()) == (expected, 0)
 
 
-def test_payload_that_expands_too_far_is_rejected(clients: Clients) -> None:
+def test_restore_wakes_blocked_clients_and_notifies(clients: Clients, node: KvProcess) -> None:
     ours, _ = clients
-    # Each of 40,000 entries takes 12 bytes, but repeats the node's field name of 1 MB.
-    name = b"\xf0" + (1 << 20).to_bytes(4, "little") + bytes(1 << 20) + b"\x40\x80\x85"
-    entries = b"".join(b"\2\1\xf2" + i.to_bytes(3, "little") + b"\4\0\1\0\1\4\1" for i in range(40_000))
-    items = b"\xf2\x40\x9c\0\4\0\1\1\1" + name + b"\0\1" + entries + b"\xff"
-    node = (len(items) + 6).to_bytes(4, "little") + b"\xff\xff" + items
-    with pytest.raises(redis.ResponseError, match=r"expands to too much data|would not fit"):
-        ours.restore("k", 0, payload(b"\x13\1" + string(bytes(15) + b"\1") + string(node)))
-    ours.restore("k", 0, payload(b"\0" + repeated(b"a", 1, 1000)))
-    assert ours.strlen("k") == 264_001
+    ours.rpush("source", "a")
+    ours.config_set("notify-keyspace-events", "Eg")
+    with closing(ours.pubsub(ignore_subscribe_messages=True)) as events, node.client(2) as waiter:
+        events.subscribe("__keyevent@0__:restore")
+        connection = waiter.connection_pool.get_connection()
+        connection.send_command("BLPOP", "list", 0)
+        eventually(lambda: ours.info("clients")["blocked_clients"] and ours.pubsub_channels(), "the other clients")
+        ours.restore("list", 0, ours.dump("source"))
+        assert connection.read_response() == ["list", "a"]
+        assert eventually(events.get_message, "the event")["data"] == b"list"
+
+
+def test_compressed_payload_is_rejected_only_if_it_expands_further_than_lzf_can(clients: Clients) -> None:
+    ours, theirs = clients
+    add_expanding_stream(theirs, "stream")
+    theirs.rpush("list", *[0] * 4000)
+    with pytest.raises(redis.ResponseError, match="expands to too much data"):
+        ours.restore("stream", 0, theirs.dump("stream"))
+    ours.restore("list", 0, theirs.dump("list"))
+    assert (ours.exists("stream"), ours.llen("list")) == (0, 4000)
+
+
+@pytest.mark.parametrize("options", ["", "REPLACE", "ABSTTL REPLACE", "IDLETIME 9 REPLACE", "FREQ 255", "FREQ 256"])
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_restore_options_and_errors_match_redis(reference: RedisServer, protocol: int, options: str) -> None:
+    invalid = ["IDLETIME -1", "IDLETIME x", "IDLETIME 1 FREQ 1", "FREQ 1 IDLETIME 1", "FREQ", "other"]
+    commands: list[list[Word]] = []
+    for ttl, extra, exists in itertools.product([0, 10**10, 5 * 10**12, -1, "x"], ["", *invalid], [False, True]):
+        restore: list[Word] = ["RESTORE", "k", ttl, payload(b"\2\1\1a"), *f"{options} {extra}".split()]
+        commands += [["SET", "k", 1] if exists else ["DEL", "k"], restore, ["TYPE", "k"], ["PERSIST", "k"]]
+    with RedisTwin(reference.port, protocol) as twin:
+        for words in commands:
+            twin.queue_for_redis(*words)
+        assert [twin.run(*words) for words in commands] == twin.redis_replies()

@@ -13,15 +13,17 @@ from fastcore_services.cli.main import main
 from fastcore_services.kv.backup.client import Connection
 from fastcore_services.kv.importer import transfer
 from fastcore_services.kv.importer.target import Target
+from tests.support.fragmenting import Pki
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
-from tests.support.kv.rdb import fill, length, rdb_file, read_all, string, strings
+from tests.support.kv.rdb import add_expanding_stream, fill, length, rdb_file, read_all, string, strings
 from tests.support.ports import free_ports
 from tests.support.redis_server import RedisServer
 from tests.support.tutorial import Tutorial
 from tests.support.waiting import eventually
 
 NO_DELAY = {"repl-diskless-sync-delay": "0"}
+LIBRARY = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)"
 Fastcore = Callable[..., tuple[int, str]]
 
 
@@ -36,6 +38,7 @@ def running_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess
 def node(running_node: KvProcess) -> KvProcess:
     with running_node.client() as client:
         client.flushall()
+        client.function_flush()
     return running_node
 
 
@@ -98,6 +101,7 @@ def test_import_copies_types_ttls_databases_groups_and_libraries(
     theirs = source.client()
     fill_with_large_values(theirs)
     source.client(db=15).rpush("list:small", "other database")
+    theirs.function_load(LIBRARY)
     theirs.config_set("repl-diskless-sync", "no" if method == "disk" else "yes")
     denied = ["-sync", "-psync"] * (method == "scan")
     theirs.execute_command("ACL", "SETUSER", "reader", "on", ">p@ss", "~*", "+@all", *denied)
@@ -105,9 +109,24 @@ def test_import_copies_types_ttls_databases_groups_and_libraries(
     url = f"redis://reader:p%40ss@127.0.0.1:{source.port}"
     status, output = fastcore("import", source.directory / "dump.rdb" if method == "file" else url)
     assert status == 0, output
-    assert f"imported and verified {theirs.dbsize() + 1} keys and 0 function libraries\n" in output
+    assert f"imported and verified {theirs.dbsize() + 1} keys and 1 function library\n" in output
     assert ("refused SYNC" in output) == (method == "scan")
     assert read_databases(node.port, 0, 15) == read_databases(source.port, 0, 15)
+    assert ours.fcall("answer", 0) == 42
+
+
+def test_tls_source_is_imported_with_a_value_that_restore_would_reject(
+    node: KvProcess, fastcore: Fastcore, tmp_path: Path
+) -> None:
+    pki = Pki(tmp_path)
+    tls = {"tls-cert-file": str(pki.pem), "tls-key-file": str(pki.pem), "tls-ca-cert-file": str(pki.ca_file)}
+    with closing(RedisServer(tmp_path, tls | NO_DELAY)) as source:
+        add_expanding_stream(source.client(), "stream")
+        url = f"rediss://127.0.0.1:{source.public_port}"
+        assert "certificate verify failed" in fastcore("import", url, "--source-cert", pki.pem)[1]
+        status, output = fastcore("import", url, "--source-ca", pki.ca_file, "--source-cert", pki.pem)
+        assert status == 0, output
+        assert read_databases(node.port, 0) == read_databases(source.port, 0)
 
 
 def test_existing_keys_are_overwritten_only_on_request(ours: redis.Redis, fastcore: Fastcore, tmp_path: Path) -> None:
@@ -257,6 +276,7 @@ def test_redis_cluster_is_imported_into_a_sharded_cluster(fastcore: Fastcore, tm
             settings = {"cluster-enabled": "yes", "cluster-port": str(bus_ports[number]), **NO_DELAY}
             servers.append(stack.enter_context(closing(RedisServer(directory, settings))))
             servers[-1].client().execute_command("CLUSTER", "ADDSLOTSRANGE", *slots)
+            servers[-1].client().function_load(LIBRARY)
         clients = [server.client() for server in servers]
         clients[0].execute_command("CLUSTER", "MEET", "127.0.0.1", servers[1].port, bus_ports[1])
         cluster = KvCluster(tmp_path, count=3, groups=5)
@@ -270,3 +290,27 @@ def test_redis_cluster_is_imported_into_a_sharded_cluster(fastcore: Fastcore, tm
         assert status == 0, output
         ours = stack.enter_context(redis.RedisCluster("127.0.0.1", cluster.nodes[1].port))
         assert ours.mget_nonatomic(list(values)) == list(values.values())
+
+
+@pytest.mark.full
+def test_import_through_a_follower_survives_the_loss_of_the_leader(
+    source: RedisServer, fastcore: Fastcore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill_with_large_values(source.client())
+    fill(source.client(db=1))
+    source.client().function_load(LIBRARY)
+    with ExitStack() as stack:
+        cluster = KvCluster(tmp_path, settings="limits: {request: 64KB}\n", replicated=True)
+        stack.callback(cluster.stop)
+        leader, send = cluster.leader(), Connection.send
+        follower = next(node for node in cluster.running if node is not leader)
+
+        def kill_leader_during_upload(connection: Connection, requests: bytes) -> None:
+            send(connection, requests)
+            if b"RPUSH" in requests and leader in cluster.running:
+                leader.kill()
+
+        monkeypatch.setattr(Connection, "send", kill_leader_during_upload)
+        status, output = fastcore("import", source.url, port=follower.port)
+        assert (status, len(cluster.running)) == (0, 2), output
+        assert read_databases(follower.port, 0, 1) == read_databases(source.port, 0, 1)
