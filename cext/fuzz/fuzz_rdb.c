@@ -40,10 +40,10 @@ static void check_dump(fc_keyspace *k)
 {
     require(RUN(k, WORD("dump"), WORD("a")) == '$');
     char *text, *reply = out.p;
-    size_t n = strtoull(reply + 1, &text, 10);
+    size_t size = out.n, n = strtoull(reply + 1, &text, 10);
     out = fc_resp_out_growing(out.max, 2);
     if (RUN(k, WORD("restore"), WORD("b"), WORD("0"), {text + 2, n}) == '+')
-        require(checksum(k, WORD("a")) == checksum(k, WORD("b")));
+        require(RUN(k, WORD("dump"), WORD("b")) == '$' && out.n == size && memcmp(out.p, reply, size) == 0);
     else
         require(memcmp(out.p, "-OOM", 4) == 0);
     free(reply);
