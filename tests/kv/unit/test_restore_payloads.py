@@ -146,7 +146,7 @@ def test_wrong_version_or_checksum_is_rejected_with_offset(data: bytes, offset: 
     assert re.fullmatch(rf"ERR DUMP payload version or checksum are wrong: .* offset {offset}\)", error)
 
 
-def test_stream_that_repeats_a_long_field_name_is_rejected_before_it_fills_memory() -> None:
+def test_file_with_a_stream_that_expands_beyond_the_memory_limit_is_rejected() -> None:
     name, count = b"n" * 100_000, 20_000
     entries = b"".join(b"\2\1\xf1" + struct.pack("<h", i) + b"\3\0\1\0\1\4\1" for i in range(count))
     head = (

@@ -151,6 +151,7 @@ FIRST = b"\0" + strings(b"first", b"value")
     [
         (rdb_file(FIRST + b"\0" + strings(b"k", b"value"))[:-11], "corrupt at offset 26, in the key 'k' (database 0)"),
         (rdb_file(FIRST).replace(b"value", b"VALUE"), "corrupt at offset 23: the checksum"),
+        (rdb_file(b"\xfe\0" + FIRST).replace(b"\xfe\0", b"\xfe\x20", 1), "corrupt at offset 25: the checksum"),
         (rdb_file(FIRST * 2), "'first' (database 0) occurs a second time, at offset 22"),
         (
             rdb_file(FIRST + b"\7" + string(b"doc")),
@@ -159,7 +160,7 @@ FIRST = b"\0" + strings(b"first", b"value")
         (rdb_file(FIRST + b"\xfe\x10" + FIRST), "no database 16"),
         (b"*2\r\n$6\r\nSELECT\r\n", "corrupt at offset 0: the file does not start with an RDB header"),
     ],
-    ids=["truncated", "checksum", "duplicate", "module", "database", "aof"],
+    ids=["truncated", "checksum", "damaged database number", "duplicate", "module", "database", "aof"],
 )
 def test_invalid_file_is_reported_before_anything_is_written(
     data: bytes, message: str, ours: redis.Redis, fastcore: Fastcore, tmp_path: Path

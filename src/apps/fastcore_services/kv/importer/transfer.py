@@ -129,17 +129,23 @@ class Transfer:
 
     def _index_files(self) -> None:
         now_ms = self._target.read_time_ms()
-        for number, source, record in self._read("validate"):
-            if isinstance(record, ModuleData):
-                self._report.modules.add(record.name)
-            elif isinstance(record, Library):
-                self._add_library(source, record)
-            elif self._databases and record.db not in self._databases:
-                continue
-            elif 0 < record.expires_ms <= now_ms:
-                self._report.expired += 1
-            else:
-                self._add_key(number, source, record)
+        records = self._read("validate")
+        try:
+            for number, source, record in records:
+                if isinstance(record, ModuleData):
+                    self._report.modules.add(record.name)
+                elif isinstance(record, Library):
+                    self._add_library(source, record)
+                elif self._databases and record.db not in self._databases:
+                    continue
+                elif 0 < record.expires_ms <= now_ms:
+                    self._report.expired += 1
+                else:
+                    self._add_key(number, source, record)
+        except ImportFailedError:
+            for _ in records:  # If the problem is a symptom of corruption, report the corruption instead.
+                pass
+            raise
 
     def _add_library(self, source: RdbFile, library: Library) -> None:
         where = f"{source.name}: the function library at offset {library.offset}"
