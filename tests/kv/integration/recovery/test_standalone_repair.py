@@ -125,6 +125,23 @@ def test_damaged_data_directory_opens_again_after_repair(node: KvProcess, kind: 
     assert count_keys(node.data) == remaining
 
 
+@pytest.mark.full
+def test_repair_keeps_keys_in_their_databases(node: KvProcess) -> None:
+    node.start()
+    with node.client(db=3) as client:
+        client.set("saved", "in the snapshot")
+        damage.take_snapshot(node, b"in the snapshot")
+        client.set("lost", "damaged record")
+        client.set("logged", 1)
+        client.swapdb(3, 4)
+    node.stop()
+    flip_byte(node.data, "*.wal", b"damaged record")
+    assert "Done." in run_repair(node.data)
+    assert keys_after_start(node) == KEYS
+    with node.client(db=4) as client:
+        assert set(client.keys()) == {"saved", "logged"}
+
+
 def test_repair_with_truncate_keeps_only_the_writes_before_the_damage(node: KvProcess) -> None:
     flip_byte(node.data, "*.wal", b"value-15-")
     assert "LOST: all writes after" in run_repair(node.data, truncate=True)
