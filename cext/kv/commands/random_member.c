@@ -8,6 +8,8 @@
 #include "kv/keyspace/edit.h"
 #include "kv/keyspace/zset.h"
 
+#define ELEMENT_BYTES_MIN 6u /* The size of an empty bulk string. */
+
 typedef struct sampler {
     kv_type type;
     const void *value;
@@ -57,6 +59,9 @@ static void reply_sample(const sampler *d, int64_t count, uint64_t rng)
 {
     uint32_t n = (uint32_t)ks_collection_count(d->type, d->value);
     if (count < 0) {
+        /* Filling the output buffer can take many seconds, so give up at once on a reply that cannot fit. */
+        if (d->out->max && (uint64_t)-count > d->out->max / ELEMENT_BYTES_MIN)
+            d->out->failed = true;
         ks_reply_scored_head((uint64_t)-count, d->with_values, d->out);
         for (; count < 0 && !d->out->failed; count++)
             reply_member(d, (uint32_t)(fc_hash_next(&rng) % n));

@@ -29,7 +29,7 @@ UNORDERED = {"smembers", "sinter", "sunion", "sdiff", "hkeys", "hvals", "keys"}
 RANDOM = {"spop", "srandmember", "hrandfield", "zrandmember"}
 IMPLEMENTATION_DEFINED = {"scan", "sscan", "hscan", "zscan", "randomkey", "dbsize", "object", "memory"}
 TIME_TOLERANCE = {"ttl": 600, "expiretime": 600, "pttl": 600_000, "pexpiretime": 600_000}
-RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3, "swapdb": 0.1}
+RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3, "swapdb": 0.3}
 NOT_SHARDED = {"move", "swapdb"}
 FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd", "xgroup|create", "xreadgroup", "geoadd"}
 
