@@ -328,7 +328,7 @@ void kvs_forward_close_listeners(server *s, bool blocked)
 {
     for (client *c = s->clients, *next; c; c = next) {
         next = c->next;
-        if (kvs_subscription_count(c) || (blocked && c->blocked))
+        if (kvs_subscription_count(c) || c->tracking || (blocked && c->blocked))
             kvs_client_close(c);
     }
 }

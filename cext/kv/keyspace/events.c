@@ -15,7 +15,7 @@ void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key)
     if (FC_LIKELY(k->observed == 0) || k->trial.on || k->db == FC_SYSTEM_DB)
         return;
     if ((k->observed & FC_NOTIFY_CHANGES) && !(class & (FC_NOTIFY_MISS | FC_NOTIFY_NEW)))
-        k->ops->changed(k->owner, key);
+        k->ops->changed(k->owner, key, !(class & (FC_NOTIFY_EXPIRED | FC_NOTIFY_EVICTED)));
     if (k->observed & class)
         k->ops->event(k->owner, k->db, event, key);
 }
@@ -37,7 +37,7 @@ void ks_notify_expired(fc_keyspace *k)
 void ks_notify_flushed(fc_keyspace *k)
 {
     if ((k->observed & FC_NOTIFY_CHANGES) && !k->trial.on)
-        k->ops->changed(k->owner, (fc_slice){NULL, 0});
+        k->ops->changed(k->owner, (fc_slice){NULL, 0}, true);
 }
 
 /* --- blocked clients ---------------------------------------------------------------------------------------------- */

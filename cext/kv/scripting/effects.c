@@ -20,6 +20,7 @@
 #include "kv/server/capacity.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/once.h"
+#include "kv/server/commands/tracking.h"
 #include "kv/server/commands/transaction.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -77,6 +78,13 @@ static size_t total_bytes(const fc_slice *args, uint32_t argc)
     return bytes;
 }
 
+static void record_read(client *c, fc_slice key)
+{
+    scripts *x = c->s->scripts;
+    if (effects_fit(x, key.n))
+        require_memory(kvs_args_pack(&x->output->unlogged, 0, (fc_slice[]){{"", 0}, key}, 2));
+}
+
 void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
     fc_keyspace *k = x->s->scripting->keyspace;
@@ -102,6 +110,8 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         x->stop = WRITES_TOO_SLOW;
     if (writes && !effects_fit(x, total_bytes(args, argc)))
         return;
+    if (x->client->tracking)
+        kvs_tracking_each_key(x->client, command, args, argc, record_read);
     uint64_t started_ns = writes ? kvs_coarse_ns() : 0;
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* A command never blocks in a script. */
         fc_resp_put_null_array(out);

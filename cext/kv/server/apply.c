@@ -11,6 +11,7 @@
 #include "kv/server/commands/blocking.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/commands/pubsub.h"
+#include "kv/server/commands/tracking.h"
 #include "kv/server/commands/transaction.h"
 #include "kv/server/config/effective.h"
 #include "notifications.h"
@@ -31,29 +32,43 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to);
 
 /* --- batches with clients ----------------------------------------------------------------------------------------- */
 
+/* Processes the unlogged records of a script: either its reads, or all others. A record holds a key that the script did
+ * not find (kvs_script_defer_miss), an empty word and a key that it read for a tracking client, or a PUBLISH command.
+ */
+static void run_records(shard *sh, client *c, const char *p, const char *end, bool reads)
+{
+    while (p < end) {
+        uint32_t argc;
+        uint8_t db;
+        p = entry_get_count(p, end, &argc, &db);
+        const fc_slice *args = kvs_args_unpack(sh->s, &p, end, argc);
+        if (!args)
+            fc_out_of_memory(0);
+        if (reads != (argc == 2))
+            continue;
+        if (argc == 1) {
+            kvs_on_key_missed(sh, db, args[0]);
+        } else if (argc == 2) {
+            kvs_tracking_add_key(c, args[1]);
+        } else {
+            bool sharded = arg_is(args[0], "spublish");
+            kvs_pubsub_publish(sh->s, sharded, args[1], args[2]);
+            kvs_peers_publish(sh->s, sharded, args[1], args[2]);
+        }
+    }
+}
+
 /* Applies the writes that a script recorded, exactly as a follower does, then sends the script's Pub/Sub messages and
- * its reply. */
+ * its reply. Its reads are tracked first, so that its own writes invalidate them. */
 static void run_result(shard *sh, const batch *b, const item *it)
 {
     server *s = sh->s;
     script_result result = kvs_batch_result(b, it);
+    const char *records = b->unlogged.p + result.messages, *end = b->unlogged.p + result.reply;
+    run_records(sh, it->client, records, end, true);
     if (it->logged && replay(sh, b->entry.p, result.effects, result.effects_end) < 0)
         fc_out_of_memory(0);
-    for (const char *p = b->unlogged.p + result.messages, *end = b->unlogged.p + result.reply; p < end;) {
-        uint32_t argc;
-        uint8_t db;
-        p = entry_get_count(p, end, &argc, &db);
-        const fc_slice *args = kvs_args_unpack(s, &p, end, argc);
-        if (!args)
-            fc_out_of_memory(0);
-        if (argc == 1) { /* Recorded by kvs_script_defer_miss. */
-            kvs_on_key_missed(sh, db, args[0]);
-            continue;
-        }
-        bool sharded = arg_is(args[0], "spublish");
-        kvs_pubsub_publish(s, sharded, args[1], args[2]);
-        kvs_peers_publish(s, sharded, args[1], args[2]);
-    }
+    run_records(sh, it->client, records, end, false);
     size_t from = s->out.n;
     fc_resp_put_raw(&s->out, b->unlogged.p + result.reply, it->at - result.reply);
     count_if_error(s, it->command, from);
@@ -93,6 +108,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     call.no_touch = c->no_touch;
     if (in_transaction)
         call.memory = kvs_transaction_memory_limits(call.memory);
+    track_reads(c, it->command, args, argc);
     bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
     uint64_t took_us;
     count_if_error(s, it->command, from);

@@ -11,6 +11,7 @@
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/blocking.h"
 #include "kv/server/commands/pubsub.h"
+#include "kv/server/commands/tracking.h"
 #include "kv/server/commands/wait.h"
 #include "prefetch.h"
 #include "reply.h"
@@ -241,6 +242,7 @@ void kvs_client_close(client *c)
     if (c->conn.dead)
         return;
     kvs_client_clear_state(c);
+    kvs_tracking_forget_target(c);
     kvs_wait_end(c);
     drop_tail(c);
     if (c->held & HELD_RETRY) {
@@ -548,6 +550,8 @@ static size_t process_requests(client *c, const char *p, size_t n)
             break;
         }
         if (FC_UNLIKELY(c->reply == REPLY_SKIPPED) && !end_skip(c))
+            break;
+        if (FC_UNLIKELY(c->tracking != NULL) && !kvs_tracking_before_request(c))
             break;
         if (at >= prefetched)
             prefetched = at + kvs_prefetch_requests(s, c->db, p + at, n - at);

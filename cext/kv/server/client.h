@@ -108,6 +108,8 @@ struct client {
     fc_grow watched;
     uint32_t watched_count;
     blocked_state *blocked;
+    struct tracking_state *tracking; /* NULL unless CLIENT TRACKING is on. */
+    bool is_redirect_target;         /* Some client has redirected its invalidation messages to this one. */
     membership_list memberships[REGISTRY_KINDS];
     const fc_command *last;
     uint64_t connected_ms, last_input_ms;

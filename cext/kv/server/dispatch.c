@@ -17,6 +17,7 @@
 #include "kv/server/commands/database.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/commands/pubsub.h"
+#include "kv/server/commands/tracking.h"
 #include "kv/server/commands/transaction.h"
 #include "kv/server/commands/wait.h"
 #include "reply.h"
@@ -467,6 +468,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     if (c->transaction)
         return kvs_transaction_queue(c, command, args, argc);
     if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc)) {
+        track_reads(c, command, args, argc);
         if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
             return true;
         if (FC_LIKELY(!needs_interpreter(command, args))) {

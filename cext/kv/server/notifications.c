@@ -79,7 +79,8 @@ void kvs_update_observed_events(server *s)
 {
     FOR_SHARDS (s, sh)
         if (sh->number || !s->settings.id) /* Skip the cluster metadata. */
-            fc_keyspace_observe(sh->keyspace, kvs_notification_classes(s));
+            fc_keyspace_observe(sh->keyspace,
+                                kvs_notification_classes(s) | (s->tracking_clients ? FC_NOTIFY_CHANGES : 0));
 }
 
 /* --- publishing --------------------------------------------------------------------------------------------------- */

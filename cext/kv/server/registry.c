@@ -29,7 +29,10 @@ registry_entry *kvs_registry_find(const server *s, registry_kind kind, fc_slice 
 static bool grow(registry *r)
 {
     uint32_t capacity = r->capacity ? r->capacity * 2 : INITIAL_CAPACITY;
-    registry grown = {.slots = calloc(capacity, sizeof(registry_entry *)), .capacity = capacity, .count = r->count};
+    registry grown = {.slots = calloc(capacity, sizeof(registry_entry *)),
+                      .capacity = capacity,
+                      .count = r->count,
+                      .bytes = r->bytes};
     if (!grown.slots)
         return false;
     for (uint32_t i = 0; i < r->capacity; i++)
@@ -56,6 +59,7 @@ static registry_entry *add(registry *r, uint64_t hash, fc_slice name)
     fc_slice_write(p->name, name);
     *slot = p;
     r->count++;
+    r->bytes += name.n;
     return p;
 }
 
@@ -65,6 +69,7 @@ static void drop(registry *r, registry_entry *p)
     while (*at != p)
         at = &(*at)->next;
     *at = p->next;
+    r->bytes -= p->n;
     free(p);
     if (--r->count == 0) {
         free(r->slots);

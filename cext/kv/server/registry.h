@@ -1,4 +1,5 @@
-/* Maps names to clients: channels to their subscribers, and keys to the clients that are blocked on them. */
+/* Maps names to clients: channels to their subscribers, and keys to the clients that are blocked on them or track them.
+ */
 #ifndef FC_KV_SERVER_REGISTRY_H
 #define FC_KV_SERVER_REGISTRY_H
 
@@ -40,6 +41,7 @@ struct registry_entry {
 typedef struct registry {
     registry_entry **slots; /* Hash buckets, a power of two in number. NULL if the registry is empty. */
     uint32_t capacity, count;
+    size_t bytes; /* Total length of the names. */
 } registry;
 
 typedef struct membership_list { /* The channels or keys that one client is registered for. */
@@ -53,6 +55,8 @@ typedef enum registry_kind {
     SHARD_CHANNELS,
     MONITORS,
     BLOCKING_KEYS,
+    TRACKED_KEYS,
+    TRACKED_PREFIXES,
     REGISTRY_KINDS
 } registry_kind;
 

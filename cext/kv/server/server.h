@@ -73,7 +73,8 @@ struct fc_kvserver {
     uint64_t registry_version; /* Number of registry updates that were sent to the other nodes. */
     bool yielding;             /* A blocked client may be waiting for its turn after a client of another node. */
     fc_hash_key hash_key;
-    uint32_t notifications; /* The flags of notify-keyspace-events (notifications.c). */
+    uint32_t tracking_clients; /* Number of clients that use CLIENT TRACKING. */
+    uint32_t notifications;    /* The flags of notify-keyspace-events (notifications.c). */
 
     const fc_command *get;
     shard *scripting;           /* The shard in which a script is running or suspended, or NULL. */

@@ -10,6 +10,7 @@
 #include "kv/scripting/scripting.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/blocking.h"
+#include "kv/server/commands/tracking.h"
 #include "kv/server/config/effective.h"
 #include "notifications.h"
 #include "server.h"
@@ -52,9 +53,12 @@ static void on_key_ready(void *owner, uint8_t db, fc_slice key) { kvs_on_key_rea
 
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
 {
-    static const fc_keyspace_ops ops = {.ready = on_key_ready, .event = kvs_on_key_event, .missed = kvs_on_key_missed};
+    static const fc_keyspace_ops ops = {
+        .ready = on_key_ready, .event = kvs_on_key_event, .missed = kvs_on_key_missed, .changed = kvs_on_key_changed};
     /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
     kvs_scripts_cancel(sh);
+    if (sh->keyspace)
+        kvs_tracking_invalidate_all(sh->s);
     release_keyspace(sh->keyspace);
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};
@@ -108,6 +112,7 @@ void kvs_shard_free(shard *sh)
         s->shards_end--;
     if (fc_timer_armed(&sh->linger))
         fc_loop_timer_cancel(s->loop, &sh->linger);
+    kvs_tracking_invalidate_all(s); /* This node will not see later changes to the shard's keys. */
     release_keyspace(sh->keyspace);
     free(sh->skipped);
     sh->propose.fn = on_free;

@@ -10,6 +10,7 @@
 #include "kv/server/reply.h"
 #include "kv/server/server.h"
 #include "pubsub.h"
+#include "tracking.h"
 #include "transaction.h"
 
 static void auth(client *c, const fc_slice *args, uint32_t argc)
@@ -143,6 +144,7 @@ void kvs_client_clear_state(client *c)
     kvs_clear_blocked(c);
     kvs_unsubscribe_all(c);
     kvs_monitor_end(c);
+    kvs_tracking_stop(c);
     kvs_backup_end(c);
 }
 
@@ -161,7 +163,7 @@ void kvs_client_address(const client *c, char to[CLIENT_ADDRESS_MAX])
 size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
 {
     const server *s = c->s;
-    char address[CLIENT_ADDRESS_MAX], flags[8];
+    char address[CLIENT_ADDRESS_MAX], flags[12];
     size_t n = 0;
     uint64_t now = fc_loop_now_ms(s->loop);
     kvs_client_address(c, address);
@@ -173,6 +175,14 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
         flags[n++] = 'x';
     if (c->blocked)
         flags[n++] = 'b';
+    if (c->tracking)
+        flags[n++] = 't';
+    if (c->tracking && c->tracking->redirect_broken)
+        flags[n++] = 'R';
+    if (c->tracking && c->tracking->mode == TRACK_BROADCAST)
+        flags[n++] = 'B';
+    if (c->readonly)
+        flags[n++] = 'r';
     if (c->no_evict)
         flags[n++] = 'e';
     if (!n)
@@ -182,14 +192,15 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
         to, CLIENT_LINE_MAX,
         "id=%llu addr=%s laddr=127.0.0.1:%u fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
         "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
-        "cmd=%s user=%s redir=-1 resp=%u lib-name=%.512s lib-ver=%.512s\n",
+        "cmd=%s user=%s redir=%lld resp=%u lib-name=%.512s lib-ver=%.512s\n",
         (unsigned long long)c->id, address, s->settings.port, c->conn.io.fd, c->name ? c->name : "",
         (unsigned long long)(now - c->connected_ms) / 1000, (unsigned long long)(now - c->last_input_ms) / 1000, flags,
         c->db, c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
         c->transaction ? (int)c->transaction->count : -1, c->in.len - c->in_at,
         c->transaction ? batch_bytes(c->transaction) : 0, c->conn.out.len, c->conn.out.bytes,
-        sizeof *c + c->in.cap + c->conn.out.bytes, c->last ? c->last->name : "NULL", c->user->name, c->protocol,
-        c->lib_name ? c->lib_name : "", c->lib_version ? c->lib_version : "");
+        sizeof *c + c->in.cap + c->conn.out.bytes, c->last ? c->last->name : "NULL", c->user->name,
+        (long long)tracking_redirect_id(c), c->protocol, c->lib_name ? c->lib_name : "",
+        c->lib_version ? c->lib_version : "");
     return (size_t)length < CLIENT_LINE_MAX ? (size_t)length : CLIENT_LINE_MAX - 1;
 }
 
@@ -399,15 +410,14 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
         kvs_client_pause(c, args, argc);
     } else if (arg_is(subcommand, "unpause") && argc == 2) {
         kvs_client_unpause(c);
-    } else if (arg_is(subcommand, "tracking") && argc == 3 && arg_is(args[2], "off")) {
-        PUT_OK(out);
-    } else if (arg_is(subcommand, "tracking") || arg_is(subcommand, "caching")) {
-        PUT_ERROR(
-            out, "ERR client-side caching (CLIENT TRACKING) is not supported. Expire cached values with a TTL instead");
+    } else if (arg_is(subcommand, "tracking") && argc > 2) {
+        kvs_client_tracking(c, args, argc);
+    } else if (arg_is(subcommand, "caching") && argc == 3) {
+        kvs_client_caching(c, args[2]);
     } else if (arg_is(subcommand, "trackinginfo") && argc == 2) {
-        PUT_RAW(out, "*6\r\n$5\r\nflags\r\n*1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n");
+        kvs_client_tracking_info(c);
     } else if (arg_is(subcommand, "getredir") && argc == 2) {
-        fc_resp_put_integer(out, -1);
+        fc_resp_put_integer(out, tracking_redirect_id(c));
     } else {
         kvs_reply_subcommand_error(c, args);
     }
@@ -422,10 +432,13 @@ const server_command kvs_connection_commands[] = {
      .flags = CMD_NO_AUTH | CMD_READS_STATE, .c.syntax = "[username] password", .run = auth},
     {COMMAND("client", -2, "connection", "2.4.0", "Inspects and manages client connections."), .run = client_command,
      .must_wait = client_must_wait,
-     .subcommands = "GETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE type|ID client-id...]\n"
+     .subcommands = "CACHING (YES|NO)\nGETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE "
+                    "type|ID client-id...]\n"
                     "NO-EVICT (ON|OFF)\nNO-TOUCH (ON|OFF)\nPAUSE timeout [WRITE|ALL]\nREPLY (ON|OFF|SKIP)\n"
                     "SETINFO (LIB-NAME libname|LIB-VER libver)\n"
-                    "SETNAME connection-name\nTRACKINGINFO\nUNBLOCK client-id [TIMEOUT|ERROR]\nUNPAUSE"},
+                    "SETNAME connection-name\n"
+                    "TRACKING (ON|OFF) [REDIRECT client-id] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]\n"
+                    "TRACKINGINFO\nUNBLOCK client-id [TIMEOUT|ERROR]\nUNPAUSE"},
     {COMMAND("echo", 2, "connection", "1.0.0", "Returns the given string."), .flags = CMD_BATCHABLE,
      .c.syntax = "message", .run = echo},
     {COMMAND("quit", -1, "connection", "1.0.0", "Closes the connection."),

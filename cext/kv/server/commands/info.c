@@ -67,8 +67,8 @@ static void append_clients(server *s, info_buffer *t)
                     s->stats.clients, s->settings.clients_max, s->stats.blocked, s->stats.subscribers);
     kvs_info_append(t,
                     "client_recent_max_input_buffer:%zu\r\nclient_recent_max_output_buffer:%zu\r\n"
-                    "clients_in_timeout_table:%u\r\n",
-                    input_max, output_max, with_timeout);
+                    "clients_in_timeout_table:%u\r\ntracking_clients:%u\r\n",
+                    input_max, output_max, with_timeout, s->tracking_clients);
 }
 
 static void append_memory(server *s, info_buffer *t)

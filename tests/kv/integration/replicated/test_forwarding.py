@@ -165,6 +165,17 @@ def test_key_that_has_expired_on_one_node_has_expired_on_all(nodes: Nodes) -> No
         assert [other.get("k") for other in nodes] == [None] * 3
 
 
+def test_client_of_a_follower_is_told_when_another_node_changes_a_tracked_key(nodes: Nodes, connect: Connect) -> None:
+    subscriber, reader = connect(nodes[1]), connect(nodes[1])
+    subscriber.send_command("CLIENT", "ID")
+    reader.send_command("CLIENT", "TRACKING", "ON", "REDIRECT", subscriber.read_response())
+    subscriber.send_command("SUBSCRIBE", "__redis__:invalidate")
+    reader.send_command("GET", "cached")
+    assert (reader.read_response(), reader.read_response(), subscriber.read_response()[0]) == ("OK", None, "subscribe")
+    nodes[2].set("cached", 1)
+    assert subscriber.read_response() == ["message", "__redis__:invalidate", ["cached"]]
+
+
 def test_wait_counts_the_replicas_through_any_node(nodes: Nodes) -> None:
     for node in nodes:
         assert node.pipeline(transaction=False).set("k", 1).wait(2, 0).wait(3, 20).execute() == [True, 2, 2]
