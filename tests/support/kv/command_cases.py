@@ -24,6 +24,8 @@ while at <= #ARGV do
 end
 return replies
 """
+LIBRARY = f"#!lua name=fuzz\nredis.register_function('run', function(KEYS, ARGV) {SCRIPT} end)"
+"""Must be loaded before any case runs."""
 
 UNORDERED = {"smembers", "sinter", "sunion", "sdiff", "hkeys", "hvals", "keys"}
 RANDOM = {"spop", "srandmember", "hrandfield", "zrandmember"}
@@ -144,11 +146,10 @@ class CaseGenerator:
             return False
         if _relies_on_c_parsing(command):
             return False
-        if wrapper in ("multi", "script") and "|" in name and (command.values("extra") or command.is_truncated):
+        if wrapper == "multi" and "|" in name and (command.values("extra") or command.is_truncated):
             return False  # Redis checks the arity of a subcommand beforehand, and we check it when it runs.
-        may_block = "blocking" in command.spec.flags and (command.spec.group != "stream" or command.has_token(b"BLOCK"))
-        if wrapper == "script" and may_block:  # Redis 7.0 refuses some; 7.2 runs them, as we do.
-            return False
+        if wrapper == "script" and command.spec.group == "stream" and command.has_token(b"BLOCK"):
+            return False  # Both refuse it, but Redis first reports an error in an earlier option.
         if name == "xautoclaim" and any(count > 10**6 for count in _integers(command.values("count"))):
             return False  # Redis allocates memory for that many entries, which may fail.
         return name not in RANDOM or all(count > -(10**5) for count in _integers(command.values("count")))
@@ -175,8 +176,9 @@ class CaseGenerator:
         if wrapper == "multi":
             requests = redis_requests = [["MULTI"], *requests, ["EXEC"]]
         elif wrapper == "script":
+            call = self._random.choice([("EVAL", SCRIPT), ("FCALL", "run")])
             requests = redis_requests = [
-                ["EVAL", SCRIPT, 1, "{a}", *(word for words in requests for word in (len(words), *words))]
+                [*call, 1, "{a}", *(word for words in requests for word in (len(words), *words))]
             ]
         elif wrapper == "once":
             self._tokens += 1

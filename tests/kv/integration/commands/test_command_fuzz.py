@@ -16,7 +16,15 @@ from typing import Any
 import pytest
 
 from fastcore.resp import pack_many
-from tests.support.kv.command_cases import PRIVATE_KEYS, Case, CaseGenerator, case_matches, is_data_command, normalize
+from tests.support.kv.command_cases import (
+    LIBRARY,
+    PRIVATE_KEYS,
+    Case,
+    CaseGenerator,
+    case_matches,
+    is_data_command,
+    normalize,
+)
 from tests.support.kv.command_generator import DATABASES, CommandGenerator, Spec, read_table
 from tests.support.kv.keyspace_events import MARKER, EventSubscriber, events_match, leaves_expired_key
 from tests.support.kv.redis_twin import Reply, Word
@@ -176,9 +184,10 @@ def case_generator(servers: Servers) -> CaseGenerator:
 
 
 def flush(servers: Servers) -> None:
+    reset = [["FLUSHALL"], ["FUNCTION", "LOAD", "REPLACE", LIBRARY]]
     for port in (servers.redis.port, servers.standalone.port):
-        run_pipeline(port, [["FLUSHALL"]])
-    flush_and_confirm = [["DEL", "{a}"], ["FLUSHALL"], ["DEL", "{a}"]]
+        run_pipeline(port, reset)
+    flush_and_confirm = [["DEL", "{a}"], *reset, ["DEL", "{a}"]]
     eventually(
         lambda: all(kind != "-" for kind, _ in run_pipeline(servers.leader().port, flush_and_confirm)), "a flush"
     )
