@@ -102,7 +102,7 @@ def dump(port: int, keep_until_ms: int, is_redis: bool = False) -> dict[bytes, t
 
 
 def dump_database(port: int, db: Word, keep_until_ms: int, is_redis: bool) -> dict[bytes, tuple[Any, ...]]:
-    """Return the type, value, expiry time and size of each key that does not expire before `keep_until_ms`."""
+    """Return the type, value and expiry time of each key that does not expire before `keep_until_ms`."""
 
     def read(commands: list[list[Word]]) -> list[Reply]:
         return run_pipeline(port, [["PING" if is_redis else "READONLY"], ["SELECT", db], *commands])[2:]
@@ -112,16 +112,16 @@ def dump_database(port: int, db: Word, keep_until_ms: int, is_redis: bool) -> di
     commands: list[list[Word]] = []
     for key, kind in zip(keys, types, strict=True):
         name, *rest = READ_ALL.get(kind, ["get"])
-        commands += [[*str(name).split(), key, *rest], ["PEXPIRETIME", key], ["MEMORY", "USAGE", key]]
+        commands += [[*str(name).split(), key, *rest], ["PEXPIRETIME", key]]
     replies = iter(read(commands))
-    found = {key: (kind, *islice(replies, 3)) for key, kind in zip(keys, types, strict=True)}
+    found = {key: (kind, *islice(replies, 2)) for key, kind in zip(keys, types, strict=True)}
     return {key: row for key, row in found.items() if row[2][0] != ":" or row[2][1] == -1 or row[2][1] > keep_until_ms}
 
 
 def comparable_with_redis(keys: dict[bytes, tuple[Any, ...]]) -> dict[bytes, Any]:
     return {
         key: (kind, normalize(str(READ_ALL[kind][0]), value), expiry[1] == -1)
-        for key, (kind, value, expiry, _) in keys.items()
+        for key, (kind, value, expiry) in keys.items()
         if not key.startswith(PRIVATE_KEYS)
     }
 
