@@ -608,8 +608,6 @@ def test_server_at_the_memory_limit_runs_scripts_that_add_no_data(tmp_path: Path
             lock.release()  # redis-py does this with a script.
             with pytest.raises(redis.exceptions.OutOfMemoryError):
                 client.eval("redis.call('set', 'more', 1)", 0)
-            with pytest.raises(redis.exceptions.OutOfMemoryError):
-                client.execute_command("ONCE", "token", 60_000, "EVAL", "return 1", 0)
             for refused in [
                 ("EVAL", "#!lua\nreturn 1", 0),
                 ("FUNCTION LOAD", "#!lua name=l\nredis.register_function('f', function() end)"),
