@@ -89,11 +89,12 @@ lint: dev ## verify formatting, import layers, types (mypy --strict) and the .py
 	$(VENV)/bin/mypy
 	$(if $(STUBBED),MYPYPATH=src:src/apps $(PY) -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
 
-format: dev ## format Python and C, and update the stubs' docstrings and the settings reference
+format: dev ## format Python and C, and update the stubs' docstrings and the generated references
 	$(PY) tools/stub-docstrings
 	$(VENV)/bin/ruff format .
 	$(CLANG_FORMAT) -i
 	for page in docs/*/configuration.md; do $(PY) -m fastcore_services.cli.settings_reference $$page || exit; done
+	$(PY) -m fastcore_services.cli.kv.command_reference docs/kv/compatibility.md
 
 docs: dev $(VENV)/.installed-docs ## build the documentation site in build/site
 	PATH=$(VENV)/bin:$$PATH mkdocs build --strict

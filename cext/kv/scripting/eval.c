@@ -204,7 +204,7 @@ static void modules(client *c, const fc_slice *args, uint32_t argc)
 {
     if (arg_is(args[1], "list") && argc == 2)
         fc_resp_put_aggregate(&c->s->out, FC_RESP_ARRAY, 0);
-    else if (arg_is(args[1], "load") || arg_is(args[1], "loadex"))
+    else if (arg_is(args[1], "load") || arg_is(args[1], "loadex") || arg_is(args[1], "unload"))
         PUT_ERROR(&c->s->out, "ERR Redis modules are not supported");
     else
         kvs_reply_subcommand_error(c, args);

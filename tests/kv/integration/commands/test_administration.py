@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from fastcore_services.cli.kv import command_reference
 from tests.support.kv.command_generator import plain
 from tests.support.kv.process import KvProcess
 from tests.support.kv.redis_twin import Reply
@@ -16,6 +17,16 @@ from tests.support.redis_server import RedisServer
 
 ROOT = Path(__file__).parents[4]
 TUNING_OPTIONS = re.findall(r'^    \{"([a-z-]+)"', (ROOT / "cext/kv/server/config/tuning.c").read_text(), re.MULTILINE)
+UNSUPPORTED = {"sync", "psync", "replconf", "replicaof", "slaveof", "failover", "migrate", "debug"}
+UNSUPPORTED |= {"pfdebug", "pfselftest", "lolwut"}
+TOPOLOGY_CHANGES = {"addslots", "addslotsrange", "bumpepoch", "delslots", "delslotsrange", "failover", "flushslots"}
+TOPOLOGY_CHANGES |= {"forget", "meet", "replicate", "reset", "set-config-epoch", "setslot"}
+REFUSED_SUBCOMMANDS = {
+    "module|load",
+    "module|loadex",
+    "module|unload",
+    *(f"cluster|{name}" for name in TOPOLOGY_CHANGES),
+}
 Ports = tuple[int, int]
 
 
@@ -135,6 +146,33 @@ def test_every_implemented_command_has_a_specification(ours: Session) -> None:
     for name, doc in documented.items():
         if f"{name}|help" in listed:
             assert doc["subcommands"].keys() <= listed
+
+
+def test_every_command_of_redis_is_supported_or_a_listed_exception(ours: Session, theirs: Session) -> None:
+    docs = ours("COMMAND DOCS")
+    refused = {name for name, doc in docs.items() if command_reference.UNSUPPORTED in doc["summary"]}
+    implemented = {name for command, doc in docs.items() for name in (command, *doc.get("subcommands", ()))}
+    assert refused == UNSUPPORTED
+    assert set(theirs("COMMAND LIST")) - implemented == REFUSED_SUBCOMMANDS
+    for name in UNSUPPORTED | REFUSED_SUBCOMMANDS:
+        words = name.split("|")
+        words += ["1"] * (abs(theirs(f"COMMAND INFO {name}")[0][1]) - len(words))
+        assert re.match("ERR .*(not supported|automatically)", ours(" ".join(words))), name
+
+
+def test_every_subcommand_is_dispatched(ours: Session, theirs: Session) -> None:
+    disruptive = {"client|reply", "client|pause"}
+    for name in {name for name in theirs("COMMAND LIST") if "|" in name} - disruptive:
+        words = name.split("|")
+        words += ["x"] * (abs(theirs(f"COMMAND INFO {name}")[0][1]) - len(words))
+        kind, value = ours.typed(" ".join(words))
+        assert kind != "-" or b"unknown subcommand" not in value, name
+    ours("ACL DELUSER x")
+
+
+def test_the_list_of_commands_in_the_documentation_is_current() -> None:
+    text = (ROOT / "docs/kv/compatibility.md").read_text()
+    assert text == command_reference.updated(text), "run: make format"
 
 
 def test_monitor_shows_the_same_lines_as_redis(ports: Ports) -> None:

@@ -67,20 +67,22 @@ def test_monitor_sees_the_commands_of_all_nodes(network: Network) -> None:
             pass
 
 
-def test_settings_survive_a_failover_and_bind_a_node_that_was_down(network: Network) -> None:
-    cluster = network.cluster
-    leader, (absent, survivor) = cluster.leader(), cluster.followers()
-    absent.kill()
-    with Session(survivor.port) as admin:
-        assert admin("CONFIG SET requirepass secret timeout 500") == "OK"
+def test_settings_survive_a_failover_and_bind_a_node_that_was_down(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, replicated=True)
+    try:
+        leader, (absent, survivor) = cluster.leader(), cluster.followers()
+        absent.kill()
+        with Session(survivor.port) as admin:
+            assert [admin("SET k value"), admin("CONFIG SET requirepass secret timeout 500")] == ["OK", "OK"]
         leader.kill()
-        absent.launch()
-        eventually(absent.ready)
-    for node in (absent, survivor):
-        with Session(node.port) as session:
-            assert session("GET k") in (None, "NOAUTH Authentication required.")
-        with Session(node.port) as session:
-            assert [session("AUTH secret"), session("CONFIG GET timeout")] == ["OK", ["timeout", "500"]]
+        absent.start()
+        for node in (absent, survivor):
+            with Session(node.port) as session:
+                assert session("GET k") != "value"
+            with Session(node.port) as session:
+                assert [session("AUTH secret"), session("CONFIG GET timeout")] == ["OK", ["timeout", "500"]]
+    finally:
+        cluster.kill()
 
 
 def test_editing_one_node_replaces_an_earlier_config_set_on_all(tmp_path: Path) -> None:
