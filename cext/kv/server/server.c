@@ -26,7 +26,7 @@
 #include "server.h"
 
 #define ACCEPT_BATCH 16
-#define ACCEPT_BACKOFF_MS 100     /* Pause after running out of descriptors. New clients wait in the listen backlog. */
+#define ACCEPT_BACKOFF_MS 100 /* Pause after running out of descriptors. New clients wait in the listen backlog. */
 /* Bytes by which a log entry may exceed the maximum request size, because the entry may already hold other commands
  * when a request of that size is added. */
 #define ENTRY_EXTRA (2u << 20)

@@ -116,7 +116,6 @@ const char *fc_command_check(const fc_command *c, uint32_t argc);
  * argument is invalid. */
 int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);
 
-
 /* Returns whether this call of a command may add data. Unlike FC_COMMAND_GROWS, that excludes forms that only read or
  * delete, such as SORT without STORE and XGROUP DESTROY. */
 bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc);
