@@ -54,7 +54,7 @@ endif
 TESTS := $(basename $(notdir $(TEST_SOURCES)))
 # These simulate clusters, crashes or concurrent processes, and take seconds each. check-unit leaves them out.
 SIMULATIONS := test_leaderless_sim test_crdt_replicas test_fanout_model test_kvserver_cluster test_raft_host% \
-    test_raft_sim test_sharedcache_concurrent test_store_crash test_store_kill test_store_repair
+    test_kvserver_forwarding test_raft_sim test_sharedcache_concurrent test_store_crash test_store_kill test_store_repair
 FUZZERS := $(patsubst fuzz/%.c,%,$(wildcard fuzz/fuzz_*.c))
 REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))
 # The simulations start first, so that no CPU is idle while the last of them finishes.

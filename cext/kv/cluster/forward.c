@@ -138,8 +138,14 @@ static void follow_term(shard *sh)
 
 void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
 {
+    const forwarder *f = &sh->replica.forwarder;
     if (!was_leader) {
-        follow_term(sh);
+        /* Even if the same leader returns, clients may have left meanwhile, and a new session discards their requests.
+         * A script that made this node miss the heartbeats must not be restarted, or it would never finish. */
+        if (sh->replica.leader && !(f->lock && f->lock_index != POSITION_UNKNOWN))
+            start_session(sh);
+        else
+            follow_term(sh);
         return;
     }
     /* The next leader may commit this node's proposals, or other entries at their indexes. */
@@ -183,6 +189,14 @@ bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
     return true;
 }
 
+/* Returns whether every entry that this node has applied is in the leader's log. That need not be so after a majority
+ * has lost unsynced entries in a power failure, and the applied index then says nothing about the keyspace. */
+static bool matches_leader(const shard *sh)
+{
+    fc_raft_group_status status = fc_raft_group_status_of(sh->replica.group);
+    return status.raft.last_log_term == sh->replica.forwarder.term && status.last_applied <= status.raft.commit_index;
+}
+
 void kvs_forward_advance(shard *sh)
 {
     forwarder *f = &sh->replica.forwarder;
@@ -190,7 +204,7 @@ void kvs_forward_advance(shard *sh)
         return;
     uint64_t applied = applied_index(sh);
     kvs_shard_commit(sh, applied);
-    if (!f->synced && applied >= f->sync_index)
+    if (!f->synced && applied >= f->sync_index && matches_leader(sh))
         kvs_forward_resume(sh);
 }
 
@@ -235,15 +249,12 @@ static void on_response(shard *sh, const forward_message *m)
         }
         break;
     case FORWARD_EXPIRED:
-        /* Scripts that only read did not need the lock to last, and later entries may have been accepted. */
+        /* Scripts that only read did not need the lock to last, because they arrived before it was requested. */
         if (m->lock == f->lock || (first && first->entry.len && first->lock == m->lock))
             start_session(sh);
         break;
     case FORWARD_OUTDATED:
-        /* The new session catches up before it submits the batches again. It must not start while an earlier entry may
-         * still commit; until then, the periodic retransmission repeats this response. */
-        if (first && first->entry.len && first->sequence == m->sequence)
-            start_session(sh);
+        start_session(sh); /* The new session catches up before it submits the batches again. */
         break;
     default:
         break;
@@ -354,7 +365,6 @@ static void give_up(shard *sh)
     sh->replica.forwarder.cut_off = true;
     kvs_forward_close_listeners(sh->s, true);
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
-    kvs_shard_reject_waiting(sh, NULL);
     start_session(sh);
 }
 
@@ -378,10 +388,12 @@ void kvs_forward_tick(server *s)
         f->progress_ms = now_ms;
     if (is_available(sh))
         f->available_ms = now_ms;
-    if (f->cut_off)
-        kvs_forward_close_listeners(s, true);
-    else if (now_ms > f->available_ms + hold_ms || now_ms > f->progress_ms + STALL_ELECTIONS * election_ms)
+    if (!f->cut_off && (now_ms > f->available_ms + hold_ms || now_ms > f->progress_ms + STALL_ELECTIONS * election_ms))
         give_up(sh);
+    if (f->cut_off) { /* Weak read levels still let clients block, or queue scripts, which need the log lock. */
+        kvs_forward_close_listeners(s, true);
+        kvs_shard_reject_waiting(sh, NULL);
+    }
     if (!sh->queued && !batch_has_work(sh->open_batch))
         f->lock = 0; /* The scripts that needed it were rejected. */
     if (sh->replica.is_leader)

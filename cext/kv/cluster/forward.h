@@ -5,13 +5,14 @@
  *
  *     writes    It forwards each batch's log entry, recognises the entry by its random seed when it is committed, and
  *               then executes the batch and replies.
- *     reads     It obtains the leader's commit index (ReadIndex), and executes the batch once it has applied that
- * index. scripts   It obtains the log lock: the leader commits all earlier entries, and appends no others until the
+ *     reads     It obtains the leader's commit index (ReadIndex), and executes the batch once it has applied it.
+ *     scripts   It obtains the log lock: the leader commits all earlier entries, and appends no others until the
  *               follower has run its scripts and forwarded their writes (scripting/effects.c).
  *
- * A follower's messages belong to a session, which ends with the term. The leader accepts a session's entries only in
- * sequence, so retransmission can neither duplicate nor reorder them. A new session starts with a ReadIndex. Once the
- * follower has applied that index, the entries that it has not seen can never commit, so it submits them again.
+ * A follower's messages belong to a session, which ends with the term at the latest. The leader accepts a session's
+ * entries only in sequence, so retransmission can neither duplicate nor reorder them. A new session starts with a
+ * ReadIndex that covers the leader's whole log. Once the follower has applied that index, the entries that it has not
+ * seen can never commit, so it submits them again.
  *
  * forward.c has the follower's side and failover, and forward_leader.c the leader's side. */
 #ifndef FC_KV_CLUSTER_FORWARD_H
@@ -31,7 +32,7 @@ typedef enum forward_type {
     FORWARD_REFUSED,    /* The log refused entry `sequence`; `flags` is the error number. */
     FORWARD_LOCKED,     /* `lock` is granted, at log index `index` and time `time_ms`. */
     FORWARD_EXPIRED,    /* `lock` has expired, so its entry and all later ones of the session are ignored. */
-    FORWARD_OUTDATED,   /* Entry `sequence` and all later ones are ignored, because a user has changed since. */
+    FORWARD_OUTDATED,   /* The session's further entries are ignored, because a user has changed since. */
     /* Messages between any nodes. */
     FORWARD_SCRIPT, /* `flags` is the sender's script_state. */
     FORWARD_KILL,   /* SCRIPT KILL. */
@@ -69,6 +70,7 @@ typedef struct forwarder {
 /* The leader's record of a follower's session. */
 typedef struct follower_session {
     uint64_t id;
+    uint64_t start_index;    /* No entry of an earlier session has a higher log index. */
     uint64_t sequence, lock; /* The last entry and the last lock request that were accepted. */
     uint32_t late_entries;   /* Consecutive entries that arrived after their lock had expired. */
 } follower_session;

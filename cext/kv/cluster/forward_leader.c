@@ -15,7 +15,7 @@
 typedef struct follower_read {
     fc_raft_pending_read reading;
     shard *sh;
-    uint64_t from, session, round;
+    uint64_t from, session, round, min_index;
 } follower_read;
 
 static void send_read_index(const follower_read *read)
@@ -31,6 +31,8 @@ static void send_read_index(const follower_read *read)
                          .index =
                              status.last_applied < status.raft.commit_index ? status.raft.commit_index : sh->committed,
                          .payload = {matches, 0}};
+    if (m.index < read->min_index)
+        m.index = read->min_index;
     fc_raft_peer p;
     for (uint32_t i = 0; i < members->len; i++)
         if (members->all[i].id != sh->s->settings.id &&
@@ -63,10 +65,15 @@ static bool is_quorum_with(const shard *sh, uint64_t id)
     return 2 * present > voters;
 }
 
-static void start_read(shard *sh, uint64_t from, const forward_message *m, bool changing)
+static void start_read(shard *sh, uint64_t from, const follower_session *session, const forward_message *m,
+                       bool changing)
 {
-    follower_read read = {
-        .reading.done = on_confirmed, .sh = sh, .from = from, .session = m->session, .round = m->round};
+    follower_read read = {.reading.done = on_confirmed,
+                          .sh = sh,
+                          .from = from,
+                          .session = m->session,
+                          .round = m->round,
+                          .min_index = session->start_index};
     if (sh->replica.is_leader && !changing && is_quorum_with(sh, from)) {
         send_read_index(&read);
         return;
@@ -198,8 +205,7 @@ static void accept_entry(shard *sh, uint64_t from, follower_session *session, co
     if (m->sequence != session->sequence + 1 || m->payload.n < ENTRY_HEADER_BYTES)
         return;
     if (!m->lock && m->index < sh->s->users_version) { /* The follower checked permissions that are out of date. */
-        kvs_forward_send(sh->s, from,
-                         &(forward_message){.type = FORWARD_OUTDATED, .session = m->session, .sequence = m->sequence});
+        kvs_forward_send(sh->s, from, &(forward_message){.type = FORWARD_OUTDATED, .session = m->session});
         return;
     }
     batch *b = m->lock ? use_lock(sh, from, session, m) : enqueue(sh, from, m);
@@ -230,10 +236,12 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
         if (m->type != FORWARD_POLL || m->sequence || m->lock)
             return;
         kvs_shard_drop_forwarded(sh, from, false);
-        *session = (follower_session){.id = m->session, .late_entries = session->late_entries};
+        *session = (follower_session){.id = m->session,
+                                      .start_index = sh->replica.is_leader ? sh->last_proposed : 0,
+                                      .late_entries = session->late_entries};
     }
     if (m->type == FORWARD_POLL && m->round)
-        start_read(sh, from, m, status.changing);
+        start_read(sh, from, session, m, status.changing);
     if (!sh->replica.is_leader)
         return;
     if (m->type == FORWARD_ENTRY) {

@@ -168,7 +168,7 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
         replay_entry(sh, e);
     kvs_checksum_if_requested(sh, e);
     /* If this leader proposed the entry for a checksum or for a follower, run the reads that were waiting for it. */
-    if ((e->index == sh->checksum.proposed_index || (is_replicated(sh) && e->is_local)) && !sh->error)
+    if (e->is_local && (e->index == sh->checksum.proposed_index || is_replicated(sh)) && !sh->error)
         kvs_shard_commit(sh, e->index);
     if (is_replicated(sh))
         kvs_forward_advance(sh);
@@ -308,7 +308,9 @@ void kvs_replica_drop(shard *sh)
     sh->replica.is_leader = false;
     sh->replica.leader = 0;
     kvs_replica_stop(sh);
-    if (is_replicated(sh))
+    if (is_replicated(sh)) {
         kvs_forward_close_listeners(s, true);
+        s->remote_script = SCRIPT_IDLE;
+    }
     kvs_unblock_all(sh, UNBLOCKED);
 }

@@ -119,10 +119,9 @@ static exec_mode follower_exec_mode(client *c, const shard *sh, bool writes, fc_
         return is_starting(sh->s) ? EXEC_WAIT : EXEC_REDIRECT;
     if (sh->error)
         return EXEC_REDIRECT;
-    exec_mode stale = writes || read < FC_KV_SESSION ? EXEC_REDIRECT
-                      : read == FC_KV_ANY            ? EXEC_LOCAL
-                                                     : kvs_session_exec_mode(c, sh);
-    return stale != EXEC_REDIRECT || sh->replica.forwarder.cut_off ? stale : EXEC_VIA_LOG;
+    if (!writes && (read == FC_KV_ANY || (read == FC_KV_SESSION && kvs_session_exec_mode(c, sh) == EXEC_LOCAL)))
+        return EXEC_LOCAL;
+    return sh->replica.forwarder.cut_off ? EXEC_REDIRECT : EXEC_VIA_LOG;
 }
 
 exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read)

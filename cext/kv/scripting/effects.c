@@ -356,8 +356,11 @@ static void run_trial(void *arg)
     bool may_report_expiry = x->has_plain_reads || fc_keyspace_trial_stats(sh->keyspace).changes > 0;
     fc_keyspace_trial_rollback(sh->keyspace);
     /* A batch without writes needs no log entry, unless a reply may have shown a key as expired. The entry's timestamp
-     * then makes that expiry permanent (expiry.c). */
-    if (x->output->entry.len == ENTRY_HEADER_BYTES && !(may_report_expiry && kvs_shard_may_have_overdue_keys(sh)))
+     * then makes that expiry permanent (expiry.c). In replicated mode, that timestamp may be ahead of this node's
+     * clock. */
+    bool overdue = is_replicated(sh) ? fc_keyspace_next_expiry(sh->keyspace) <= batch_time(x->output)
+                                     : kvs_shard_may_have_overdue_keys(sh);
+    if (x->output->entry.len == ENTRY_HEADER_BYTES && !(may_report_expiry && overdue))
         x->output->entry.len = 0;
 }
 

@@ -270,17 +270,18 @@ static bool broadcast(client *c, const fc_command *command, const fc_slice *args
 
 /* Returns whether a CMD_READS_STATE command must wait, after queueing a barrier that resumes it. A node without a
  * leader uses its own state. */
-static bool must_catch_up(client *c, const fc_command *command)
+static bool must_catch_up(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     shard *sh = kvs_shard_any(c->s);
     /* A client must be able to authenticate in order to kill a script, and HELLO reads no state without AUTH. */
-    if (c->s->scripting || c->s->remote_script || (c->request.argc < 5 && !strcmp(command->name, "hello")))
+    if (c->s->scripting || c->s->remote_script || (argc < 5 && !strcmp(command->name, "hello")))
         return false;
     if (c->caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG || sh->replica.is_leader)
         return false;
     const fc_slice name = {command->name, strlen(command->name)};
     batch *b = kvs_shard_open_batch(sh);
-    if (!b || !kvs_batch_add(b, c, command, ITEM_BARRIER, &name, 1))
+    bool logs_time = command->first_key && kvs_has_overdue_key(sh, c->db, command, args, argc);
+    if (!b || (logs_time && !kvs_batch_begin_entry(c->s, b)) || !kvs_batch_add(b, c, command, ITEM_BARRIER, &name, 1))
         return false;
     kvs_client_add_pending(c, sh);
     kvs_client_hold(c, HELD_ORDER);
@@ -315,7 +316,7 @@ static bool run_server_command(client *c, const server_command *handler, const f
         return defer_request(c, HELD_ORDER);
     if (handler->must_wait && handler->must_wait(c, args))
         return defer_request(c, HELD_RETRY);
-    if (replicated && (handler->flags & CMD_READS_STATE) && must_catch_up(c, &handler->c))
+    if (replicated && (handler->flags & CMD_READS_STATE) && must_catch_up(c, &handler->c, args, argc))
         return false;
     c->caught_up = false;
     size_t from = c->s->out.n;

@@ -1,5 +1,6 @@
 /* The write path of a shard: commands are batched, proposed to the log, and executed once they are committed. */
 #include <errno.h>
+#include <openssl/hmac.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,15 +21,24 @@
 
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
+/* The nodes of replicated mode share their hash seed, so that a SCAN cursor is valid on all of them. It is derived from
+ * the peer secret, because the cluster ID is public, and keys that collide can be computed from the seed. */
+static bool derive_seed(const fc_kv_settings *o, fc_keyspace_options *options)
+{
+    unsigned char digest[EVP_MAX_MD_SIZE];
+    if (!HMAC(EVP_sha256(), o->secret, (int)strlen(o->secret), (const unsigned char *)o->cluster_id,
+              sizeof o->cluster_id, digest, NULL))
+        return false;
+    memcpy(options->seed, digest, sizeof options->seed);
+    return true;
+}
+
 fc_keyspace *kvs_keyspace_new(server *s)
 {
     fc_keyspace_options options = {0};
-    /* The nodes of replicated mode share their hash seed, so that a SCAN cursor is valid on all of them. */
-    if (s->settings.replicated)
-        memcpy(options.seed, s->settings.cluster_id, sizeof options.seed);
-    else if (getrandom(&options.seed, sizeof options.seed, 0) != sizeof options.seed)
-        return NULL;
-    return fc_keyspace_new(&options);
+    bool seeded = s->settings.replicated ? derive_seed(&s->settings, &options)
+                                         : getrandom(&options.seed, sizeof options.seed, 0) == sizeof options.seed;
+    return seeded ? fc_keyspace_new(&options) : NULL;
 }
 
 static void *free_keyspace(void *keyspace)
@@ -380,11 +390,13 @@ static void on_propose(fc_loop *loop, fc_task *task)
         kvs_forward_grant_lock(sh);
         return;
     }
+    /* Close the batch before requesting the lock. A script that arrived later could find that the lock has expired
+     * unnoticed, and miss a write that had already been acknowledged. */
+    if (!sh->queued)
+        queue_open_batch(sh);
     bool forwards = is_replicated(sh) && !sh->replica.is_leader;
     if (forwards && !kvs_forward_acquire_lock(sh))
         return;
-    if (!sh->queued)
-        queue_open_batch(sh);
     batch *output = take_spare(sh->s);
     if (output && kvs_batch_begin_entry(sh->s, output)) {
         if (forwards) /* Only the leader's clock may expire keys. */
@@ -583,7 +595,7 @@ void kvs_shard_reject_waiting(shard *sh, const char *reason)
     kvs_scripts_cancel(sh);
     while (first_waiting(sh)) {
         batch *b = take_waiting(sh);
-        if (b->origin && b->entry.len)
+        if (b->origin && b->entry.len && reason) /* Otherwise the follower sends it to the next leader. */
             kvs_forward_refuse(sh, b, -ENOMEM);
         reject(sh, b, reason);
     }

@@ -187,7 +187,7 @@ typedef enum fc_raft_role { FC_RAFT_FOLLOWER, FC_RAFT_PRE_CANDIDATE, FC_RAFT_CAN
 
 typedef struct fc_raft_status {
     uint64_t id, term, leader; /* `leader` is 0 if unknown. */
-    uint64_t commit_index, last_log_index, snapshot_index;
+    uint64_t commit_index, last_log_index, last_log_term, snapshot_index;
     /* Last log index synced to the local disk. The application must not persist the effects of later entries. */
     uint64_t durable_index;
     fc_raft_role role;

@@ -263,10 +263,12 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         unwatch_all(c);
         return;
     }
+    /* Only the leader's clock may expire keys. A follower has just had it logged, if that was needed. */
+    uint64_t now_ms = is_replicated(sh) && !sh->replica.is_leader ? sh->written_ms : kvs_clock_ms(s);
     for (uint32_t i = 1; i < argc; i++) {
         char length[FC_VARINT64_MAX], version[8];
         size_t n = (size_t)(entry_put_count(length, (uint32_t)args[i].n, c->db) - length);
-        fc_put64(version, fc_keyspace_version(sh->keyspace, c->db, args[i], kvs_clock_ms(s)));
+        fc_put64(version, fc_keyspace_version(sh->keyspace, c->db, args[i], now_ms));
         if (!fc_grow_reserve(&c->watched, n + args[i].n + sizeof version)) {
             PUT_ERROR(&s->out, "ERR too many keys are watched: their total size must not exceed limits.request");
             return;

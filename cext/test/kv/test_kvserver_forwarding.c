@@ -1,0 +1,380 @@
+/* Tests replicated mode in situations that need exact timing. Each node has its own event loop, so that it can be
+ * paused, and time is simulated. */
+#include <arpa/inet.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "fc/storage/disk_sim.h"
+#include "kv/server/server.h"
+#include "test/support/check.h"
+
+#define NODES 3u
+#define ELECTION_MS 800u
+#define PATIENCE_MS 60000u
+#define CLIENTS_MAX 8u
+/* Tests run this script once beforehand, because its first run logs it for the other nodes, which is a write. */
+#define READ_SCRIPT "EVAL \"return redis.call('get', 'k')\" 0"
+
+typedef struct node {
+    fc_loop *loop;
+    fc_disk *disk;
+    server *s;
+    int client_fd, peer_fd;
+    int64_t skew_ms;
+    bool paused;
+} node;
+
+static node nodes[NODES], *leader, *follower, *other;
+static int clients[CLIENTS_MAX];
+static uint32_t client_count;
+
+/* --- simulation --------------------------------------------------------------------------------------------------- */
+
+/* Far ahead of the kernel's monotonic clock, so that the log's thread never syncs because of a timer. */
+static _Atomic int64_t now_ms = 1700000000000;
+static _Thread_local int64_t skew_ms;
+
+int clock_gettime(clockid_t clock, struct timespec *t)
+{
+    int64_t ms = now_ms + (clock == CLOCK_REALTIME ? skew_ms : 0);
+    *t = (struct timespec){ms / 1000, ms % 1000 * 1000000};
+    return 0;
+}
+
+static void run_node(node *n)
+{
+    skew_ms = n->skew_ms;
+    for (int i = 0; i < 4; i++)
+        fc_loop_run(n->loop, 0, 0);
+}
+
+static void step(int64_t ms)
+{
+    now_ms += ms;
+    for (node *n = nodes; n < nodes + NODES; n++)
+        if (!n->paused)
+            run_node(n);
+}
+
+/* Runs the nodes until the condition holds. The sleep lets their threads write to the simulated disks. */
+#define RUN_UNTIL(condition)                                                                        \
+    do {                                                                                            \
+        for (int64_t until_ms = now_ms + PATIENCE_MS; !(condition) && now_ms < until_ms; usleep(1)) \
+            step(2);                                                                                \
+        CHECK(condition);                                                                           \
+    } while (0)
+
+static shard *shard_of(const node *n) { return n->s->shards[FC_KV_REPLICATED_GROUP]; }
+static uint64_t id_of(const node *n) { return (uint64_t)(n - nodes) + 1; }
+
+static struct sockaddr_in address_of(int fd)
+{
+    struct sockaddr_in address;
+    CHECK(getsockname(fd, (struct sockaddr *)&address, &(socklen_t){sizeof address}) == 0);
+    return address;
+}
+
+static int listen_on_free_port(void)
+{
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
+    CHECK(bind(fd, (struct sockaddr *)&address, sizeof address) == 0 && listen(fd, 10) == 0);
+    return fd;
+}
+
+static void link_nodes(node *a, node *b)
+{
+    struct sockaddr_in address = address_of(b->peer_fd);
+    fc_addr addr = fc_addr_from((struct sockaddr *)&address);
+    CHECK(fc_kvserver_set_peer(a->s, id_of(b), &addr) == 0);
+}
+
+static void heal(void)
+{
+    for (node *a = nodes; a < nodes + NODES; a++)
+        for (node *b = nodes; b < nodes + NODES; b++)
+            if (a != b)
+                link_nodes(a, b);
+}
+
+static void isolate(node *a)
+{
+    for (node *b = nodes; b < nodes + NODES; b++) {
+        fc_raft_host_drop_peer(a->s->host, id_of(b));
+        fc_raft_host_drop_peer(b->s->host, id_of(a));
+    }
+}
+
+static void start_node(node *n, const char *secret)
+{
+    const fc_kv_placement group = {.number = 1, .last = 16383, .replicas = {1, 2, 3}, .replica_count = NODES};
+    fc_kv_settings settings = {.clients_max = 10,
+                               .request_bytes = 65536,
+                               .output_bytes = 1 << 20,
+                               .segment_bytes = 1 << 20,
+                               .snapshot_log_bytes = 1 << 20,
+                               .slowlog_threshold_us = 1000000,
+                               .id = id_of(n),
+                               .replicated = true,
+                               .stall_ms = PATIENCE_MS,
+                               .failover_ms = PATIENCE_MS / 2,
+                               .election_ms = ELECTION_MS};
+    fc_kv_diagnostic diagnostic;
+    strcpy(settings.secret, secret);
+    CHECK(fc_kvserver_open(n->disk, &settings, &diagnostic, &n->s) == 0 && fc_kvserver_start(n->s, n->loop) == 0);
+    CHECK(fc_kvserver_listen(n->s, n->client_fd, NULL) == 0 && fc_kvserver_listen_peers(n->s, n->peer_fd) == 0);
+    CHECK(fc_kvserver_open_group(n->s, group.number, group.replicas, NODES) == 0);
+    CHECK(fc_kvserver_set_placement(n->s, &group, 1) == 0);
+}
+
+static void stop_node(node *n)
+{
+    fc_kvserver_stop(n->s);
+    run_node(n);
+    fc_kvserver_free(n->s);
+}
+
+/* Returns whether all nodes serve clients and have applied the same entries, and then assigns their roles. */
+static bool is_settled(void)
+{
+    leader = nodes;
+    while (leader < nodes + NODES - 1 && !shard_of(leader)->replica.is_leader)
+        leader++;
+    follower = &nodes[id_of(leader) % NODES];
+    other = &nodes[id_of(follower) % NODES];
+    for (node *n = nodes; n < nodes + NODES; n++)
+        if (!shard_of(n)->replica.forwarder.synced || shard_of(n)->replica.leader != id_of(leader) ||
+            shard_of(n)->applied != shard_of(leader)->applied)
+            return false;
+    return shard_of(leader)->replica.is_leader;
+}
+
+static void start_cluster(const char *secret)
+{
+    for (node *n = nodes; n < nodes + NODES; n++) {
+        *n = (node){.loop = fc_loop_new(64 << 20),
+                    .disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = id_of(n)}),
+                    .client_fd = listen_on_free_port(),
+                    .peer_fd = listen_on_free_port()};
+        start_node(n, secret);
+    }
+    heal();
+    RUN_UNTIL(is_settled());
+}
+
+static void close_clients(void)
+{
+    while (client_count)
+        close(clients[--client_count]);
+}
+
+static void stop_cluster(void)
+{
+    close_clients();
+    for (node *n = nodes; n < nodes + NODES; n++) {
+        stop_node(n);
+        close(n->client_fd);
+        close(n->peer_fd);
+        fc_disk_close(n->disk);
+        fc_loop_free(n->loop);
+    }
+}
+
+/* --- clients ------------------------------------------------------------------------------------------------------ */
+
+static void send_command(int fd, const char *command) { CHECK(dprintf(fd, "%s\r\n", command) > 0); }
+
+/* Returns the next reply, or an empty string if none arrives. */
+static const char *receive(int fd)
+{
+    static char reply[512];
+    RUN_UNTIL(recv(fd, reply, 1, MSG_DONTWAIT | MSG_PEEK) >= 0);
+    ssize_t n = recv(fd, reply, sizeof reply - 1, MSG_DONTWAIT);
+    reply[n > 0 ? n : 0] = 0;
+    return reply;
+}
+
+static const char *call(int fd, const char *command)
+{
+    send_command(fd, command);
+    return receive(fd);
+}
+
+static bool starts_with(const char *reply, const char *expected)
+{
+    bool matches = !strncmp(reply, expected, strlen(expected));
+    if (!matches)
+        fprintf(stderr, "unexpected reply: %s\n", reply);
+    return matches;
+}
+
+static int connect_to(const node *n)
+{
+    struct sockaddr_in address = address_of(n->client_fd);
+    int fd = clients[client_count++] = socket(AF_INET, SOCK_STREAM, 0);
+    CHECK(connect(fd, (struct sockaddr *)&address, sizeof address) == 0 && starts_with(call(fd, "PING"), "+PONG"));
+    return fd;
+}
+
+/* --- tests -------------------------------------------------------------------------------------------------------- */
+
+static void test_script_does_not_read_under_a_lock_that_expired_before_it_arrived(void)
+{
+    int first = connect_to(follower), second = connect_to(follower), writer = connect_to(leader);
+    CHECK(starts_with(call(writer, "SET k old"), "+OK") && starts_with(call(first, READ_SCRIPT), "$3\r\nold"));
+    send_command(first, READ_SCRIPT);
+    run_node(follower);
+    follower->paused = true;
+    RUN_UNTIL(shard_of(leader)->replica.forwarder.lock_expires_ms);
+    fc_raft_host_drop_peer(leader->s->host, id_of(follower));
+    CHECK(starts_with(call(writer, "SET k new"), "+OK"));
+    send_command(second, READ_SCRIPT);
+    follower->paused = false;
+    heal();
+    CHECK(starts_with(receive(first), "$3"));
+    CHECK(starts_with(receive(second), "$3\r\nnew"));
+}
+
+static void test_requests_of_clients_that_left_are_discarded_when_the_same_leader_returns(void)
+{
+    int early = connect_to(follower), late = connect_to(follower), staying = connect_to(follower);
+    CHECK(starts_with(call(staying, "RPUSH jobs a b"), ":2"));
+    isolate(follower);
+    send_command(early, "BLPOP jobs 0");
+    RUN_UNTIL(!shard_of(follower)->replica.leader);
+    send_command(late, "LPOP jobs");
+    send_command(staying, "INCR n");
+    run_node(follower);
+    shutdown(early, SHUT_RDWR);
+    shutdown(late, SHUT_RDWR);
+    heal();
+    CHECK(starts_with(receive(staying), ":1"));
+    CHECK(starts_with(call(staying, "LLEN jobs"), ":2"));
+}
+
+static void test_new_session_does_not_repeat_an_uncommitted_write_of_the_same_term(void)
+{
+    int fd = connect_to(follower);
+    send_command(fd, "INCR n");
+    run_node(follower);
+    run_node(leader);
+    kvs_forward_on_leader_changed(shard_of(follower), false);
+    fc_raft_host_flush(follower->s->host);
+    run_node(leader);
+    CHECK(starts_with(receive(fd), ":1"));
+    CHECK(starts_with(call(fd, "INCR n"), ":2"));
+}
+
+static void test_script_at_a_weak_read_level_is_refused_on_a_node_that_is_cut_off(void)
+{
+    int fd = connect_to(follower);
+    CHECK(starts_with(call(fd, "READONLY"), "+OK"));
+    isolate(follower);
+    while (!shard_of(follower)->replica.forwarder.cut_off)
+        step(50);
+    CHECK(starts_with(call(fd, "EVAL_RO 'return 1' 0"), "-LOADING"));
+}
+
+static void test_transaction_at_the_session_level_waits_for_a_follower_that_lags(void)
+{
+    char after[128];
+    int reader = connect_to(follower), writer = connect_to(leader);
+    isolate(follower);
+    CHECK(starts_with(call(writer, "SET k v"), "+OK"));
+    snprintf(after, sizeof after, "CONSISTENCY AFTER %s", strchr(call(writer, "CONSISTENCY SEEN"), '\n') + 1);
+    CHECK(starts_with(call(reader, "CONSISTENCY READ session"), "+OK") && starts_with(call(reader, after), "+OK"));
+    CHECK(starts_with(call(reader, "MULTI"), "+OK") && starts_with(call(reader, "PING"), "+QUEUED"));
+    send_command(reader, "EXEC");
+    run_node(follower);
+    heal();
+    CHECK(starts_with(receive(reader), "*1\r\n+PONG"));
+}
+
+static void test_key_that_a_script_saw_expired_stays_expired_on_a_follower_with_a_slow_clock(void)
+{
+    int fd = connect_to(follower);
+    follower->skew_ms = -3000;
+    CHECK(starts_with(call(fd, READ_SCRIPT), "$-1") && starts_with(call(fd, "SET k v PX 10"), "+OK"));
+    step(20);
+    CHECK(starts_with(call(fd, READ_SCRIPT), "$-1"));
+    CHECK(starts_with(call(fd, "EXISTS k"), ":0"));
+}
+
+static void test_watch_notices_a_deletion_on_a_follower_with_a_fast_clock(void)
+{
+    int fd = connect_to(follower), writer = connect_to(leader);
+    follower->skew_ms = 4500;
+    CHECK(starts_with(call(writer, "SET k v PX 4400"), "+OK") && starts_with(call(fd, "WATCH k"), "+OK"));
+    bool deleted = !strcmp(call(writer, "DEL k"), ":1\r\n"); /* On a busy machine, the key may expire first. */
+    CHECK(starts_with(call(fd, "MULTI"), "+OK") && starts_with(call(fd, "SET k w"), "+QUEUED"));
+    CHECK(!deleted || starts_with(call(fd, "EXEC"), "*-1"));
+}
+
+static void test_follower_serves_no_stale_read_after_a_majority_lost_entries_that_it_has_applied(void)
+{
+    node *survivor = follower, *failed[] = {leader, other};
+    int reader = connect_to(survivor);
+    CHECK(starts_with(call(reader, "SET k old"), "+OK"));
+    for (int i = 0; i < 100; i++) /* These entries are committed without a sync. */
+        CHECK(starts_with(call(reader, "PUBLISH channel message"), ":0"));
+    isolate(survivor);
+    for (size_t i = 0; i < FC_ARRAY_LEN(failed); i++) {
+        fc_disk_sim_set(failed[i]->disk, &(fc_disk_sim_options){.seed = 1, .crash_at = 1});
+        stop_node(failed[i]);
+        CHECK(fc_disk_sim_crash(failed[i]->disk) == 0);
+        start_node(failed[i], "a test secret");
+    }
+    link_nodes(leader, other);
+    link_nodes(other, leader);
+    CHECK(starts_with(call(connect_to(leader), "SET k new"), "+OK"));
+    send_command(reader, "GET k");
+    heal();
+    CHECK(starts_with(receive(reader), "$3\r\nnew"));
+}
+
+static void list_keys(char keys[512])
+{
+    int fd = connect_to(follower);
+    CHECK(starts_with(call(fd, "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1 i 1 j 1 k 1 l 1 m 1 n 1 o 1 p 1"), "+OK"));
+    strcpy(keys, call(fd, "SCAN 0 COUNT 100"));
+}
+
+static void test_hash_seed_depends_on_the_peer_secret(void)
+{
+    char first[512], second[512];
+    list_keys(first);
+    stop_cluster();
+    start_cluster("another secret");
+    list_keys(second);
+    CHECK(strlen(first) == strlen(second) && strcmp(first, second) != 0);
+}
+
+int main(void)
+{
+    void (*const tests[])(void) = {
+        test_script_does_not_read_under_a_lock_that_expired_before_it_arrived,
+        test_requests_of_clients_that_left_are_discarded_when_the_same_leader_returns,
+        test_new_session_does_not_repeat_an_uncommitted_write_of_the_same_term,
+        test_script_at_a_weak_read_level_is_refused_on_a_node_that_is_cut_off,
+        test_transaction_at_the_session_level_waits_for_a_follower_that_lags,
+        test_key_that_a_script_saw_expired_stays_expired_on_a_follower_with_a_slow_clock,
+        test_watch_notices_a_deletion_on_a_follower_with_a_fast_clock,
+        test_follower_serves_no_stale_read_after_a_majority_lost_entries_that_it_has_applied,
+        test_hash_seed_depends_on_the_peer_secret,
+    };
+    start_cluster("a test secret");
+    for (size_t i = 0; i < FC_ARRAY_LEN(tests); i++) {
+        tests[i]();
+        close_clients();
+        follower->skew_ms = 0;
+        heal();
+        RUN_UNTIL(is_settled());
+        CHECK(starts_with(call(connect_to(leader), "FLUSHALL"), "+OK"));
+        RUN_UNTIL(is_settled());
+    }
+    stop_cluster();
+    return check_done("kvserver_forwarding");
+}
