@@ -11,6 +11,8 @@
 #define REPEATED_BYTES_MAX (256u << 20)
 /* A RESTORE payload may be compressed. This is an eighth of the worst case that rdb_work_limit admits. */
 #define RESTORE_COST_PER_BYTE 256u
+/* The list of a RESTOREFROM may be built by writes that are not applied yet, so assume that they add this much. */
+#define PENDING_PAYLOAD_BYTES (16u << 20)
 
 bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
 {
@@ -110,6 +112,10 @@ uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const
         bytes += e != NULL ? entry_bytes(e) : 0;
     }
     free(at);
+    if (strcmp(c->name, "restorefrom") == 0) {
+        const entry *parts = ks_peek(k, args[3], 0);
+        return bytes + ((parts ? entry_bytes(parts) : 0) + (uint64_t)PENDING_PAYLOAD_BYTES) * RESTORE_COST_PER_BYTE;
+    }
     if (strncmp(c->name, "restore", 7) == 0)
         return bytes + args[3].n * RESTORE_COST_PER_BYTE;
     if (!pads_string(c, args, argc, &length))
