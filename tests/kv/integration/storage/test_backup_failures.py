@@ -12,11 +12,13 @@ from fastcore.resp import pack
 from fastcore_services.cli.main import main
 from fastcore_services.kv.backup.client import Connection, StoreClient
 from fastcore_services.kv.backup.create import create_backup
+from fastcore_services.kv.backup.large_values import name_parts
 from fastcore_services.kv.backup.manifest import Progress
 from fastcore_services.kv.backup.restore import restore
 from fastcore_services.kv.backup.writer import MARKER
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
+from tests.support.kv.rdb import read_all
 
 ITEMS = [f"{number:01000}" for number in range(1500)]
 """Enough for several commands, transactions and download chunks."""
@@ -129,7 +131,7 @@ def test_restore_that_is_cut_off_at_any_write_can_be_run_again(
     restore_into(node, backup)
     check(client)
     assert client.dbsize() == KEYS + 3
-    with pytest.raises(FileExistsError, match="must be empty"):
+    with pytest.raises(FileExistsError, match=r"must be empty.*no interrupted restore"):
         restore_into(node, backup)
 
 
@@ -182,6 +184,43 @@ def test_restore_continues_after_the_server_is_killed_and_restarted(node: KvProc
     restore_into(node, backup, once(lambda: (node.kill(), node.start())))
     with node.client() as reconnected:
         check(reconnected)
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-ttl"])
+def test_restore_fails_if_the_store_evicts_keys(node: KvProcess, client: Any, tmp_path: Path, policy: str) -> None:
+    pipeline = client.pipeline(transaction=False)
+    for number, item in enumerate(ITEMS):
+        pipeline.set(f"key:{number}", item, ex=1000)
+    pipeline.execute()
+    directory = back_up(node, tmp_path / "backup")
+    client.flushall()
+    client.config_set("maxmemory", "1mb", "maxmemory-policy", policy)
+    try:
+        with connect(node) as store, pytest.raises(OSError, match="evicted"):
+            restore(directory, store, skip_settings=True)
+    finally:
+        client.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
+
+
+def test_items_larger_than_the_request_limit_are_restored(node: KvProcess, client: Any, tmp_path: Path) -> None:
+    with node.client(2, db=2, decode_responses=False) as source:
+        source.rpush("list", *ITEMS[:200])
+        source.hset("{}hash", mapping={"large": "x" * 100_000, "small": 1})
+        source.set("string", "x" * 100_000, pxat=5 * 10**12)
+        source.xadd("stream", {"field": "x" * 100_000})
+        source.xgroup_create("stream", "g", 0)
+        source.set("small", 1)
+        expected, directory = read_all(source), back_up(node, tmp_path / "backup")
+    target = KvProcess(tmp_path, "limits: {request: 64KB}")
+    try:
+        with target.client(2, db=2, decode_responses=False) as restored:
+            with pytest.raises(InterruptionError):
+                restore_into(target, directory, once(interrupt))
+            restored.rpush(name_parts(b"list"), "part of the interrupted run")
+            restore_into(target, directory)
+            assert read_all(restored) == expected
+    finally:
+        target.kill()
 
 
 @pytest.mark.full

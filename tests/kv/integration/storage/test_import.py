@@ -179,6 +179,44 @@ def test_databases_are_selected_and_expired_keys_left_out(node: KvProcess, fastc
     assert read_databases(node.port, 0, 1) == [{}, {b"first": (b"string", -1, b"value")}]
 
 
+@pytest.mark.parametrize("flags", [[], ["--scan"]])
+def test_merging_databases_that_share_a_key_is_rejected(
+    flags: list[str], source: RedisServer, ours: redis.Redis, fastcore: Fastcore
+) -> None:
+    for db in (0, 1):
+        source.client(db=db).set("key", db)
+    status, output = fastcore("import", source.url, "--db", 0, "--db", "1:0", *flags)
+    assert (status, ours.dbsize()) == (1, 0)
+    assert "'key' (database 0) occurs a second time" in output
+
+
+def test_key_that_scan_returns_twice_is_imported_once(
+    source: RedisServer, ours: redis.Redis, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source.client().rpush("list", 1)
+    execute = Connection.execute
+
+    def repeat_keys(connection: Connection, *command: Any) -> Any:
+        reply = execute(connection, *command)
+        return [reply[0], reply[1] * 2] if command[0] == "SCAN" else reply
+
+    monkeypatch.setattr(Connection, "execute", repeat_keys)
+    assert (fastcore("import", source.url, "--scan")[0], ours.lrange("list", 0, -1)) == (0, [b"1"])
+
+
+def test_url_with_a_database_is_rejected_if_others_have_keys(
+    source: RedisServer, node: KvProcess, fastcore: Fastcore
+) -> None:
+    url = f"redis://127.0.0.1:{source.port}/2"
+    source.client(db=2).set("mine", 1)
+    assert fastcore("import", url)[0] == 0
+    source.client(db=5).set("foreign", 1)
+    status, output = fastcore("import", url)
+    assert status != 0 and "also has keys in database 5" in output
+    assert fastcore("import", url, "--db", 2)[0] == 0
+    assert [list(keys) for keys in read_databases(node.port, 2, 5)] == [[b"mine"], []]
+
+
 def test_import_interrupted_inside_a_large_value_resumes_without_leftovers(
     source: RedisServer, node: KvProcess, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -187,7 +225,7 @@ def test_import_interrupted_inside_a_large_value_resumes_without_leftovers(
     interrupt_after(monkeypatch, "_run", 4)
     status, output = fastcore("import", source.directory / "dump.rdb")
     assert status == 1 and "run the same command again" in output
-    assert [key.startswith(b"fastcore:import:") for key in read_databases(node.port, 0)[0]] == [True]
+    assert [key.startswith(b"fastcore:parts:") for key in read_databases(node.port, 0)[0]] == [True]
     assert fastcore("import", source.directory / "dump.rdb")[0] == 0
     assert read_databases(node.port, 0) == read_databases(source.port, 0)
 
@@ -226,7 +264,7 @@ def test_repeated_requests_after_lost_replies_create_no_duplicates(
             raise ConnectionResetError
 
     monkeypatch.setattr(Connection, "send", lose_first_reply)
-    assert (fastcore("import", source.url)[0], len(seen)) == (0, 4)
+    assert (fastcore("import", source.url, "--db", 2)[0], len(seen)) == (0, 4)
     assert read_databases(node.port, 2) == read_databases(source.port, 2)
 
 
@@ -312,6 +350,6 @@ def test_import_through_a_follower_survives_the_loss_of_the_leader(
                 leader.kill()
 
         monkeypatch.setattr(Connection, "send", kill_leader_during_upload)
-        status, output = fastcore("import", source.url, port=follower.port)
+        status, output = fastcore("import", source.url.removesuffix("/0"), port=follower.port)
         assert (status, len(cluster.running)) == (0, 2), output
         assert read_databases(follower.port, 0, 1) == read_databases(source.port, 0, 1)

@@ -149,4 +149,4 @@ def _translate_errors() -> Iterator[None]:
         raise CommandError(f"the server rejected a backup or restore command: {error}", FAILED) from None
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""
-        raise CommandError(f"I/O error during backup or restore: {where}{error.strerror or error}", FAILED) from None
+        raise CommandError(f"{where}{error.strerror or error}", FAILED) from None

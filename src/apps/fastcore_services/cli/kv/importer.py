@@ -91,6 +91,7 @@ def run(arguments: argparse.Namespace) -> int:
                 journal = _locate_journal(arguments, source)
                 with _translate_source_errors(source):
                     servers = source.find_servers()
+                    _check_url_database(arguments, source)
                     writes = source.count_writes(servers)
                     files = [_download(source, server, arguments.scan, journal.parent, stack) for server in servers]
             transfer = Transfer(files, target, stack.enter_context(closing(KeyIndex(journal))), Progress, databases)
@@ -132,11 +133,20 @@ def _parse_url(arguments: argparse.Namespace) -> "RedisSource":
         raise invalid
     if url.scheme == "redis" and (arguments.source_ca or arguments.source_cert):
         raise CommandError("--source-ca and --source-cert require a rediss:// URL", USAGE)
-    if (db := url.path.lstrip("/")) and not arguments.db:
-        _warn(f"all databases are imported, although the URL ends with /{db}; to import only that one, use --db {db}")
     password = read_password(file) if (file := arguments.source_password_file) else unquote(url.password or "")
     tls = load_tls(arguments.source_ca, arguments.source_cert) if url.scheme == "rediss" else None
     return RedisSource((url.hostname, port), unquote(url.username or ""), password, tls)
+
+
+def _check_url_database(arguments: argparse.Namespace, source: "RedisSource") -> None:
+    """Raise CommandError if it matters whether a URL that ends with a database means only that one."""
+    db = urlsplit(arguments.source).path.lstrip("/")
+    if db and not arguments.db and (others := [str(other) for other in source.list_databases() if other != int(db)]):
+        raise CommandError(
+            f"the URL names database {db}, but the source also has keys in database {', '.join(others)}; add --db {db} "
+            f"to import only that one, or remove /{db} to import all",
+            USAGE,
+        )
 
 
 def _locate_journal(arguments: argparse.Namespace, source: "RedisSource") -> Path:

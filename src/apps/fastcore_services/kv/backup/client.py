@@ -148,6 +148,7 @@ class StoreClient:
             else:
                 connection.set_timeout(TIMEOUT)
                 self._seed = address
+                self._known.rotate(-self._known.index(address))  # Do not wait for the same dead nodes next time.
                 return
         raise last_error
 

@@ -13,6 +13,7 @@ from fastcore._internal.kvsnapshot import SnapshotReader
 from fastcore.resp import RequestReader, pack
 from fastcore_services.kv.backup import leaderless, server_state
 from fastcore_services.kv.backup.client import Connection, StoreClient
+from fastcore_services.kv.backup.large_values import PARTS_PREFIX
 from fastcore_services.kv.backup.manifest import Backup, Progress, verify
 from fastcore_services.kv.backup.writer import MARKER, Command, RestoreWriter, find_interrupted_backup
 
@@ -128,8 +129,12 @@ def _check_no_other_keys(store: StoreClient, restored: KeySet | None) -> None:
 
     def check(db: int, key: bytes) -> None:
         if restored is None:
-            raise FileExistsError(errno.EEXIST, "cannot restore: the store must be empty, but it already has keys")
-        if (db, key) != (0, MARKER) and not restored.has(db, key):
+            raise FileExistsError(
+                errno.EEXIST,
+                "cannot restore: the store must be empty, but it already has keys. There is no interrupted restore to "
+                "continue: if one was killed after it had written keys, it was already complete",
+            )
+        if (db, key) != (0, MARKER) and not key.startswith(PARTS_PREFIX) and not restored.has(db, key):
             raise FileExistsError(
                 errno.EEXIST,
                 f"cannot continue the interrupted restore: the store already has keys that are not in the backup, such "

@@ -15,17 +15,21 @@ import contextlib
 import errno
 import re
 import secrets
+import sys
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 
 from fastcore.hashing import crc16_slot
 from fastcore.resp import ReplyError, pack
 from fastcore_services.kv.backup.client import Connection, StoreClient
+from fastcore_services.kv.backup.large_values import REQUEST_OVERHEAD, convert_to_parts
 
 MARKER = b"fastcore:restore"
 MARKER_SLOT = crc16_slot(MARKER)
 CLIENT_NAME = b"fastcore-restore"
 TRANSACTION_BYTES = 512 << 10
+REQUEST_BYTES_MAX = 6 << 20
+"""A larger request could exceed the limit of 2^20 arguments, whatever `limits.request` is."""
 
 Command = tuple[int, int, bytes, bytes]
 """A database, a hash slot, a key and an encoded request."""
@@ -42,10 +46,12 @@ class RestoreWriter:
 
     def __init__(self, store: StoreClient, backup_id: str, is_resumed: bool):
         self._store = store
-        self._transaction_bytes = TRANSACTION_BYTES
+        request_bytes = REQUEST_BYTES_MAX
         with contextlib.suppress(ReplyError):  # The user may not be allowed to run CONFIG.
-            request_bytes = int(store.execute(0, "CONFIG", "GET", "proto-max-bulk-len")[1])
-            self._transaction_bytes = min(TRANSACTION_BYTES, request_bytes // 2)
+            request_bytes = min(request_bytes, int(store.execute(0, "CONFIG", "GET", "proto-max-bulk-len")[1]))
+        self._transaction_bytes = min(TRANSACTION_BYTES, request_bytes // 2)
+        self._request_bytes = request_bytes - REQUEST_OVERHEAD if store.is_fastcore() else sys.maxsize
+        self._evicted_before: dict[str, int] = {}
         self._owner = f"{backup_id} {secrets.token_hex(8)}".encode()
         store.prepare_connections(self._prepare)
         store.execute(MARKER_SLOT, "SET", MARKER, self._owner, "XX" if is_resumed else "NX")
@@ -61,6 +67,9 @@ class RestoreWriter:
 
     def write(self, commands: Sequence[Command]) -> None:
         """Run `commands`, which must include all commands for their keys."""
+        self._store.run_on_leaders(self._check_evictions)
+        if any(len(request) > self._request_bytes for *_, request in commands):
+            commands = list(_fit_requests(commands, self._request_bytes))
         if self._store.is_sharded:
             self._check_owner(self._store.execute(MARKER_SLOT, "GET", MARKER))
             _raise_first_error(self._store.pipeline(0, [(slot, request) for _, slot, _, request in commands]))
@@ -82,6 +91,7 @@ class RestoreWriter:
 
         Without shards, both happen atomically, because the requests may change the credentials that a second run needs.
         """
+        self._store.run_on_leaders(self._check_evictions)
         self._check_owner(self._store.execute(MARKER_SLOT, "GET", MARKER))
 
         def finish_once(connection: Connection) -> None:
@@ -91,15 +101,39 @@ class RestoreWriter:
 
         self._store.run(MARKER_SLOT, finish_once)
 
+    def _check_evictions(self, node: Connection) -> None:
+        """Raise OSError if the node has evicted keys since the first call for it.
+
+        Counting keys would not be enough: a key that is evicted between two of its commands exists, but lacks items.
+        """
+        node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
+        info = node.read_info()
+        evicted = int(info.get("evicted_keys", 0))
+        if evicted > self._evicted_before.setdefault(info.get("run_id", ""), evicted):
+            raise OSError(
+                errno.ENOMEM,
+                "the store has evicted restored keys, because the backup does not fit in its memory limit; raise "
+                "`maxmemory`, empty the store and run the restore again",
+            )
+
     def _check_owner(self, owner: bytes | None) -> None:
         if owner is None:
             raise OSError(
                 errno.ECANCELED,
-                f"the key {MARKER.decode()} was deleted, so the store may have lost restored keys; empty the store and "
-                "run the restore again",
+                f"the key {MARKER.decode()} was deleted or evicted, so the store may have lost restored keys; check "
+                "that the backup fits in `maxmemory`, empty the store and run the restore again",
             )
         if owner != self._owner:
             raise OSError(errno.EBUSY, "another restore into this store has started; wait until it has finished")
+
+
+def _fit_requests(commands: Sequence[Command], max_bytes: int) -> Iterator[Command]:
+    """Yield `commands`, but replace all those of a key if one of them exceeds `max_bytes`."""
+    for (db, slot, key), of_key in groupby(commands, lambda command: command[:3]):
+        requests = [request for *_, request in of_key]
+        if max(map(len, requests)) > max_bytes:
+            requests = list(convert_to_parts(key, requests, max_bytes))
+        yield from ((db, slot, key, request) for request in requests)
 
 
 def _split(commands: Sequence[Command], max_bytes: int) -> Iterator[list[bytes]]:

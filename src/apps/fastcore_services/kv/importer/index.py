@@ -53,9 +53,11 @@ class KeyIndex:
         )
         self._db.execute("CREATE TABLE IF NOT EXISTS journal.written (db, name, checksum, UNIQUE (db, name, checksum))")
 
-    def add(self, row: Row) -> bool:
-        """Add a key. Return False if the index already has one with that database and name."""
-        return self._db.execute("INSERT OR IGNORE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)", row).rowcount == 1
+    def add(self, row: Row) -> int | None:
+        """Add a key and return None. If the index already has one with that database and name, return its number."""
+        if self._db.execute("INSERT OR IGNORE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)", row).rowcount == 1:
+            return None
+        return int(self._db.execute("SELECT number FROM keys WHERE db = ? AND name = ?", row[1:3]).fetchone()[0])
 
     def batches(self) -> Iterator[list[Row]]:
         """Yield all keys in order of `number`. Actions may be changed between batches."""

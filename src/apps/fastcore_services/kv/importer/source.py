@@ -47,6 +47,11 @@ class RedisSource:
             raise ImportFailedError(f"{missing} hash slots of the source cluster have no primary; repair it first")
         return sorted({((host or b"").decode() or self.address[0], port) for _, _, (host, port, *_), *_ in ranges})
 
+    def list_databases(self) -> list[int]:
+        """Return the numbers of the databases that have keys."""
+        with self._connect(self.address) as server:
+            return _list_databases(server)
+
     def download_snapshot(self, address: Address, file: IO[bytes], progress: Progress) -> None:
         """Write a point-in-time snapshot to `file`. Raises ReplyError, before writing, if the server refuses."""
         with self._connect(address) as server:
@@ -67,7 +72,7 @@ class RedisSource:
             file.write(RDB_HEADER)
             if is_recent:
                 file.write(server.execute("FUNCTION", "DUMP")[:-PAYLOAD_FOOTER_BYTES])
-            for db in (int(name[2:]) for name in info if re.fullmatch(r"db\d+", name)):
+            for db in _list_databases(server):
                 server.execute("SELECT", db)
                 file.write(RDB_DATABASE + _encode_length(db))
                 cursor = None
@@ -93,6 +98,10 @@ class RedisSource:
 
     def _connect(self, address: Address) -> "closing[Connection]":
         return closing(Connection(address, self.password, self.tls, username=self.username))
+
+
+def _list_databases(server: Connection) -> list[int]:
+    return [int(name[2:]) for name in server.read_info("keyspace") if re.fullmatch(r"db\d+", name)]
 
 
 def _estimate_size(server: Connection) -> int:

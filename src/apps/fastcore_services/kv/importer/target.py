@@ -1,6 +1,5 @@
 """Reads and writes keys and function libraries in the store that receives an import."""
 
-import hashlib
 import itertools
 from collections.abc import Sequence
 from contextlib import suppress
@@ -10,14 +9,9 @@ from fastcore.hashing import crc16_slot
 from fastcore.resp import ReplyError, pack
 from fastcore_services.kv.backup import leaderless
 from fastcore_services.kv.backup.client import StoreClient
+from fastcore_services.kv.backup.large_values import PART_BYTES, PARTS_TTL_MS, REQUEST_OVERHEAD, name_parts
 from fastcore_services.kv.importer.errors import ImportFailedError, describe_key
 from fastcore_services.kv.importer.index import Action, Row
-
-REQUEST_OVERHEAD = 256
-"""Bytes of a request besides the key and the value, at most."""
-PART_BYTES = 1 << 20
-PARTS_TTL_MS = 3_600_000
-"""Time after which the parts of a large value disappear if the import is interrupted and never resumed."""
 
 
 class Target:
@@ -88,7 +82,7 @@ class Target:
             raise ImportFailedError(f"{problem}: {error}") from None
 
     def _restore_in_parts(self, row: Row, payload: bytes) -> None:
-        parts, size = _name_parts(row.name), min(PART_BYTES, self._request_bytes)
+        parts, size = name_parts(row.name), min(PART_BYTES, self._request_bytes)
         delete, expire = pack("DEL", parts), pack("PEXPIRE", parts, PARTS_TTL_MS)
         self._run([row], [delete])
         try:
@@ -116,10 +110,3 @@ class Target:
 
 def _pack_restore(command: str, row: Row, source: bytes) -> bytes:
     return pack(command, row.name, row.expires_ms, source, "ABSTTL", *["REPLACE"] * (row.action == Action.REPLACE))
-
-
-def _name_parts(name: bytes) -> bytes:
-    """Return the name of the list that holds the parts of a key's payload. It is in the same hash slot as the key."""
-    slot = crc16_slot(name)
-    tag = next(tag for tag in (b"{%d}" % n for n in itertools.count()) if crc16_slot(tag) == slot)
-    return b"fastcore:import:" + tag + hashlib.sha256(name).hexdigest()[:32].encode()

@@ -80,6 +80,8 @@ class Transfer:
     ) -> None:
         self._files, self._target, self._index, self._phases, self._databases = files, target, index, phases, databases
         self._libraries: dict[bytes, bytes] = {}
+        self._first_numbers: dict[tuple[str, int], int] = {}
+        """The number of the first key of each file and source database."""
         self._payload_bytes = 0
         self._report = Report()
 
@@ -157,9 +159,11 @@ class Transfer:
     def _add_key(self, number: int, source: RdbFile, key: Key) -> None:
         db = self._databases.get(key.db, key.db)
         self._target.check_key(db, key.name)
-        if self._index.add(Row(number, db, key.name, key.checksum, key.expires_ms, len(key.payload))):
+        first = self._first_numbers.setdefault((source.name, key.db), number)
+        earlier = self._index.add(Row(number, db, key.name, key.checksum, key.expires_ms, len(key.payload)))
+        if earlier is None:
             self._payload_bytes += len(key.payload)
-        elif not source.may_repeat:
+        elif not source.may_repeat or earlier < first:  # A key of another database or server is not a repetition.
             raise ImportFailedError(
                 f"{source.name}: the key {describe_key(db, key.name)} occurs a second time, at offset {key.offset}"
             )
