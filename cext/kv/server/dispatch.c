@@ -586,11 +586,13 @@ __attribute__((noinline)) static bool dispatch_observed(client *c, const fc_comm
     server *s = c->s;
     bool is_known = command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
     if (c->authenticated && c->user->restricted && is_known && !is_http_word(args[0])) {
+        /* The check trusts the number of arguments, and the name of the internal command that changes settings. */
+        if (command ? !has_arity(command, argc) : !kvs_spec_of(args, 1))
+            return reject(c, command, NULL, args, argc);
         if (c->pending && kvs_acl_check(c->user, args, argc).reason)
             return defer_request(c, HELD_ORDER); /* The denial must be logged only once. */
-        const char *reason = NULL;
-        if ((command && !has_arity(command, argc)) ||
-            (reason = kvs_acl_error(c, args, argc, c->transaction ? IN_TRANSACTION : IN_TOP_LEVEL)))
+        const char *reason = kvs_acl_error(c, args, argc, c->transaction ? IN_TRANSACTION : IN_TOP_LEVEL);
+        if (reason)
             return reject(c, command, reason, args, argc);
     }
     if (is_monitor(c) && command && command->run)

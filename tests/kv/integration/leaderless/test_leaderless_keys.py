@@ -69,6 +69,18 @@ def test_a_leaderless_key_is_not_written_to_the_raft_log(cluster: KvCluster, com
         client.execute_command(*command)
 
 
+def test_restricted_user_cannot_pose_as_the_internal_command_that_changes_settings(tmp_path: Path) -> None:
+    kv = KvProcess(tmp_path, SETTINGS)
+    try:
+        with kv.client() as admin:
+            admin.execute_command("ACL", "SETUSER", "limited", "on", ">secret", "~own", "+@all")
+        limited = kv.client(username="limited", password="secret")
+        with limited, pytest.raises(redis.ResponseError, match="unknown command"):
+            limited.execute_command("fastcore:change", "last:a", "once", "x")
+    finally:
+        kv.stop()
+
+
 @pytest.mark.parametrize(
     ("mode", "command"),
     [("WRITE", b"SET last:a 1"), ("WRITE", b'DELSEEN cart:a ""'), ("ALL", b"GET last:a"), ("ALL", b"SIBLINGS cart:a")],
