@@ -145,7 +145,7 @@ bool kvs_script_defer_miss(scripts *x, uint8_t db, fc_slice key)
 
 void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc)
 {
-    if (!x || !x->on_fiber || !x->s->settings.replicated)
+    if (!x || !x->on_fiber || !x->s->settings.replicated || (arg_is(args[1], "load") && is_disk_full(x->s)))
         return;
     size_t before = x->output->entry.len;
     require_memory(kvs_args_pack(&x->output->entry, 0, args, argc));
@@ -191,11 +191,11 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
     uint8_t db = x->db;
     if (kvs_once_put_stored_reply(x->s->scripting, db, args, batch_time(x->output)))
         return;
-    size_t entry_before = x->output->entry.len;
+    uint64_t applied_before = x->applied;
     out->protocol = 2;
     if (!kvs_script_run(x, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
         return;
-    if (is_oom_error(out) && x->output->entry.len == entry_before)
+    if (is_oom_error(out) && x->applied == applied_before)
         return;
     once_record record;
     limit_reply(x);

@@ -15,7 +15,7 @@ typedef struct task {
     script_call call;
     char name[SCRIPT_NAME_BYTES];
     fc_slice source; /* source.p is NULL if the client sent only the SHA1 digest. */
-    bool found, compiled;
+    bool found, is_new;
 } task;
 
 static void name_from_digest(task *t, fc_slice digest)
@@ -25,16 +25,37 @@ static void name_from_digest(task *t, fc_slice digest)
         t->name[i] = fc_ascii_lower(digest.p[i]);
 }
 
-/* Pushes a script's compiled function onto the Lua stack. If the script is not cached, compiles the source that the
- * client sent, if any. The cache maps a digest to the function, and the function to its flags. */
-static int load_task(lua_State *L)
+/* Pushes the cache and the script's entry in it, or nil. The cache maps a digest to a compiled function or to source
+ * text in a userdata, and a function to its flags. */
+static int find_task(lua_State *L)
 {
     task *t = lua_touserdata(L, 1);
     lua_getfield(L, LUA_REGISTRYINDEX, SCRIPT_CACHE);
-    int cache = lua_gettop(L);
-    lua_getfield(L, cache, t->name);
-    if (lua_isnil(L, -1) && t->source.p) {
-        fc_slice body = t->source;
+    lua_getfield(L, -1, t->name);
+    t->found = !lua_isnil(L, -1);
+    return 0;
+}
+
+/* Caches a script's source without parsing it. */
+static int store_task(lua_State *L)
+{
+    task *t = lua_touserdata(L, 1);
+    find_task(L);
+    if (!t->found) {
+        memcpy(lua_newuserdata(L, t->source.n), t->source.p, t->source.n);
+        lua_setfield(L, -3, t->name);
+    }
+    return 0;
+}
+
+/* Pushes a script's compiled function. If there is none, compiles the source that is cached or that the client sent. */
+static int load_task(lua_State *L)
+{
+    task *t = lua_touserdata(L, 1);
+    find_task(L);
+    int cache = lua_gettop(L) - 1;
+    fc_slice body = lua_isuserdata(L, -1) ? (fc_slice){lua_touserdata(L, -1), lua_objlen(L, -1)} : t->source;
+    if (!lua_isfunction(L, -1) && body.p) {
         uint32_t flags = kvs_script_parse_header(L, &body);
         if (!kvs_script_compile(L, body, "@user_script"))
             kvs_script_raise(L, "Error compiling script (new function): %s", lua_tostring(L, -1));
@@ -43,9 +64,9 @@ static int load_task(lua_State *L)
         lua_rawset(L, cache);
         lua_pushvalue(L, -1);
         lua_setfield(L, cache, t->name);
-        t->compiled = true;
+        t->is_new = !t->found;
+        t->found = true;
     }
-    t->found = lua_isfunction(L, -1);
     lua_pushvalue(L, -1);
     lua_rawget(L, cache);
     t->call.flags = (uint32_t)lua_tointeger(L, -1);
@@ -84,7 +105,7 @@ bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args,
     else
         kvs_script_name(t.source = args[1], t.name);
     kvs_script_protect(x->s, run_task, &t);
-    if (t.compiled && !is_disk_full(x->s))
+    if (t.is_new)
         kvs_script_broadcast(x, (fc_slice[]){{"script", 6}, {"load", 4}, args[1]}, 3);
     return t.call.started;
 }
@@ -94,7 +115,7 @@ static bool is_cached(scripts *x, fc_slice digest)
     task t = {.found = false};
     name_from_digest(&t, digest);
     if (x && x->L) {
-        lua_cpcall(x->L, load_task, &t);
+        lua_cpcall(x->L, find_task, &t);
         lua_settop(x->L, 0);
     }
     return t.found;
@@ -118,7 +139,10 @@ static void script_command(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "load") && argc == 3) {
         task t = {.source = args[2]};
         kvs_script_name(t.source, t.name);
-        if (kvs_script_protect(s, load_task, &t)) {
+        /* Applying a log entry must not run the parser: if that stalled or crashed, it would do so on every replica and
+         * at every start. */
+        bool is_from_log = s->settings.replicated && !(s->scripts && s->scripts->on_fiber);
+        if (kvs_script_protect(s, is_from_log ? store_task : load_task, &t)) {
             kvs_reply_text(&s->out, t.name);
             kvs_script_broadcast(s->scripts, args, argc);
         }

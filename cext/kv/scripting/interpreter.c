@@ -19,6 +19,7 @@
 #define HOOK_HEAP_MIN (1u << 20)
 /* Instructions between checks in a coroutine, whose hook the allocator cannot shorten when the heap grows. */
 #define HOOK_COROUTINE 8
+#define ABORT_GRACE_NS FC_NS_PER_S /* Time for which an aborted script may still allocate memory. */
 
 static const char NO_MEMORY[] = "OOM No memory for the Lua interpreter";
 static const char HEAP_FULL[] =
@@ -76,19 +77,29 @@ void kvs_script_require_memory(lua_State *L, uint64_t bytes)
         kvs_script_out_of_memory(L);
 }
 
+/* Returns whether an aborted script has spent too long in one C function. Lua hashes only some bytes of a long string,
+ * so creating many similar strings, as cjson.decode may, takes quadratic time. A memory error ends such a function. It
+ * is the last resort, because lua-cjson then leaks a buffer. */
+static bool is_abort_overdue(scripts *x)
+{
+    if (!x->abort_at_ns)
+        x->abort_at_ns = kvs_coarse_ns() + ABORT_GRACE_NS;
+    return kvs_coarse_ns() > x->abort_at_ns;
+}
+
 /* Lua's allocator, which enforces the script memory limit. It also yields to the event loop, so that garbage collection
  * and C functions that build large values cannot block the server. */
 static void *allocate(void *ctx, void *p, size_t before, size_t n)
 {
     scripts *x = ctx;
-    if (n >= 4096 || ++x->allocations % 1024 == 0)
+    if (n >= 4096 || ++x->allocations % 64 == 0)
         kvs_script_yield_if_due(x);
     if (!n) {
         free(p);
         x->used -= before;
         return NULL;
     }
-    if (n > before && !can_allocate(x, n - before))
+    if (n > before && (!can_allocate(x, n - before) || (x->stop && is_abort_overdue(x))))
         return NULL;
     void *resized = realloc(p, n);
     if (resized)
@@ -177,9 +188,11 @@ bool kvs_script_protect(server *s, lua_CFunction function, void *arg)
     }
     if (s->settings.script_memory_bytes)
         x->limit = x->used + s->settings.script_memory_bytes;
+    x->abort_at_ns = 0;
     int status = lua_cpcall(x->L, function, arg);
     x->limit = x->rehook_at = SIZE_MAX;
     x->last_slice = UINT64_MAX;
+    x->abort_at_ns = UINT64_MAX;
     lua_sethook(x->L, NULL, 0, 0);
     if (status == LUA_ERRMEM && x->on_fiber && !x->stop)
         x->stop = HEAP_FULL;

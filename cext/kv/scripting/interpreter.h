@@ -58,6 +58,7 @@ struct scripts {
     /* Lua heap size in bytes at which the hook that interrupts scripts is reinstalled with a shorter interval. */
     size_t rehook_at;
     uint32_t allocations;
+    uint64_t abort_at_ns; /* Time from which an aborted script's allocations fail; 0 until it has been noticed. */
     bool json_configured; /* A script may have changed the settings of cjson. */
 
     /* State of the batch of scripts that is currently running. server.scripting points to its shard. */
@@ -120,10 +121,10 @@ void kvs_script_yield_if_due(scripts *x);
 void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out);
 /* Records a script's PUBLISH or SPUBLISH command. The message is sent after the script's writes are committed. */
 void kvs_script_publish(scripts *x, const fc_slice *args);
-/* Replies to SCRIPT KILL or FUNCTION KILL. */
 /* In replicated mode, logs a SCRIPT command that the other nodes must execute to keep their script caches equal. Does
  * nothing outside a trial, or if `x` is NULL. */
 void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc);
+/* Replies to SCRIPT KILL or FUNCTION KILL. */
 void kvs_script_kill(server *s, bool function);
 
 /* --- eval.c ------------------------------------------------------------------------------------------------------- */

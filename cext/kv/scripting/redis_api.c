@@ -73,6 +73,12 @@ static bool has_block_option(const fc_slice *args, uint32_t argc)
     return false;
 }
 
+/* As in Redis, a read-only script may not publish or call PFCOUNT either. */
+static bool counts_as_write(const fc_command *c)
+{
+    return (c->flags & FC_COMMAND_WRITES) || strstr(c->name, "publish") || !strcmp(c->name, "pfcount");
+}
+
 static bool is_complete(const fc_command *c, const command_spec *spec, uint32_t argc)
 {
     return has_arity(c, argc) && (!spec->arity || arity_allows(spec->arity, argc));
@@ -94,6 +100,8 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR This Redis command is not allowed from script");
     } else if ((refusal = kvs_acl_error(x->client, args, argc, IN_SCRIPT))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
+    } else if ((x->flags & SCRIPT_NO_WRITES) && counts_as_write(c)) {
+        PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
     } else if (as_server_command(c)) {
         if (has_monitors(x->s))
             kvs_monitor_feed(x->client, x->db, true, args, argc);
@@ -101,8 +109,6 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
     } else if (c->keys_keyword && has_block_option(args, argc)) {
         kvs_reply_error(out, "ERR %.*s command is not allowed with BLOCK option from scripts", (int)args[0].n,
                         args[0].p);
-    } else if ((x->flags & SCRIPT_NO_WRITES) && (c->flags & FC_COMMAND_WRITES)) {
-        PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
     } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
     } else if (x->s->refused_count && (refusal = kvs_find_prefix_error(x->s, c, args, argc))) {

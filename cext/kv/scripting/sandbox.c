@@ -279,10 +279,12 @@ static int string_rep(lua_State *L)
 }
 
 /* Replaces math.random with a per-script generator. The C library's would share its state with other scripts and the
- * rest of the process. */
+ * rest of the process. The algorithm is that of POSIX lrand48, so a seed gives the same numbers as in Redis. */
 static int math_random(lua_State *L)
 {
-    double part = (double)(fc_hash_next(&kvs_script_context(L)->random) >> 11) / (double)(1ull << 53);
+    uint64_t *state = &kvs_script_context(L)->random;
+    *state = *state * 0x5DEECE66Du + 11;
+    double part = (double)((*state >> 17 & INT32_MAX) % INT32_MAX) / INT32_MAX;
     int argc = lua_gettop(L);
     if (argc > 2)
         return luaL_error(L, "wrong number of arguments");
@@ -294,7 +296,7 @@ static int math_random(lua_State *L)
 
 static int math_randomseed(lua_State *L)
 {
-    kvs_script_context(L)->random = (uint64_t)luaL_checkinteger(L, 1);
+    kvs_script_context(L)->random = (uint64_t)luaL_checkinteger(L, 1) << 16 | 0x330E;
     return 0;
 }
 

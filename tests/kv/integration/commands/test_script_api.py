@@ -7,7 +7,7 @@ import redis
 
 from tests.support.kv.process import KvProcess
 from tests.support.kv.redis_twin import Word
-from tests.support.kv.scripts import assert_same_replies
+from tests.support.kv.scripts import Pending, assert_same_replies
 from tests.support.redis_server import RedisServer
 
 
@@ -69,6 +69,9 @@ API_SCRIPTS = r"""
     return redis.call('xread', 'count', 1, 'block', 0, 'streams', 'none', '$')
     return redis.call('xread', 'streams', 'block', 0)
     redis.call('select', 1) return redis.call('exists', 'h')
+    return {redis.pcall('publish', 'c', 1), redis.pcall('spublish', 'c', 1), redis.pcall('pfcount', 'none')}
+    math.randomseed(7) return {math.random(1000000), math.random(-5, 5), tostring(math.random())}
+    math.randomseed(-123456789) return math.random(1000000)
     #!lua
     #!lua\nreturn x
     #!python\nreturn 1
@@ -109,6 +112,14 @@ def test_output_limit_applies_to_exactly_the_reply_of_one_script(kv: KvProcess) 
         assert client.eval(script, 0, 1, 30) == "x"
         with pytest.raises(redis.ResponseError, match=r"limits\.output"):
             client.eval(script, 0, fitting + 1, 0)
+
+
+def test_short_once_request_in_a_pipeline_is_rejected_before_its_keys_are_checked(kv: KvProcess) -> None:
+    user = "ACL", "SETUSER", "short", "on", "nopass", "~own*", "~mget", "+@all"
+    with Pending(kv, user, ("AUTH", "short", "any")) as client:
+        client.reply(), client.reply()
+        client.send(("DEL", "own", "own", "mget", "own"), ("ONCE", "token"), ("PING",))
+        assert [client.reply()[0] for _ in range(3)] == [":", "-", "+"]
 
 
 def test_acl_applies_to_scripts_and_functions_as_in_redis(kv: KvProcess, real: RedisServer) -> None:

@@ -431,6 +431,19 @@ def test_script_kill_stops_a_script_and_discards_its_writes(kv: KvProcess, clien
         client.script_kill()
 
 
+def test_script_kill_stops_a_library_function_that_creates_colliding_strings(
+    kv: KvProcess, client: "redis.Redis"
+) -> None:
+    """Lua does not hash the first bytes of these strings, so decoding them would take minutes."""
+    for row in range(15):
+        client.set(str(row), "".join(f'"{row:02}{number:04}{"-" * 122}",' for number in range(10_000)))
+    script = "local t = {'['} for i = 0, 14 do t[i + 2] = redis.call('get', i) end cjson.decode(table.concat(t))"
+    with Pending(kv, ("EVAL", script, 0)) as running:
+        wait_until_busy(client)
+        assert client.script_kill()
+        assert running.error().startswith("ERR Script killed")
+
+
 def test_script_kill_aborts_the_enclosing_transaction_but_not_other_pipelined_commands(
     kv: KvProcess, client: "redis.Redis"
 ) -> None:
