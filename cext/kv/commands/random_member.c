@@ -55,16 +55,40 @@ static void reply_distinct(const sampler *d, uint32_t n, uint32_t wanted, uint64
     free(taken);
 }
 
+/* Samples `count` members independently. The client may choose any count, so only the output limit bounds the work.
+ * Finding a member and formatting its score can take microseconds, so repeats are copied from earlier in the reply. */
+static void reply_with_repeats(const sampler *d, uint32_t n, uint64_t count, uint64_t rng)
+{
+    fc_resp_out *out = d->out;
+    if (out->max && count > out->max / ELEMENT_BYTES_MIN) {
+        out->failed = true;
+        return;
+    }
+    struct {
+        size_t at, n;
+    } *first = count > n ? memset(ks_malloc(n * sizeof *first), 0, n * sizeof *first) : NULL;
+    ks_reply_scored_head(count, d->with_values, out);
+    for (; count > 0 && !out->failed; count--) {
+        uint32_t index = (uint32_t)(fc_hash_next(&rng) % n);
+        size_t at = out->n;
+        if (first == NULL) {
+            reply_member(d, index);
+        } else if (first[index].n == 0) {
+            reply_member(d, index);
+            first[index].at = at;
+            first[index].n = out->n - at;
+        } else if (fc_resp_reserve(out, first[index].n)) { /* This may move the buffer. */
+            fc_resp_put_raw(out, out->p + first[index].at, first[index].n);
+        }
+    }
+    free(first);
+}
+
 static void reply_sample(const sampler *d, int64_t count, uint64_t rng)
 {
     uint32_t n = (uint32_t)ks_collection_count(d->type, d->value);
     if (count < 0) {
-        /* Filling the output buffer can take many seconds, so give up at once on a reply that cannot fit. */
-        if (d->out->max && (uint64_t)-count > d->out->max / ELEMENT_BYTES_MIN)
-            d->out->failed = true;
-        ks_reply_scored_head((uint64_t)-count, d->with_values, d->out);
-        for (; count < 0 && !d->out->failed; count++)
-            reply_member(d, (uint32_t)(fc_hash_next(&rng) % n));
+        reply_with_repeats(d, n, (uint64_t)-count, rng);
         return;
     }
     ks_reply_scored_head(count < n ? (uint64_t)count : n, d->with_values, d->out);

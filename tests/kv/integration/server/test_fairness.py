@@ -4,6 +4,7 @@ import socket
 from collections.abc import Iterator
 
 import pytest
+import redis
 
 from tests.support.kv.process import KvProcess
 from tests.support.processes import stopped_children
@@ -45,3 +46,14 @@ def test_unauthenticated_client_that_does_not_read_is_disconnected(kv: KvProcess
             while True:
                 sock.sendall(b"HELLO\n" * 10_000)
         assert admin.info("stats")["client_output_buffer_limit_disconnections"] == before + 1
+
+
+def test_random_members_up_to_the_output_limit_do_not_stall_the_server(kv: KvProcess) -> None:
+    """Formatting each of the eight million scores that fit in the reply would outlast the client's timeout."""
+    scores = {str(i): 1e-300 / (i + 7) for i in range(100)}
+    with kv.client(password="heron") as client:
+        client.zadd("scores", scores)
+        with pytest.raises(redis.ResponseError, match="must not exceed the client output buffer limit"):
+            client.zrandmember("scores", -40_000_000, withscores=True)
+        pairs = client.execute_command("ZRANDMEMBER", "scores", -20_000, "WITHSCORES")
+        assert len(pairs) == 20_000 and set(map(tuple, pairs)) == set(scores.items())
