@@ -144,6 +144,8 @@ static entry *next_victim(fc_keyspace *k, uint8_t *db)
 
 void fc_keyspace_forget_victims(fc_keyspace *k) { k->eviction.mark = k->eviction.mark % MARKS + 1; }
 
+bool fc_keyspace_has_victim(fc_keyspace *k) { return !k->trial.on && next_victim(k, &(uint8_t){0}) != NULL; }
+
 bool fc_keyspace_choose_victim(fc_keyspace *k, fc_victim *victim)
 {
     entry *e = k->trial.on ? NULL : next_victim(k, &victim->db);

@@ -340,6 +340,9 @@ static void run_trial(void *arg)
     const batch *b = x->input;
     shard *sh = x->s->scripting;
     uint64_t until_ns = kvs_coarse_ns() + BATCH_NS;
+    /* Keys can be evicted only between batches. */
+    bool evicts = x->s->settings.eviction.policy != FC_NOEVICTION;
+    int64_t growth_max = evicts ? (int64_t)kvs_eviction_margin(x->s) : INT64_MAX;
     x->applied = sh->applied;
     x->batch_memory = kvs_shard_memory_limits(sh);
     x->has_plain_reads = false;
@@ -352,7 +355,7 @@ static void run_trial(void *arg)
         run_request(x, it);
         x->next_item += 1 + it->count;
     } while (x->next_item < b->count && !x->stop && batch_bytes(x->output) < ENTRY_TARGET_BYTES &&
-             kvs_coarse_ns() < until_ns);
+             kvs_coarse_ns() < until_ns && fc_keyspace_trial_stats(sh->keyspace).bytes < growth_max);
     bool may_report_expiry = x->has_plain_reads || fc_keyspace_trial_stats(sh->keyspace).changes > 0;
     fc_keyspace_trial_rollback(sh->keyspace);
     /* A batch without writes needs no log entry, unless a reply may have shown a key as expired. The entry's timestamp

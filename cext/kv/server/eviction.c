@@ -35,7 +35,7 @@ static uint64_t limit_of(const server *s)
     return smaller(s->settings.memory_bytes ? s->settings.memory_bytes : UINT64_MAX, s->memory_capacity / 8 * 7);
 }
 
-static uint64_t margin_of(const server *s) { return larger(limit_of(s) / 16, MARGIN_MIN); }
+uint64_t kvs_eviction_margin(const server *s) { return larger(limit_of(s) / 16, MARGIN_MIN); }
 
 uint64_t kvs_measure_memory(server *s)
 {
@@ -111,7 +111,7 @@ static memory_verdict admit_with_eviction(server *s)
 {
     uint64_t limit = limit_of(s), used = kvs_measure_memory(s), pending = pending_growth(s);
     bool evictable = kvs_can_evict(s);
-    uint64_t margin = margin_of(s), ceiling = limit;
+    uint64_t margin = kvs_eviction_margin(s), ceiling = limit;
     /* Keys are chosen before pending writes are applied. Near the limit, those must therefore be few, or older keys
      * would be evicted in place of better candidates among them. */
     if (evictable)
@@ -200,6 +200,13 @@ bool kvs_eviction_is_active(shard *sh)
     return sh->eviction.count > 0 || (is_leader(sh) && can_evict(sh) && sh->s->eviction.used > limit_of(sh->s));
 }
 
+bool kvs_eviction_is_behind(shard *sh)
+{
+    server *s = sh->s;
+    return is_leader(sh) && can_evict(sh) &&
+           kvs_measure_memory(s) > larger(limit_of(s), s->eviction.floor) + kvs_eviction_margin(s);
+}
+
 /* Returns the bytes that the shard must free. The other replicas on this node have leaders that see a similar excess,
  * so each shard frees a share in proportion to its size. */
 static uint64_t bytes_to_free(shard *sh, uint64_t growth)
@@ -225,8 +232,18 @@ static bool add_victim(shard *sh, batch *b, const fc_victim *victim)
     return kvs_batch_begin_entry(sh->s, b) && kvs_args_pack(&b->entry, victim->db, args, FC_ARRAY_LEN(args));
 }
 
+/* Followers admit writes too, so they must also notice when all eligible keys are exempt. */
+static void update_exhausted_on_follower(shard *sh)
+{
+    fc_keyspace_forget_victims(sh->keyspace);
+    sh->eviction.exhausted = kvs_measure_memory(sh->s) > limit_of(sh->s) &&
+                             fc_keyspace_evictable_keys(sh->keyspace) > 0 && !fc_keyspace_has_victim(sh->keyspace);
+}
+
 bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
 {
+    if (!is_leader(sh) && background)
+        update_exhausted_on_follower(sh);
     if (!is_leader(sh) || !is_data(sh))
         return false;
     if (!sh->log) /* Writes do not carry the time to a keyspace without a log. */

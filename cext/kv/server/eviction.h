@@ -37,6 +37,11 @@ memory_verdict kvs_admit_growth(server *s, const fc_command *command, const fc_s
 
 /* Returns whether the shard has keys that should be evicted, or evictions that are not applied yet. */
 bool kvs_eviction_is_active(shard *sh);
+/* Returns the bytes by which pending writes may take memory use above the limit. */
+uint64_t kvs_eviction_margin(const server *s);
+/* Returns whether memory use is beyond that margin, so that the shard must evict before it logs more growth. This
+ * happens when writes need more memory than their size suggests. */
+bool kvs_eviction_is_behind(shard *sh);
 /* Fills the empty batch `b` with evictions, to make room for the writes that are in the log and for `next`, which may
  * be NULL. A `background` call evicts more keys at once. Returns false if none are needed or possible. */
 bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background);

@@ -295,6 +295,12 @@ void kvs_shard_evict(shard *sh, bool background)
         kvs_shard_propose(sh);
 }
 
+static bool must_evict_before(shard *sh, const batch *b)
+{
+    bool has_started = b->effects || sh->s->scripting == sh || sh->replica.forwarder.lock_expires_ms;
+    return (b->grows || b->scripts) && !has_started && kvs_eviction_is_behind(sh);
+}
+
 /* Proposes waiting batches in order. Returns true if it stopped at one whose scripts must run first. */
 static bool propose_waiting(shard *sh)
 {
@@ -315,6 +321,13 @@ static bool propose_waiting(shard *sh)
             for (uint32_t i = b->first; i < b->count && !b->scripts; i++)
                 b->scripts = kvs_acl_is_outdated(s, b, &b->items[i]);
             b->settings_version = s->settings_version;
+        }
+        if (FC_UNLIKELY(evicts) && must_evict_before(sh, b)) {
+            queue_evictions(sh, NULL, true);
+            if (first_waiting(sh) != b)
+                continue;
+            if (sh->proposed) /* Wait for the evictions that are already in the log. */
+                break;
         }
         if (b->scripts)
             return true;
@@ -338,6 +351,7 @@ static bool propose_waiting(shard *sh)
         if (FC_UNLIKELY(b->origin) && error < 0)
             kvs_forward_refuse(sh, b, error);
         if (error < 0) {
+            evicts &= !b->evicted_bytes; /* The log would reject the next attempt too. */
             reject(sh, b, handle_propose_error(sh, error));
             continue;
         }

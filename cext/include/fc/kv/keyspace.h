@@ -271,6 +271,8 @@ typedef struct fc_victim {
  * fc_keyspace_forget_victims is called. */
 bool fc_keyspace_choose_victim(fc_keyspace *k, fc_victim *victim);
 void fc_keyspace_forget_victims(fc_keyspace *k);
+/* Searches like fc_keyspace_choose_victim, but chooses no key. */
+bool fc_keyspace_has_victim(fc_keyspace *k);
 /* `evict key version` deletes a key unless it has changed since it was chosen. The version has 8 bytes. This command is
  * for the log only, so fc_command_find does not return it. */
 extern const fc_command fc_evict_command;

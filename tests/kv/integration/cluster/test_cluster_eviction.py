@@ -1,6 +1,7 @@
 """Leaders choose the keys to evict, and all replicas delete the same ones."""
 
 import contextlib
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -36,27 +37,51 @@ def wait_until_replicas_agree(cluster: KvCluster) -> None:
     eventually(lambda: all(map(is_near_limit, cluster.running)) and len(usage()) == 1, "equal replicas")
 
 
-def test_keys_that_are_read_only_on_a_follower_are_not_evicted_as_idle(tmp_path: Path) -> None:
-    cluster = KvCluster(tmp_path, settings=SETTINGS, replicated=True)
+@pytest.fixture(scope="module")
+def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), settings=SETTINGS, replicated=True)
+    yield cluster
+    cluster.kill()
+
+
+@pytest.fixture
+def cluster(replicated: KvCluster) -> KvCluster:
+    with replicated.leader().client() as client:
+        client.flushall()
+        client.config_set("maxmemory-policy", "allkeys-lru")
+    return replicated
+
+
+def test_keys_that_are_read_only_on_a_follower_are_not_evicted_as_idle(cluster: KvCluster) -> None:
     hot = [f"hot{i}" for i in range(10)]
-    try:
-        with cluster.leader().client() as leader, cluster.followers()[0].client() as follower:
-            fill(follower, "hot", len(hot))
-            fill(follower, "idle", 400)
+    with cluster.leader().client() as leader, cluster.followers()[0].client() as follower:
+        fill(follower, "hot", len(hot))
+        fill(follower, "idle", 400)
 
-            def leader_sees_reads() -> bool:
-                follower.mget(hot)
-                return bool(leader.object("idletime", "idle399") >= 1 > max(leader.object("idletime", k) for k in hot))
+        def leader_sees_reads() -> bool:
+            follower.mget(hot)
+            return bool(leader.object("idletime", "idle399") >= 1 > max(leader.object("idletime", k) for k in hot))
 
-            eventually(leader_sees_reads, "the follower's report of its reads")
-            fill(follower, "new", 200)
-            assert follower.exists(*hot) == len(hot) and follower.dbsize() < 600
-            fill(follower, "more", 2000)
-            for i in range(50):
-                follower.eval("redis.call('set', KEYS[1], string.rep('v', 20000))", 1, f"script{i}")
-        wait_until_replicas_agree(cluster)
-    finally:
-        cluster.kill()
+        eventually(leader_sees_reads, "the follower's report of its reads")
+        fill(follower, "new", 200)
+        assert follower.exists(*hot) == len(hot) and follower.dbsize() < 600
+        fill(follower, "more", 2000)
+        for i in range(50):
+            follower.eval("redis.call('set', KEYS[1], string.rep('v', 20000))", 1, f"script{i}")
+    wait_until_replicas_agree(cluster)
+
+
+def test_follower_rejects_writes_if_only_stored_replies_of_once_have_a_ttl(cluster: KvCluster) -> None:
+    with cluster.followers()[0].client() as follower:
+        follower.config_set("maxmemory-policy", "volatile-lru")
+        follower.execute_command("ONCE", "token", 600_000, "SET", "key", 1)
+        with pytest.raises(redis.OutOfMemoryError):
+            for i in range(20):
+                fill(follower, f"key{i}:", 100)
+        follower.expire("key0:0", 3600)
+        eventually(lambda: not follower.exists("key0:0"), "the eviction of the only key with a TTL")
+        follower.delete(*follower.keys("key[01]:*"))
+        fill(follower, "new", 10)
 
 
 @pytest.mark.full

@@ -80,6 +80,29 @@ def test_other_kinds_of_writes_evict_keys_too(client: redis.Redis, kind: str) ->
     eventually(lambda: 0 < used(client) <= LIMIT, "memory use within the limit")
 
 
+# Each script is a few bytes long, so that its size does not reveal how much memory it needs.
+GROWING_SCRIPTS = {
+    "one large value": (200, "redis.call('setrange', ARGV[1], 100000, 'v')"),
+    "more keys than a round of eviction": (6, "for i = 1, 4000 do redis.call('set', ARGV[1] .. ':' .. i, 1) end"),
+}
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru"])
+@pytest.mark.parametrize("kind", GROWING_SCRIPTS)
+def test_pipelined_scripts_exceed_the_limit_by_one_script_at_most(client: redis.Redis, kind: str, policy: str) -> None:
+    count, script = GROWING_SCRIPTS[kind]
+    client.config_set("maxmemory-policy", policy)
+    client.eval(script, 0, "first")
+    most = 2 * LIMIT // used(client) * client.dbsize()
+    pipeline = client.pipeline(transaction=False)
+    for i in range(count):
+        pipeline.eval(f"local keys = redis.call('dbsize') {script} return keys", 0, i)
+    replies = pipeline.execute(raise_on_error=False)
+    keys_before = [reply for reply in replies if not isinstance(reply, redis.OutOfMemoryError)]
+    assert max(keys_before) <= most
+    assert (len(keys_before) == count) == (policy == "allkeys-lru")
+
+
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
 def test_keys_that_are_read_outlive_those_that_are_not(client: redis.Redis, policy: str) -> None:
     client.config_set("maxmemory-policy", policy)
