@@ -106,7 +106,8 @@ struct fc_keyspace {
         uint64_t at;         /* Cursor of the snapshot's scan of the hash table. */
         /* Serialized old values of keys that commands changed before the snapshot's scan reached them. */
         fc_grow buffered;
-        size_t emitted; /* Bytes of `buffered` already written to the snapshot. */
+        size_t emitted;     /* Bytes of `buffered` already written to the snapshot. */
+        struct dict *saved; /* Identifies the collections that were serialized before a command edited them. */
         view *views;
         uint32_t view_n, view_capacity;
         keyspace_checksum checksum;

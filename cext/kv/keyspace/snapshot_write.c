@@ -6,6 +6,7 @@
 
 #include <stdlib.h>
 
+#include "dict.h"
 #include "edit.h"
 #include "stream.h"
 
@@ -129,6 +130,17 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 
 /* --- table scan --------------------------------------------------------------------------------------------------- */
 
+/* Identifies an entry in snapshot.saved. */
+#define SAVED_ID(t, e) \
+    ((fc_slice){(const char *)(uint64_t[]){(e)->hash + (t)->snapshot_db, (e)->version}, 2 * sizeof(uint64_t)})
+
+/* A command such as XACK may edit a collection without changing it or its version. If each such command serialized the
+ * collection again, a client that polls could keep the snapshot from ever ending. */
+static bool is_unsaved(const fc_keyspace *k, const table *t, const entry *e)
+{
+    return needs_snapshot(k, t, e) && (e->type == KV_STRING || !dict_find(k->snapshot.saved, SAVED_ID(t, e), NULL));
+}
+
 static bool write_entry(fc_keyspace *k, uint8_t db, const entry *e, fc_grow *out)
 {
     if (e->type == KV_STRING || e->compact)
@@ -157,7 +169,7 @@ static bool write_next_bucket(fc_keyspace *k, fc_grow *out)
     const table *t = k->snapshot.from[k->snapshot.db];
     for (const bucket *b = table_bucket_at(t, k->snapshot.at, &next); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++)
-            if (needs_snapshot(k, t, b->slot[i]) && !write_entry(k, t->snapshot_db, b->slot[i], out))
+            if (is_unsaved(k, t, b->slot[i]) && !write_entry(k, t->snapshot_db, b->slot[i], out))
                 return false;
     ks_advance_scan(k, next);
     return true;
@@ -169,12 +181,14 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
 {
     fc_grow *buffered = &k->snapshot.buffered;
     size_t begin = buffered->len;
-    if (!needs_snapshot(k, k->t, e))
+    if (!is_unsaved(k, k->t, e))
         return;
     if (k->snapshot.checksum.counted) {
         ks_checksum_before_change(k, e);
         return;
     }
+    if (e->type != KV_STRING)
+        dict_put(k->snapshot.saved, SAVED_ID(k->t, e), (fc_slice){0});
     if (!fc_grow_add(buffered, "\0\0\0\0\0\0\0", 8) || !write_entry(k, k->t->snapshot_db, e, buffered))
         fc_out_of_memory(0);
     fc_put64(buffered->p + begin, buffered->len - begin - 8);
@@ -209,6 +223,7 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
         has_databases |= db != 0 && k->tables[db]->keys > 0;
     }
     k->snapshot.since = k->index;
+    k->snapshot.saved = dict_new(false, &k->key);
     fc_grow_init(&k->snapshot.buffered, SIZE_MAX);
     char head[8 + NUMBERS_MAX + TABLES * FC_VARINT64_MAX], *p = head + 8;
     *p++ = SNAPSHOT_HEADER;
@@ -249,6 +264,8 @@ void fc_keyspace_snapshot_end(fc_keyspace *k)
         ks_end_first_view(k);
     if (k->snapshot.checksum.counted)
         ks_checksum_end(k);
+    if (k->snapshot.on)
+        ks_free_collection(k, KV_SET, k->snapshot.saved);
     free(k->snapshot.views);
     fc_grow_reset(&k->snapshot.buffered, 0);
     k->snapshot.views = NULL;

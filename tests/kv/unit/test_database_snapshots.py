@@ -43,6 +43,20 @@ def test_snapshot_and_checksum_ignore_later_moves_swaps_and_flushes(run: int) ->
         change(loaded, rng)
 
 
+@pytest.mark.parametrize("command", ["XAUTOCLAIM s g c 0 0", "XTRIM s MAXLEN 99999", "SADD small 1"])
+def test_writes_that_change_nothing_do_not_enlarge_a_running_snapshot(command: str) -> None:
+    keyspace = filled()
+    for i in range(1, 5000):
+        keyspace.run("XADD", "s", i, "field", "v" * 50, db=15, now=NOW)
+    keyspace.run("XGROUP", "CREATE", "s", "g", "$", db=15, now=NOW)
+    keyspace.run("SADD", "small", *range(50), db=15, now=NOW)
+    expected, size = len(b"".join(keyspace.snapshot(chunk_bytes=2000))), 0
+    for chunk in keyspace.snapshot(chunk_bytes=2000):
+        size += len(chunk)
+        assert size < expected * 1.01
+        keyspace.run(*command.split(), db=15, now=NOW)
+
+
 def test_checksum_depends_on_the_database_of_a_key() -> None:
     keyspaces = Keyspace(), Keyspace()
     for db, keyspace in enumerate(keyspaces):
