@@ -15,8 +15,10 @@ void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc)
     server *s = c->s;
     int64_t ms;
     bool writes = argc == 4 && arg_is(args[3], "write");
-    if (!arg_number(args[2], &ms) || ms < 0 || ms > INT64_MAX / 2) {
+    if (!arg_number(args[2], &ms) || ms > INT64_MAX / 2) {
         PUT_ERROR(&s->out, "ERR timeout is not an integer or out of range");
+    } else if (ms < 0) {
+        PUT_ERROR(&s->out, "ERR timeout is negative");
     } else if (argc == 4 && !writes && !arg_is(args[3], "all")) {
         PUT_ERROR(&s->out, "ERR CLIENT PAUSE mode must be WRITE or ALL");
     } else {

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 
 #include "admin.h"
 #include "blocking.h"
@@ -150,23 +151,34 @@ void kvs_client_clear_state(client *c)
 
 /* --- CLIENT ------------------------------------------------------------------------------------------------------- */
 
-void kvs_client_address(const client *c, char to[CLIENT_ADDRESS_MAX])
+static void format_address(fc_addr address, char to[CLIENT_ADDRESS_MAX])
 {
     char ip[FC_ADDR_TEXT_MAX];
-    fc_addr_text(&c->peer, ip);
-    if (c->peer.is_ip)
-        snprintf(to, CLIENT_ADDRESS_MAX, c->peer.is_v4 ? "%s:%u" : "[%s]:%u", ip, c->peer.port);
+    fc_addr_text(&address, ip);
+    if (address.is_ip)
+        snprintf(to, CLIENT_ADDRESS_MAX, address.is_v4 ? "%s:%u" : "[%s]:%u", ip, address.port);
     else
         snprintf(to, CLIENT_ADDRESS_MAX, "unix:0");
+}
+
+void kvs_client_address(const client *c, char to[CLIENT_ADDRESS_MAX]) { format_address(c->peer, to); }
+
+static void local_address(const client *c, char to[CLIENT_ADDRESS_MAX])
+{
+    struct sockaddr_storage address = {0};
+    if (!c->conn.dead)
+        getsockname(c->conn.io.fd, (struct sockaddr *)&address, &(socklen_t){sizeof address});
+    format_address(fc_addr_from((struct sockaddr *)&address), to);
 }
 
 size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
 {
     const server *s = c->s;
-    char address[CLIENT_ADDRESS_MAX], flags[12];
+    char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX], flags[12];
     size_t n = 0;
     uint64_t now = fc_loop_now_ms(s->loop);
     kvs_client_address(c, address);
+    local_address(c, local);
     if (is_monitor(c))
         flags[n++] = 'O';
     if (kvs_subscription_count(c))
@@ -190,10 +202,10 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
     flags[n] = 0;
     int length = snprintf(
         to, CLIENT_LINE_MAX,
-        "id=%llu addr=%s laddr=127.0.0.1:%u fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
+        "id=%llu addr=%s laddr=%s fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
         "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
         "cmd=%s user=%s redir=%lld resp=%u lib-name=%.512s lib-ver=%.512s\n",
-        (unsigned long long)c->id, address, s->settings.port, c->conn.io.fd, c->name ? c->name : "",
+        (unsigned long long)c->id, address, local, c->conn.io.fd, c->name ? c->name : "",
         (unsigned long long)(now - c->connected_ms) / 1000, (unsigned long long)(now - c->last_input_ms) / 1000, flags,
         c->db, c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
         c->transaction ? (int)c->transaction->count : -1, c->in.len - c->in_at,
@@ -212,10 +224,14 @@ static bool is_type(const client *c, fc_slice type)
                                   : arg_is(type, "normal") && !kvs_subscription_count(c);
 }
 
-static bool is_known_type(fc_slice type)
+/* Returns false after replying with an error. */
+static bool check_type(fc_slice type, fc_resp_out *out)
 {
-    return arg_is(type, "normal") || arg_is(type, "pubsub") || arg_is(type, "master") || arg_is(type, "replica") ||
-           arg_is(type, "slave");
+    if (arg_is(type, "normal") || arg_is(type, "pubsub") || arg_is(type, "master") || arg_is(type, "replica") ||
+        arg_is(type, "slave"))
+        return true;
+    kvs_reply_error(out, "ERR Unknown client type '%.*s'", (int)(type.n < 64 ? type.n : 64), type.p);
+    return false;
 }
 
 static bool is_listed(const client *c, const fc_slice *args, uint32_t argc)
@@ -240,10 +256,13 @@ static void client_list(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR syntax error");
         return;
     }
-    if (by_type && !is_known_type(args[3])) {
-        kvs_reply_error(out, "ERR Unknown client type '%.*s'", (int)(args[3].n < 64 ? args[3].n : 64), args[3].p);
+    if (by_type && !check_type(args[3], out))
         return;
-    }
+    for (uint32_t i = 3; by_id && i < argc; i++)
+        if (!arg_number(args[i], &(int64_t){0})) {
+            PUT_ERROR(out, "ERR Invalid client ID");
+            return;
+        }
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX / 2);
     for (client *other = c->s->clients; other; other = other->next)
@@ -261,12 +280,18 @@ static int matches_kill_filters(client *c, client *other, const fc_slice *args, 
     for (uint32_t i = 2; i + 1 < argc; i += 2) {
         char address[CLIENT_ADDRESS_MAX];
         int64_t id;
-        if (arg_is(args[i], "id") && arg_number(args[i + 1], &id)) {
+        if (arg_is(args[i], "id")) {
+            if (!arg_number(args[i + 1], &id) || id < 1) {
+                PUT_ERROR(&c->s->out, "ERR client-id should be greater than 0");
+                return -1;
+            }
             chosen &= (uint64_t)id == other->id;
-        } else if (arg_is(args[i], "addr")) {
-            kvs_client_address(other, address);
+        } else if (arg_is(args[i], "addr") || arg_is(args[i], "laddr")) {
+            (arg_is(args[i], "addr") ? kvs_client_address : local_address)(other, address);
             chosen &= arg_is(args[i + 1], address);
-        } else if (arg_is(args[i], "type") && is_known_type(args[i + 1])) {
+        } else if (arg_is(args[i], "type")) {
+            if (!check_type(args[i + 1], &c->s->out))
+                return -1;
             chosen &= is_type(other, args[i + 1]);
         } else if (arg_is(args[i], "user")) {
             const acl_user *user = kvs_acl_find_user(c->s, args[i + 1]);
@@ -323,12 +348,12 @@ static void client_unblock(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_out *out = &c->s->out;
     int64_t id;
     bool with_error = argc == 4 && arg_is(args[3], "error");
-    if (!arg_number(args[2], &id)) {
-        PUT_ERROR(out, "ERR value is not an integer or out of range");
-        return;
-    }
     if (argc == 4 && !with_error && !arg_is(args[3], "timeout")) {
         PUT_ERROR(out, "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
+        return;
+    }
+    if (!arg_number(args[2], &id)) {
+        PUT_ERROR(out, "ERR value is not an integer or out of range");
         return;
     }
     client *other = kvs_client_find(c->s, (uint64_t)id);
@@ -375,6 +400,16 @@ static void client_setinfo(client *c, const fc_slice *args)
         PUT_OK(&c->s->out);
 }
 
+static void set_switch(client *c, bool *flag, fc_slice value)
+{
+    if (arg_is(value, "on") || arg_is(value, "off")) {
+        *flag = arg_is(value, "on");
+        PUT_OK(&c->s->out);
+    } else {
+        PUT_ERROR(&c->s->out, "ERR syntax error");
+    }
+}
+
 static void client_command(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
@@ -402,10 +437,8 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
         client_unblock(c, args, argc);
     } else if (arg_is(subcommand, "reply") && argc == 3) {
         client_reply(c, args[2]);
-    } else if ((arg_is(subcommand, "no-evict") || arg_is(subcommand, "no-touch")) && argc == 3 &&
-               (arg_is(args[2], "on") || arg_is(args[2], "off"))) {
-        *(arg_is(subcommand, "no-evict") ? &c->no_evict : &c->no_touch) = arg_is(args[2], "on");
-        PUT_OK(out);
+    } else if ((arg_is(subcommand, "no-evict") || arg_is(subcommand, "no-touch")) && argc == 3) {
+        set_switch(c, arg_is(subcommand, "no-evict") ? &c->no_evict : &c->no_touch, args[2]);
     } else if (arg_is(subcommand, "pause") && (argc == 3 || argc == 4)) {
         kvs_client_pause(c, args, argc);
     } else if (arg_is(subcommand, "unpause") && argc == 2) {

@@ -17,8 +17,9 @@ uint32_t kvs_subscription_count(const client *c)
 
 static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
 {
-    /* A confirmation is a push, except in a transaction, where it is an element of the reply to EXEC. */
-    fc_resp_out push = fc_resp_out_growing(SIZE_MAX / 2, c->protocol), *out = c->in_exec ? &c->s->out : &push;
+    /* A confirmation is a push, except in a transaction, where it is an element of the reply to EXEC, if any. */
+    fc_resp_out push = fc_resp_out_growing(SIZE_MAX / 2, c->protocol);
+    fc_resp_out *out = c->in_exec && c->reply == REPLY_ON ? &c->s->out : &push;
     uint32_t count = kind == SHARD_CHANNELS ? c->memberships[kind].count
                                             : c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
     fc_resp_put_aggregate(out, FC_RESP_PUSH, 3);

@@ -64,6 +64,7 @@ def test_reply_skip_applies_to_a_blocking_command_that_first_finds_no_data(kv: K
     [
         ["HELLO 3", "ECHO start", "CLIENT REPLY OFF", "SUBSCRIBE c", "PUBLISH c 1", "UNSUBSCRIBE", "CLIENT REPLY ON"],
         ["HELLO 3", "ECHO start", "CLIENT REPLY SKIP", "SUBSCRIBE c", "CLIENT REPLY SKIP", "PUBLISH c 1", "PING"],
+        ["HELLO 3", "ECHO start", "CLIENT REPLY OFF", "MULTI", "SUBSCRIBE c", "SET a 1", "EXEC", "CLIENT REPLY ON"],
         ["ECHO start", "CLIENT REPLY OFF", "PSUBSCRIBE c*", "PING", "RESET"],
         ["ECHO start", "CLIENT REPLY SKIP", "RESET", "ECHO 1"],
         ["ECHO start", "CLIENT REPLY SKIP", "", "ECHO 1"],
