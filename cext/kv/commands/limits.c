@@ -6,6 +6,7 @@
 
 #include "bitmap.h"
 #include "kv/keyspace/entry.h"
+#include "stream.h"
 
 /* Maximum bytes that a command may rescan because it names the same key several times. */
 #define REPEATED_BYTES_MAX (256u << 20)
@@ -107,10 +108,14 @@ uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const
     uint32_t *at = ks_malloc(argc * sizeof *at);
     uint64_t bytes = 0, length;
     use_database(k, db);
-    for (int i = 0, n = fc_command_keys(c, args, argc, at, argc); i < n; i++) {
-        const entry *e = ks_peek(k, args[at[i]], 0);
-        bytes += e != NULL ? entry_bytes(e) : 0;
-    }
+    int n = fc_command_keys(c, args, argc, at, argc);
+    if (strcmp(c->group, "stream") == 0)
+        bytes = ks_delivery_cost(k, c, args, argc, at, n);
+    else
+        for (int i = 0; i < n; i++) {
+            const entry *e = ks_peek(k, args[at[i]], 0);
+            bytes += e != NULL ? entry_bytes(e) : 0;
+        }
     free(at);
     if (strcmp(c->name, "restorefrom") == 0) {
         const entry *parts = ks_peek(k, args[3], 0);

@@ -1,6 +1,10 @@
 /* The commands on the entries of a stream, and the table of all stream commands. */
-#include "stream.h"
+#include <inttypes.h>
+#include <stdio.h>
+
 #include "kv/keyspace/edit.h"
+#include "kv/keyspace/entry.h"
+#include "stream.h"
 
 /* --- IDs in arguments --------------------------------------------------------------------------------------------- */
 
@@ -72,11 +76,13 @@ static bool read_count(fc_slice text, const char *negative, int64_t *v, fc_resp_
 
 typedef struct trim {
     enum { ALL, BY_COUNT, BY_ID } by;
-    /* Whether the "~" and LIMIT options were given. Streams are trimmed exactly even with "~", because approximate
-     * trimming would be no faster. */
+    /* Whether the "~" and LIMIT options were given. "~" only permits LIMIT, because trimming less would be no faster.
+     */
     bool approximate, limited;
     int64_t count;
     stream_id id;
+    int64_t limit;                      /* The most entries to remove, or 0. */
+    uint32_t strategy_at, threshold_at; /* Indexes of the arguments. */
 } trim;
 
 /* Parses `MAXLEN|MINID [=|~] threshold` or `LIMIT count` at args[*i], leaving *i on its last argument. Returns false
@@ -84,17 +90,17 @@ typedef struct trim {
 static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t, fc_resp_out *out)
 {
     bool by_count = fc_arg_is(args[*i], "maxlen");
-    int64_t limit;
     if (fc_arg_is(args[*i], "limit")) {
         t->limited = true;
-        return read_count(args[++*i], "ERR The LIMIT argument must be >= 0.", &limit, out);
+        return read_count(args[++*i], "ERR The LIMIT argument must be >= 0.", &t->limit, out);
     }
     if (t->by != ALL)
         return ks_reply_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
     t->by = by_count ? BY_COUNT : BY_ID;
     bool sign = *i + 2 < argc && args[*i + 1].n == 1 && (args[*i + 1].p[0] == '~' || args[*i + 1].p[0] == '=');
     t->approximate = sign && args[*i + 1].p[0] == '~';
-    *i += 1 + sign;
+    t->strategy_at = *i;
+    t->threshold_at = *i += 1 + sign;
     return by_count ? read_count(args[*i], "ERR The MAXLEN argument must be >= 0.", &t->count, out)
                     : read_exact_id(args[*i], &t->id, NULL, out);
 }
@@ -113,13 +119,38 @@ static bool check_trim(const trim *t, fc_resp_out *out)
                                    : "ERR syntax error, LIMIT cannot be used without the special ~ option");
 }
 
+/* Returns the trimming options of XADD or XTRIM, or none if they are invalid. */
+static trim find_trim(const fc_slice *args, uint32_t argc)
+{
+    trim t = {0};
+    fc_resp_out errors = fc_resp_out_growing(1024, 2);
+    bool valid = true;
+    for (uint32_t i = 2; valid && i < argc && (is_trim(args, argc, i) || fc_arg_is(args[i], "nomkstream")); i++)
+        valid = !is_trim(args, argc, i) || read_trim(args, argc, &i, &t, &errors);
+    fc_resp_out_free(&errors);
+    return valid && t.approximate ? t : (trim){0};
+}
+
+bool fc_trim_has_limit(const fc_slice *args, uint32_t argc) { return find_trim(args, argc).limit > 0; }
+
+void fc_trim_rewrite(fc_keyspace *k, fc_slice *args, uint32_t argc, const fc_call *call, char text[FC_TRIM_TEXT_MAX])
+{
+    trim t = find_trim(args, argc);
+    use_database(k, call->db);
+    const entry *e = ks_peek(k, args[1], call->now_ms);
+    uint64_t length = e && entry_type(e) == KV_STREAM ? stream_count(entry_value(e)) : 0;
+    args[t.strategy_at] = (fc_slice){"MAXLEN", 6};
+    args[t.threshold_at] = (fc_slice){text, (size_t)snprintf(text, FC_TRIM_TEXT_MAX, "%" PRIu64, length)};
+}
+
 /* Trims the stream and returns the number of entries removed. */
-static uint64_t apply_trim(stream *s, const trim *t)
+static uint64_t apply_trim(stream *s, const trim *t, const fc_call *call)
 {
     uint64_t before = stream_count(s);
+    uint64_t kept = t->limit > 0 && !call->from_log && (uint64_t)t->limit < before ? before - (uint64_t)t->limit : 0;
     list_pos first = list_seek(s->entries, 1);
     while (
-        t->by != ALL && stream_count(s) > 0 &&
+        t->by != ALL && stream_count(s) > kept &&
         (t->by == BY_COUNT ? stream_count(s) > (uint64_t)t->count : stream_compare(stream_id_at(s, first), t->id) < 0))
         first = list_remove(s->entries, first);
     return before - stream_count(s);
@@ -139,7 +170,7 @@ static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     edit x = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
     if (x.value == NULL)
         return 0;
-    uint64_t removed = apply_trim(x.value, &t);
+    uint64_t removed = apply_trim(x.value, &t, call);
     fc_resp_put_integer(out, (int64_t)removed);
     edit_end_with_event(&x, removed > 0, "xtrim");
     return 0;
@@ -196,7 +227,7 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         ks_reply_error(out, error);
     } else {
         stream_add(x.value, id, args + i + 1, argc - i - 1);
-        trimmed = apply_trim(x.value, &t) > 0;
+        trimmed = apply_trim(x.value, &t, call) > 0;
         stream_reply_id(id, out);
     }
     edit_end_with_event(&x, !error, "xadd");
@@ -335,6 +366,7 @@ static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 #define READS .flags = FC_COMMAND_READS
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
 #define WRITES .flags = FC_COMMAND_WRITES
+#define DELIVERS WRITES | FC_COMMAND_COSTLY
 #define KEY_AFTER_SUBCOMMAND .first_key = 2, .last_key = 2, .key_step = 1
 
 const fc_command ks_stream_commands[] = {
@@ -342,14 +374,14 @@ const fc_command ks_stream_commands[] = {
                WRITES, ONE_KEY, STREAM),
     KS_COMMAND("xadd", -5, xadd, "5.0.0",
                "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
-               "Append an entry to a stream", GROWS, ONE_KEY, STREAM),
+               "Append an entry to a stream", GROWS | FC_COMMAND_TRIMS, ONE_KEY, STREAM),
     KS_COMMAND("xautoclaim", -6, ks_cmd_xautoclaim, "6.2.0",
                "key group consumer min-idle-time start [COUNT count] [JUSTID]",
-               "Scan a group's pending list and transfer idle entries to a consumer", WRITES, ONE_KEY, STREAM),
+               "Scan a group's pending list and transfer idle entries to a consumer", DELIVERS, ONE_KEY, STREAM),
     KS_COMMAND("xclaim", -6, ks_cmd_xclaim, "5.0.0",
                "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] "
                "[FORCE] [JUSTID] [LASTID id]",
-               "Transfer pending entries to a consumer", WRITES, ONE_KEY, STREAM),
+               "Transfer pending entries to a consumer", DELIVERS, ONE_KEY, STREAM),
     KS_COMMAND("xdel", -3, xdel, "5.0.0", "key id...", "Remove entries by ID", WRITES, ONE_KEY, STREAM),
     KS_COMMAND("xgroup", -2, ks_cmd_xgroup, "5.0.0", NULL, "Manage consumer groups and their consumers", GROWS,
                KEY_AFTER_SUBCOMMAND, STREAM),
@@ -365,13 +397,13 @@ const fc_command ks_stream_commands[] = {
                .keys_keyword = "streams", STREAM),
     KS_COMMAND("xreadgroup", -7, ks_cmd_xreadgroup, "5.0.0",
                "GROUP (group consumer) [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
-               "Read new or pending entries as a consumer of a group", WRITES | FC_COMMAND_BLOCKS,
+               "Read new or pending entries as a consumer of a group", DELIVERS | FC_COMMAND_BLOCKS,
                .keys_keyword = "streams", STREAM),
     KS_COMMAND("xrevrange", -4, xrevrange, "5.0.0", "key end start [COUNT count]",
                "Get the stream entries in a range of IDs, in reverse order", READS, ONE_KEY, STREAM),
     KS_COMMAND("xsetid", -3, xsetid, "5.0.0", "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
                "Set a stream's last ID and counters", GROWS, ONE_KEY, STREAM),
     KS_COMMAND("xtrim", -4, xtrim, "5.0.0", "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
-               "Remove the oldest entries", WRITES, ONE_KEY, STREAM),
+               "Remove the oldest entries", WRITES | FC_COMMAND_TRIMS, ONE_KEY, STREAM),
     {0},
 };

@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "kv/keyspace/edit.h"
+#include "kv/keyspace/entry.h"
 #include "stream.h"
 
 /* --- errors and subcommands --------------------------------------------------------------------------------------- */
@@ -362,6 +363,9 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     for (uint32_t i = options; i < argc; i++)
         if (!read_claim_option(args, argc, &i, call, &c, &last_id, out))
             return 0;
+    if (!ks_reserve_memory(k, stream_pending_growth(entry_value(e), &c.group, c.name, c.force ? options - 5 : 0), call,
+                           out))
+        return 0;
     c.x = edit_entry(k, e, KV_STREAM, call, out);
     c.changed = stream_compare(last_id, c.group.last_id) > 0;
     if (c.changed)
@@ -373,6 +377,7 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
+#define AUTOCLAIM_DEFAULT_COUNT 100
 #define AUTOCLAIM_SCAN_FACTOR 10 /* XAUTOCLAIM examines at most this many times COUNT pending entries. */
 
 static bool first_pending_from(const claim *c, stream_id from, stream_pending *p)
@@ -386,7 +391,7 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     claim c = claim_new(args, out);
     stream_id from;
     stream_pending p;
-    int64_t limit = 100;
+    int64_t limit = AUTOCLAIM_DEFAULT_COUNT;
     if (!ks_read_integer(args[4], &c.min_idle_ms))
         return ks_reply_error(out, "ERR Invalid min-idle-time argument for XAUTOCLAIM");
     if (!ks_read_stream_bound(args[5], false, &from, out))
@@ -400,7 +405,7 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
             return ks_reply_error(out, "ERR COUNT must be > 0");
     }
     entry *e = ks_find_stream_group(k, args, call, &c.group, out);
-    if (e == NULL)
+    if (e == NULL || !ks_reserve_memory(k, stream_pending_growth(entry_value(e), &c.group, c.name, 0), call, out))
         return 0;
     c.x = edit_entry(k, e, KV_STREAM, call, out);
     fc_resp_out deleted = reply_buffer_for(out);
@@ -424,4 +429,38 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, deleted_count);
     ks_reply_buffered(out, &deleted);
     return 0;
+}
+
+/* --- cost --------------------------------------------------------------------------------------------------------- */
+
+#define DELIVERY_COST 256u /* The work of updating one pending entry, in the unit of fc_keyspace_cost. */
+
+/* Returns the most entries that XREADGROUP or XAUTOCLAIM examines in one stream. */
+static uint64_t scan_limit(const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    fc_stream_read r;
+    int64_t count = AUTOCLAIM_DEFAULT_COUNT;
+    if (c->run == ks_cmd_xreadgroup)
+        return fc_stream_read_parse(args, argc, &r) ? 0 : r.count;
+    for (uint32_t i = 6; i + 1 < argc; i++)
+        if (fc_arg_is(args[i], "count") && !ks_read_integer(args[++i], &count))
+            return 0;
+    return (uint64_t)count * AUTOCLAIM_SCAN_FACTOR;
+}
+
+uint64_t ks_delivery_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc,
+                          const uint32_t *keys, int n)
+{
+    uint64_t cost = 0, limit = c->run == ks_cmd_xclaim ? argc : scan_limit(c, args, argc);
+    for (int i = 0; i < n; i++) {
+        const entry *e = ks_peek(k, args[keys[i]], 0);
+        const stream *s = e && entry_type(e) == KV_STREAM ? entry_value(e) : NULL;
+        if (s == NULL)
+            continue;
+        uint64_t items = stream_count(s) + (s->groups ? s->groups->count : 0);
+        if (c->run == ks_cmd_xclaim || limit < items) /* XCLAIM may name an entry many times. */
+            items = limit;
+        cost += items * (DELIVERY_COST + s->entries->bytes / s->entries->count);
+    }
+    return cost;
 }

@@ -124,11 +124,26 @@ fc_group_state fc_keyspace_group_state(fc_keyspace *k, uint8_t db, fc_slice key,
     return stream_group_has_new(entry_value(e), &g) ? FC_GROUP_READY : FC_GROUP_IDLE;
 }
 
-/* Validates all keys, groups and IDs, so that the command cannot fail after it has delivered entries. */
+static uint64_t count_new(const stream *s, const stream_group *g, uint64_t limit)
+{
+    uint64_t count = 0;
+    stream_id from = g->last_id;
+    if (!stream_id_increment(&from))
+        return 0;
+    for (list_pos at = stream_seek(s, from); count < limit && !stream_at_end(s, at); at = stream_after(s, at))
+        count++;
+    return count;
+}
+
+/* Validates all keys, groups and IDs and reserves memory, so that the command cannot fail after it has delivered
+ * entries. */
 static bool check_streams(fc_keyspace *k, const fc_slice *args, const fc_stream_read *r, const fc_call *call,
                           fc_resp_out *out)
 {
     source_sizes sizes;
+    uint64_t growth = 0;
+    if (r->keys > 1 && !ks_measure_sources(k, args + r->first, r->keys, call, &sizes, out))
+        return false;
     for (uint32_t i = r->first; i < r->first + r->keys; i++) {
         stream_id id;
         stream_group g;
@@ -143,8 +158,12 @@ static bool check_streams(fc_keyspace *k, const fc_slice *args, const fc_stream_
                        : ks_reply_no_key_or_group(out, args[i], args[r->group], " in XREADGROUP with GROUP option");
         if (!read_last_seen(r, args[i + r->keys], &id, out))
             return false;
+        bool adds_pending = !r->no_ack && stream_compare(id, STREAM_ID_MAX) == 0;
+        growth += stream_pending_growth(entry_value(e), &g, args[r->group + 1],
+                                        adds_pending ? count_new(entry_value(e), &g, r->count) : 0);
     }
-    return r->keys == 1 || ks_measure_sources(k, args + r->first, r->keys, call, &sizes, out);
+    /* The log does not record the memory limits of a retry. */
+    return call->waited || ks_reserve_memory(k, growth, call, out);
 }
 
 /* The state of XREADGROUP for one stream. */

@@ -395,6 +395,12 @@ stream_id stream_pending_last(const stream *s, const stream_group *g)
     return id_at(list_get(s->groups, list_before(s->groups, seek(s->groups, prefix(g->number, PENDING + 1)))), 0);
 }
 
+uint64_t stream_pending_growth(const stream *s, const stream_group *g, fc_slice consumer, uint64_t entries)
+{
+    uint64_t pair = 2 * sizeof((record){0}).head;
+    return entries * pair + (find_number(s->groups, g->number, consumer) ? 0 : pair + 2 * consumer.n);
+}
+
 /* --- serialization ------------------------------------------------------------------------------------------------ */
 
 static bool is_group_state(fc_slice item) { return item.p[WORD] == STATE && fc_load_be64(item.p) == 0; }

@@ -87,6 +87,8 @@ stream_iter stream_pending_from(const stream *s, const stream_group *g, uint64_t
 bool stream_next_pending(stream_iter *it, stream_pending *p);
 /* Returns the highest pending ID. REQUIRES: g->pending > 0. */
 stream_id stream_pending_last(const stream *s, const stream_group *g);
+/* Returns roughly how many bytes it takes to add `entries` pending entries, and their consumer if it is new. */
+uint64_t stream_pending_growth(const stream *s, const stream_group *g, fc_slice consumer, uint64_t entries);
 
 /* --- serialization ------------------------------------------------------------------------------------------------ */
 

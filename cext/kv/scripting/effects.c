@@ -12,6 +12,7 @@
  *
  * Commands that exceed a memory limit during the trial are left out, so the output batch is applied without limits. */
 #include <inttypes.h>
+#include <stdlib.h>
 
 #include "fc/base/event.h"
 #include "interpreter.h"
@@ -85,6 +86,20 @@ static void record_read(client *c, fc_slice key)
         require_memory(kvs_args_pack(&x->output->unlogged, 0, (fc_slice[]){{"", 0}, key}, 2));
 }
 
+/* Appends a write that has just run to the log entry. */
+static void record_write(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc,
+                         const fc_call *call)
+{
+    char text[FC_TRIM_TEXT_MAX];
+    fc_slice *exact = NULL;
+    if ((command->flags & FC_COMMAND_TRIMS) && fc_trim_has_limit(args, argc)) {
+        require_memory((exact = malloc(argc * sizeof *args)) != NULL);
+        fc_trim_rewrite(x->s->scripting->keyspace, memcpy(exact, args, argc * sizeof *args), argc, call, text);
+    }
+    require_memory(kvs_args_pack(&x->output->entry, call->db, exact ? exact : args, argc));
+    free(exact);
+}
+
 void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
     fc_keyspace *k = x->s->scripting->keyspace;
@@ -93,6 +108,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     fc_call call = entry_call(entry->p, entry->len, x->applied + 1);
     bool writes = is_logged(command);
     uint64_t memory_max = x->s->settings.script_memory_bytes;
+    call.from_log = false;
     call.memory = x->memory;
     call.no_touch = x->client->no_touch;
     call.db = x->db;
@@ -110,7 +126,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         x->stop = WRITES_TOO_SLOW;
     if (writes && !effects_fit(x, total_bytes(args, argc)))
         return;
-    if (x->client->tracking)
+    if (x->follows_client_command || kvs_tracks_reads(x->client))
         kvs_tracking_each_key(x->client, command, args, argc, record_read);
     uint64_t started_ns = writes ? kvs_coarse_ns() : 0;
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* A command never blocks in a script. */
@@ -119,7 +135,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         /* Once the script has written, raise its soft memory limit, so that it is unlikely to fail with only some of
          * its writes done. */
         x->memory = kvs_transaction_memory_limits(x->batch_memory);
-        require_memory(kvs_args_pack(entry, call.db, args, argc));
+        record_write(x, command, args, argc, &call);
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
         x->applied++;
         x->writes_ns += kvs_coarse_ns() - started_ns;
@@ -183,6 +199,15 @@ static void end_result(scripts *x, const item *it, script_result *result)
     out->n = 0;
 }
 
+/* Runs a command for which needs_trial is true. Returns false if it was rejected before it started. */
+static bool run_for_effects(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    if (command->flags & FC_COMMAND_SCRIPT)
+        return kvs_script_run(x, command, args, argc);
+    kvs_script_execute(x, command, args, argc, &x->s->out);
+    return true;
+}
+
 /* Runs a script that is wrapped in the idempotency command ONCE. An extra write stores its reply under the client's
  * idempotency token. Nothing is stored if the script was rejected (NOSCRIPT or OOM), so that the client can retry. */
 static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
@@ -193,7 +218,7 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
         return;
     uint64_t applied_before = x->applied;
     out->protocol = 2;
-    if (!kvs_script_run(x, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
+    if (!run_for_effects(x, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
         return;
     if (is_oom_error(out) && x->applied == applied_before)
         return;
@@ -225,7 +250,7 @@ static void run_script(scripts *x, const item *it)
     else if (it->command == &kvs_once_command)
         run_script_once(x, args, argc);
     else
-        kvs_script_run(x, it->command, args, argc);
+        run_for_effects(x, it->command, args, argc);
     s->coarse_ns = started_ns;
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_slowlog_add(it->client, it->command, args, argc, took_us);
@@ -256,6 +281,7 @@ static void copy_command(scripts *x, const item *it)
         s->out.n = 0;
         s->out.failed = false;
     }
+    x->follows_client_command |= !it->command->run && !strcmp(it->command->name, "client");
     x->has_plain_reads |= !it->logged && it->command->run;
     require_memory(kvs_batch_add_copy(x->output, x->input, it, args[argc - 1].p + args[argc - 1].n));
 }
@@ -307,7 +333,7 @@ static void run_request(scripts *x, const item *it)
     x->output_before = batch_bytes(b);
     x->memory_before = fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes;
     x->memory = x->batch_memory;
-    x->reported_busy = false;
+    x->reported_busy = x->follows_client_command = false;
     out->protocol = it->client->protocol;
     bool revoked = false;
     for (uint32_t i = 0; i <= it->count && !revoked; i++)

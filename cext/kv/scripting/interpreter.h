@@ -94,6 +94,7 @@ struct scripts {
      * error. */
     const char *stop;
     bool reported_busy;
+    bool follows_client_command; /* The transaction has a CLIENT command, which runs later and may start tracking. */
 
     /* The following fields describe the running script. */
     client *client;

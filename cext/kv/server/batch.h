@@ -31,7 +31,7 @@ typedef struct item {
     uint8_t db;
     bool logged;
     bool is_part; /* ITEM_RESULT: the request was an ITEM_PART. */
-    bool script;  /* The command needs the Lua interpreter. */
+    bool script;  /* The command runs before it is logged; see needs_trial. */
     /* For a transaction: WATCH has already been checked, so the versions of the watched keys are not stored or checked
      * again. */
     bool watches_checked;
@@ -125,7 +125,8 @@ bool kvs_batch_add_limits(batch *b, const shard *sh);
  * Each command has its own seed, which is the same on all replicas. */
 static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
 {
-    return (fc_call){.now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + 8) + at), .index = index};
+    return (fc_call){
+        .now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + 8) + at), .index = index, .from_log = true};
 }
 
 /* Appends a copy of item `it` of batch `from`, whose encoded arguments end at `end`. Returns false if memory is

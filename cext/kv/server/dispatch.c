@@ -210,9 +210,9 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
         return false;
     }
     batch *b = kvs_shard_open_batch(sh);
-    bool grows = is_logged(command) && (command->flags & FC_COMMAND_GROWS);
+    bool needs_limits = is_logged(command) && (command->flags & (FC_COMMAND_GROWS | FC_COMMAND_COSTLY));
     bool logs_time = command->run && !is_logged(command) && kvs_has_overdue_key(sh, c->db, command, args, argc);
-    if (!b || (grows && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
+    if (!b || (needs_limits && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
         !kvs_batch_add(b, c, command, kind, args, argc)) {
         PUT_ERROR(&s->out, "OOM not enough memory to queue the command");
         return true;
@@ -472,7 +472,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
         track_reads(c, command, args, argc);
         if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
             return true;
-        if (FC_LIKELY(!needs_interpreter(command, args))) {
+        if (FC_LIKELY(!needs_trial(command, args, argc))) {
             run_now(c, sh, command, args, argc);
             return true;
         }

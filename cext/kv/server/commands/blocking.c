@@ -16,7 +16,7 @@
 
 /* Maximum bytes of a blocked command's arguments. They are limited because every retry writes them to the log again. */
 #define ARGS_MAX 65536u
-#define KEYS_MAX 64u /* Maximum number of a command's keys that are considered when blocking or waking clients. */
+#define KEYS_MAX 1024u /* Maximum number of a command's keys that are considered when blocking or waking clients. */
 /* Maximum number of blocked clients whose commands are retried after one write. The rest are retried once these are
  * served. */
 #define RETRIES_MAX 16u

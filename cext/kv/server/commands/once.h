@@ -43,4 +43,13 @@ static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
     return c && (c->flags & FC_COMMAND_SCRIPT);
 }
 
+/* Returns whether the command must run before it is logged, so that its effects can be logged in its place. */
+static inline bool needs_trial(const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    uint32_t at = FC_UNLIKELY(c == &kvs_once_command) ? ONCE_INNER : 0;
+    uint16_t flags = (at ? kvs_command_find(args[at]) : c)->flags;
+    return (flags & (FC_COMMAND_SCRIPT | FC_COMMAND_TRIMS)) &&
+           ((flags & FC_COMMAND_SCRIPT) || fc_trim_has_limit(args + at, argc - at));
+}
+
 #endif

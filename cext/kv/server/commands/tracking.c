@@ -116,10 +116,16 @@ bool kvs_tracking_before_request(client *c)
     return true;
 }
 
+bool kvs_tracks_reads(const client *c)
+{
+    const tracking_state *t = c->tracking;
+    return t && t->mode != TRACK_BROADCAST && t->caching == (t->mode == TRACK_OPT_IN);
+}
+
 void kvs_tracking_add_key(client *c, fc_slice key)
 {
     const registry *r = &c->s->registries[TRACKED_KEYS];
-    if (!c->tracking) /* The client disconnected while its script was being committed. */
+    if (!kvs_tracks_reads(c))
         return;
     while (r->count >= TRACKED_KEYS_MAX || r->bytes > TRACKED_BYTES_MAX) {
         uint32_t i = (uint32_t)fc_hash_next(&c->s->rng);
@@ -134,12 +140,11 @@ void kvs_tracking_add_key(client *c, fc_slice key)
 void kvs_tracking_each_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
                            void (*each)(client *c, fc_slice key))
 {
-    const tracking_state *t = c->tracking;
-    if ((command->flags & FC_COMMAND_WRITES) || t->mode == TRACK_BROADCAST || t->caching != (t->mode == TRACK_OPT_IN))
+    if (command->flags & FC_COMMAND_WRITES)
         return;
     uint32_t *at = malloc(argc * sizeof *at);
-    if (!at)
-        send_invalidation(c, (fc_slice){NULL, 0});
+    if (!at) /* The client would keep a stale value. */
+        kvs_client_close_after_reply(c);
     for (int i = 0, n = at ? fc_command_keys(command, args, argc, at, argc) : 0; i < n; i++)
         each(c, args[at[i]]);
     free(at);

@@ -40,15 +40,17 @@ void kvs_tracking_forget_target(client *c);
 /* Ends the effect of CLIENT CACHING once its command has run. Returns false if the next request must wait for that.
  * REQUIRES: c->tracking is set. */
 bool kvs_tracking_before_request(client *c);
-/* Calls `each` for the keys of a command that the client may cache. REQUIRES: c->tracking is set. */
+/* Returns whether the client may cache what it reads now. */
+bool kvs_tracks_reads(const client *c);
+/* Calls `each` for the keys of a command, unless it is a write. */
 void kvs_tracking_each_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
                            void (*each)(client *c, fc_slice key));
-/* Arranges for the client to be told about the next change of `key`, in any database. */
+/* Arranges for the client to be told about the next change of `key`, in any database, if it tracks reads. */
 void kvs_tracking_add_key(client *c, fc_slice key);
 /* Tracks the keys that a command reads. Call it just before the command runs. */
 static inline void track_reads(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    if (FC_UNLIKELY(c->tracking != NULL))
+    if (FC_UNLIKELY(c->tracking != NULL) && kvs_tracks_reads(c))
         kvs_tracking_each_key(c, command, args, argc, kvs_tracking_add_key);
 }
 /* Implements fc_keyspace_ops.changed. `owner` is the shard. */

@@ -120,7 +120,7 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
     bool logs_time = reads_overdue_key(c, sh, commands);
     immediate = immediate && !logs_time;
     batch *b = immediate ? kvs_batch_new() : kvs_shard_open_batch(sh);
-    if (!b || (commands->grows && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
+    if (!b || (commands->entry.len && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
         !kvs_batch_add_transaction(b, c, commands, (fc_slice){c->watched.p, c->watched.len}, c->watched_count)) {
         PUT_ERROR(&s->out, "OOM not enough memory to execute the transaction");
     } else if (immediate) {

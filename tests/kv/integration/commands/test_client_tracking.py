@@ -79,6 +79,12 @@ SCENARIOS = {
         "a: CLIENT TRACKINGINFO",
     ],
     "script": ["a: CLIENT TRACKING ON; EVAL return(redis.call([[get]],KEYS[1])) 1 k", "b: SET k 1", "a: PING"],
+    "script after CLIENT in a transaction": [
+        "a: MULTI; CLIENT TRACKING ON OPTIN; EVAL return(redis.call([[get]],KEYS[1])) 1 i; CLIENT CACHING YES; "
+        "EVAL return(redis.call([[get]],KEYS[1])) 1 j; EXEC",
+        "b: MSET i 1 j 1",
+        "a: PING",
+    ],
     "write by a script": ["a: CLIENT TRACKING ON; GET k", "b: EVAL redis.call([[incr]],KEYS[1]) 1 k", "a: PING"],
     "redirect": ["old: CLIENT TRACKING ON REDIRECT {subscriber}; GET k", "b: SET k 1", "subscriber: PING", "old: PING"],
     "broken redirect": [
@@ -107,3 +113,14 @@ def test_expiry_invalidates_a_key_that_no_client_touches(kv: KvProcess) -> None:
         output = exchange(connection, "HELLO 3; CLIENT TRACKING ON; MULTI; SET brief 1 PX 20; GET brief; EXEC")
         while b"invalidate\r\n*1\r\n$5\r\nbrief" not in output:
             output += connection.recv(100)
+
+
+def test_client_kill_matches_the_local_address(kv: KvProcess) -> None:
+    with (
+        socket.create_connection(("127.0.0.1", kv.port), SECONDS) as killer,
+        socket.create_connection(("127.0.0.1", kv.port), SECONDS) as victim,
+    ):
+        exchange(victim, "PING")
+        assert exchange(killer, f"CLIENT KILL LADDR 127.0.0.2:{kv.port}").startswith(b":0")
+        exchange(killer, f"CLIENT KILL LADDR 127.0.0.1:{kv.port}")
+        assert victim.recv(1) == b""

@@ -238,3 +238,43 @@ def test_group_can_be_read_from_a_script_and_with_once(client: Any) -> None:
     with pytest.raises(redis.ResponseError, match="non-blocking"):
         client.execute_command("ONCE", "other", 60_000, read[0], "BLOCK", 0, *read[1:])
     assert client.xpending("s", "g")["pending"] == 2
+
+
+def test_transaction_that_delivers_a_long_stream_too_often_is_rejected(client: Any) -> None:
+    client.eval("for i = 1, 20000 do redis.call('xadd', 's', i, 'f', 'v') end", 0)
+    transaction = client.pipeline()
+    for _ in range(7000):
+        transaction.xreadgroup("missing", "alice", {"s": ">"})  # The estimate does not depend on the group.
+    with pytest.raises(redis.ResponseError, match="more than 32 GB"):
+        transaction.execute()
+    for _ in range(20):
+        transaction.xreadgroup("g", "alice", {"s": ">"}, count=1)
+    assert all(transaction.execute())
+
+
+def test_reader_can_block_on_hundreds_of_streams(client: Any) -> None:
+    assert not client.xread({f"s{number}": "$" for number in range(1000)}, block=1)
+
+
+def test_trimming_stops_at_its_limit_also_after_a_restart(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path)
+    trim = ["XTRIM", "s", "MINID", "~", 90, "LIMIT", 2]
+    try:
+        with node.client(protocol=2) as client:
+            client.eval("for i = 1, 100 do redis.call('xadd', 's', i, 'f', 'v') end", 0)
+            assert client.execute_command(*trim) == 2
+            assert client.eval("return redis.call(unpack(ARGV))", 0, *trim) == 2
+            assert [client.execute_command("ONCE", "token", 60_000, *trim) for _ in range(2)] == [2, 2]
+            assert client.pipeline().xlen("s").execute_command(*trim).xlen("s").execute() == [94, 2, 92]
+            assert client.xadd("s", {"limit": 1}, "101", maxlen=0, limit=3) == "101-0"
+            with pytest.raises(redis.ResponseError, match="equal or smaller"):
+                client.xadd("s", {"f": "v"}, "1", maxlen=0, limit=3)
+            assert client.xtrim("missing", maxlen=0, limit=3) == 0
+            assert client.xtrim("s", maxlen=89, limit=50) == 1
+            assert client.xtrim("s", maxlen=80, limit=0) == 9
+        node.kill()
+        node.start()
+        with node.client() as client:
+            assert [entry for entry, _ in client.xrange("s")] == [f"{number}-0" for number in range(22, 102)]
+    finally:
+        node.kill()

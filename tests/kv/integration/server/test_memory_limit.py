@@ -148,6 +148,29 @@ def test_writes_that_exceed_the_process_memory_are_rejected(tmp_path: Path, tran
 
 
 @pytest.mark.full
+def test_consumer_groups_cannot_exhaust_the_process_memory(tmp_path: Path) -> None:
+    def read(client: redis.Redis, number: int) -> bool:
+        try:
+            return bool(client.xreadgroup("g", str(number) * (5 * MB), {"s": "0"}))
+        except redis.OutOfMemoryError:
+            return False
+
+    node = SmallProcess(tmp_path)
+    try:
+        with node.client() as client:
+            client.xgroup_create("s", "g", "0", mkstream=True)
+            for size in (100 * MB, 10 * MB, MB):
+                pipeline = client.pipeline(transaction=False)
+                for number in range(40):
+                    pipeline.setrange(f"{size}:{number}", size, "x")
+                pipeline.execute(raise_on_error=False)
+            assert not all(read(client, number) for number in range(10))
+            assert client.xreadgroup("g", "alice", {"s": "0"})
+    finally:
+        node.kill()
+
+
+@pytest.mark.full
 def test_replicas_reject_the_same_commands_as_their_leader(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, settings="limits: {memory: 5MB}\n")
     try:
