@@ -19,6 +19,7 @@
 #define HOOK_HEAP_MIN (1u << 20)
 /* Instructions between checks in a coroutine, whose hook the allocator cannot shorten when the heap grows. */
 #define HOOK_COROUTINE 8
+#define PANICKED (-1)
 #define ABORT_GRACE_NS FC_NS_PER_S /* Time for which an aborted script may still allocate memory. */
 
 static const char NO_MEMORY[] = "OOM No memory for the Lua interpreter";
@@ -99,8 +100,11 @@ static void *allocate(void *ctx, void *p, size_t before, size_t n)
         x->used -= before;
         return NULL;
     }
-    if (n > before && (!can_allocate(x, n - before) || (x->stop && is_abort_overdue(x))))
+    if (n > before && (!can_allocate(x, n - before) || (x->stop && is_abort_overdue(x)))) {
+        if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
+            x->stop = HEAP_FULL;
         return NULL;
+    }
     void *resized = realloc(p, n);
     if (resized)
         x->used += n - before;
@@ -119,6 +123,19 @@ static int open_libraries(lua_State *L)
     lua_newtable(L);
     lua_setfield(L, LUA_REGISTRYINDEX, LIBRARY_CACHE);
     return 0;
+}
+
+/* Lua calls this for an error in a coroutine that is not running, and exits the process if it returns. That happens
+ * when there is no memory for the arguments of coroutine.resume. */
+static int on_panic(lua_State *L) { longjmp(kvs_script_context(L)->panic, 1); }
+
+/* Works like lua_cpcall, but returns PANICKED if an error bypassed Lua's handlers. The interpreter is then unusable. */
+static int call_protected(scripts *x, lua_CFunction function, void *arg)
+{
+    if (setjmp(x->panic))
+        return PANICKED;
+    lua_atpanic(x->L, on_panic);
+    return lua_cpcall(x->L, function, arg);
 }
 
 static bool open_interpreter(scripts *x)
@@ -189,18 +206,22 @@ bool kvs_script_protect(server *s, lua_CFunction function, void *arg)
     if (s->settings.script_memory_bytes)
         x->limit = x->used + s->settings.script_memory_bytes;
     x->abort_at_ns = 0;
-    int status = lua_cpcall(x->L, function, arg);
+    int status = call_protected(x, function, arg);
     x->limit = x->rehook_at = SIZE_MAX;
     x->last_slice = UINT64_MAX;
     x->abort_at_ns = UINT64_MAX;
     lua_sethook(x->L, NULL, 0, 0);
-    if (status == LUA_ERRMEM && x->on_fiber && !x->stop)
+    if ((status == LUA_ERRMEM || status == PANICKED) && x->on_fiber && !x->stop)
         x->stop = HEAP_FULL;
     if (status) {
+        bool has_text = status != PANICKED && lua_type(x->L, -1) == LUA_TSTRING;
         s->out.n = from;
         s->out.failed = false;
-        kvs_reply_error(&s->out, "ERR %s",
-                        lua_type(x->L, -1) == LUA_TSTRING ? lua_tostring(x->L, -1) : "unknown error");
+        kvs_reply_error(&s->out, "ERR %s", has_text ? lua_tostring(x->L, -1) : "unknown error");
+    }
+    if (status == PANICKED) {
+        kvs_script_close_interpreter(x);
+        return false;
     }
     lua_settop(x->L, 0);
     trim_caches(x);

@@ -15,6 +15,7 @@
 #define FC_KV_SCRIPTING_INTERPRETER_H
 
 #include <lua5.1/lauxlib.h>
+#include <setjmp.h>
 #include <string.h>
 
 #include "fiber.h"
@@ -54,6 +55,7 @@ struct scripts {
 
     /* The Lua interpreter, or NULL until first use. Its registry caches compiled scripts and libraries. */
     lua_State *L;
+    jmp_buf panic;
     size_t used, limit;
     /* Lua heap size in bytes at which the hook that interrupts scripts is reinstalled with a shorter interval. */
     size_t rehook_at;

@@ -431,6 +431,22 @@ def test_script_kill_stops_a_script_and_discards_its_writes(kv: KvProcess, clien
         client.script_kill()
 
 
+@pytest.mark.parametrize(
+    "script",
+    [
+        "local t, f = {}, function() coroutine.yield() end "
+        "for i = 1, 1e6 do t[i] = coroutine.wrap(f) t[i](unpack({}, 1, 7000)) end",
+        "pcall(string.rep, 'x', 2^30)",
+        "coroutine.wrap(function() return ('x'):rep(2^30) end)()",
+    ],
+    ids=["arguments of a coroutine", "pcall", "coroutine"],
+)
+def test_script_that_exceeds_its_memory_in_a_nested_call_has_no_effect(client: "redis.Redis", script: str) -> None:
+    with pytest.raises(redis.ResponseError, match=r"exceeded scripting\.memory"):
+        client.eval("redis.call('set', 'written', 1) " + script, 0)
+    assert client.eval("return redis.call('exists', 'written')", 0) == 0
+
+
 def test_script_kill_stops_a_library_function_that_creates_colliding_strings(
     kv: KvProcess, client: "redis.Redis"
 ) -> None:
