@@ -108,8 +108,9 @@ class Servers(ABC):
             for machine in MACHINES:
                 info = self.execute(machine, PORT, "INFO")
                 replicas = [info.get(f"slave{number}", {}).get("state") for number in range(2)]
-                if info["role"] == "master" and replicas == ["online"] * 2:
-                    return machine if all(self._knows_leader(other, machine) for other in MACHINES) else None
+                is_master = info["role"] == "master" and replicas == ["online"] * 2
+                if is_master and all(self._knows_leader(other, machine) for other in MACHINES):
+                    return machine
         return None
 
     def _knows_leader(self, machine: int, leader: int) -> bool:

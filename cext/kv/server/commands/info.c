@@ -151,11 +151,12 @@ static uint64_t offset_of(const server *s)
     return entries;
 }
 
-/* Redis replication roles. A node that leads any group is a master. Any other node is reported as a replica of the node
- * that leads the most groups. */
+/* Redis replication roles. A node that accepts writes is a master, because some clients refuse to write to any other
+ * role. Any other node is reported as a replica of the node that leads the most groups. */
 typedef struct roles {
     const node_view *all, *master;
     uint32_t count, online; /* `online` counts the connected peers that host a replica. */
+    bool is_master;
 } roles;
 
 static roles roles_of(server *s)
@@ -163,6 +164,8 @@ static roles roles_of(server *s)
     roles r = {.count = 0};
     r.count = kvs_list_nodes(s, &r.all);
     r.master = r.all;
+    const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : NULL;
+    r.is_master = r.all[0].leader_count || (sh && sh->replica.group && !sh->replica.forwarder.cut_off);
     for (uint32_t i = 1; i < r.count; i++) {
         r.online += r.all[i].up && r.all[i].replica_count;
         if (!r.all[0].leader_count && r.all[i].leader_count > r.master->leader_count)
@@ -196,7 +199,7 @@ static void append_replication(server *s, info_buffer *t)
 {
     roles r = roles_of(s);
     unsigned long long offset = offset_of(s);
-    if (r.all[0].leader_count) {
+    if (r.is_master) {
         kvs_info_append(t, "role:master\r\nconnected_slaves:%u\r\n", r.online);
         for (uint32_t i = 1, n = 0; i < r.count; i++)
             if (r.all[i].up && r.all[i].replica_count)
@@ -206,9 +209,9 @@ static void append_replication(server *s, info_buffer *t)
         kvs_info_append(
             t,
             "role:slave\r\nmaster_host:%s\r\nmaster_port:%u\r\nmaster_link_status:%s\r\nslave_repl_offset:%llu\r\n"
-            "master_sync_in_progress:0\r\nslave_read_only:%d\r\nconnected_slaves:0\r\n",
+            "master_sync_in_progress:0\r\nslave_read_only:1\r\nconnected_slaves:0\r\n",
             r.master->is_self ? "" : r.master->host, r.master->is_self ? 0 : r.master->port,
-            !r.master->is_self && r.master->up ? "up" : "down", offset, is_sharded(s));
+            !r.master->is_self && r.master->up ? "up" : "down", offset);
     }
     append_replication_id(s, t, &r);
     kvs_info_append(t, "master_repl_offset:%llu\r\n", offset);
@@ -323,7 +326,7 @@ static void role(client *c, const fc_slice *args, uint32_t argc)
     server *s = c->s;
     fc_resp_out *out = &s->out;
     roles r = roles_of(s);
-    if (r.all[0].leader_count) {
+    if (r.is_master) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 3);
         PUT_TEXT(out, "master");
         fc_resp_put_integer(out, (int64_t)offset_of(s));

@@ -1,7 +1,6 @@
 """Redis Sentinel discovery, ROLE and INFO replication, on a standalone node and in replicated mode."""
 
 import contextlib
-import json
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -73,11 +72,8 @@ def test_every_node_reports_the_same_master_and_replicas(cluster: KvCluster, pro
                 sentinel.discover_master(NAME) == ("127.0.0.1", leader.port)
                 and sorted(sentinel.discover_slaves(NAME)) == sorted(("127.0.0.1", each.port) for each in followers)
                 and others == {each.port for each in cluster.running if each is not node}
-                and role[0] == info["role"] == ("master" if node is leader else "slave")
-                and (
-                    node is leader
-                    or (role[2], info["master_port"], info["slave_read_only"]) == (leader.port,) * 2 + (0,)
-                )
+                and role[0] == info["role"] == "master"  # Some clients refuse to write to any other role.
+                and len(role[2]) == info["connected_slaves"] == 2
             )
 
     for node in cluster.running:
@@ -102,12 +98,11 @@ def test_standalone_node_replies_as_a_sentinel_that_monitors_it(tmp_path: Path) 
 
 
 @pytest.mark.full
-def test_ioredis_finds_the_master_and_a_replica_through_a_follower(cluster: KvCluster) -> None:
+def test_ioredis_finds_the_master_through_a_follower(cluster: KvCluster) -> None:
     command = npm.command("sentinel_client.js", NAME, str(cluster.followers()[0].port))
     output = subprocess.run(command, env=npm.environment(), capture_output=True, text=True, timeout=SECONDS)
     assert output.returncode == 0, output.stderr
-    master, replica = json.loads(output.stdout)
-    assert master != replica and {master, replica} < {node.port for node in cluster.running}
+    assert int(output.stdout) in {node.port for node in cluster.running}
 
 
 @pytest.mark.full
@@ -135,6 +130,8 @@ def test_failover_is_announced_and_keeps_the_replication_id_which_changes_once_a
         eventually(lambda: sentinel.sentinels[0].sentinel_masters()[NAME]["is_sdown"], "the master is reported down")
         with pytest.raises(redis.ResponseError, match="NOQUORUM 1 usable"):
             client.execute_command("SENTINEL", "CKQUORUM", NAME)
+        eventually(lambda: client.role()[0] == "slave", "a node without a majority stops reporting itself as a master")
+        assert client.info("replication")["master_link_status"] == "down"
     cluster.kill()
     cluster.start()
     assert agreed_replication_id(cluster) != before
