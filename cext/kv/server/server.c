@@ -414,6 +414,19 @@ static uint64_t sample_rate(uint64_t count, uint64_t *before)
     return increase * 1000 / HOUSEKEEPING_MS;
 }
 
+/* Closes each connection after the replies to its pending commands, and executes no further ones. In replicated mode,
+ * no redirect makes clients leave a node that is shutting down, and it cannot complete a forwarded write on its own. */
+static void dismiss_clients(server *s)
+{
+    for (client *c = s->clients, *next; c; c = next) {
+        next = c->next;
+        if (c->blocked && !c->pending && !c->conn.out.len)
+            kvs_client_close(c);
+        else if (!c->closing)
+            kvs_client_close_after_reply(c);
+    }
+}
+
 static void on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
@@ -435,8 +448,11 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
         kvs_peers_tick(s);
         kvs_sentinel_tick(s);
         kvs_eviction_send_reads(s);
-        if (s->draining_ms && fc_loop_now_ms(loop) >= s->draining_ms + s->settings.election_ms)
+        if (s->draining_ms && fc_loop_now_ms(loop) >= s->draining_ms + s->settings.election_ms) {
             stop_accepting(s);
+            if (s->settings.replicated)
+                dismiss_clients(s);
+        }
         if (s->draining_ms || s->stats.error)
             fc_raft_host_transfer_all(s->host);
     }
@@ -476,14 +492,16 @@ static bool is_transfer_done(const server *s)
 /* Returns whether shutdown can stop waiting for active clients to be redirected to other nodes. A client counts as
  * active for one election timeout after its last command, because a leadership transfer can delay the reply for that
  * long. Some clients never leave, such as those that read from followers, so the wait is limited to two election
- * timeouts. */
+ * timeouts. In replicated mode, the wait is for dismiss_clients. */
 static bool have_clients_left(const server *s)
 {
     uint64_t now_ms = s->host ? fc_loop_now_ms(s->loop) : 0;
     if (!s->host || now_ms >= s->draining_ms + 2 * (uint64_t)s->settings.election_ms)
         return true;
     for (const client *c = s->clients; c; c = c->next)
-        if (now_ms < c->last_input_ms + s->settings.election_ms || (!c->blocked && (c->pending || c->in.len)))
+        if (s->settings.replicated
+                ? !c->closing || c->blocked || c->pending || c->conn.out.len
+                : now_ms < c->last_input_ms + s->settings.election_ms || (!c->blocked && (c->pending || c->in.len)))
             return false;
     return true;
 }

@@ -126,6 +126,30 @@ def test_clients_of_the_followers_notice_nothing_when_the_leader_is_killed(netwo
     assert subscriber.read_response() == ["message", "news", "text"]
 
 
+def test_node_that_is_stopped_replies_to_every_write_that_it_has_forwarded(network: Network) -> None:
+    node, other = network.cluster.followers()
+
+    def count_replies() -> int:
+        connection, replies = network.send(node, "PING"), 0
+        connection.read_response()
+        with contextlib.suppress(redis.ConnectionError):
+            while True:
+                connection.send_command("INCR", "acknowledged")
+                connection.read_response()
+                replies += 1
+        return replies
+
+    worker = network.send(node, "BLPOP", "no jobs", 0)
+    wait_for_blocked(node, 1)
+    with ThreadPoolExecutor(8) as pool, other.client() as client:
+        counts = [pool.submit(count_replies) for _ in range(8)]
+        eventually(lambda: int(client.get("acknowledged") or 0) > 100, "the clients are writing")
+        node.stop()
+        assert sum(count.result() for count in counts) == int(client.get("acknowledged"))
+    with pytest.raises(redis.ConnectionError):
+        worker.read_response()
+
+
 def test_deposed_leader_completes_its_clients_writes_exactly_once(network: Network) -> None:
     leader, followers = network.cluster.leader(), network.cluster.followers()
     with counting([leader, *followers]):
