@@ -204,8 +204,12 @@ const fc_command kvs_fcall_ro_command =
  * In a sharded cluster, every group stores its own copy of the libraries. */
 static const fc_command *delegate_function(const fc_slice *args, uint32_t argc)
 {
-    static const fc_command read = {.name = "function", .flags = FC_COMMAND_SCRIPT | FC_COMMAND_READS, .run = eval},
+    static const fc_command read = {.name = "function",
+                                    .arity = -2,
+                                    .flags = FC_COMMAND_SCRIPT | FC_COMMAND_READS,
+                                    .run = eval},
                             write = {.name = "function",
+                                     .arity = -2,
                                      .flags = FC_COMMAND_SCRIPT | FC_COMMAND_WRITES | FC_COMMAND_ALL,
                                      .run = eval};
     if (arg_is(args[1], "list") || (arg_is(args[1], "dump") && argc == 2))

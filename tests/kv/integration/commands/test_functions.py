@@ -162,6 +162,9 @@ def test_function_kill_undoes_the_transaction_that_loaded_the_function(kv: KvPro
     endless = library("l", "f", "redis.call('set', 'k', 1) while true do end")
     with Pending(kv, ("MULTI",), ("FUNCTION", "LOAD", "REPLACE", endless), ("FCALL", "f", 0, "x"), ("EXEC",)) as sent:
         wait_until_busy(client)
+        for refused in (client.function_list, client.function_flush):
+            with pytest.raises(redis.ResponseError, match=r"^BUSY"):
+                refused()
         with Pending(kv, ("FUNCTION", "STATS"), ("SCRIPT", "KILL"), ("FUNCTION", "KILL")) as other:
             running = other.reply()[1][1][1]
             assert running[1] == ("$", b"f") and len(running[3][1]) == 4
