@@ -167,6 +167,9 @@ void kvs_forward_resume(shard *sh)
     f->cut_off = false;
     f->available_ms = f->progress_ms = fc_loop_now_ms(sh->s->loop);
     kvs_shard_requeue(sh);
+    if (sh->s->users_unconfirmed)
+        kvs_clients_release_held(sh->s);
+    sh->s->users_unconfirmed = false;
 }
 
 /* --- completion --------------------------------------------------------------------------------------------------- */

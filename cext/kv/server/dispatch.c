@@ -579,11 +579,23 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
     return handler ? dispatch_server_command(c, handler, args, argc) : run_keyed(c, command, args, argc);
 }
 
+/* Returns whether the request exposes neither data nor secrets, and affects only its own connection. */
+static bool is_harmless(const fc_slice *args, uint32_t argc)
+{
+    const command_spec *spec = kvs_spec_of(args, argc);
+    return !spec || (kvs_spec_categories(spec) & (CAT_CONNECTION | CAT_ADMIN)) == CAT_CONNECTION ||
+           arg_is(args[0], "info") || arg_is(args[0], "role") || arg_is(args[0], "sentinel");
+}
+
 /* Dispatches a request that needs a permission check, or that monitors may see. */
 __attribute__((noinline)) static bool dispatch_observed(client *c, const fc_command *command, fc_slice *args,
                                                         uint32_t argc)
 {
     server *s = c->s;
+    if (s->users_unconfirmed && c->user != s->acl->internal_user && !is_harmless(args, argc))
+        return c->pending || exec_mode_of(c, kvs_shard_any(s), true, FC_KV_LINEARIZABLE) != EXEC_REDIRECT
+                   ? defer_request(c, HELD_RETRY)
+                   : reject(c, command, kvs_redirect_error(s, NO_SLOT), args, argc);
     bool is_known = command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
     if (c->authenticated && c->user->restricted && is_known && !is_http_word(args[0])) {
         /* The check trusts the number of arguments, and the name of the internal command that changes settings. */
@@ -621,7 +633,8 @@ bool kvs_handle_request(client *c)
     if (FC_UNLIKELY(command && command->first_key >= (int)argc) && kvs_find_keyless(command))
         command = &kvs_find_keyless(command)->c;
     size_t from = s->out.n;
-    if (!(FC_UNLIKELY(c->user->restricted || has_monitors(s)) ? dispatch_observed : dispatch)(c, command, args, argc))
+    bool is_observed = c->user->restricted || has_monitors(s) || s->users_unconfirmed;
+    if (!(FC_UNLIKELY(is_observed) ? dispatch_observed : dispatch)(c, command, args, argc))
         return false;
     s->stats.commands++;
     c->last = command;

@@ -274,6 +274,7 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
         !(s->standalone->log = kvs_standalone_log_new(s->standalone, s->wal)))
         return -EMFILE;
     s->started_ms = s->last_snapshot_ms = fc_loop_now_ms(loop);
+    s->users_unconfirmed = s->settings.replicated;
     kvs_config_refresh(s);
     kvs_eviction_reset(s);
     error = kvs_leaderless_start(s);
@@ -645,6 +646,8 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
         stats.snapshot_bytes += sh->snapshot.bytes;
     }
     stats.ready = true;
+    const acl_user *anonymous = s->acl->default_user;
+    stats.requires_login = anonymous->restricted || !anonymous->rules.enabled || !anonymous->rules.nopass;
     stats.memory_max = s->settings.memory_bytes;
     stats.evicts = kvs_can_evict(s);
     stats.leaderless = kvs_leaderless_stats(s);

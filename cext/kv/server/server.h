@@ -149,7 +149,10 @@ struct fc_kvserver {
     struct config_state *config;
     uint64_t settings_version; /* Version of the overrides (config/overrides.h) that are in effect. */
     uint64_t users_version;    /* Its value when a user last changed. */
-    uint32_t keepalive_s;      /* Idle seconds before TCP keepalive probes start; 0 disables them. */
+    /* Replicated mode: the node has not caught up with a leader since it started. Its users are those of its last
+     * snapshot, which may be much older than those that it had before the restart. */
+    bool users_unconfirmed;
+    uint32_t keepalive_s; /* Idle seconds before TCP keepalive probes start; 0 disables them. */
     output_limit output_limits[CLIENT_CLASSES];
     bool skip_last_snapshot;          /* Set by SHUTDOWN NOSAVE. */
     char *remembered[PARAMETERS_MAX]; /* Values of the tuning options that CONFIG SET has changed. */

@@ -183,6 +183,7 @@ typedef struct fc_kv_stats {
     uint64_t snapshots_received;    /* Snapshots installed from other nodes. */
     bool full;                      /* The disk is full or nearly full, so writes that add data may be rejected. */
     bool ready;                     /* The node can serve or redirect a command on any key. */
+    bool requires_login;            /* A client that does not authenticate lacks some or all permissions. */
     fc_leaderless_stats leaderless;
 } fc_kv_stats;
 

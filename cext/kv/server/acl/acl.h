@@ -18,6 +18,8 @@
 
 #define DEFAULT_USER ((fc_slice){"default", 7})
 #define USER_NAME_MAX 256u
+#define SCOPED_TOKEN_PREFIX "acl-user:" /* It is followed by the hash of a user's name and ONCE token. */
+#define SCOPED_TOKEN_BYTES (sizeof SCOPED_TOKEN_PREFIX - 1 + PASSWORD_HASH_BYTES)
 
 typedef struct command_set {
     uint64_t bits[SPECS_MAX / 64]; /* Indexed by kvs_spec_id. */
@@ -45,10 +47,10 @@ typedef struct acl_state {
     uint64_t generation;       /* Increases whenever a user changes. */
     struct acl_log_entry *log; /* The newest entry comes first. */
     uint32_t log_max;
-    bool all_channels;               /* acl-pubsub-default is allchannels. */
-    bool protected_mode;             /* Only local clients may use a default user that has no password. */
-    char token[PASSWORD_HASH_BYTES]; /* The last result of kvs_acl_scope_token. */
-    char error[256];                 /* The last result of kvs_acl_error. */
+    bool all_channels;              /* acl-pubsub-default is allchannels. */
+    bool protected_mode;            /* Only local clients may use a default user that has no password. */
+    char token[SCOPED_TOKEN_BYTES]; /* The last result of kvs_acl_scope_token. */
+    char error[256];                /* The last result of kvs_acl_error. */
 } acl_state;
 
 /* --- users.c ------------------------------------------------------------------------------------------------------ */

@@ -89,13 +89,13 @@ static bool is_valid_name(fc_slice name)
 
 static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, change *ch)
 {
+    change_step step = s->settings.replicated && s->settings.acl_file[0] ? STEP_DELETE_EVERYWHERE : STEP_DELETE;
     for (uint32_t i = 0; i < count && ch->steps.len <= s->settings.request_bytes; i++) {
-        /* No user has an invalid name, or the empty one. */
-        setting configured =
-            kvs_config_configured(s, SETTING_USER, is_valid_name(names[i]) ? names[i] : (fc_slice){"", 0});
+        bool may_exist = names[i].n <= USER_NAME_MAX && is_valid_name(names[i]);
+        setting configured = kvs_config_configured(s, SETTING_USER, may_exist ? names[i] : (fc_slice){" ", 1});
         if (fc_slice_equal(names[i], DEFAULT_USER))
             kvs_change_fail(ch, "ERR The 'default' user cannot be removed");
-        kvs_change_add(ch, STEP_DELETE, &configured, (fc_slice){"", 0});
+        kvs_change_add(ch, may_exist ? step : STEP_DELETE, &configured, (fc_slice){"", 0});
     }
     if (is_sharded(s))
         kvs_change_fail(ch, SHARDED_USERS_ERROR);

@@ -138,11 +138,13 @@ fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
 {
     char text[USER_NAME_MAX + 1 + ONCE_TOKEN_MAX];
     size_t n = strlen(c->user->name) + 1;
-    if (c->user == c->s->acl->default_user)
+    /* The default user's tokens are stored as they are, unless they could be those of another user. */
+    if (c->user == c->s->acl->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
         return token;
     fc_slice_write(fc_slice_write(text, (fc_slice){c->user->name, n}), token);
-    kvs_hash_password((fc_slice){text, n + token.n}, c->s->acl->token);
-    return (fc_slice){c->s->acl->token, PASSWORD_HASH_BYTES};
+    char *hash = fc_slice_write(c->s->acl->token, (fc_slice){SCOPED_TOKEN_PREFIX, strlen(SCOPED_TOKEN_PREFIX)});
+    kvs_hash_password((fc_slice){text, n + token.n}, hash);
+    return (fc_slice){c->s->acl->token, SCOPED_TOKEN_BYTES};
 }
 
 static void enforce(client *c);

@@ -157,9 +157,9 @@ bool kvs_config_reload_users(server *s, change *ch, fc_kv_diagnostic *error)
     if (valid)
         update_configured(x, &list, ch ? kvs_clock_ms(s) : 0);
     if (valid && ch) {
-        kvs_change_add(ch, STEP_RESET_USERS, &(setting){.kind = SETTING_USER}, (fc_slice){"", 0});
+        kvs_change_add(ch, STEP_RESET_USERS, &(setting){SETTING_USER, OTHER_USERS, 0, {"", 0}}, (fc_slice){"", 0});
         for (const setting *item = x->configured.items; item < x->configured.items + x->configured.count; item++)
-            if (item->kind == SETTING_USER)
+            if (item->kind == SETTING_USER && item->value.n)
                 kvs_change_add(ch, STEP_SET, &(setting){SETTING_USER, item->name, item->changed_ms, {"", 0}},
                                item->value);
     }
@@ -205,6 +205,10 @@ static void apply(server *s, fc_slice stored)
     setting_list overrides = {0}, effective = {0};
     kvs_settings_decode(&overrides, stored);
     kvs_settings_decode(&effective, list_text(&s->config->text));
+    const setting *others = kvs_settings_find(&overrides, SETTING_USER, OTHER_USERS);
+    for (uint32_t i = 0; i < effective.count; i++)
+        if (effective.items[i].kind == SETTING_USER && override_applies(others, &effective.items[i]))
+            effective.items[i].value.n = 0;
     for (uint32_t i = 0; i < overrides.count; i++) {
         const setting *item = &overrides.items[i], *own = kvs_settings_find(configured, item->kind, item->name);
         if (item->changed_ms > s->config->reported_ms)

@@ -141,22 +141,22 @@ static bool run_step(editor *e, const setting *configured, change_step step, fc_
 {
     setting_list *list = &e->overrides;
     setting *override = kvs_settings_find(list, configured->kind, configured->name), result = *configured;
-    fc_slice current = override_applies(override, configured) ? override->value : configured->value;
+    const setting *latest =
+        override || configured->kind != SETTING_USER ? override : kvs_settings_find(list, SETTING_USER, OTHER_USERS);
+    fc_slice current = override_applies(latest, configured) ? latest->value : configured->value;
     /* The change must take effect even if the clock has been set back since the configuration was edited. */
     result.changed_ms = e->now_ms > configured->changed_ms ? e->now_ms : configured->changed_ms;
     result.value = operand;
-    if (step == STEP_RESET_USERS) {
-        list->count = position_of(list, SETTING_USER, (fc_slice){"", 0});
-        return true;
-    }
     if (step == STEP_ADOPT) {
         if (override && !override_applies(override, configured))
             *override = *configured;
         return true;
     }
-    if (step == STEP_DELETE) {
+    if (step == STEP_RESET_USERS) {
+        list->count = position_of(list, SETTING_USER, OTHER_USERS);
+    } else if (step == STEP_DELETE || step == STEP_DELETE_EVERYWHERE) {
         e->deleted += (e->deleted < 0) + (current.n > 0);
-        if (!configured->value.n) {
+        if (step == STEP_DELETE && !configured->value.n) {
             if (override)
                 memmove(override, override + 1, (size_t)(list->items + --list->count - override) * sizeof *override);
             return true;
@@ -201,8 +201,9 @@ static int run_change(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     kvs_settings_encode(&e.overrides, &text);
     if (!valid) {
         kvs_reply_error(out, "%s", e.error[0] ? e.error : "ERR the change of the settings is malformed");
-    } else if (text.len > SETTINGS_BYTES_MAX && e.deleted < 0) {
-        PUT_ERROR(out, "ERR The definitions of all users together must not exceed 4 MB. Delete unused users");
+    } else if (text.len > (e.deleted < 0 ? 1 : 2) * SETTINGS_BYTES_MAX) { /* A deletion may add a short record. */
+        PUT_ERROR(out, "ERR The definitions of all users together must not exceed 4 MB. Delete unused users. With an "
+                       "ACL file, then send ACL SAVE and ACL LOAD to one node, which discards the deleted names");
     } else {
         store(k, list_text(&text), *call);
         if (e.deleted < 0)

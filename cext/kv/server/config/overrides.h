@@ -11,6 +11,8 @@
 #include "fc/kv/keyspace.h"
 
 #define OVERRIDES_KEY ((fc_slice){"overrides", 9})
+/* The name of the override that ACL LOAD leaves. It deletes the configured users that have no override of their own. */
+#define OTHER_USERS ((fc_slice){"", 0})
 #define SETTINGS_BYTES_MAX (4u << 20)
 #define CHANGE_ERROR_MAX 512u
 
@@ -48,8 +50,9 @@ typedef enum change_step {
     STEP_RULES = 'r',              /* Applies ACL rules to a user, which is created if necessary. */
     STEP_RULES_ALL_CHANNELS = 'c', /* The same, when acl-pubsub-default is allchannels. */
     STEP_DELETE = 'd',             /* Deletes a user. The command then returns the number of deleted users. */
+    STEP_DELETE_EVERYWHERE = 'e',  /* The same, if the ACL file of another node may define the user. */
     STEP_ADOPT = 'a',              /* Replaces an override with the configured value, if that changed later. */
-    STEP_RESET_USERS = 'z',        /* Drops the overrides of all users. */
+    STEP_RESET_USERS = 'z',        /* Replaces the overrides of all users with that of OTHER_USERS. */
 } change_step;
 
 /* The argument of kvs_change_command: steps that take effect together or not at all. */

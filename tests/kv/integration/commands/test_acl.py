@@ -157,7 +157,9 @@ SESSIONS = {
 @pytest.fixture(scope="module")
 def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
     leaderless = "leaderless: [{prefix: 'cart:', kind: siblings, n: 1, r: 1, w: 1}]\n"
-    node = KvProcess(tmp_path_factory.mktemp("kv"), leaderless)
+    node = KvProcess(tmp_path_factory.mktemp("kv"), f"{leaderless}control_token: {HASH}\n", start=False)
+    node.token = HASH
+    node.start()
     yield node
     node.stop()
 
@@ -270,6 +272,14 @@ def test_once_does_not_return_the_reply_stored_by_another_user(connect: Connect)
     admin("SET b confidential")
     assert admin("ONCE shared 60000 GETDEL b") == "confidential"
     assert [user("ONCE shared 60000 INCR a") for _ in range(2)] == [1, 1]
+
+
+def test_default_user_cannot_name_the_once_token_of_another_user(connect: Connect) -> None:
+    default, user = log_in(connect, "~b +@all")
+    user("SET b confidential")
+    assert user("ONCE token 60000 GETDEL b") == "confidential"
+    (key,) = default("KEYS fastcore:once:*")
+    assert [default(f"ONCE {key.removeprefix('fastcore:once:')} 60000 INCR a") for _ in range(2)] == [1, 1]
 
 
 def test_the_logged_form_of_a_change_is_not_a_command(connect: Connect) -> None:

@@ -9,6 +9,7 @@ import pytest
 from tests.kv.integration.replicated.test_failover import Network
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.command_generator import plain
+from tests.support.kv.process import KvProcess
 from tests.support.kv.session import CLOSED, Session
 from tests.support.waiting import eventually
 
@@ -95,5 +96,51 @@ def test_editing_one_node_replaces_an_earlier_config_set_on_all(tmp_path: Path) 
             edited.file.write_text(edited.file.read_text().replace("max_len: 10", "max_len: 30"))
             edited.start()
             eventually(lambda: other("CONFIG GET slowlog-max-len") == ["slowlog-max-len", "30"])
+    finally:
+        cluster.kill()
+
+
+def try_requests(node: KvProcess, *lines: str) -> list[object]:
+    """Return the replies to `lines`, or nothing if one of them is missing or an error."""
+    with contextlib.suppress(OSError), Session(node.port) as session:
+        replies = [session.typed(line) for line in lines]
+        if all(reply[0] in "+$" for reply in replies):
+            return [plain(reply) for reply in replies]
+    return []
+
+
+def test_node_that_restarts_without_a_majority_does_not_use_the_rules_of_its_snapshot(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, replicated=True)
+    try:
+        node = cluster.followers()[0]
+        with Session(node.port) as admin:
+            assert [admin("SET k secret"), admin("SAVE"), admin("CONFIG SET requirepass new")] == ["OK"] * 3
+        cluster.kill()
+        node.launch()
+        eventually(lambda: try_requests(node, "PING"))
+        for line in ("GET k", "ACL LIST", "MONITOR", "SUBSCRIBE c"):
+            with Session(node.port) as session:
+                assert session("CONSISTENCY READ any") == "OK"
+                assert session(line).startswith("LOADING")
+        cluster.start()
+        assert eventually(lambda: try_requests(node, "AUTH new", "GET k")) == ["OK", "secret"]
+    finally:
+        cluster.kill()
+
+
+@pytest.mark.parametrize("removal", ["ACL DELUSER u", "ACL LOAD"])
+def test_removed_user_does_not_survive_in_the_acl_file_of_another_node(tmp_path: Path, removal: str) -> None:
+    files = {number: tmp_path / f"{number}.acl" for number in (1, 2, 3)}
+    for file in files.values():
+        file.write_text("user default on nopass ~* &* +@all\n")
+    environments = {number: {"FASTCORE_KV_ACL_FILE": str(file)} for number, file in files.items()}
+    cluster = KvCluster(tmp_path, replicated=True, environments=environments)
+    try:
+        with Session(cluster.nodes[1].port) as first, Session(cluster.nodes[2].port) as second:
+            assert [first("ACL SETUSER u on >old +@all"), second("ACL SAVE")] == ["OK", "OK"]
+            first(removal)
+            assert second("ACL USERS") == ["default"]
+            second("ACL SETUSER u on")
+            assert second("AUTH u old").startswith("WRONGPASS")
     finally:
         cluster.kill()

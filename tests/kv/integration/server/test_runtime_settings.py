@@ -1,5 +1,6 @@
 """Users and parameters across restarts, their precedence against the configuration, the ACL file, and SHUTDOWN."""
 
+import urllib.error
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -116,5 +117,22 @@ def test_sharded_cluster_takes_users_only_from_the_acl_file(tmp_path: Path, user
         users.write_text("user app on >one ~other:* +@all\n")
         loaded, _, denied, allowed = run(node, "ACL LOAD", "AUTH app one", "GET app:1", "SET other:1 x")
         assert (loaded, str(denied)[:6], allowed) == ("OK", "NOPERM", "OK")
+    finally:
+        node.kill()
+
+
+def test_password_set_at_run_time_closes_the_control_plane_to_local_users(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path)
+    try:
+        for change in ("CONFIG SET requirepass secret", "ACL SETUSER default resetkeys"):
+            with Session(node.port) as admin:
+                admin(change)
+                with pytest.raises(urllib.error.HTTPError) as denied:
+                    node.get("/slowlog")
+                with denied.value as response:
+                    assert response.code == 403
+                assert node.get("/status")["mode"] == "standalone"
+                admin("ACL SETUSER default nopass allkeys")
+            node.get("/slowlog")
     finally:
         node.kill()

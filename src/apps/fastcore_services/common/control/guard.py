@@ -11,7 +11,7 @@
 import functools
 import hmac
 import ipaddress
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 import falcon
@@ -40,6 +40,8 @@ class DataPlaneAuth:
     """The client password, which also protects the control plane if `control_token` is not set. None if clients
     authenticate only by other means, such as JWTs or certificates.
     """
+    is_required: Callable[[], bool] = lambda: True
+    """Returns whether clients must authenticate at the moment."""
 
 
 def data_plane_auth(password: SecretStr | None, tls: Tls | None) -> DataPlaneAuth | None:
@@ -77,7 +79,8 @@ class Guard:
         if self._token is None:
             if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
                 raise falcon.HTTPForbidden(description="the control port needs a control_token to serve remote clients")
-            if self._data_plane and req.path not in self._open and not (is_read and req.path in MONITORING_PATHS):
+            is_public = req.path in self._open or (is_read and req.path in MONITORING_PATHS)
+            if self._data_plane and not is_public and self._data_plane.is_required():
                 _require_password(req, self._data_plane.password)
         elif req.path not in self._open and not self.is_authorized(req):
             raise falcon.HTTPUnauthorized(

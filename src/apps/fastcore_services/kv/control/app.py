@@ -35,10 +35,16 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
             *pages.endpoints("kv"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
-        data_plane=DataPlaneAuth(service.settings.password)
-        if service.settings.acl_file
-        else data_plane_auth(service.settings.password, service.settings.tls),
+        data_plane=_data_plane_auth(service),
     )
+
+
+def _data_plane_auth(service: ServiceState) -> DataPlaneAuth:
+    settings = service.settings
+    if settings.acl_file or data_plane_auth(settings.password, settings.tls):
+        return DataPlaneAuth(settings.password)
+    # ACL SETUSER and CONFIG SET requirepass can restrict the default user at run time.
+    return DataPlaneAuth(None, lambda: service.node is not None and bool(service.node.stats()["requires_login"]))
 
 
 class Plane:
