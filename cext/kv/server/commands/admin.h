@@ -70,5 +70,7 @@ typedef struct slowlog_entry {
 /* Records a command for which kvs_record_timing returned true, in SLOWLOG and LATENCY. */
 void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us);
 void kvs_slowlog_clear(server *s);
+/* Changes the capacity, and keeps the newest entries. */
+void kvs_slowlog_resize(server *s, uint32_t max_len);
 
 #endif

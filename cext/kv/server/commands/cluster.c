@@ -366,6 +366,8 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
         put_links(s);
     else if (arg_is(args[1], "saveconfig") && argc == 2) /* Every change of the cluster is saved when it is made. */
         PUT_OK(&s->out);
+    else if (kvs_find_subcommand(TOPOLOGY_CHANGES, args[1]) && !is_sharded(s))
+        PUT_ERROR(&s->out, "ERR This instance has cluster support disabled");
     else if (kvs_find_subcommand(TOPOLOGY_CHANGES, args[1]))
         PUT_ERROR(&s->out,
                   "ERR The cluster assigns slots, replicas and leaders automatically. Add a node with the `join` "

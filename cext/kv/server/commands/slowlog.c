@@ -59,6 +59,27 @@ void kvs_slowlog_clear(server *s)
     s->slowlog_count = s->slowlog_next = 0;
 }
 
+/* Returns the entry that has `age` newer ones. */
+static slowlog_entry *entry_at(const server *s, uint32_t age)
+{
+    return &s->slowlog[(s->slowlog_next + s->settings.slowlog_max_len - 1 - age) % s->settings.slowlog_max_len];
+}
+
+void kvs_slowlog_resize(server *s, uint32_t max_len)
+{
+    slowlog_entry *resized = max_len ? calloc(max_len, sizeof *resized) : NULL;
+    uint32_t kept = !resized ? 0 : s->slowlog_count < max_len ? s->slowlog_count : max_len;
+    for (uint32_t age = 0; age < kept; age++) {
+        resized[kept - 1 - age] = *entry_at(s, age);
+        entry_at(s, age)->args.p = NULL;
+    }
+    kvs_slowlog_clear(s);
+    s->slowlog = resized;
+    s->settings.slowlog_max_len = max_len;
+    s->slowlog_count = kept;
+    s->slowlog_next = kept < max_len ? kept : 0;
+}
+
 static void put_entry(fc_resp_out *out, const slowlog_entry *e)
 {
     char address[FC_ADDR_TEXT_MAX + 8], ip[FC_ADDR_TEXT_MAX];
@@ -97,9 +118,8 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
         }
         uint32_t wanted = count < 0 || count > s->slowlog_count ? s->slowlog_count : (uint32_t)count;
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, wanted);
-        for (uint32_t i = 1; i <= wanted; i++) /* The newest entry comes first. */
-            put_entry(&s->out,
-                      &s->slowlog[(s->slowlog_next + s->settings.slowlog_max_len - i) % s->settings.slowlog_max_len]);
+        for (uint32_t age = 0; age < wanted; age++)
+            put_entry(&s->out, entry_at(s, age));
     } else {
         kvs_reply_subcommand_error(c, args);
     }

@@ -55,11 +55,7 @@ static void set_slowlog_threshold(server *s, int64_t value)
 
 static int64_t get_slowlog_max_len(const server *s) { return s->settings.slowlog_max_len; }
 
-static void set_slowlog_max_len(server *s, int64_t value)
-{
-    kvs_slowlog_clear(s);
-    s->settings.slowlog_max_len = (uint32_t)value;
-}
+static void set_slowlog_max_len(server *s, int64_t value) { kvs_slowlog_resize(s, (uint32_t)value); }
 
 static int64_t get_latency_threshold(const server *s) { return s->latency_threshold_ms; }
 

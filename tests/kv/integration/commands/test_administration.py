@@ -81,6 +81,7 @@ def test_tuning_options_are_documented() -> None:
         [f"CONFIG SET client-output-buffer-limit '{value}'" for value in ("pubsub", "x 1 1 1", "normal x 1 1")],
         ["MULTI", "SAVE", "EXEC", "MULTI", "SHUTDOWN", "EXEC", "BGSAVE x"],
         ["SHUTDOWN ABORT", "SHUTDOWN x", "SHUTDOWN SAVE NOSAVE", "SHUTDOWN ABORT NOW"],
+        ["CLUSTER MEET 127.0.0.1 1", "CLUSTER FAILOVER"],
         ["LATENCY GRAPH x", "LATENCY HISTORY x", "LATENCY HISTOGRAM nosuch", "COMMAND LIST x"],
         ["COMMAND INFO get config|get config|nosuch", "COMMAND DOCS nosuch get|x", "COMMAND GETKEYS get"],
         [
@@ -157,7 +158,7 @@ def test_every_command_of_redis_is_supported_or_a_listed_exception(ours: Session
     for name in UNSUPPORTED | REFUSED_SUBCOMMANDS:
         words = name.split("|")
         words += ["1"] * (abs(theirs(f"COMMAND INFO {name}")[0][1]) - len(words))
-        assert re.match("ERR .*(not supported|automatically)", ours(" ".join(words))), name
+        assert re.match("ERR .*(not supported|cluster support disabled)", ours(" ".join(words))), name
 
 
 def test_every_subcommand_is_dispatched(ours: Session, theirs: Session) -> None:
@@ -219,6 +220,15 @@ def test_slowlog_with_threshold_zero_records_each_command_once(ours: Session) ->
     entries = ours("SLOWLOG GET")
     ours("CONFIG SET slowlog-log-slower-than 10000")
     assert [entry[3] for entry in entries] == [["GET", "a"], ["SET", "a", "1"], ["SLOWLOG", "RESET"]]
+
+
+def test_slowlog_keeps_its_newest_entries_when_it_is_resized(ours: Session) -> None:
+    ours("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 5")
+    for line in (*(f"ECHO {number}" for number in range(7)), "CONFIG SET slowlog-max-len 3", "ECHO last"):
+        ours(line)
+    entries = ours("SLOWLOG GET")
+    ours("CONFIG SET slowlog-log-slower-than 10000 slowlog-max-len 128")
+    assert [entry[3][-1] for entry in entries] == ["last", "3", "6"]
 
 
 def test_latency_reports_spikes_and_histograms(ours: Session) -> None:
