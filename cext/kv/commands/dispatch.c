@@ -88,10 +88,15 @@ __attribute__((constructor)) static void register_commands(void)
     qsort(sorted_commands, command_count, sizeof *sorted_commands, compare);
 }
 
+__attribute__((noinline, cold)) static const fc_command *verify_name(const fc_command *c, fc_slice name)
+{
+    return c != NULL && fc_arg_is(name, c->name) ? c : NULL;
+}
+
 const fc_command *fc_command_find(fc_slice name)
 {
     const fc_command *c = by_name[find_slot(read_name(name))].command;
-    return FC_LIKELY(name.n <= HASHED_BYTES) || (c != NULL && fc_arg_is(name, c->name)) ? c : NULL;
+    return FC_LIKELY(name.n <= HASHED_BYTES) ? c : verify_name(c, name);
 }
 
 const fc_command *const *fc_commands(uint32_t *count)

@@ -157,8 +157,8 @@ static const char WRONG_CLUSTER[] =
 static const char AWAITS_EVICTION[] = "";
 
 /* Returns the error with which the command must be rejected, or NULL if it may run. */
-static const char *check_admission(const client *c, const fc_command *command, uint16_t server_flags, fc_slice *args,
-                                   uint32_t argc)
+__attribute__((always_inline)) static inline const char *
+check_admission(const client *c, const fc_command *command, uint16_t server_flags, fc_slice *args, uint32_t argc)
 {
     const char *reason;
     server *s = c->s;
@@ -413,17 +413,11 @@ static bool reject(client *c, const fc_command *command, const char *reason, con
     return true;
 }
 
-/* Returns the shard that serves a request, and stores how to execute the request in *mode. Returns NULL if the request
- * was already handled, for example with an error (*done is true), or must be retried later (*done is false). */
-static shard *find_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, levels wanted,
-                         exec_mode *mode, bool *done)
+__attribute__((noinline)) static shard *find_cluster_shard(client *c, const fc_command *command, const fc_slice *args,
+                                                           uint32_t argc, levels wanted, exec_mode *mode, bool *done)
 {
     server *s = c->s;
     bool writes = command->flags & FC_COMMAND_WRITES;
-    if (FC_LIKELY(s->standalone != NULL)) {
-        *mode = exec_mode_of(c, s->standalone, writes, wanted.read);
-        return s->standalone;
-    }
     if (FC_UNLIKELY(s->wrong_cluster)) {
         *done = reject(c, command, WRONG_CLUSTER, args, argc);
         return NULL;
@@ -454,6 +448,18 @@ static shard *find_shard(client *c, const fc_command *command, const fc_slice *a
     if (c->transaction && r.slot != NO_SLOT)
         c->slot = r.slot;
     return r.shard;
+}
+
+/* Returns the shard that serves a request, and stores how to execute the request in *mode. Returns NULL if the request
+ * was already handled, for example with an error (*done is true), or must be retried later (*done is false). */
+static inline shard *find_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
+                                levels wanted, exec_mode *mode, bool *done)
+{
+    shard *sh = c->s->standalone;
+    if (!sh)
+        return find_cluster_shard(c, command, args, argc, wanted, mode, done);
+    *mode = exec_mode_of(c, sh, command->flags & FC_COMMAND_WRITES, wanted.read);
+    return sh;
 }
 
 static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)

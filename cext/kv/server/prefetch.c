@@ -3,13 +3,18 @@
  * any request that is not simple to parse. */
 #include "prefetch.h"
 
+#include "fc/proto/resp.h"
+
 #define PREFETCH_KEYS 16u
 /* Prefetching stops at a request with more than this many arguments, because such requests gain little from it. */
 #define ARGS_MAX 8u
 
 /* Parses digits followed by CRLF. Returns the end, or NULL if the input is invalid or incomplete. */
-static const char *read_count(const char *p, const char *end, uint32_t *v)
+static inline const char *read_count(const char *p, const char *end, uint32_t *v)
 {
+    size_t used = end - p >= 4 ? fc_resp_short_number(p, v) : 0;
+    if (FC_LIKELY(used > 0))
+        return p + used;
     for (*v = 0; p < end && *p >= '0' && *p <= '9' && *v < 1u << 20; p++)
         *v = *v * 10 + (uint32_t)(*p - '0');
     return end - p >= 2 && *p == '\r' ? p + 2 : NULL;

@@ -8,15 +8,6 @@
 
 typedef enum fc_resp_step { FC_STEP_ERROR = -1, FC_STEP_MORE = 0, FC_STEP_OK = 1 } fc_resp_step;
 
-/* Tests for CRLF with one comparison. Two bytes must be readable. */
-static inline bool fc_resp_is_crlf(const char *p)
-{
-    uint16_t two, crlf;
-    memcpy(&two, p, 2);
-    memcpy(&crlf, "\r\n", 2);
-    return two == crlf;
-}
-
 /* Consumes CRLF at p[*at]. On error, *at is the offset of the invalid byte. */
 static inline fc_resp_step fc_resp_crlf(const char *p, size_t n, size_t *at)
 {
@@ -38,7 +29,13 @@ static inline fc_resp_step fc_resp_crlf(const char *p, size_t n, size_t *at)
  * invalid byte on error. It is unchanged if more input is needed. */
 static inline fc_resp_step fc_resp_digits(const char *p, size_t n, size_t *at, uint64_t *out)
 {
-    size_t i = *at;
+    uint32_t small;
+    size_t i = *at, used = n - i >= 4 ? fc_resp_short_number(p + i, &small) : 0;
+    if (FC_LIKELY(used > 0)) {
+        *at += used;
+        *out = small;
+        return FC_STEP_OK;
+    }
     uint64_t v = 0;
     for (; i < n; i++) {
         unsigned digit = (unsigned)(uint8_t)p[i] - '0';

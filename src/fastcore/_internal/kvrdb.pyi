@@ -1,4 +1,11 @@
-"""Reads Redis's RDB files, for `fastcore kv import`."""
+"""Reads Redis's RDB files, for `fastcore kv import`.
+
+    with open("dump.rdb", "rb") as file:
+        for record in RdbReader(file, memory_max):
+            ...
+
+One value is in memory at a time.
+"""
 
 from typing import IO, NamedTuple, Self, final
 

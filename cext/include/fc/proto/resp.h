@@ -20,6 +20,8 @@
 #ifndef FC_PROTO_RESP_H
 #define FC_PROTO_RESP_H
 
+#include <string.h>
+
 #include "fc/base/base.h"
 
 typedef enum fc_resp_error {
@@ -51,6 +53,28 @@ typedef enum fc_resp_error {
 
 /* Returns a static message that is safe to send to clients, in Redis' wording where Redis has the same error. */
 const char *fc_resp_error_text(fc_resp_error error);
+
+/* Tests for CRLF with one comparison. Two bytes must be readable. */
+static inline bool fc_resp_is_crlf(const char *p)
+{
+    uint16_t two, crlf;
+    memcpy(&two, p, 2);
+    memcpy(&crlf, "\r\n", 2);
+    return two == crlf;
+}
+
+/* Parses one or two digits and CRLF at `p`, which is how nearly all lengths in requests look. Returns the number of
+ * bytes used, or 0 for any other input. Four bytes must be readable. */
+static inline size_t fc_resp_short_number(const char *p, uint32_t *out)
+{
+    uint32_t first = (uint32_t)(uint8_t)p[0] - '0', second = (uint32_t)(uint8_t)p[1] - '0';
+    if (first <= 9 && fc_resp_is_crlf(p + 1)) {
+        *out = first;
+        return 3;
+    }
+    *out = first * 10 + second;
+    return first - 1 <= 8 && second <= 9 && fc_resp_is_crlf(p + 2) ? 4 : 0;
+}
 
 /* --- replies --------------------------------------------------------------------------------------------------------
  *

@@ -31,7 +31,7 @@ static const fc_kv_rule *find_rule(const fc_kv_settings *o, fc_slice key)
     return NULL;
 }
 
-levels kvs_levels_of(const client *c, fc_slice key)
+levels kvs_choose_levels(const client *c, fc_slice key)
 {
     const fc_kv_settings *o = &c->s->settings;
     const fc_kv_rule *rule = FC_UNLIKELY(o->rules_count) && key.p ? find_rule(o, key) : NULL;

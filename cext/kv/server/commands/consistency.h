@@ -10,7 +10,15 @@ typedef struct levels {
 } levels;
 
 /* Returns the consistency levels that apply to a client and key. If key.p is NULL, prefix rules are ignored. */
-levels kvs_levels_of(const client *c, fc_slice key);
+levels kvs_choose_levels(const client *c, fc_slice key);
+/* The same, with a shortcut for the common case in which the server's defaults apply. */
+static inline levels kvs_levels_of(const client *c, fc_slice key)
+{
+    const fc_kv_settings *o = &c->s->settings;
+    if (FC_UNLIKELY(o->rules_count || c->readonly || c->read >= 0 || c->write >= 0))
+        return kvs_choose_levels(c, key);
+    return (levels){o->read, o->write};
+}
 /* Returns the strictest read and write consistency levels among `l` and those that apply to each of the command's
  * keys. */
 levels kvs_strictest_levels(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc);
