@@ -3,6 +3,8 @@
 #include "internal.h"
 #include "undo.h"
 
+#define LOGICAL_OVERHEAD 48u /* Logical size of an empty list. */
+
 /* --- the array of packs ------------------------------------------------------------------------------------------- */
 
 static pack **pack_at(const list *l, uint32_t i) { return &l->packs[l->first + i]; }
@@ -65,6 +67,7 @@ static void undo_drop_pack(const undo_record *r) { link_pack(r->target, (uint32_
 static void add_pack(list *l, uint32_t i, pack *p)
 {
     link_pack(l, i, p);
+    l->allocated += pack_footprint(p);
     if (FC_UNLIKELY(l->tracked)) {
         p->scratch = true;
         undo_add((undo_record){undo_add_pack, l, NULL, i}, 0);
@@ -98,11 +101,21 @@ static pack **own_pack(list *l, uint32_t i)
     return at;
 }
 
+/* Returns the list's pack `i` for a change that may resize it. Pass the result to end_resize afterwards. */
+static pack **begin_resize(list *l, uint32_t i)
+{
+    l->allocated -= pack_footprint(*pack_at(l, i));
+    return own_pack(l, i);
+}
+
+static void end_resize(list *l, pack *const *p) { l->allocated += pack_footprint(*p); }
+
 static void drop_pack(list *l, uint32_t i)
 {
     pack *p = *pack_at(l, i);
     l->bytes -= pack_used(p);
     l->count -= p->count;
+    l->allocated -= pack_footprint(p);
     if (FC_UNLIKELY(l->tracked))
         undo_add((undo_record){undo_drop_pack, l, p, i}, p->capacity);
     else
@@ -122,7 +135,7 @@ list *list_new(void)
 list *list_from_pack(pack *p)
 {
     list *l = list_new();
-    link_pack(l, 0, p);
+    add_pack(l, 0, p);
     l->count = p->count;
     l->bytes = pack_used(p);
     return l;
@@ -130,7 +143,9 @@ list *list_from_pack(pack *p)
 
 static void insert_in(list *l, uint32_t i, uint32_t at, fc_slice text)
 {
-    pack_insert(own_pack(l, i), at, text);
+    pack **p = begin_resize(l, i);
+    pack_insert(p, at, text);
+    end_resize(l, p);
     l->bytes += pack_cost(text.n);
     l->count++;
 }
@@ -139,7 +154,9 @@ static void remove_from(list *l, uint32_t i, uint32_t from, uint32_t to, uint32_
 {
     l->bytes -= to - from;
     l->count -= count;
-    pack_remove(own_pack(l, i), from, to, count);
+    pack **p = begin_resize(l, i);
+    pack_remove(p, from, to, count);
+    end_resize(l, p);
 }
 
 static bool fits_in_pack(const list *l, uint32_t i, fc_slice text)
@@ -252,7 +269,9 @@ void list_insert(list *l, list_pos where, fc_slice text)
         uint32_t index = 0;
         for (uint32_t at = (*p)->begin; at < where.at; index++)
             pack_get(*p, at, &at);
-        add_pack(l, where.pack + 1, pack_split(p, where.at, index));
+        pack *rest = pack_split(begin_resize(l, where.pack), where.at, index);
+        end_resize(l, p);
+        add_pack(l, where.pack + 1, rest);
     }
     insert_between(l, where.pack + after, text);
 }
@@ -263,7 +282,9 @@ void list_set(list *l, list_pos where, fc_slice text)
     const pack *p = *pack_at(l, where.pack);
     if (p->count == 1 || pack_used(p) - pack_cost(old.n) + pack_cost(text.n) <= LIST_PACK) {
         l->bytes = l->bytes - pack_cost(old.n) + pack_cost(text.n);
-        pack_replace(own_pack(l, where.pack), where.at, text);
+        pack **owned = begin_resize(l, where.pack);
+        pack_replace(owned, where.at, text);
+        end_resize(l, owned);
         return;
     }
     where = list_remove(l, where);
@@ -307,16 +328,13 @@ static bool free_list(void *value, uint32_t items)
 static uint64_t bytes_of_list(const void *value)
 {
     const list *l = value;
-    return sizeof *l + l->used * (sizeof(pack) + sizeof(pack *)) + l->bytes;
+    return LOGICAL_OVERHEAD + l->used * (sizeof(pack) + sizeof(pack *)) + l->bytes;
 }
 
-/* The spare capacity of a list with several nodes is estimated, so that this function takes constant time. */
 static uint64_t footprint_of_list(const void *value)
 {
     const list *l = value;
-    uint64_t nodes = l->used == 1 ? pack_footprint(*pack_at(l, 0))
-                                  : l->used * ks_chunk_size(sizeof(pack)) + l->bytes + l->bytes / 24;
-    return ks_chunk_size(sizeof *l) + ks_chunk_size(2 * (uint64_t)l->used * sizeof(pack *)) + nodes;
+    return ks_chunk_size(sizeof *l) + ks_chunk_size(2 * (uint64_t)l->used * sizeof(pack *)) + l->allocated;
 }
 
 static void *clone_list(const void *value)
@@ -336,6 +354,7 @@ static void undo_track(const undo_record *r)
     l->tracked = false;
     l->count = before->count;
     l->bytes = before->bytes;
+    l->allocated = before->allocated;
     free(before);
 }
 

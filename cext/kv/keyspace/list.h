@@ -18,8 +18,9 @@ typedef struct list {
     uint32_t first, used, capacity;
     bool tracked; /* Changes go to the undo log (undo.h). */
     uint64_t count;
-    uint64_t bytes;  /* Total encoded size of the list's items. */
-    list_view *view; /* NULL unless a snapshot is serializing the list. */
+    uint64_t bytes;     /* Total encoded size of the list's items. */
+    uint64_t allocated; /* Heap memory that the list's nodes occupy. */
+    list_view *view;    /* NULL unless a snapshot is serializing the list. */
 } list;
 
 /* The position of an item, or of the end of the list. Valid until the next modification. */

@@ -82,11 +82,11 @@ static void grow(members *t)
     t->capacity += MEMBER_SLOTS;
 }
 
-/* Frees the last segment of slots once two are unused. Keeping one spare means that alternating inserts and removals do
- * not allocate each time. */
+/* Frees the last segment of slots once one and a half are unused. Keeping some spare means that alternating inserts and
+ * removals do not allocate each time. */
 static void shrink(members *t)
 {
-    if (t->capacity > MEMBER_SLOTS && t->capacity - t->count >= 2 * MEMBER_SLOTS) {
+    if (t->capacity > MEMBER_SLOTS && t->capacity - t->count >= MEMBER_SLOTS * 3 / 2) {
         t->capacity -= MEMBER_SLOTS;
         free(t->segments[t->capacity / MEMBER_SLOTS]);
     }
@@ -137,6 +137,10 @@ void members_remove(members *t, member *m)
         *end = chain;
     }
     shrink(t);
+    if (t->capacity <= MEMBER_SLOTS && t->count < t->capacity / 3) {
+        t->capacity /= 2;
+        t->segments[0] = ks_realloc(t->segments[0], t->capacity * sizeof **t->segments);
+    }
 }
 
 void members_restore(members *t, member *m)

@@ -1,7 +1,9 @@
 /* Compact collections, memory accounting and the choice of keys to evict. */
 #include "fc/base/varint.h"
 #include "keyspace_calls.h"
+#include "kv/keyspace/dict.h"
 #include "kv/keyspace/entry.h"
+#include "kv/keyspace/list.h"
 
 #define RUN(c, ...) run(c, (snprintf(command_text, sizeof command_text, __VA_ARGS__), command_text))
 
@@ -123,6 +125,42 @@ static void test_small_collections_take_one_allocation_and_emptied_ones_none(voi
     calls_free(&c);
 }
 
+static void test_set_that_loses_most_members_releases_their_slots(void)
+{
+    calls c = calls_new(1);
+    for (uint32_t i = 0; i < 600; i++)
+        RUN(&c, "sadd s %u", i);
+    fc_keyspace_trial_begin(c.k);
+    run(&c, "spop s 599");
+    fc_keyspace_trial_rollback(c.k);
+    for (uint32_t i = 0; i < 580; i++)
+        CHECK(strcmp(RUN(&c, "srem s %u", i), ":1\r\n") == 0);
+    CHECK(((const dict *)peek(&c, "s")->value)->table->capacity == 32);
+    check_totals(&c);
+    calls_free(&c);
+}
+
+static void test_spare_capacity_of_list_nodes_is_counted(void)
+{
+    calls c = calls_new(1);
+    for (uint32_t i = 0; i < 600; i++) {
+        RUN(&c, "rpush l %0100u", i % 3);
+        RUN(&c, "linsert l before %0100u x", 1u);
+        RUN(&c, "lset l %u %090u", i / 2, i % 3);
+    }
+    RUN(&c, "lrem l 0 %0100u", 0u);
+    fc_keyspace_trial_begin(c.k);
+    run(&c, "ltrim l 100 200");
+    fc_keyspace_trial_rollback(c.k);
+    const list *l = peek(&c, "l")->value;
+    uint64_t nodes = 0, counted = fc_keyspace_stats_of(c.k).bytes;
+    for (uint32_t i = 0; i < l->used; i++)
+        nodes += pack_footprint(l->packs[l->first + i]);
+    CHECK(counted > nodes && counted < nodes + 200 + 16 * l->used);
+    check_totals(&c);
+    calls_free(&c);
+}
+
 static void evict(calls *c, const fc_victim *victim, const char *key)
 {
     char version[8];
@@ -184,6 +222,8 @@ int main(void)
 {
     test_compaction_changes_neither_replies_nor_logical_sizes();
     test_small_collections_take_one_allocation_and_emptied_ones_none();
+    test_set_that_loses_most_members_releases_their_slots();
+    test_spare_capacity_of_list_nodes_is_counted();
     test_key_that_changes_after_it_was_chosen_is_not_evicted();
     test_system_database_is_never_evicted();
     test_frequency_decays_and_is_shared_through_reports();

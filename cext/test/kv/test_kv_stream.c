@@ -142,7 +142,7 @@ static void test_pending_list_is_snapshotted_in_steps_while_it_changes(calls *c)
     size_t used;
     fc_grow_init(&chunk, SIZE_MAX);
     run(c, "xdel s 17");
-    uint64_t checksum = checksum_of(c), bytes = fc_keyspace_stats_of(c->k).bytes;
+    uint64_t checksum = checksum_of(c), bytes = fc_keyspace_stats_of(c->k).logical_bytes;
     char *info = strdup(run(c, "xinfo stream s full count 0"));
     CHECK(fc_keyspace_snapshot_begin(c->k) == 0);
     for (int more = 1; more == 1; chunk.len = 0) {
@@ -152,7 +152,7 @@ static void test_pending_list_is_snapshotted_in_steps_while_it_changes(calls *c)
     }
     fc_keyspace_snapshot_end(c->k);
     CHECK(strcmp(run(&to, "xinfo stream s full count 0"), info) == 0);
-    CHECK(checksum_of(&to) == checksum && fc_keyspace_stats_of(to.k).bytes == bytes);
+    CHECK(checksum_of(&to) == checksum && fc_keyspace_stats_of(to.k).logical_bytes == bytes);
     CHECK(checksum_of(c) != checksum);
     free(info);
     fc_grow_reset(&chunk, 0);

@@ -80,7 +80,7 @@ def test_follower_rejects_writes_if_only_stored_replies_of_once_have_a_ttl(clust
                 fill(follower, f"key{i}:", 100)
         follower.expire("key0:0", 3600)
         eventually(lambda: not follower.exists("key0:0"), "the eviction of the only key with a TTL")
-        follower.delete(*follower.keys("key[01]:*"))
+        follower.delete(*follower.keys("key*"))
         fill(follower, "new", 10)
 
 
