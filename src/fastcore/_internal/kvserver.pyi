@@ -119,7 +119,7 @@ class Node:
         outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
         incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
-        cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode also uses it as the hash seed.
+        cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode needs it for its hash seed.
         election: The Raft election timeout in seconds.
         failover: In replicated mode, seconds for which requests wait for a leader. 0: six election timeouts.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.

@@ -100,7 +100,10 @@ def refusal(service: str, directory: Path, settings: str, *options: str) -> str:
     (directory / "refused.yaml").write_text(settings)
     environment = {**os.environ, f"FASTCORE_{service.upper()}_CONFIG": "refused.yaml"}
     command = gunicorn_command(service, *options)
-    ended = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=SECONDS)
+    try:
+        ended = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=SECONDS)
+    except subprocess.TimeoutExpired as error:
+        pytest.fail(f"gunicorn did not exit: {error.stderr!r}")
     assert ended.returncode in (3, 4) and "Traceback" not in ended.stderr, ended.stderr
     return ended.stderr
 

@@ -156,6 +156,7 @@ def _locate_journal(arguments: argparse.Namespace, source: "RedisSource") -> Pat
     identity = repr((source.address, arguments.host, arguments.port, sorted(arguments.db)))
     journal = directory / f"import-{hashlib.sha256(identity.encode()).hexdigest()[:16]}.sqlite"
     try:
+        # Not durable: without its journal, a rerun reports the keys that differ instead of overwriting them.
         directory.mkdir(0o700, parents=True, exist_ok=True)
         tempfile.TemporaryFile(dir=directory).close()
     except OSError as error:
