@@ -55,14 +55,18 @@ static void send_to_leader(shard *sh, forward_message m)
         kvs_forward_send(sh->s, sh->replica.leader, &m);
 }
 
-/* Sends the session's state, which also repairs the loss of any earlier message. `read` starts a ReadIndex round. */
+/* Sends the session's state, which also repairs the loss of any earlier message. `read` starts a ReadIndex round.
+ * The flag tells the leader that no request has completed for a while. */
 static void poll_leader(shard *sh, bool read)
 {
     forwarder *f = &sh->replica.forwarder;
+    bool overdue = f->sequence && sh->proposed && fc_loop_now_ms(sh->s->loop) > f->progress_ms + 2 * HOUSEKEEPING_MS;
     f->round += read;
-    send_to_leader(sh,
-                   (forward_message){
-                       .type = FORWARD_POLL, .sequence = f->sequence, .lock = f->lock, .round = read ? f->round : 0});
+    send_to_leader(sh, (forward_message){.type = FORWARD_POLL,
+                                         .sequence = f->sequence,
+                                         .lock = f->lock,
+                                         .round = read ? f->round : 0,
+                                         .flags = overdue});
 }
 
 static void send_entry(shard *sh, const batch *b)
@@ -126,6 +130,11 @@ static void start_session(shard *sh)
     f->sequence = f->round = f->locks = f->lock = f->match_count = 0;
     f->synced = false;
     f->sync_index = POSITION_UNKNOWN;
+    for (batch *b = sh->proposed; b; b = b->next)
+        if (b->refused) { /* The next leader may have space, and its log may differ. */
+            b->refused = 0;
+            b->position = POSITION_UNKNOWN;
+        }
     poll_leader(sh, true);
 }
 
@@ -185,8 +194,9 @@ bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
     for (batch *b = sh->proposed; b != own; b = b->next) {
         b->position = 0;
         if (b->entry.len && !b->refused)
-            b->refused = -EMSGSIZE;
+            b->refused = -ENOSPC;
     }
+    own->refused = 0;
     own->position = e->index;
     fc_put64(own->entry.p, fc_get64(e->entry.p)); /* The leader assigned the timestamp. */
     return true;
@@ -239,10 +249,11 @@ static void on_response(shard *sh, const forward_message *m)
                 send_entry(sh, b);
         break;
     case FORWARD_REFUSED:
+        /* An entry that appears in the log by that index was accepted after all; see kvs_forward_claim. */
         for (batch *b = first; b; b = b->next)
-            if (b->entry.len && b->sequence == m->sequence) {
+            if (b->entry.len && b->sequence <= m->sequence && !b->refused) {
                 b->refused = m->flags == ENOSPC ? -ENOSPC : -EMSGSIZE;
-                b->position = 0;
+                b->position = m->index;
             }
         break;
     case FORWARD_LOCKED:

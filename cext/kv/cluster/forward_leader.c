@@ -2,6 +2,7 @@
  *
  * An entry or a lock request becomes a batch without items in the shard's queue, in order with the leader's own
  * batches. A lock request counts as a batch with scripts, so it waits for all earlier entries and blocks later ones. */
+#include <errno.h>
 #include <stdlib.h>
 
 #include "forward.h"
@@ -16,6 +17,8 @@ typedef struct follower_read {
     fc_raft_pending_read reading;
     shard *sh;
     uint64_t from, session, round, min_index;
+    /* If `error` is set, the entries up to `sequence` that are not in the log by `min_index` were refused with it. */
+    uint64_t sequence, error;
 } follower_read;
 
 static void send_read_index(const follower_read *read)
@@ -25,8 +28,10 @@ static void send_read_index(const follower_read *read)
     const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
     char matches[8 * FC_RAFT_MEMBERS];
     /* Prefer the index of the last entry with data, because Raft does not report when it applies any other. */
-    forward_message m = {.type = FORWARD_READ_INDEX,
+    forward_message m = {.type = read->error ? FORWARD_REFUSED : FORWARD_READ_INDEX,
                          .session = read->session,
+                         .sequence = read->sequence,
+                         .flags = read->error,
                          .round = read->round,
                          .index =
                              status.last_applied < status.raft.commit_index ? status.raft.commit_index : sh->committed,
@@ -65,16 +70,12 @@ static bool is_quorum_with(const shard *sh, uint64_t id)
     return 2 * present > voters;
 }
 
-static void start_read(shard *sh, uint64_t from, const follower_session *session, const forward_message *m,
-                       bool changing)
+static void start_read(shard *sh, follower_read read)
 {
-    follower_read read = {.reading.done = on_confirmed,
-                          .sh = sh,
-                          .from = from,
-                          .session = m->session,
-                          .round = m->round,
-                          .min_index = session->start_index};
-    if (sh->replica.is_leader && !changing && is_quorum_with(sh, from)) {
+    read.reading.done = on_confirmed;
+    read.sh = sh;
+    if (sh->replica.is_leader && !fc_raft_group_status_of(sh->replica.group).changing &&
+        is_quorum_with(sh, read.from)) {
         send_read_index(&read);
         return;
     }
@@ -216,12 +217,28 @@ static void accept_entry(shard *sh, uint64_t from, follower_session *session, co
     b->write = m->flags & PROPOSE_UNFLUSHED ? FC_KV_QUORUM : FC_KV_FLUSHED;
 }
 
+/* A refusal is also a ReadIndex response, because the follower still executes the reads of the refused batch. */
+static void send_refusal(shard *sh, uint64_t to, uint64_t session, uint64_t sequence, int error)
+{
+    start_read(sh, (follower_read){.from = to,
+                                   .session = session,
+                                   .min_index = sh->last_proposed,
+                                   .sequence = sequence,
+                                   .error = (uint64_t)-error});
+}
+
 void kvs_forward_refuse(shard *sh, const batch *b, int error)
 {
-    kvs_forward_send(
-        sh->s, b->origin,
-        &(forward_message){
-            .type = FORWARD_REFUSED, .session = b->session, .sequence = b->sequence, .flags = (uint64_t)-error});
+    send_refusal(sh, b->origin, b->session, b->sequence, error);
+}
+
+/* Repairs the loss of a refusal: each entry that has left the queue is either in the log or was refused. */
+static void repeat_refusals(shard *sh, uint64_t from, const follower_session *session)
+{
+    const batch *b = sh->queued;
+    while (b && !(b->origin == from && b->entry.len))
+        b = b->next;
+    send_refusal(sh, from, session->id, b ? b->sequence - 1 : session->sequence, -ENOSPC);
 }
 
 void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
@@ -241,7 +258,8 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
                                       .late_entries = session->late_entries};
     }
     if (m->type == FORWARD_POLL && m->round)
-        start_read(sh, from, session, m, status.changing);
+        start_read(sh, (follower_read){
+                           .from = from, .session = m->session, .round = m->round, .min_index = session->start_index});
     if (!sh->replica.is_leader)
         return;
     if (m->type == FORWARD_ENTRY) {
@@ -249,6 +267,8 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
         return;
     }
     update_lock(sh, from, session, m);
+    if (m->flags) /* The follower's requests are overdue. */
+        repeat_refusals(sh, from, session);
     if (m->sequence > session->sequence)
         kvs_forward_send(
             sh->s, from,

@@ -130,7 +130,7 @@ static void fail_replica(shard *sh, int error)
 static bool is_next(const shard *sh, uint64_t index)
 {
     const batch *b = sh->proposed;
-    while (b && !b->entry.len)
+    while (b && (!b->entry.len || b->refused))
         b = b->next;
     return b && b->position == index;
 }

@@ -222,8 +222,12 @@ static int submit_to_log(shard *sh, batch *b)
     kv_log *log = sh->log;
     if (is_replicated(sh) && !sh->replica.is_leader)
         return kvs_forward_submit(sh, b);
-    if (b->entry.len)
-        return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
+    if (b->entry.len) {
+        int error = log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
+        if (FC_LIKELY(error != -ENOSPC) || !is_replicated(sh) || b->first == b->count)
+            return error;
+        b->refused = error; /* The batch continues for the sake of its reads. */
+    }
     b->position = sh->last_proposed;
     return log->ops->read_index ? log->ops->read_index(log, &b->read_round) : 0;
 }
@@ -355,9 +359,9 @@ static bool propose_waiting(shard *sh)
             reject(sh, b, handle_propose_error(sh, error));
             continue;
         }
-        s->stats.entries += b->entry.len > 0;
+        s->stats.entries += b->entry.len && !b->refused;
         sh->last_proposed = b->position;
-        if (FC_UNLIKELY(evicts))
+        if (FC_UNLIKELY(evicts) && !b->refused)
             kvs_eviction_on_proposed(sh, b);
         if (FC_UNLIKELY(b->origin)) { /* The follower replies to its clients. This node only replays the entry. */
             recycle_batch(s, b);
@@ -563,6 +567,7 @@ void kvs_shard_commit(shard *sh, uint64_t position)
         batch *b = take_proposed(sh);
         sh->replica.forwarder.progress_ms = fc_loop_now_ms(sh->s->loop);
         if (FC_UNLIKELY(b->refused)) {
+            b->entry.len = 0; /* What remains is a read-only batch; see can_still_read. */
             reject(sh, b, handle_propose_error(sh, b->refused));
             continue;
         }

@@ -1,6 +1,7 @@
 /* Tests replicated mode in situations that need exact timing. Each node has its own event loop, so that it can be
  * paused, and time is simulated. */
 #include <arpa/inet.h>
+#include <errno.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
@@ -219,6 +220,13 @@ static int connect_to(const node *n)
     return fd;
 }
 
+static void cut_off(node *n)
+{
+    isolate(n);
+    while (!shard_of(n)->replica.forwarder.cut_off)
+        step(50);
+}
+
 /* --- tests -------------------------------------------------------------------------------------------------------- */
 
 static void test_script_does_not_read_under_a_lock_that_expired_before_it_arrived(void)
@@ -272,9 +280,7 @@ static void test_script_at_a_weak_read_level_is_refused_on_a_node_that_is_cut_of
 {
     int fd = connect_to(follower);
     CHECK(starts_with(call(fd, "READONLY"), "+OK"));
-    isolate(follower);
-    while (!shard_of(follower)->replica.forwarder.cut_off)
-        step(50);
+    cut_off(follower);
     CHECK(starts_with(call(fd, "EVAL_RO 'return 1' 0"), "-LOADING"));
 }
 
@@ -335,6 +341,65 @@ static void test_follower_serves_no_stale_read_after_a_majority_lost_entries_tha
     CHECK(starts_with(receive(reader), "$3\r\nnew"));
 }
 
+static const kv_log_ops *real_log;
+static uint32_t refusals;
+
+static int propose_on_full_disk(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
+{
+    if (flags & PROPOSE_URGENT)
+        return real_log->propose(log, entry, flags, position);
+    refusals++;
+    return -ENOSPC;
+}
+
+static void fill_leader_disk(void)
+{
+    static kv_log_ops ops;
+    ops = *(real_log = shard_of(leader)->log->ops);
+    ops.propose = propose_on_full_disk;
+    shard_of(leader)->log->ops = &ops;
+    refusals = 0;
+}
+
+static void free_leader_disk(void)
+{
+    shard_of(leader)->log->ops = real_log;
+    for (node *n = nodes; n < nodes + NODES; n++)
+        n->s->full_until_ms = 0;
+}
+
+static void test_reads_in_the_batch_of_a_refused_write_succeed(void)
+{
+    for (node *n = nodes; n < nodes + NODES; n++) {
+        int writer = connect_to(n), reader = connect_to(n);
+        CHECK(starts_with(call(writer, "SET k old"), "+OK"));
+        fill_leader_disk();
+        send_command(writer, "SET k new");
+        send_command(reader, "GET k");
+        CHECK(starts_with(receive(writer), "-MISCONF"));
+        CHECK(starts_with(receive(reader), "$3\r\nold"));
+        free_leader_disk();
+    }
+}
+
+static void test_follower_learns_of_a_refusal_that_was_lost(void)
+{
+    for (int deletes = 0; deletes < 2; deletes++) {
+        int writer = connect_to(follower), deleter = connect_to(follower);
+        fill_leader_disk();
+        send_command(writer, "SET k v");
+        run_node(follower);
+        fc_raft_host_drop_peer(follower->s->host, id_of(leader));
+        RUN_UNTIL(refusals);
+        if (deletes)
+            send_command(deleter, "DEL k");
+        run_node(follower);
+        heal();
+        CHECK(starts_with(receive(writer), "-MISCONF"));
+        free_leader_disk();
+    }
+}
+
 static void list_keys(char keys[512])
 {
     int fd = connect_to(follower);
@@ -363,6 +428,8 @@ int main(void)
         test_key_that_a_script_saw_expired_stays_expired_on_a_follower_with_a_slow_clock,
         test_watch_notices_a_deletion_on_a_follower_with_a_fast_clock,
         test_follower_serves_no_stale_read_after_a_majority_lost_entries_that_it_has_applied,
+        test_reads_in_the_batch_of_a_refused_write_succeed,
+        test_follower_learns_of_a_refusal_that_was_lost,
         test_hash_seed_depends_on_the_peer_secret,
     };
     start_cluster("a test secret");
