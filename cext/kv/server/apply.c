@@ -80,6 +80,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     client *c = it->client;
     if (FC_UNLIKELY(it->kind == ITEM_RESULT)) {
         run_result(sh, b, it);
+        kvs_blocked_retry_done(c, true); /* If the client is blocked, this was the error for its retry. */
         return;
     }
     if (FC_UNLIKELY(it->kind == ITEM_BARRIER)) {
@@ -89,6 +90,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && it->command->run &&
         kvs_acl_is_outdated(s, b, it)) {
         PUT_ERROR(&s->out, PERMISSION_REVOKED);
+        kvs_blocked_retry_done(c, true);
         return;
     }
     uint32_t argc;
@@ -183,11 +185,13 @@ static bool can_still_read(shard *sh, const batch *b, const item *request)
 
 static void reject_item(shard *sh, const batch *b, const item *it, const char *reason)
 {
+    if (it->kind == ITEM_BARRIER) /* The request starts another one, unless this node has given up on the leader. */
+        return;
     if (as_server_command(it->command) && !(needs_log(it) && sh->s->settings.replicated))
         run_item(sh, b, it, false);
     else
         put_rejection(sh->s, b, it, reason);
-    if (it->kind == ITEM_RETRY)
+    if (it->kind == ITEM_RETRY || it->kind == ITEM_RESULT)
         kvs_blocked_retry_done(it->client, true);
 }
 
@@ -203,6 +207,8 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
         size_t begin = s->out.n;
         s->current = c;
         s->out.protocol = c->protocol;
+        if (FC_UNLIKELY(c->login.at_ms != LOGIN_CONFIRMED) && !rejected && c->login.at_ms != LOGIN_REVOKED)
+            c->login.at_ms = LOGIN_CONFIRMED;
         do {
             size_t from = s->out.n;
             const item *it = &b->items[i];

@@ -318,7 +318,6 @@ static bool run_server_command(client *c, const server_command *handler, const f
         return defer_request(c, HELD_RETRY);
     if (replicated && (handler->flags & CMD_READS_STATE) && must_catch_up(c, &handler->c, args, argc))
         return false;
-    c->caught_up = false;
     size_t from = c->s->out.n;
     kvs_run_handler(c, handler, args, argc);
     count_if_error(c->s, &handler->c, from);
@@ -644,6 +643,7 @@ bool kvs_handle_request(client *c)
         return false;
     s->stats.commands++;
     c->last = command;
+    c->caught_up = false;
     if (s->out.n != from || s->out.failed)
         kvs_client_finish_reply(c, from);
     uint64_t took_us;

@@ -67,14 +67,18 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
         .ready = on_key_ready, .event = kvs_on_key_event, .missed = kvs_on_key_missed, .changed = kvs_on_key_changed};
     /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
     kvs_scripts_cancel(sh);
-    if (sh->keyspace)
+    bool replaces = sh->keyspace != NULL;
+    if (replaces)
         kvs_tracking_invalidate_all(sh->s);
     release_keyspace(sh->keyspace);
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};
     fc_keyspace_listen(k, &ops, sh);
     kvs_update_observed_events(sh->s);
-    kvs_config_refresh(sh->s);
+    if (replaces)
+        kvs_acl_on_snapshot(sh->s);
+    else
+        kvs_config_refresh(sh->s);
 }
 
 static void on_propose(fc_loop *loop, fc_task *task);

@@ -12,6 +12,9 @@
 #include "kv/server/server.h"
 #include "test/support/check.h"
 
+#define listener raft_listener /* The server has a type of the same name. */
+#include "raft/host/internal.h"
+
 #define NODES 3u
 #define ELECTION_MS 800u
 #define PATIENCE_MS 60000u
@@ -220,6 +223,8 @@ static int connect_to(const node *n)
     return fd;
 }
 
+static bool is_closed(int fd) { return recv(fd, &(char){0}, 1, MSG_DONTWAIT | MSG_PEEK) == 0; }
+
 static void cut_off(node *n)
 {
     isolate(n);
@@ -341,6 +346,70 @@ static void test_follower_serves_no_stale_read_after_a_majority_lost_entries_tha
     CHECK(starts_with(receive(reader), "$3\r\nnew"));
 }
 
+static void test_login_under_stale_rules_is_closed_on_a_follower_with_a_slow_clock(void)
+{
+    int admin = connect_to(leader), early = connect_to(follower);
+    follower->skew_ms = -(int64_t)PATIENCE_MS;
+    CHECK(starts_with(call(admin, "SET k v"), "+OK"));
+    RUN_UNTIL(is_settled() && !shard_is_busy(shard_of(follower)));
+    isolate(follower);
+    CHECK(starts_with(call(admin, "CONFIG SET requirepass secret"), "+OK"));
+    int late = connect_to(follower);
+    heal();
+    CHECK(starts_with(call(early, "GET k"), "$1"));
+    CHECK(is_closed(late));
+    CHECK(starts_with(call(admin, "ACL SETUSER default nopass"), "+OK"));
+}
+
+static void test_snapshot_closes_the_connections_whose_password_it_does_not_accept(void)
+{
+    int admin = connect_to(leader), stale = connect_to(follower), deleted = connect_to(follower);
+    int kept = connect_to(follower);
+    uint64_t received = follower->s->stats.snapshots_received;
+    CHECK(starts_with(call(admin, "ACL SETUSER u on >old +@all"), "+OK"));
+    CHECK(starts_with(call(admin, "ACL SETUSER v on >old +@all"), "+OK"));
+    CHECK(starts_with(call(deleted, "AUTH v old"), "+OK"));
+    cut_off(follower);
+    CHECK(starts_with(call(admin, "ACL SETUSER u resetpass >new"), "+OK"));
+    CHECK(starts_with(call(stale, "AUTH u old"), "+OK"));
+    step(10);
+    CHECK(starts_with(call(admin, "ACL SETUSER u ~*"), "+OK") && starts_with(call(admin, "ACL DELUSER v"), ":1"));
+    CHECK(starts_with(call(admin, "ACL SETUSER v on >new +@all"), "+OK"));
+    leader->s->host->o.retained_bytes = 1;
+    CHECK(starts_with(call(admin, "SAVE"), "+OK"));
+    heal();
+    RUN_UNTIL(is_settled());
+    CHECK(follower->s->stats.snapshots_received > received);
+    CHECK(is_closed(stale));
+    CHECK(is_closed(deleted));
+    CHECK(!is_closed(kept));
+}
+
+static void test_blocked_client_of_a_lagging_follower_is_not_served_after_losing_its_permission(void)
+{
+    int admin = connect_to(leader), user = connect_to(follower), producer = connect_to(follower);
+    CHECK(starts_with(call(admin, "ACL SETUSER u reset on nopass ~* +@all"), "+OK"));
+    CHECK(starts_with(call(user, "AUTH u x"), "+OK"));
+    send_command(user, "BLPOP q 0");
+    RUN_UNTIL(follower->s->stats.blocked);
+    isolate(follower);
+    CHECK(starts_with(call(admin, "ACL SETUSER u -blpop"), "+OK"));
+    send_command(producer, "RPUSH q secret");
+    run_node(follower);
+    heal();
+    CHECK(starts_with(receive(user), "-NOPERM") && starts_with(call(user, "LLEN q"), ":1"));
+}
+
+static void test_request_behind_a_transaction_with_auth_runs_as_the_new_user(void)
+{
+    int fd = connect_to(follower);
+    CHECK(starts_with(call(fd, "ACL SETUSER u reset on nopass +@all"), "+OK"));
+    CHECK(starts_with(call(fd, "MULTI"), "+OK") && starts_with(call(fd, "AUTH u x"), "+QUEUED"));
+    send_command(fd, "EXEC\r\nSET k v");
+    const char *replies = receive(fd);
+    CHECK(starts_with(replies, "*1\r\n+OK\r\n") && starts_with(replies[9] ? replies + 9 : receive(fd), "-NOPERM"));
+}
+
 static const kv_log_ops *real_log;
 static uint32_t refusals;
 
@@ -428,6 +497,10 @@ int main(void)
         test_key_that_a_script_saw_expired_stays_expired_on_a_follower_with_a_slow_clock,
         test_watch_notices_a_deletion_on_a_follower_with_a_fast_clock,
         test_follower_serves_no_stale_read_after_a_majority_lost_entries_that_it_has_applied,
+        test_login_under_stale_rules_is_closed_on_a_follower_with_a_slow_clock,
+        test_snapshot_closes_the_connections_whose_password_it_does_not_accept,
+        test_blocked_client_of_a_lagging_follower_is_not_served_after_losing_its_permission,
+        test_request_behind_a_transaction_with_auth_runs_as_the_new_user,
         test_reads_in_the_batch_of_a_refused_write_succeed,
         test_follower_learns_of_a_refusal_that_was_lost,
         test_hash_seed_depends_on_the_peer_secret,

@@ -2,6 +2,7 @@
  *
  *     rules.c     the text of a user's rules
  *     users.c     the users of this node, and the effect of a change on their connections
+ *     logins.c    the confirmation of logins in replicated mode
  *     check.c     permission checks
  *     log.c       ACL LOG
  *     file.c      the ACL file
@@ -35,11 +36,12 @@ typedef struct acl_user {
     acl_rules rules;
     command_set *commands; /* One for each selector. */
     char *definition;
-    uint64_t changed_ms, generation; /* The Unix time and the value of acl_state.generation at the last change. */
+    uint64_t generation; /* The value of acl_state.generation at the last change. */
     char name[];
 } acl_user;
 
 typedef struct acl_state {
+    server *s;
     acl_user **users; /* In the order of their names. */
     uint32_t count;
     acl_user *default_user;
@@ -47,6 +49,10 @@ typedef struct acl_state {
     uint64_t generation;       /* Increases whenever a user changes. */
     struct acl_log_entry *log; /* The newest entry comes first. */
     uint32_t log_max;
+    /* Values of login.at_ms (logins.c): of the latest login, of the first one that `confirmation` does not cover, and
+     * of the first one that is not confirmed. */
+    uint64_t login_ms, confirming_ms, confirmed_ms;
+    fc_kv_call confirmation;        /* on_reply is NULL unless it is pending. */
     bool all_channels;              /* acl-pubsub-default is allchannels. */
     bool protected_mode;            /* Only local clients may use a default user that has no password. */
     char token[SCOPED_TOKEN_BYTES]; /* The last result of kvs_acl_scope_token. */
@@ -70,9 +76,21 @@ void kvs_acl_release_client(client *c);
 fc_slice kvs_acl_scope_token(const client *c, fc_slice token);
 /* Implements AUTH. Returns false after replying with an error. */
 bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password);
-/* Returns whether the client's user was deleted, or its password turns out to have been invalid when this replica,
- * which was lagging, accepted it. */
+/* Returns whether the client's user was deleted, or stopped accepting its password before the login was confirmed. */
 bool kvs_acl_is_revoked(const client *c);
+
+/* --- logins.c ----------------------------------------------------------------------------------------------------- */
+
+/* Special values of login.at_ms. */
+#define LOGIN_CONFIRMED 0u
+#define LOGIN_REVOKED UINT64_MAX
+
+/* Marks the client's login as unconfirmed, if this node's rules may be stale. */
+void kvs_acl_doubt_login(client *c);
+/* Starts the confirmation of the unconfirmed logins, unless one is pending. */
+void kvs_acl_confirm_logins(server *s);
+/* Applies the settings of a keyspace that has replaced the previous one. */
+void kvs_acl_on_snapshot(server *s);
 
 /* --- check.c ------------------------------------------------------------------------------------------------------ */
 

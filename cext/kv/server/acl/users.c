@@ -60,9 +60,11 @@ bool kvs_acl_init(server *s)
 {
     if (!(s->acl = calloc(1, sizeof *s->acl)))
         return false;
-    *s->acl = (acl_state){.default_user = new_user(DEFAULT_USER, (fc_slice){"", 0}),
+    *s->acl = (acl_state){.s = s,
+                          .default_user = new_user(DEFAULT_USER, (fc_slice){"", 0}),
                           .internal_user = new_user(DEFAULT_USER, (fc_slice){ALL_PERMISSIONS, strlen(ALL_PERMISSIONS)}),
                           .log_max = 128,
+                          .confirmed_ms = LOGIN_CONFIRMED + 1,
                           .protected_mode = true};
     return true;
 }
@@ -122,13 +124,15 @@ static void set_user(client *c, acl_user *u, bool authenticated)
     release(c->user);
     c->user = u;
     c->authenticated = authenticated;
-    c->login = (login){.generation = c->s->acl->generation, .at_ms = kvs_clock_ms(c->s)};
+    c->login = (login){.generation = c->s->acl->generation, .at_ms = LOGIN_CONFIRMED};
 }
 
 void kvs_acl_reset_client(client *c)
 {
     acl_user *u = c->s->acl->default_user;
     set_user(c, u, u->rules.enabled && u->rules.nopass && !is_protected(c, u));
+    if (c->authenticated)
+        kvs_acl_doubt_login(c);
 }
 
 void kvs_acl_trust_client(client *c) { set_user(c, c->s->acl->internal_user, true); }
@@ -165,6 +169,8 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
         return false;
     }
     set_user(c, u, true);
+    if (!c->caught_up)
+        kvs_acl_doubt_login(c);
     memcpy(c->login.hash, hash, sizeof c->login.hash);
     kvs_client_update_limits(c);
     enforce(c);
@@ -174,8 +180,9 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
 bool kvs_acl_is_revoked(const client *c)
 {
     const acl_user *u = c->user;
-    return u->deleted || (c->s->settings.replicated && c->authenticated && u->generation > c->login.generation &&
-                          u->changed_ms < c->login.at_ms && !accepts(u, c->login.hash, sizeof c->login.hash));
+    return u->deleted || c->login.at_ms == LOGIN_REVOKED ||
+           (c->s->settings.replicated && c->authenticated && u->generation > c->login.generation &&
+            c->login.at_ms >= c->s->acl->confirmed_ms && !accepts(u, c->login.hash, sizeof c->login.hash));
 }
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */
@@ -209,6 +216,8 @@ static bool may_stay_blocked(const client *c)
 static void enforce(client *c)
 {
     bool revoked = kvs_acl_is_revoked(c);
+    if (revoked) /* Its pending requests must fail even after a confirmation. */
+        c->login.at_ms = LOGIN_REVOKED;
     if (revoked || (c->user->restricted && !may_keep_listening(c))) {
         if (c == c->s->current) { /* It must still receive the reply to its command. */
             kvs_unsubscribe_all(c);
@@ -247,7 +256,6 @@ void kvs_acl_set_users(server *s, const setting *definitions, uint32_t count)
         }
         if (!fc_slice_equal(d->value, (fc_slice){u->definition, strlen(u->definition)})) {
             define(u, d->value);
-            u->changed_ms = d->changed_ms;
             u->generation = a->generation = generation;
         }
         users[kept++] = u;

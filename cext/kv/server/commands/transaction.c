@@ -106,11 +106,14 @@ static bool reads_overdue_key(client *c, shard *sh, const batch *b)
     return c->watched_count > 0;
 }
 
-static bool changes_settings(const batch *commands)
+static bool may_change_permissions(const batch *commands)
 {
-    for (uint32_t i = 0; i < commands->count; i++)
-        if (commands->items[i].command == &kvs_change_command)
+    for (uint32_t i = 0; i < commands->count; i++) {
+        const item *it = &commands->items[i];
+        const server_command *handler = as_server_command(it->command);
+        if (it->command == &kvs_change_command || (handler && (handler->flags & CMD_NO_AUTH))) /* AUTH or HELLO. */
             return true;
+    }
     return false;
 }
 
@@ -130,7 +133,7 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
         c->written_groups |= group_bit(sh);
         kvs_client_add_pending(c, sh);
         /* The database and the permissions of later requests may depend on whether the transaction runs. */
-        if (c->queued_db != c->db || changes_settings(commands))
+        if (c->queued_db != c->db || may_change_permissions(commands))
             kvs_client_hold(c, HELD_ORDER);
         retry_blocked_clients(s, commands);
         kvs_shard_propose_soon(sh);

@@ -272,6 +272,7 @@ void kvs_config_tick(server *s)
     shard *sh = shard_of_overrides(s);
     uint64_t now_ms = fc_loop_now_ms(s->loop);
     kvs_config_refresh(s);
+    kvs_acl_confirm_logins(s);
     if (!x->adoption.steps.len || x->call.on_reply || !sh || s->scripting || s->stats.error ||
         now_ms < x->adopted_ms + ADOPTION_RETRY_MS)
         return;
