@@ -10,6 +10,7 @@ from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.metadata.commands import Drain
 from fastcore_services.kv.cluster.view import build_view
 from tests.support.models.kv_in_process import InProcessCluster
+from tests.support.ports import free_ports
 
 
 @pytest.fixture
@@ -44,3 +45,13 @@ def test_nodes_can_bootstrap_join_drain_and_restart(live: InProcessCluster) -> N
     assert restarted.agent.me.id == node_id and len(live.world.running[node_id].host.open) == 3, (
         "a restarted node must open its groups without waiting for peers"
     )
+
+
+@pytest.mark.full
+def test_wiped_node_rejoins_although_its_seed_has_left(live: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fastcore_services.kv.cluster.runtime.SEED_TIMEOUT", 0)
+    *_, last = live.start_cluster(3, replicas=3)
+    live.wait(lambda: live.world.is_settled())
+    live.stop(last.agent.me.id)
+    wiped = live.start("wiped", last.agent.me.port, *free_ports(1))
+    live.wait(lambda: wiped.agent.record.joined)

@@ -38,6 +38,8 @@ RESPONSE_TIMEOUT = 10.0
 """Seconds to wait for the result of a cluster command. It is longer than the timeout of `Agent.submit`, so that the
 agent normally reports a timeout first.
 """
+SEED_TIMEOUT = 10.0
+"""Seconds for which a node without a cluster waits for its seeds, before it also answers members that contact it."""
 
 
 class ClusterRuntime:
@@ -173,10 +175,15 @@ class ClusterRuntime:
         elif datagram.cluster_id and isinstance(message, Greeting):
             agent.accept_invitation(datagram.cluster_id, message.directory_id)
             self._wake.set()
-        elif datagram.cluster_id and not self._seeds:
+        elif datagram.cluster_id and self._lacks_seeds():
             # This node wants to join a cluster but has no seed addresses to contact. Ping the sender, which is a
             # cluster member and will reply with the cluster ID that this node needs to join.
             self._gossip.send(source, Ping(agent.me.id, 0, [], 0))
+
+    def _lacks_seeds(self) -> bool:
+        """Return whether this node has no seeds, or none that answered, for example because they were removed."""
+        unanswered = not self.agent.record.cluster_id and time.monotonic() - self._started >= SEED_TIMEOUT
+        return not self._seeds or unanswered
 
     def _greet(self, datagram: Datagram, source: Address) -> None:
         """Reply to gossip from outside this cluster with our cluster ID. Log an error if the sender is in another
