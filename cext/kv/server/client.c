@@ -379,7 +379,9 @@ void kvs_client_finish_reply(client *c, size_t from)
     if (FC_UNLIKELY(out->failed || out->n - from > c->s->settings.output_bytes)) {
         out->failed = false;
         out->n = from;
-        PUT_ERROR(out, "ERR The reply must not exceed the client output buffer limit (limits.output)");
+        /* Redis disconnects the client. Many clients would then send a write such as LPOP again. */
+        PUT_ERROR(out, "ERR The command was executed, but its reply was discarded: a reply must not exceed the client "
+                       "output buffer limit (limits.output)");
     }
     if (FC_UNLIKELY(c->reply != REPLY_ON))
         out->n = from;
