@@ -6,14 +6,17 @@
 
 #include "bitmap.h"
 #include "kv/keyspace/entry.h"
+#include "kv/rdb/format.h"
+#include "limits.h"
 #include "stream.h"
 
 /* Maximum bytes that a command may rescan because it names the same key several times. */
 #define REPEATED_BYTES_MAX (256u << 20)
 /* A RESTORE payload may be compressed. This is an eighth of the worst case that rdb_work_limit admits. */
 #define RESTORE_COST_PER_BYTE 256u
-/* The list of a RESTOREFROM may be built by writes that are not applied yet, so assume that they add this much. */
-#define PENDING_PAYLOAD_BYTES (16u << 20)
+/* The assumed size of the largest request. */
+#define REQUEST_BYTES (16u << 20)
+#define UNSEEN_BYTES_MAX (1ull << 32) /* Exceeds every budget, and keeps sums of costs from overflowing. */
 
 bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
 {
@@ -103,13 +106,13 @@ static bool pads_string(const fc_command *c, const fc_slice *args, uint32_t argc
     return true;
 }
 
-uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const fc_slice *args, uint32_t argc)
+/* Returns the size of the command's keys or, with `delivered`, the cost of the stream entries that it delivers. */
+static uint64_t size_of_keys(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, bool delivered)
 {
     uint32_t *at = ks_malloc(argc * sizeof *at);
-    uint64_t bytes = 0, length;
-    use_database(k, db);
+    uint64_t bytes = 0;
     int n = fc_command_keys(c, args, argc, at, argc);
-    if (strcmp(c->group, "stream") == 0)
+    if (delivered)
         bytes = ks_delivery_cost(k, c, args, argc, at, n);
     else
         for (int i = 0; i < n; i++) {
@@ -117,13 +120,52 @@ uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const
             bytes += e != NULL ? entry_bytes(e) : 0;
         }
     free(at);
+    return bytes;
+}
+
+uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    use_database(k, db);
+    uint64_t length, bytes = size_of_keys(k, c, args, argc, strcmp(c->group, "stream") == 0);
     if (strcmp(c->name, "restorefrom") == 0) {
+        /* Writes that are not applied yet may add to the list. */
         const entry *parts = ks_peek(k, args[3], 0);
-        return bytes + ((parts ? entry_bytes(parts) : 0) + (uint64_t)PENDING_PAYLOAD_BYTES) * RESTORE_COST_PER_BYTE;
+        return bytes + ((parts ? entry_bytes(parts) : 0) + (uint64_t)REQUEST_BYTES) * RESTORE_COST_PER_BYTE;
     }
     if (strncmp(c->name, "restore", 7) == 0)
         return bytes + args[3].n * RESTORE_COST_PER_BYTE;
     if (!pads_string(c, args, argc, &length))
         return bytes;
     return length > bytes && length <= FC_STRING_MAX ? length - bytes : 0;
+}
+
+uint64_t ks_worst_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const fc_slice *args, uint32_t argc,
+                       cost_forecast *f)
+{
+    uint64_t length;
+    bool pads = (c->flags & FC_COMMAND_COSTLY) && pads_string(c, args, argc, &length);
+    f->may_shrink |= !pads;
+    /* These commands reach keys that they do not name. */
+    if (strcmp(c->name, "swapdb") == 0 || (strcmp(c->name, "sort") == 0 && argc > 3))
+        f->unseen_bytes += total_bytes(k);
+    if (strncmp(c->name, "rename", 6) == 0 || strcmp(c->name, "move") == 0)
+        f->unseen_bytes += fc_keyspace_cost(k, db, c, args, argc);
+    if (!(c->flags & FC_COMMAND_COSTLY))
+        return 0;
+    uint64_t own = fc_keyspace_cost(k, db, c, args, argc), worst;
+    if (pads)
+        worst = f->may_shrink && length <= FC_STRING_MAX ? length : own;
+    else if (strncmp(c->name, "restore", 7) == 0)
+        worst = own = strcmp(c->name, "restorefrom") == 0 ? own : rdb_work_limit(args[3].n);
+    else /* Only commands with a variable number of keys can name the same data many times. */
+        worst = own + f->unseen_bytes * (c->last_key < 0 || c->count_at || c->keys_keyword ? argc : 1);
+    /* The estimate of a delivery assumes entries of average size, but one entry may be as large as a request. */
+    if (strcmp(c->group, "stream") == 0) {
+        uint64_t stored = size_of_keys(k, c, args, argc, false);
+        worst += stored < REQUEST_BYTES ? stored : REQUEST_BYTES;
+    }
+    if (c->flags & FC_COMMAND_GROWS)
+        f->unseen_bytes += pads ? worst : own;
+    f->unseen_bytes = f->unseen_bytes < UNSEEN_BYTES_MAX ? f->unseen_bytes : UNSEEN_BYTES_MAX;
+    return worst;
 }

@@ -46,6 +46,8 @@ static const char KILLED[] = "ERR Script killed by user with SCRIPT KILL..." NO_
 static const char TOO_MANY_EFFECTS[] = "ERR The script's writes and messages must not exceed limits.request." NO_EFFECT;
 static const char TOO_MUCH_DATA[] = "ERR The script must not add more data than scripting.memory." NO_EFFECT;
 static const char WRITES_TOO_SLOW[] = "ERR The script's write commands must not take more than 5 seconds." NO_EFFECT;
+static const char TRANSACTION_TOO_SLOW[] = "ERR The writes of a transaction must not take more than 5 seconds.";
+static const char TRANSACTION_TOO_LARGE[] = "OOM The transaction's old and new values must fit in memory together.";
 static const char TOO_SLOW_FOR_FOLLOWER[] =
     "ERR A script on a follower must finish in 5 seconds. Run it on the leader.";
 static const char SHUTTING_DOWN[] = "ERR The server is shutting down." NO_EFFECT;
@@ -185,7 +187,7 @@ static void limit_reply(scripts *x)
         return;
     out->failed = false;
     out->n = 0;
-    PUT_ERROR(out, "ERR The script's reply exceeds the client output buffer limit (limits.output)");
+    PUT_ERROR(out, "ERR The script was executed, but its reply exceeds the client output buffer limit (limits.output)");
 }
 
 /* Moves the reply in server.out to the output batch, as the result of request `it`. */
@@ -286,6 +288,23 @@ static void copy_command(scripts *x, const item *it)
     require_memory(kvs_batch_add_copy(x->output, x->input, it, args[argc - 1].p + args[argc - 1].n));
 }
 
+/* Copies and times an expensive write of a transaction, unless the earlier ones have used up the transaction's time or
+ * its `room` in memory, where the undo log keeps the values that they replaced. */
+static void copy_costly_command(scripts *x, const item *it, int64_t room)
+{
+    if (x->writes_ns > 0)
+        kvs_script_yield_if_due(x);
+    if (!x->stop && x->writes_ns > WRITES_NS)
+        x->stop = TRANSACTION_TOO_SLOW;
+    if (!x->stop && fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes - x->memory_before > room)
+        x->stop = TRANSACTION_TOO_LARGE;
+    if (x->stop)
+        return;
+    uint64_t started_ns = kvs_coarse_ns();
+    copy_command(x, it);
+    x->writes_ns += kvs_coarse_ns() - started_ns;
+}
+
 /* Runs a MULTI/EXEC block of a batch with scripts. The keyspace is in exactly the state to which the log entry will be
  * applied, so watched keys are checked here and need not be logged. */
 static void run_transaction(scripts *x, const item *it)
@@ -302,6 +321,7 @@ static void run_transaction(scripts *x, const item *it)
     size_t entry_before = b->entry.len;
     uint32_t first = b->count;
     bool has_scripts = false;
+    int64_t room = (int64_t)(x->s->memory_capacity + TRANSACTION_SLACK - fc_keyspace_bytes(x->s->scripting->keyspace));
     require_memory(kvs_batch_add_copy(b, x->input, it, from->p + it->at));
     for (uint32_t i = 1; i <= it->count && !x->stop; i++) {
         has_scripts |= it[i].script;
@@ -310,6 +330,8 @@ static void run_transaction(scripts *x, const item *it)
         x->memory = is_first_write ? x->batch_memory : kvs_transaction_memory_limits(x->batch_memory);
         if (it[i].script)
             run_script(x, it + i);
+        else if (may_be_costly(it[i].command))
+            copy_costly_command(x, it + i, room);
         else
             copy_command(x, it + i);
     }

@@ -5,7 +5,11 @@
  * enforces them as it applies each command.
  *
  * Applying an entry blocks the event loop, so a pipeline of expensive commands is spread over many entries. A
- * transaction cannot be split, and is rejected if its estimated cost exceeds TRANSACTION_COST_MAX. */
+ * transaction cannot be split, and is rejected if its estimated cost exceeds TRANSACTION_COST_MAX.
+ *
+ * Those estimates see only the applied keys, which earlier writes may yet delete, rename or enlarge. If a batch could
+ * cost more than UNTIMED_COST_MAX at worst, it therefore runs tentatively before it is logged, like a script. That
+ * measures its real time, splits it between requests, and discards a transaction that is too slow (effects.c). */
 #include <stdio.h>
 #include <sys/resource.h>
 #include <unistd.h>
@@ -13,6 +17,7 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/cgroup.h"
+#include "kv/commands/limits.h"
 #include "kv/server/commands/once.h"
 #include "server.h"
 
@@ -20,6 +25,7 @@
 #define SHARE_SHIFT_MAX 7u
 #define ENTRY_COST_MAX (128ull << 20) /* Work budget of one log entry, in bytes scanned or allocated. */
 #define TRANSACTION_COST_MAX (32ull << 30)
+#define UNTIMED_COST_MAX (1ull << 30)
 
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
@@ -117,17 +123,18 @@ bool kvs_admit_cost(shard *sh, uint8_t db, const fc_command *command, const fc_s
     return true;
 }
 
-static bool has_costly_command(const batch *commands)
+/* The most expensive command of a batch is never counted, because it must be able to run by itself. */
+static bool has_several_costly_commands(const batch *b)
 {
-    for (uint32_t i = 0; i < commands->count; i++)
-        if (may_be_costly(commands->items[i].command))
-            return true;
-    return false;
+    uint32_t count = 0;
+    for (uint32_t i = b->first; i < b->count && count < 2; i++)
+        count += b->items[i].kind != ITEM_TRANSACTION && may_be_costly(b->items[i].command);
+    return count == 2;
 }
 
 bool kvs_is_transaction_too_costly(shard *sh, const batch *commands)
 {
-    if (FC_LIKELY(!has_costly_command(commands)))
+    if (FC_LIKELY(!has_several_costly_commands(commands)))
         return false;
     uint64_t total = 0, largest = 0;
     /* Bytes written by the transaction's earlier commands, indexed by a hash of each command's first key. */
@@ -145,4 +152,37 @@ bool kvs_is_transaction_too_costly(shard *sh, const batch *commands)
         total += cost;
     }
     return total - largest > TRANSACTION_COST_MAX;
+}
+
+/* Adds the batch's writes to `f`. Returns their cost at worst, without that of the most expensive one. */
+static uint64_t forecast_batch(shard *sh, const batch *b, cost_forecast *f)
+{
+    uint64_t total = 0, largest = 0;
+    f->unseen_bytes += b->entry.len;
+    for (uint32_t i = b->first, argc; i < b->count; i++) {
+        const item *it = &b->items[i];
+        if (it->logged && it->kind == ITEM_RESULT) /* A script may have done anything. */
+            *f = (cost_forecast){f->unseen_bytes + UNTIMED_COST_MAX, true};
+        if (!it->logged || it->kind == ITEM_RESULT || it->kind == ITEM_TRANSACTION || !it->command->run)
+            continue;
+        const fc_slice *args = kvs_batch_args(sh->s, b, it, &argc);
+        if (!args)
+            return UINT64_MAX;
+        uint32_t skip = it->command == &kvs_once_command ? ONCE_INNER : 0;
+        const fc_command *command = skip ? kvs_command_find(args[skip]) : it->command;
+        uint64_t cost = ks_worst_cost(sh->keyspace, it->db, command, args + skip, argc - skip, f);
+        largest = cost > largest ? cost : largest;
+        total += cost;
+    }
+    return total - largest;
+}
+
+bool kvs_must_time_batch(shard *sh, const batch *b)
+{
+    if (FC_LIKELY(!has_several_costly_commands(b)) || !sh->log)
+        return false;
+    cost_forecast f = {0};
+    for (const batch *earlier = sh->proposed; earlier; earlier = earlier->next)
+        forecast_batch(sh, earlier, &f);
+    return forecast_batch(sh, b, &f) > UNTIMED_COST_MAX;
 }

@@ -19,5 +19,7 @@ bool kvs_admit_cost(shard *sh, uint8_t db, const fc_command *command, const fc_s
 /* Return whether a transaction would scan or copy so much data that it would stall every replica, and stall log replay
  * after a restart. */
 bool kvs_is_transaction_too_costly(shard *sh, const batch *commands);
+/* Return whether the next batch to be proposed might stall every replica, and must therefore run tentatively first. */
+bool kvs_must_time_batch(shard *sh, const batch *b);
 
 #endif
