@@ -25,7 +25,7 @@
 typedef enum forward_type {
     /* Requests to the leader. */
     FORWARD_ENTRY, /* sequence, lock, flags, and the batch's settings_version as index; the payload is a log entry. */
-    FORWARD_POLL,  /* The follower's state: the last sequence sent, the lock that it wants, and a ReadIndex round. */
+    FORWARD_POLL,  /* The last sequence sent, the lock wanted, a ReadIndex round, and whether an entry is overdue. */
     /* Responses. */
     FORWARD_READ_INDEX, /* round, index; the payload has the match index (8 bytes) of each of the leader's followers. */
     FORWARD_RESEND,     /* The entries after `sequence` were lost. */

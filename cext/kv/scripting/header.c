@@ -100,7 +100,7 @@ const char *kvs_library_parse_header(lua_State *L, fc_slice *source)
     int name = lua_gettop(L) + 1;
     lua_settop(L, name + 1);
     for (const char *word; (word = take_word(L, &line, INVALID));) {
-        if (strncasecmp(word, "name=", 5))
+        if (!fc_slice_starts_with_nocase((fc_slice){word, strlen(word)}, "name="))
             kvs_script_raise(L, "Invalid metadata value given: %s", word);
         if (!lua_isnil(L, name))
             kvs_script_raise(L, "Invalid metadata value, name argument was given multiple times");
@@ -111,7 +111,7 @@ const char *kvs_library_parse_header(lua_State *L, fc_slice *source)
     if (lua_isnil(L, name))
         kvs_script_raise(L, "Library name was not given");
     kvs_library_check_name(L);
-    if (strcasecmp(engine, "lua"))
+    if (!fc_slice_is_nocase((fc_slice){engine, strlen(engine)}, "lua"))
         kvs_script_raise(L, "Engine '%s' not found", engine);
     lua_remove(L, -2);
     return lua_tostring(L, -1);

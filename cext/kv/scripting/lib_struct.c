@@ -1,5 +1,4 @@
 /* The `struct` library, which converts between Lua values and C structures (see the Redis Lua API reference). */
-#include <ctype.h>
 
 #include "interpreter.h"
 
@@ -26,10 +25,10 @@ static format open_format(lua_State *L)
 
 static int read_count(format *f, int otherwise)
 {
-    if (!isdigit((unsigned char)*f->p))
+    if (*f->p < '0' || *f->p > '9')
         return otherwise;
     int64_t count = 0;
-    while (isdigit((unsigned char)*f->p))
+    while (*f->p >= '0' && *f->p <= '9')
         if ((count = count * 10 + (*f->p++ - '0')) > INT_MAX)
             luaL_error(f->L, "integral size overflow");
     return (int)count;

@@ -5,6 +5,11 @@
 #include "fc/base/slice.h"
 #include "interpreter.h"
 
+static bool is_word(const char *text, const char *word)
+{
+    return fc_slice_is_nocase((fc_slice){text, strlen(text)}, word);
+}
+
 /* Time limits, in slices of 10 ms. Unlike a clock, these do not run out while the process is not scheduled. */
 #define COMPILE_SLICES 500u
 #define RUN_SLICES 50u
@@ -26,7 +31,7 @@ static void convert_flags(lua_State *L)
     for (int at = 1; lua_rawgeti(L, -1, at), !lua_isnil(L, -1); at++, lua_pop(L, 1)) {
         const char *name = lua_isstring(L, -1) ? lua_tostring(L, -1) : "";
         int i = 0;
-        while (kvs_script_flag_names[i] && strcasecmp(name, kvs_script_flag_names[i]))
+        while (kvs_script_flag_names[i] && !is_word(name, kvs_script_flag_names[i]))
             i++;
         if (!kvs_script_flag_names[i])
             kvs_script_raise(L, "unknown flag given");
@@ -48,7 +53,7 @@ static void read_named_arguments(lua_State *L)
         int i = FUNCTION_NAME;
         if (lua_type(L, -2) != LUA_TSTRING)
             kvs_script_raise(L, "named argument key given to redis.register_function is not a string");
-        while (i <= FUNCTION_FLAGS && strcasecmp(lua_tostring(L, -2), NAMES[i]))
+        while (i <= FUNCTION_FLAGS && !is_word(lua_tostring(L, -2), NAMES[i]))
             i++;
         if (i > FUNCTION_FLAGS)
             kvs_script_raise(L, "unknown argument given to redis.register_function");
