@@ -149,6 +149,10 @@ client *kvs_client_for_call(server *s, fc_kv_call *call);
 client *kvs_client_find(const server *s, uint64_t id);
 /* Sends the bytes of server.out from offset `begin` to the client, and removes them from that buffer. */
 void kvs_client_deliver(client *c, size_t begin);
+/* Sends queued output. Returns false if the client was closed. */
+bool kvs_client_flush(client *c);
+/* Releases the client's reference to the last buffer of its output queue. */
+void kvs_client_drop_tail(client *c);
 /* Sends out-of-band data, such as a Pub/Sub message, after the replies that have been produced so far. CLIENT REPLY
  * does not affect it. Never closes the client at once, so the caller may be iterating over a registry. */
 void kvs_client_push(client *c, const char *p, size_t n);

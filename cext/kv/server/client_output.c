@@ -1,0 +1,211 @@
+/* The output of client connections: the queue and its limits, pushes, and the order of replies. */
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/server/commands/pubsub.h"
+#include "reply.h"
+#include "server.h"
+
+#define UNAUTHENTICATED_OUT_MAX 16384u /* Maximum bytes of unread replies before AUTH (CVE-2025-21605). */
+
+void kvs_client_drop_tail(client *c)
+{
+    if (c->tail)
+        fc_buf_unref(c->tail);
+    c->tail = NULL;
+}
+
+/* Appends bytes to the output queue. Consecutive replies share a buffer. */
+static int queue_output(client *c, const char *p, size_t n)
+{
+    while (n) {
+        if (!c->tail || !fc_buf_available(c->tail)) {
+            kvs_client_drop_tail(c);
+            c->tail = fc_buf_get(c->s->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
+            if (!c->tail)
+                return -ENOMEM;
+        }
+        size_t part = n < fc_buf_available(c->tail) ? n : fc_buf_available(c->tail);
+        char *to = c->tail->data + c->tail->used;
+        memcpy(to, p, part);
+        int error = fc_conn_write(&c->conn, c->tail, to, part);
+        if (error < 0)
+            return error;
+        c->tail->used += (uint32_t)part;
+        p += part;
+        n -= part;
+    }
+    return 0;
+}
+
+static bool exceeds_output_limit(client *c)
+{
+    const server *s = c->s;
+    const output_limit *limit = &s->output_limits[kvs_subscription_count(c) ? CLASS_PUBSUB : CLASS_NORMAL];
+    uint64_t bytes = c->conn.out.bytes, now_ms = fc_loop_now_ms(s->loop);
+    if (!limit->soft || bytes < limit->soft)
+        c->over_soft_limit_ms = 0;
+    else if (!c->over_soft_limit_ms)
+        c->over_soft_limit_ms = now_ms;
+    else if ((now_ms - c->over_soft_limit_ms) / 1000 > limit->soft_s)
+        return true;
+    return bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX) ||
+           (limit->hard && bytes >= limit->hard);
+}
+
+bool kvs_client_flush(client *c)
+{
+    server *s = c->s;
+    if (fc_conn_flush(&c->conn) < 0) {
+        kvs_client_close(c);
+        return false;
+    }
+    if (!c->conn.out.len)
+        kvs_client_drop_tail(c);
+    if (FC_UNLIKELY(exceeds_output_limit(c))) {
+        s->stats.too_slow++;
+        kvs_client_close(c);
+        return false;
+    }
+    if (fc_conn_full(&c->conn))
+        kvs_client_hold(c, HELD_OUTPUT);
+    return true;
+}
+
+void kvs_client_deliver(client *c, size_t begin)
+{
+    server *s = c->s;
+    client_release_pushes(c, &c->s->out);
+    size_t n = s->out.n - begin;
+    s->out.n = begin;
+    if (FC_UNLIKELY(s->out.failed)) {
+        /* A reply was dropped, so the client would pair later replies with the wrong requests. */
+        s->out.failed = false;
+        kvs_client_close(c);
+    }
+    if (FC_UNLIKELY(c->call != NULL) && n)
+        c->call->on_reply(c->call, (fc_slice){s->out.p + begin, n});
+    if (!n || c->conn.dead)
+        return;
+    const char *p = s->out.p + begin;
+    s->stats.bytes_out += n;
+    if (!c->conn.out.len && !c->conn.transport) {
+        ssize_t sent = fc_conn_send(&c->conn, p, n);
+        if (sent < 0) {
+            kvs_client_close(c);
+            return;
+        }
+        if ((size_t)sent == n)
+            return;
+        p += sent;
+        n -= (size_t)sent;
+    }
+    if (queue_output(c, p, n) < 0)
+        kvs_client_close(c);
+    else
+        kvs_client_flush(c);
+}
+
+void kvs_client_push(client *c, const char *p, size_t n)
+{
+    if (c->conn.dead || c->closing)
+        return;
+    bool waits = c == c->s->current || c->processing || c->reorder_count;
+    if (waits ? !fc_grow_add(&c->pushes, p, n) : queue_output(c, p, n) < 0) {
+        c->s->stats.too_slow++;
+        kvs_client_close_after_reply(c);
+    } else if (!waits) {
+        c->s->stats.bytes_out += n;
+        fc_loop_later(c->s->loop, &c->resume);
+    }
+}
+
+void kvs_client_finish_reply(client *c, size_t from)
+{
+    fc_resp_out *out = &c->s->out;
+    if (FC_UNLIKELY(out->failed || out->n - from > c->s->settings.output_bytes)) {
+        out->failed = false;
+        out->n = from;
+        /* Redis disconnects the client. Many clients would then send a write such as LPOP again. */
+        PUT_ERROR(out, "ERR The command was executed, but its reply was discarded: a reply must not exceed the client "
+                       "output buffer limit (limits.output)");
+    }
+    if (FC_UNLIKELY(c->reply != REPLY_ON))
+        out->n = from;
+}
+
+/* --- reply ordering ----------------------------------------------------------------------------------------------- */
+
+void kvs_client_add_pending(client *c, const shard *sh)
+{
+    c->last_seq++;
+    c->last_shard = sh->number;
+    c->pending++;
+}
+
+/* Appends the buffered replies that are now next in sequence. */
+static void flush_reordered(client *c)
+{
+    while (c->reorder_count) {
+        buffered_reply **at = &c->reorder[c->next_seq & (c->reorder_capacity - 1)], *e = *at;
+        if (!e)
+            return;
+        fc_resp_put_raw(&c->s->out, e->p, e->n);
+        c->reorder_bytes -= e->n;
+        c->reorder_count--;
+        c->next_seq++;
+        *at = NULL;
+        free(e);
+    }
+    free(c->reorder);
+    c->reorder = NULL;
+    c->reorder_capacity = 0;
+}
+
+/* Grows the reorder buffer to one element per outstanding reply. A pipeline may have a million of them. */
+static bool reserve_reorder(client *c, uint32_t outstanding)
+{
+    uint32_t capacity = c->reorder_capacity ? c->reorder_capacity : 16;
+    while (capacity <= outstanding)
+        capacity *= 2;
+    if (capacity == c->reorder_capacity)
+        return true;
+    buffered_reply **grown = calloc(capacity, sizeof *grown);
+    if (!grown)
+        return false;
+    for (uint32_t i = 0; i < c->reorder_capacity; i++)
+        if (c->reorder[i])
+            grown[c->reorder[i]->seq & (capacity - 1)] = c->reorder[i];
+    free(c->reorder);
+    c->reorder = grown;
+    c->reorder_capacity = capacity;
+    return true;
+}
+
+void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
+{
+    fc_resp_out *out = &c->s->out;
+    if (FC_LIKELY(seq == c->next_seq)) {
+        c->next_seq++;
+        if (FC_UNLIKELY(c->reorder != NULL))
+            flush_reordered(c);
+        client_release_pushes(c, &c->s->out);
+        return;
+    }
+    size_t n = out->n - from;
+    out->n = from;
+    if (c->conn.dead)
+        return;
+    bool fits = c->reorder_bytes + n <= c->s->settings.output_bytes && reserve_reorder(c, c->last_seq - c->next_seq);
+    buffered_reply *e = fits ? malloc(sizeof *e + n) : NULL;
+    if (!e) {
+        kvs_client_close(c); /* Dropping one reply would pair later replies with the wrong requests. */
+        return;
+    }
+    *e = (buffered_reply){.seq = seq, .n = n};
+    memcpy(e->p, out->p + from, n);
+    c->reorder[seq & (c->reorder_capacity - 1)] = e;
+    c->reorder_bytes += n;
+    c->reorder_count++;
+}
