@@ -115,7 +115,9 @@ class Servers(ABC):
 
     def _knows_leader(self, machine: int, leader: int) -> bool:
         master = self.execute(machine, self.sentinel_port, "SENTINEL MASTER", "mymaster")
-        return master["ip"] == _address(leader) and not master["is_sdown"] and master["num-other-sentinels"] == 2
+        # A Sentinel learns of replicas every ten seconds. A failover before then would leave one behind for good.
+        knows_all = master["num-other-sentinels"] == master["num-slaves"] == 2
+        return master["ip"] == _address(leader) and not master["is_sdown"] and knows_all
 
     @staticmethod
     def execute(machine: int, port: int, *command: str) -> Any:
