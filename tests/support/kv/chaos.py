@@ -86,10 +86,17 @@ class Chaos:
         )
 
     def _wait_for_increments(self) -> None:
-        """Wait for two more leaderless increments on each node. The first may have been sent before the fault."""
+        """Wait for two more leaderless increments on each node. The first may have been sent before the fault.
+
+        In replicated mode, a node that has not reached the leader since its restart does not know the users, and
+        serves no keys.
+        """
         before = {writer: writer.counted for writer in self._leaderless_writers}
         eventually(
-            lambda: all(writer.counted > count + 1 for writer, count in before.items()),
+            lambda: all(
+                writer.counted > count + 1 or (writer.is_loading and not self._is_sharded)
+                for writer, count in before.items()
+            ),
             "leaderless writes on both sides of the partition",
             60,
         )

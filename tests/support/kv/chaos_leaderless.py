@@ -38,6 +38,9 @@ class LeaderlessWriter(threading.Thread):
         self.keys: dict[str, bool] = {}
         self.stop, self.pause = threading.Event(), threading.Lock()
         self.error: Exception | None = None
+        self.is_loading = False
+        """Whether the node has been refusing commands with LOADING ever since it restarted."""
+        self._was_disconnected = False
 
     def run(self) -> None:
         try:
@@ -61,8 +64,12 @@ class LeaderlessWriter(threading.Thread):
     def _send(self, *command: str) -> Any:
         """Return the reply, False if the command was rejected, or None if its outcome is unknown."""
         try:
-            return self._client.execute_command(*command)
-        except (redis.ConnectionError, redis.TimeoutError):
+            reply = self._client.execute_command(*command)
+        except redis.BusyLoadingError:
+            self.is_loading = self._was_disconnected
+            return False
+        except (redis.ConnectionError, redis.TimeoutError) as error:
+            self._was_disconnected |= isinstance(error, redis.ConnectionError)
             return None
         except redis.ResponseError as error:
             if isinstance(error, redis.exceptions.ClusterDownError) or str(error).startswith(REJECTIONS):
@@ -70,6 +77,8 @@ class LeaderlessWriter(threading.Thread):
             if str(error).startswith("UNKNOWN"):
                 return None
             raise
+        self.is_loading = self._was_disconnected = False
+        return reply
 
 
 class NodeData(NamedTuple):
