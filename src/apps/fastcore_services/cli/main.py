@@ -1,6 +1,7 @@
 """The entry point of the `fastcore` command: parses the arguments, runs the subcommand and reports errors."""
 
 import argparse
+import gc
 import importlib
 import importlib.util
 import os
@@ -114,9 +115,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         _open_missing_standard_streams()
         # Log rotation tools send SIGUSR1, which would kill the process until a handler for it is installed.
         discard_signal(signal.SIGUSR1)
+        # Imports create objects that live as long as the process. Scanning them would add a tenth to the start-up time.
+        gc.disable()
     args = sys.argv[1:] if argv is None else argv
     try:
         arguments = parser(args).parse_args(args)
+        if argv is None:
+            gc.freeze()
+            gc.enable()
         _configure_logging()
         status: int = arguments.run(arguments)
     except CommandError as error:
