@@ -154,8 +154,9 @@ static void read_counters(loader *l)
     read_id(r); /* The first ID, which follows from the entries. */
     l->s->counters.max_deleted = read_id(r);
     at = r->p;
+    /* As in Redis, this counter and a group's entries_read may exceed INT64_MAX, and then appear negative. */
     l->s->counters.added = rdb_read_length(r);
-    if (l->s->counters.added < stream_count(l->s) || l->s->counters.added > INT64_MAX)
+    if (l->s->counters.added < stream_count(l->s))
         rdb_fail(r, at, "the number of entries ever added to a stream is impossible");
 }
 
@@ -218,8 +219,6 @@ static void read_group(loader *l)
     stream_group g;
     if (stream_group_find(l->s, name, &g))
         rdb_fail(r, at, "a stream has a duplicate group");
-    if (entries_read < STREAM_READ_UNKNOWN)
-        rdb_fail(r, at, "a group has read a negative number of entries");
     if (!check_size(l, 2 * name.n))
         return;
     g = stream_group_create(l->s, name, last_id, entries_read);

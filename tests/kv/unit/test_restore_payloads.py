@@ -129,6 +129,16 @@ def test_stream_of_another_version_restores_with_its_group(version: str) -> None
     assert run(keyspace, "DUMP", "s") == payload(stream(groups=b"\1" + group([5], [(b"c", [5])])))
 
 
+def test_stream_whose_counters_have_overflowed_restores_from_its_dump() -> None:
+    keyspace, most = Keyspace(), 2**63 - 1
+    run(keyspace, "XGROUP", "CREATE", "s", "g", 0, "MKSTREAM", "ENTRIESREAD", most)
+    run(keyspace, "XSETID", "s", "1-0", "ENTRIESADDED", most)
+    run(keyspace, "XADD", "s", "2-0", "f", "v")
+    run(keyspace, "XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">")
+    assert run(keyspace, "RESTORE", "copy", 0, run(keyspace, "DUMP", "s")) == b"OK"
+    assert run(keyspace, "XINFO", "STREAM", "copy", "FULL") == run(keyspace, "XINFO", "STREAM", "s", "FULL")
+
+
 @pytest.mark.parametrize("reason", INVALID)
 def test_invalid_payload_is_rejected_with_key_and_offset_and_changes_nothing(reason: str) -> None:
     keyspace, (body, offset) = Keyspace(), INVALID[reason]
