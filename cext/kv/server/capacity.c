@@ -184,5 +184,7 @@ bool kvs_must_time_batch(shard *sh, const batch *b)
     cost_forecast f = {0};
     for (const batch *earlier = sh->proposed; earlier; earlier = earlier->next)
         forecast_batch(sh, earlier, &f);
-    return forecast_batch(sh, b, &f) > UNTIMED_COST_MAX;
+    /* Keys are evicted only between batches, and the tentative run also splits a batch that adds too much. */
+    bool evicts = sh->s->settings.eviction.policy != FC_NOEVICTION;
+    return forecast_batch(sh, b, &f) > smaller(UNTIMED_COST_MAX, evicts ? kvs_eviction_margin(sh->s) : UINT64_MAX);
 }

@@ -103,6 +103,15 @@ def test_pipelined_scripts_exceed_the_limit_by_one_script_at_most(client: redis.
     assert (len(keys_before) == count) == (policy == "allkeys-lru")
 
 
+@pytest.mark.parametrize("command", ["BITOP NOT key{} source", "COPY source key{}"])
+def test_pipelined_copies_of_a_new_value_stay_near_the_limit(client: redis.Redis, command: str) -> None:
+    size = LIMIT // 5
+    pipeline = client.pipeline(transaction=False).setrange("source", size, "v")
+    for i in range(30):
+        pipeline.execute_command(*command.format(i).split()).dbsize()
+    assert max(pipeline.execute()[2::2]) <= LIMIT // size + 2
+
+
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
 def test_keys_that_are_read_outlive_those_that_are_not(client: redis.Redis, policy: str) -> None:
     client.config_set("maxmemory-policy", policy)
