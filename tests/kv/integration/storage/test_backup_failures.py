@@ -202,6 +202,22 @@ def test_restore_fails_if_the_store_evicts_keys(node: KvProcess, client: Any, tm
         client.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
 
 
+@pytest.mark.parametrize("percent", [85, 90, 95])
+def test_restore_fails_if_its_last_write_exceeds_the_limit(
+    node: KvProcess, client: Any, tmp_path: Path, percent: int
+) -> None:
+    for number in range(20):  # These need more memory than their commands suggest, so eviction starts late.
+        client.zadd(f"ranks:{number}", dict.fromkeys(range(400), 0))
+    needed, directory = client.info("memory")["used_memory"], back_up(node, tmp_path / "backup")
+    client.flushall()
+    client.config_set("maxmemory", needed * percent // 100, "maxmemory-policy", "allkeys-lru")
+    try:
+        with connect(node) as store, pytest.raises(OSError, match="maxmemory"):
+            restore(directory, store, skip_settings=True)
+    finally:
+        client.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
+
+
 def test_items_larger_than_the_request_limit_are_restored(node: KvProcess, client: Any, tmp_path: Path) -> None:
     with node.client(2, db=2, decode_responses=False) as source:
         source.rpush("list", *ITEMS[:200])

@@ -353,3 +353,21 @@ def test_import_through_a_follower_survives_the_loss_of_the_leader(
         status, output = fastcore("import", source.url.removesuffix("/0"), port=follower.port)
         assert (status, len(cluster.running)) == (0, 2), output
         assert read_databases(follower.port, 0, 1) == read_databases(source.port, 0, 1)
+
+
+@pytest.mark.parametrize("percent", [97, 99])
+def test_import_fails_if_its_last_write_exceeds_the_limit(
+    fastcore: Fastcore, ours: redis.Redis, tmp_path: Path, percent: int
+) -> None:
+    members = length(400) + strings(*(b"member:%d" % number for number in range(400)))
+    file = tmp_path / "dump.rdb"
+    file.write_bytes(rdb_file(b"".join(b"\2" + string(b"set:%d" % number) + members for number in range(20))))
+    assert fastcore("import", file)[0] == 0
+    needed = ours.info("memory")["used_memory"]
+    ours.flushall()
+    ours.config_set("maxmemory", needed * percent // 100, "maxmemory-policy", "allkeys-lru")
+    try:
+        status, output = fastcore("import", file)
+    finally:
+        ours.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
+    assert status != 0 and "evict" in output

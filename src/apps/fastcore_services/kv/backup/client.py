@@ -105,6 +105,12 @@ class Connection:
         self._socket.close()
 
 
+def is_about_to_evict(info: dict[str, str]) -> bool:
+    """Return whether the fields of INFO show a node above its memory limit, whose excess is evicted moments later."""
+    evicts = info.get("maxmemory_policy", "noeviction") != "noeviction"
+    return evicts and 0 < int(info.get("maxmemory", 0)) < int(info.get("used_memory", 0))
+
+
 class StoreClient:
     """A client of a standalone node or a cluster, which it discovers through `address` or one of `alternatives`.
 

@@ -21,7 +21,7 @@ from itertools import groupby
 
 from fastcore.hashing import crc16_slot
 from fastcore.resp import ReplyError, pack
-from fastcore_services.kv.backup.client import Connection, StoreClient
+from fastcore_services.kv.backup.client import Connection, StoreClient, is_about_to_evict
 from fastcore_services.kv.backup.large_values import REQUEST_OVERHEAD, convert_to_parts
 
 MARKER = b"fastcore:restore"
@@ -102,17 +102,17 @@ class RestoreWriter:
         self._store.run(MARKER_SLOT, finish_once)
 
     def _check_evictions(self, node: Connection) -> None:
-        """Raise OSError if the node has evicted keys since the first call for it.
+        """Raise OSError if the node has evicted keys since the first call for it, or is about to.
 
         Counting keys would not be enough: a key that is evicted between two of its commands exists, but lacks items.
         """
         node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
         info = node.read_info()
         evicted = int(info.get("evicted_keys", 0))
-        if evicted > self._evicted_before.setdefault(info.get("run_id", ""), evicted):
+        if evicted > self._evicted_before.setdefault(info.get("run_id", ""), evicted) or is_about_to_evict(info):
             raise OSError(
                 errno.ENOMEM,
-                "the store has evicted restored keys, because the backup does not fit in its memory limit; raise "
+                "the backup does not fit in the store's memory limit, so restored keys are evicted; raise "
                 "`maxmemory`, empty the store and run the restore again",
             )
 

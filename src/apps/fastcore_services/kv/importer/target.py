@@ -8,7 +8,7 @@ from typing import Any
 from fastcore.hashing import crc16_slot
 from fastcore.resp import ReplyError, pack
 from fastcore_services.kv.backup import leaderless
-from fastcore_services.kv.backup.client import StoreClient
+from fastcore_services.kv.backup.client import Connection, StoreClient, is_about_to_evict
 from fastcore_services.kv.backup.large_values import PART_BYTES, PARTS_TTL_MS, REQUEST_OVERHEAD, name_parts
 from fastcore_services.kv.importer.errors import ImportFailedError, describe_key
 from fastcore_services.kv.importer.index import Action, Row
@@ -48,6 +48,16 @@ class Target:
             )
         if len(name) > self._request_bytes:
             raise ImportFailedError(f"the name of the key {describe_key(db, name)} exceeds `limits.request`; raise it")
+
+    def check_memory(self) -> None:
+        """Raise ImportFailedError if a node is about to evict keys, which their checksums would not reveal yet."""
+
+        def check(node: Connection) -> None:
+            node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
+            if is_about_to_evict(node.read_info("memory")):
+                raise ImportFailedError("the store exceeds its memory limit, so it evicts keys; raise `maxmemory`")
+
+        self._store.run_on_leaders(check)
 
     def read_checksums(self, rows: Sequence[Row]) -> list[int | None]:
         """Return the checksum of each key in the store, or None where it is missing."""

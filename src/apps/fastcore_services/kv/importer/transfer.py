@@ -230,6 +230,7 @@ class Transfer:
                 pending, size = [], 0
 
     def _verify(self) -> None:
+        self._target.check_memory()
         differences = Examples()
         for batch in self._compare("verify"):
             now_ms = self._target.read_time_ms()
