@@ -156,8 +156,11 @@ static uint64_t offset_of(const server *s)
 typedef struct roles {
     const node_view *all, *master;
     uint32_t count, online; /* `online` counts the connected peers that host a replica. */
-    bool is_master;
+    bool accepts_writes, is_master;
 } roles;
+
+/* ioredis writes to a node of any role, but reconnects for ever if a replica that Sentinel named reports `master`. */
+static bool wants_raft_role(const client *c) { return c && c->lib_name && !strncmp(c->lib_name, "ioredis", 7); }
 
 static roles roles_of(server *s)
 {
@@ -165,7 +168,8 @@ static roles roles_of(server *s)
     r.count = kvs_list_nodes(s, &r.all);
     r.master = r.all;
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : NULL;
-    r.is_master = r.all[0].leader_count || (sh && sh->replica.group && !sh->replica.forwarder.cut_off);
+    r.accepts_writes = r.all[0].leader_count || (sh && sh->replica.group && !sh->replica.forwarder.cut_off);
+    r.is_master = wants_raft_role(s->current) ? r.all[0].leader_count > 0 : r.accepts_writes;
     for (uint32_t i = 1; i < r.count; i++) {
         r.online += r.all[i].up && r.all[i].replica_count;
         if (!r.all[0].leader_count && r.all[i].leader_count > r.master->leader_count)
@@ -209,9 +213,9 @@ static void append_replication(server *s, info_buffer *t)
         kvs_info_append(
             t,
             "role:slave\r\nmaster_host:%s\r\nmaster_port:%u\r\nmaster_link_status:%s\r\nslave_repl_offset:%llu\r\n"
-            "master_sync_in_progress:0\r\nslave_read_only:1\r\nconnected_slaves:0\r\n",
+            "master_sync_in_progress:0\r\nslave_read_only:%d\r\nconnected_slaves:0\r\n",
             r.master->is_self ? "" : r.master->host, r.master->is_self ? 0 : r.master->port,
-            !r.master->is_self && r.master->up ? "up" : "down", offset);
+            !r.master->is_self && r.master->up ? "up" : "down", offset, !r.accepts_writes);
     }
     append_replication_id(s, t, &r);
     kvs_info_append(t, "master_repl_offset:%llu\r\n", offset);

@@ -1,6 +1,7 @@
 """Redis Sentinel discovery, ROLE and INFO replication, on a standalone node and in replicated mode."""
 
 import contextlib
+import json
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -98,11 +99,12 @@ def test_standalone_node_replies_as_a_sentinel_that_monitors_it(tmp_path: Path) 
 
 
 @pytest.mark.full
-def test_ioredis_finds_the_master_through_a_follower(cluster: KvCluster) -> None:
+def test_ioredis_finds_the_master_and_a_replica_through_a_follower(cluster: KvCluster) -> None:
     command = npm.command("sentinel_client.js", NAME, str(cluster.followers()[0].port))
     output = subprocess.run(command, env=npm.environment(), capture_output=True, text=True, timeout=SECONDS)
     assert output.returncode == 0, output.stderr
-    assert int(output.stdout) in {node.port for node in cluster.running}
+    master, replica = json.loads(output.stdout)
+    assert master != replica and {master, replica} < {node.port for node in cluster.running}
 
 
 @pytest.mark.full
