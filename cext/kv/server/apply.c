@@ -87,8 +87,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         c->caught_up = true;
         return;
     }
-    if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && it->command->run &&
-        kvs_acl_is_outdated(s, b, it)) {
+    if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && kvs_acl_is_outdated(s, b, it)) {
         PUT_ERROR(&s->out, PERMISSION_REVOKED);
         kvs_blocked_retry_done(c, true);
         return;
@@ -226,7 +225,10 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
             kvs_client_order_reply(c, it->reply_seq, from);
         } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
         kvs_client_deliver(c, begin);
+        bool recheck = c->login.recheck && !c->conn.dead; /* Completion may free a closed client. */
         kvs_client_complete_pending(c, completed);
+        if (FC_UNLIKELY(recheck))
+            kvs_acl_enforce(c);
     }
     s->current = before;
     if (before)

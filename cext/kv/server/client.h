@@ -52,8 +52,9 @@ typedef struct buffered_reply {
 
 /* How a client authenticated. A lagging replica checks this again when it learns of a change of the user. */
 typedef struct login {
-    uint64_t generation, at_ms; /* acl_state.generation and the Unix time. */
+    uint64_t generation, at_ms; /* acl_state.generation and its login_ms. */
     char hash[16];              /* The start of the password's hash; zeros if there was no password. */
+    bool recheck;               /* The user changed while requests were pending, which may yet block or subscribe. */
 } login;
 
 #define NO_SLOT UINT32_MAX

@@ -410,6 +410,33 @@ static void test_request_behind_a_transaction_with_auth_runs_as_the_new_user(voi
     CHECK(starts_with(replies, "*1\r\n+OK\r\n") && starts_with(replies[9] ? replies + 9 : receive(fd), "-NOPERM"));
 }
 
+static void test_command_that_blocks_just_after_losing_its_permission_is_unblocked(void)
+{
+    for (node *n = nodes; n < nodes + NODES; n++) {
+        int admin = connect_to(n), user = connect_to(n);
+        CHECK(starts_with(call(admin, "ACL SETUSER u reset on nopass ~* +@all"), "+OK"));
+        CHECK(starts_with(call(user, "AUTH u x"), "+OK"));
+        send_command(admin, "ACL SETUSER u -blpop");
+        run_node(n);
+        const char *replies = call(user, "SET k v\r\nBLPOP q 0");
+        CHECK(starts_with(replies, "+OK\r\n") && starts_with(replies[5] ? replies + 5 : receive(user), "-NOPERM"));
+    }
+}
+
+static void test_transaction_on_a_lagging_follower_runs_no_server_command_that_was_revoked(void)
+{
+    int admin = connect_to(leader), user = connect_to(follower);
+    CHECK(starts_with(call(admin, "ACL SETUSER u reset on nopass +@all"), "+OK"));
+    CHECK(starts_with(call(user, "AUTH u x"), "+OK"));
+    CHECK(starts_with(call(user, "MULTI"), "+OK") && starts_with(call(user, "ACL LIST"), "+QUEUED"));
+    isolate(follower);
+    CHECK(starts_with(call(admin, "ACL SETUSER u -acl"), "+OK"));
+    send_command(user, "EXEC");
+    run_node(follower);
+    heal();
+    CHECK(strstr(receive(user), "NOPERM") != NULL);
+}
+
 static const kv_log_ops *real_log;
 static uint32_t refusals;
 
@@ -501,6 +528,8 @@ int main(void)
         test_snapshot_closes_the_connections_whose_password_it_does_not_accept,
         test_blocked_client_of_a_lagging_follower_is_not_served_after_losing_its_permission,
         test_request_behind_a_transaction_with_auth_runs_as_the_new_user,
+        test_command_that_blocks_just_after_losing_its_permission_is_unblocked,
+        test_transaction_on_a_lagging_follower_runs_no_server_command_that_was_revoked,
         test_reads_in_the_batch_of_a_refused_write_succeed,
         test_follower_learns_of_a_refusal_that_was_lost,
         test_hash_seed_depends_on_the_peer_secret,

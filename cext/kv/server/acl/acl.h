@@ -78,6 +78,8 @@ fc_slice kvs_acl_scope_token(const client *c, fc_slice token);
 bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password);
 /* Returns whether the client's user was deleted, or stopped accepting its password before the login was confirmed. */
 bool kvs_acl_is_revoked(const client *c);
+/* Ends whatever the client's user may no longer do. */
+void kvs_acl_enforce(client *c);
 
 /* --- logins.c ----------------------------------------------------------------------------------------------------- */
 

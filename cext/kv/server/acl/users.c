@@ -151,8 +151,6 @@ fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
     return (fc_slice){c->s->acl->token, SCOPED_TOKEN_BYTES};
 }
 
-static void enforce(client *c);
-
 bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
 {
     char hash[PASSWORD_HASH_BYTES];
@@ -173,7 +171,7 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
         kvs_acl_doubt_login(c);
     memcpy(c->login.hash, hash, sizeof c->login.hash);
     kvs_client_update_limits(c);
-    enforce(c);
+    kvs_acl_enforce(c);
     return true;
 }
 
@@ -212,9 +210,9 @@ static bool may_stay_blocked(const client *c)
     return allowed;
 }
 
-/* Ends whatever the client's user may no longer do. */
-static void enforce(client *c)
+void kvs_acl_enforce(client *c)
 {
+    c->login.recheck = c->pending > 0;
     bool revoked = kvs_acl_is_revoked(c);
     if (revoked) /* Its pending requests must fail even after a confirmation. */
         c->login.at_ms = LOGIN_REVOKED;
@@ -275,6 +273,6 @@ void kvs_acl_set_users(server *s, const setting *definitions, uint32_t count)
     for (client *c = s->clients, *next; c; c = next) {
         next = c->next;
         if (c->user->generation == generation)
-            enforce(c);
+            kvs_acl_enforce(c);
     }
 }

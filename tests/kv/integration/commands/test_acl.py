@@ -282,6 +282,13 @@ def test_default_user_cannot_name_the_once_token_of_another_user(connect: Connec
     assert [default(f"ONCE {key.removeprefix('fastcore:once:')} 60000 INCR a") for _ in range(2)] == [1, 1]
 
 
+def test_subscription_that_starts_just_after_its_permission_was_revoked_is_ended(connect: Connect) -> None:
+    _, user = log_in(connect, "&secret +@all")
+    for line in ("MULTI", "ACL SETUSER u resetchannels", "SUBSCRIBE secret", "EXEC"):
+        user(line)
+    assert user.typed("PING") == CLOSED
+
+
 def test_the_logged_form_of_a_change_is_not_a_command(connect: Connect) -> None:
     assert connect()("fastcore:change a acl setuser").startswith("ERR unknown command")
 
