@@ -1,6 +1,6 @@
-/* HSCAN, SSCAN and ZSCAN. A small collection in the compact encoding is returned in one call. A large one is scanned
- * from its last index down, so that removals cannot make the scan miss a member (member_table.h). The cursor is the
- * number of members left, and is valid on all replicas. */
+/* HSCAN, SSCAN and ZSCAN. A small collection is returned in one call. A large one is scanned
+ * in batches from its last index down, so that removals cannot make the scan miss a member (member_table.h). The cursor
+ * is the number of members left, and is valid on all replicas. */
 #include "commands.h"
 #include "fc/base/glob.h"
 #include "kv/keyspace/dict.h"
@@ -39,7 +39,7 @@ static void reply_zset_item(scan *s, zset_item item)
     s->reply_count += 2;
 }
 
-static void reply_pack(scan *s, const void *value)
+static void reply_small(scan *s, const void *value)
 {
     dict_item pair;
     zset_item scored;
@@ -69,16 +69,18 @@ static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
         return 0;
 
     const void *value = entry_value(e);
-    bool packed = type == KV_ZSET ? ((const zset *)value)->pack != NULL : ((const dict *)value)->pack != NULL;
-    uint64_t n = ks_collection_count(type, value), from = packed ? 0 : cursor == 0 || cursor > n ? n : cursor;
+    bool small = type == KV_ZSET ? ((const zset *)value)->pack != NULL : !((const dict *)value)->large;
+    uint64_t n = ks_collection_count(type, value), from = small ? 0 : cursor == 0 || cursor > n ? n : cursor;
     uint64_t to = from > s.options.count ? from - s.options.count : 0;
-    if (packed)
-        reply_pack(&s, value);
-    for (uint64_t i = from; i-- > to;)
-        if (type == KV_ZSET)
+    dict_item item;
+    if (small)
+        reply_small(&s, value);
+    else if (type == KV_ZSET)
+        for (uint64_t i = from; i-- > to;)
             reply_zset_item(&s, zset_member(value, (uint32_t)i));
-        else
-            reply_dict_item(&s, dict_at(value, (uint32_t)i));
+    else
+        for (dict_iter w = dict_from(value, (uint32_t)to); w.index < from && dict_next(value, &w, &item);)
+            reply_dict_item(&s, item);
 
     ks_reply_scanned(out, to, s.reply_count);
     ks_reply_buffered(out, &members);

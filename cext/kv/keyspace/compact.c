@@ -7,7 +7,7 @@
  * it.
  *
  * It consists of varints: the length of the rest, the logical size (collection_ops.bytes) times two plus one if the
- * collection is a hash table, and then the items. The low bits of an item's varint give its kind:
+ * collection is a large dict, and then the items. The low bits of an item's varint give its kind:
  *
  *     text    0: a non-negative integer    01: a length, followed by the bytes    11: a negative integer
  *     score   0: an integer                01: a number of hundredths             11: followed by a double
@@ -24,14 +24,17 @@
 #include "zset.h"
 
 #define QUEUE_LENGTH 128u
-/* These limits keep a conversion within a few microseconds. Hash tables are slower to rebuild than packs. */
+/* These limits keep a conversion within a few microseconds. Hash tables are slower to rebuild than packs. With 1,000
+ * items, HSET on a random key took ten times as long as in Redis. */
 #define ITEMS_MAX 256u
 #define TABLE_MEMBERS_MAX 16u
-#define LOGICAL_BYTES_MAX 4096u
-/* An item is at most one byte longer than its share of the logical size. */
-#define FORM_BYTES_MAX (LOGICAL_BYTES_MAX + 2 * ITEMS_MAX + FC_VARINT64_MAX)
-#define INTEGER_DIGITS_MAX 18u /* Longer integers would not fit in a varint together with their kind. */
-#define SCORE_MAX 1e15         /* Doubles represent all integers up to this size exactly. */
+#define TEXT_BYTES_MAX 4096u
+#define BYTES_MAX 12288u /* For collections with numbers, which save more than text does. */
+/* An item is at most one byte longer than in a pack. */
+#define FORM_BYTES_MAX (BYTES_MAX + ITEMS_MAX + FC_VARINT64_MAX)
+/* Including the sign. Longer integers would not fit in a varint together with their kind. */
+#define INTEGER_DIGITS_MAX 19u
+#define SCORE_MAX 1e15 /* Doubles represent all integers up to this size exactly. */
 
 /* --- encoding ----------------------------------------------------------------------------------------------------- */
 
@@ -59,37 +62,46 @@ static char *put_score(char *p, double score)
     return fc_slice_write(p, (fc_slice){(const char *)&score, sizeof score});
 }
 
-/* Returns the pack that holds all items of a collection, or NULL if it has another structure. */
-static const pack *only_pack(kv_type type, const void *value)
+/* The packs that hold the items of a collection. There are none if it is a hash table, or in use by a snapshot. */
+typedef struct packs {
+    pack *const *at;
+    uint32_t n;
+    uint64_t items, bytes;
+} packs;
+
+static packs packs_of(kv_type type, const void *value)
 {
     const list *l = value;
     if (type == KV_LIST)
-        return l->used == 1 && l->view == NULL ? l->packs[l->first] : NULL;
-    return type == KV_ZSET ? ((const zset *)value)->pack : ((const dict *)value)->pack;
+        return l->view == NULL ? (packs){l->packs + l->first, l->used, l->count, l->bytes} : (packs){0};
+    pack *const *p = type == KV_ZSET ? &((const zset *)value)->pack : &((const dict *)value)->pack;
+    return *p != NULL ? (packs){p, 1, (*p)->count, pack_used(*p)} : (packs){0};
+}
+
+/* Returns whether the first or last string is an integer, which suggests that many are. */
+static bool has_integers(packs all)
+{
+    int64_t v;
+    const pack *first = all.at[0], *last = all.at[all.n - 1];
+    return ks_read_integer(pack_get(first, first->begin, NULL), &v) ||
+           ks_read_integer(pack_get(last, pack_before(last, last->end), NULL), &v);
 }
 
 static bool is_small(kv_type type, const void *value)
 {
-    if (type == KV_STRING || type == KV_STREAM || ks_ops_of(type)->bytes(value) > LOGICAL_BYTES_MAX)
+    if (type == KV_STRING || type == KV_STREAM)
         return false;
-    const pack *items = only_pack(type, value);
+    packs all = packs_of(type, value);
     const dict *d = value;
-    if (items != NULL)
-        return items->count <= ITEMS_MAX;
-    return (type == KV_HASH || type == KV_SET) && d->table->count <= TABLE_MEMBERS_MAX && d->table->view == NULL;
+    if (all.n == 0)
+        return (type == KV_HASH || type == KV_SET) && d->table->count <= TABLE_MEMBERS_MAX && d->table->view == NULL &&
+               dict_bytes(d) <= TEXT_BYTES_MAX;
+    return all.items <= ITEMS_MAX &&
+           (all.bytes <= TEXT_BYTES_MAX || (all.bytes <= BYTES_MAX && (type == KV_ZSET || has_integers(all))));
 }
 
-/* Writes the compact form of a small collection, without its length. Returns the end. */
-static char *encode(char *p, kv_type type, const void *value)
+static char *put_pack(char *p, kv_type type, const pack *items)
 {
-    const pack *items = only_pack(type, value);
-    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 1 | (items == NULL));
-    if (items == NULL) {
-        dict_item item;
-        for (dict_iter w = {0}; dict_next(value, &w, &item);)
-            p = type == KV_HASH ? put_text(put_text(p, item.name), item.value) : put_text(p, item.name);
-        return p;
-    }
     for (uint32_t at = items->begin; at < items->end;) {
         fc_slice text = pack_get(items, at, &at);
         if (type == KV_ZSET) {
@@ -100,6 +112,20 @@ static char *encode(char *p, kv_type type, const void *value)
         }
         p = put_text(p, text);
     }
+    return p;
+}
+
+/* Writes the compact form of a small collection, without its length. Returns the end. */
+static char *encode(char *p, kv_type type, const void *value)
+{
+    packs all = packs_of(type, value);
+    bool large = (type == KV_HASH || type == KV_SET) && ((const dict *)value)->large;
+    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 1 | large);
+    for (uint32_t i = 0; i < all.n; i++)
+        p = put_pack(p, type, all.at[i]);
+    dict_item item;
+    for (dict_iter w = {0}; all.n == 0 && dict_next(value, &w, &item);)
+        p = type == KV_HASH ? put_text(put_text(p, item.name), item.value) : put_text(p, item.name);
     return p;
 }
 
@@ -165,7 +191,7 @@ static void *decode(const entry *e, const fc_hash_key *key)
     reader r = read_form(e);
     uint64_t head = get_varint(&r);
     pack *items = pack_with_capacity((uint32_t)(head >> 1));
-    char digits[INTEGER_DIGITS_MAX + 1], scored[sizeof(double) + LOGICAL_BYTES_MAX];
+    char digits[INTEGER_DIGITS_MAX + 1], scored[sizeof(double) + BYTES_MAX];
     while (r.p < r.end) {
         double score = e->type == KV_ZSET ? get_score(&r) : 0;
         fc_slice text = get_text(&r, digits + sizeof digits);
@@ -218,9 +244,8 @@ void ks_compact_later(fc_keyspace *k, entry *e)
  * having no trailer does not count, so that longer collections of plain text stay as they are. */
 static bool is_worthwhile(const entry *e, size_t n)
 {
-    const pack *items = only_pack(e->type, e->value);
     uint64_t footprint = ks_ops_of(e->type)->footprint(e->value);
-    return n + (items ? items->count : 0) < footprint - footprint / 12;
+    return n + packs_of(e->type, e->value).items < footprint - footprint / 12;
 }
 
 entry *ks_compact(fc_keyspace *k, entry *e)

@@ -24,7 +24,7 @@ static dict *new_pack(pack *p, bool has_values, const fc_hash_key *key)
 static dict *new_table(bool has_values, const fc_hash_key *key)
 {
     dict *d = ks_malloc(sizeof *d);
-    *d = (dict){.table = members_new(key), .has_values = has_values};
+    *d = (dict){.table = members_new(key), .has_values = has_values, .large = true};
     return d;
 }
 
@@ -41,10 +41,18 @@ bool dict_free(void *value, uint32_t items)
     return true;
 }
 
+static uint64_t packed_bytes(const dict *d) { return sizeof *d + sizeof *d->pack + pack_used(d->pack); }
+
 uint64_t dict_bytes(const void *value)
 {
     const dict *d = value;
-    return sizeof *d + (d->pack ? sizeof *d->pack + pack_used(d->pack) : members_bytes(d->table));
+    if (d->pack == NULL)
+        return sizeof *d + members_bytes(d->table);
+    if (!d->large)
+        return packed_bytes(d);
+    /* The size that the same fields have in a hash table. */
+    return sizeof *d + MEMBERS_LOGICAL_OVERHEAD + pack_used(d->pack) +
+           dict_count(d) * (PAIR_COST - 2 * PACK_SHORT_COST);
 }
 
 static uint64_t dict_footprint(const void *value)
@@ -104,6 +112,7 @@ static void convert_to_table(dict *d)
 {
     pack *p = d->pack;
     d->pack = NULL;
+    d->large = true;
     d->table = members_new(d->key);
     for (uint32_t at = p->begin; at < p->end;) {
         fc_slice name = pack_get(p, at, &at), value = {0};
@@ -114,22 +123,42 @@ static void convert_to_table(dict *d)
     free(p);
 }
 
-dict *dict_from_pack(pack *p, bool has_values, bool as_table, const fc_hash_key *key)
+/* Converts a large dict that has too many fields for a pack, or too many bytes for a snapshot to write at once. */
+static void limit_pack(dict *d)
+{
+    if (d->large && (!d->has_values || dict_count(d) > DICT_PACK_FIELDS || dict_bytes(d) > VIEW_MIN))
+        convert_to_table(d);
+}
+
+static void make_large(dict *d)
+{
+    d->large = true;
+    for (uint32_t at = d->pack->begin; at < d->pack->end;)
+        if (pack_get(d->pack, at, &at).n > DICT_PACK_TEXT) {
+            convert_to_table(d);
+            return;
+        }
+    limit_pack(d);
+}
+
+dict *dict_from_pack(pack *p, bool has_values, bool large, const fc_hash_key *key)
 {
     dict *d = new_pack(p, has_values, key);
-    if (as_table)
-        convert_to_table(d);
+    if (large)
+        make_large(d);
     return d;
 }
 
-/* Searches a small dict's compact encoding for `name`. Returns its offset, or d->pack->end if it is absent. If found,
+/* Searches the compact encoding for `name`. Returns its offset, or d->pack->end if it is absent. If found,
  * *value receives the offset of the entry after the name. */
 static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
 {
     const pack *p = d->pack;
     for (uint32_t at = p->begin, next; at < p->end; at = next) {
         fc_slice text = pack_get(p, at, &next);
-        if (fc_slice_equal(text, name)) {
+        /* Names often share a prefix, so the last byte rules out most of them without a call of memcmp. */
+        if (text.n == name.n && (name.n == 0 || text.p[name.n - 1] == name.p[name.n - 1]) &&
+            fc_slice_equal(text, name)) {
             *value = next;
             return at;
         }
@@ -176,6 +205,24 @@ static bool put_in_table(dict *d, fc_slice name, fc_slice value)
     return false;
 }
 
+/* Adds an item whose name is not in the dict. */
+static void append(dict *d, fc_slice name, fc_slice value)
+{
+    if (d->pack && (name.n > DICT_PACK_TEXT || value.n > DICT_PACK_TEXT))
+        convert_to_table(d);
+    if (!d->pack) {
+        add_pair(d, name, value);
+        return;
+    }
+    pack_insert(&d->pack, d->pack->end, name);
+    if (d->has_values)
+        pack_insert(&d->pack, d->pack->end, value);
+    if (d->large)
+        limit_pack(d);
+    else if (dict_count(d) > DICT_SMALL_COUNT)
+        make_large(d);
+}
+
 bool dict_put(dict *d, fc_slice name, fc_slice value)
 {
     if (d->pack && (name.n > DICT_PACK_TEXT || value.n > DICT_PACK_TEXT))
@@ -186,16 +233,22 @@ bool dict_put(dict *d, fc_slice name, fc_slice value)
     if (find_packed(d, name, &at) < d->pack->end) {
         if (d->has_values)
             pack_replace(&d->pack, at, value);
+        limit_pack(d);
         return false;
     }
-    if (dict_count(d) == DICT_PACK_COUNT) {
-        convert_to_table(d);
-        return put_in_table(d, name, value);
-    }
-    pack_insert(&d->pack, d->pack->end, name);
-    if (d->has_values)
-        pack_insert(&d->pack, d->pack->end, value);
+    append(d, name, value);
     return true;
+}
+
+/* Moves the last field of a large hash to offset `at`, and returns the offset to which the field at `at` has moved. */
+static uint32_t move_last_field(pack *p, uint32_t at)
+{
+    char field[2 * (DICT_PACK_TEXT + PACK_SHORT_COST)];
+    uint32_t last = pack_before(p, pack_before(p, p->end)), n = p->end - last;
+    memcpy(field, p->bytes + last, n);
+    memmove(p->bytes + at + n, p->bytes + at, last - at);
+    memcpy(p->bytes + at, field, n);
+    return at + n;
 }
 
 bool dict_remove(dict *d, fc_slice name)
@@ -206,7 +259,10 @@ bool dict_remove(dict *d, fc_slice name)
             return false;
         if (d->has_values)
             pack_get(d->pack, next, &next);
-        pack_remove(&d->pack, at, next, 1u + d->has_values);
+        uint32_t n = next - at;
+        if (d->large && next < d->pack->end)
+            at = move_last_field(d->pack, at);
+        pack_remove(&d->pack, at, at + n, 1u + d->has_values);
         return true;
     }
     pair *p = (pair *)members_find(d->table, name);
@@ -235,10 +291,15 @@ bool dict_next(const dict *d, dict_iter *w, dict_item *item)
     return true;
 }
 
+dict_iter dict_from(const dict *d, uint32_t index)
+{
+    return (dict_iter){.index = index, .offset = d->pack ? pack_offset(d->pack, index << d->has_values) : 0};
+}
+
 dict_item dict_at(const dict *d, uint32_t index)
 {
     dict_item item;
-    dict_iter w = {.index = index, .offset = d->pack ? pack_offset(d->pack, index << d->has_values) : 0};
+    dict_iter w = dict_from(d, index);
     dict_next(d, &w, &item);
     return item;
 }
@@ -246,7 +307,7 @@ dict_item dict_at(const dict *d, uint32_t index)
 dict *dict_clone(const dict *d)
 {
     if (d->pack)
-        return new_pack(pack_clone(d->pack), d->has_values, d->key);
+        return dict_from_pack(pack_clone(d->pack), d->has_values, d->large, d->key);
     dict *copy = new_table(d->has_values, d->table->key);
     dict_item item;
     for (dict_iter w = {0}; dict_next(d, &w, &item);)
@@ -262,19 +323,19 @@ static void undo_from_clone(const undo_record *r)
     dict_free(clone, UINT32_MAX);
 }
 
-/* Prepares the dict for a rollback. A small dict in the compact encoding is copied to the undo log whole. A large one
+/* Prepares the dict for a rollback. A pack is copied to the undo log whole. A hash table
  * records each later change there. */
 static void dict_track(void *value)
 {
     dict *d = value;
     if (d->pack)
-        undo_add((undo_record){undo_from_clone, d, dict_clone(d), 0}, dict_bytes(d));
+        undo_add((undo_record){undo_from_clone, d, dict_clone(d), 0}, packed_bytes(d));
     else
         members_track(d->table);
 }
 
 /* In a snapshot, a small dict is a 0 byte followed by its compact encoding (pack.h). A large one is the member count
- * followed by the length-prefixed names and values. A loaded dict keeps the representation that it was saved with,
+ * followed by the length-prefixed names and values. A loaded dict is large if it was when it was saved,
  * because HSCAN and SSCAN cursors work differently for the two. */
 
 static bool write_name(const member *m, fc_grow *out) { return write_text(out, member_name(m)); }
@@ -283,11 +344,21 @@ static bool write_pair(const member *m, fc_grow *out)
     return write_text(out, member_name(m)) && write_text(out, value_of((const pair *)m));
 }
 
+static bool write_large_pack(const dict *d, fc_grow *out)
+{
+    char count[FC_VARINT32_MAX];
+    bool written = fc_grow_add(out, count, (size_t)(fc_put_varint(count, dict_count(d)) - count));
+    for (uint32_t at = d->pack->begin; at < d->pack->end && written;)
+        written = write_text(out, pack_get(d->pack, at, &at));
+    return written;
+}
+
 int dict_write(const void *value, fc_grow *out)
 {
     const dict *d = value;
-    bool written = d->pack ? fc_grow_add(out, "\0", 1) && pack_write(d->pack, out)
-                           : members_write(d->table, d->has_values ? write_pair : write_name, out);
+    bool written = !d->large ? fc_grow_add(out, "\0", 1) && pack_write(d->pack, out)
+                   : d->pack ? write_large_pack(d, out)
+                             : members_write(d->table, d->has_values ? write_pair : write_name, out);
     return written ? 0 : -1;
 }
 
@@ -304,7 +375,7 @@ static int dict_view_write(void *value, size_t bytes, fc_grow *out)
 
 static void dict_view_end(void *value) { members_view_end(((dict *)value)->table); }
 
-static bool read_table(dict *d, const char *p, const char *end, uint32_t count)
+static bool read_large(dict *d, const char *p, const char *end, uint32_t count)
 {
     for (; count > 0; count--) {
         fc_slice name, value = {0};
@@ -313,7 +384,7 @@ static bool read_table(dict *d, const char *p, const char *end, uint32_t count)
             p = fc_get_slice(p, end, &value);
         if (p == NULL)
             return false;
-        add_pair(d, name, value);
+        append(d, name, value);
     }
     return p == end;
 }
@@ -328,8 +399,8 @@ dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key
     pack *items = count == 0 ? pack_read(&p, end) : NULL;
     if (count == 0 && items == NULL)
         return NULL;
-    dict *d = items ? new_pack(items, has_values, key) : new_table(has_values, key);
-    if (items ? p == end && items->count > 0 && (!has_values || items->count % 2 == 0) : read_table(d, p, end, count))
+    dict *d = dict_from_pack(items ? items : pack_new(), has_values, items == NULL, key);
+    if (items ? p == end && items->count > 0 && (!has_values || items->count % 2 == 0) : read_large(d, p, end, count))
         return d;
     dict_free(d, UINT32_MAX);
     return NULL;
@@ -338,7 +409,7 @@ dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key
 static void *read_hash(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, true, key); }
 static void *read_set(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, false, key); }
 static void *clone_dict(const void *d) { return dict_clone(d); }
-static const char *encoding_of_hash(const void *d) { return ((const dict *)d)->pack ? "listpack" : "hashtable"; }
+static const char *encoding_of_hash(const void *d) { return ((const dict *)d)->large ? "hashtable" : "listpack"; }
 
 /* Returns a set's OBJECT ENCODING, using the names of Redis 7.2. A small set of integers is reported as "intset",
  * because client test suites expect that. */

@@ -1,26 +1,31 @@
 /* Storage for hashes (names with values) and sets (names only), with the same iteration order on all replicas.
  *
  * A small dict uses a compact encoding like Redis's listpack (pack.h), and a large one a hash table (member_table.h).
- * Items are in insertion order, except that removal from a hash table moves the last member into the gap. Modifying a
- * dict invalidates all slices that point into it, so never pass such a slice to a function that modifies the dict. */
+ * Items are in insertion order, except that removal from a large dict moves the last member into the gap. Modifying a
+ * dict invalidates all slices that point into it, so never pass such a slice to a function that modifies the dict.
+ *
+ * Whether a dict is large determines its order, scan cursors, logical size and snapshot format, so the limits of a
+ * small dict are part of the log format. A large hash with short strings stays in a pack up to DICT_PACK_FIELDS, to
+ * save memory. It behaves exactly like a hash table, so replicas need not agree on that. Large sets always use a hash
+ * table, because set operations do one lookup per member. */
 #ifndef FC_KV_KEYSPACE_DICT_H
 #define FC_KV_KEYSPACE_DICT_H
 
 #include "member_table.h"
 #include "pack.h"
 
-/* Size limits of the compact (listpack-like) encoding. Lookups in it are linear scans, so the limit on hash fields is
- * lower than Redis's 512. */
-#define DICT_PACK_COUNT 128u /* Maximum number of fields or members in the compact encoding. */
-#define DICT_PACK_TEXT 64u   /* Maximum bytes of a name or value in the compact encoding. */
+#define DICT_SMALL_COUNT 128u /* Maximum number of fields or members of a small dict. */
+#define DICT_PACK_FIELDS 512u /* Maximum number of hash fields in the compact encoding, as in Redis. */
+#define DICT_PACK_TEXT 64u    /* Maximum bytes of a name or value in the compact encoding. */
 
 typedef struct dict {
-    pack *pack; /* The compact encoding of a small dict; NULL once it has grown into a hash table. */
+    pack *pack; /* The compact encoding; NULL once the dict has grown into a hash table. */
     union {
         members *table;
         const fc_hash_key *key; /* Secret key of the hash function, kept for when the dict grows into a hash table. */
     };
     bool has_values;
+    bool large; /* The dict has exceeded DICT_SMALL_COUNT or DICT_PACK_TEXT at some time. */
 } dict;
 
 typedef struct dict_item {
@@ -29,7 +34,7 @@ typedef struct dict_item {
 
 dict *dict_new(bool has_values, const fc_hash_key *key);
 /* Creates a dict that owns the names, or the alternating names and values, in `p`. */
-dict *dict_from_pack(pack *p, bool has_values, bool as_table, const fc_hash_key *key);
+dict *dict_from_pack(pack *p, bool has_values, bool large, const fc_hash_key *key);
 dict *dict_clone(const dict *d);
 /* Frees up to `items` items, and finally the dict itself. Returns false if another call is needed. */
 bool dict_free(void *d, uint32_t items);
@@ -51,6 +56,8 @@ typedef struct dict_iter {
     uint32_t index, offset;
 } dict_iter;
 bool dict_next(const dict *d, dict_iter *w, dict_item *item);
+/* Returns an iterator that starts at `index`. REQUIRES: index <= dict_count(d). */
+dict_iter dict_from(const dict *d, uint32_t index);
 
 /* Snapshot serialization. dict_write returns -1 if `out` cannot grow, and dict_read NULL if the data is corrupt. */
 int dict_write(const void *d, fc_grow *out);

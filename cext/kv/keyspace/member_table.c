@@ -9,8 +9,6 @@
 #include "internal.h"
 #include "undo.h"
 
-#define LOGICAL_OVERHEAD 48u /* Logical size of an empty table. */
-
 /* Returns the bucket that bucket n (n > 0) was split from: n without its highest bit. */
 static uint32_t parent_of(uint32_t n) { return n & ~(1u << (31 - __builtin_clz(n))); }
 
@@ -30,7 +28,7 @@ members *members_new(const fc_hash_key *key)
     return t;
 }
 
-uint64_t members_bytes(const members *t) { return LOGICAL_OVERHEAD + t->bytes; }
+uint64_t members_bytes(const members *t) { return MEMBERS_LOGICAL_OVERHEAD + t->bytes; }
 
 /* The number of slots is derived from the count, because a rollback does not restore the capacity. */
 uint64_t members_footprint(const members *t)

@@ -32,6 +32,7 @@ typedef struct member_slot {
 /* Number of hash table slots in one segment (a separately allocated array). The first segment starts with one slot and
  * doubles up to this size. */
 #define MEMBER_SLOTS 512u
+#define MEMBERS_LOGICAL_OVERHEAD 48u /* Logical size of an empty table. */
 
 typedef struct members_view members_view;
 

@@ -8,15 +8,25 @@
 #define CAPACITY_MAX ((1u << 30) - 24)
 
 /* The capacity is rounded up to use the whole malloc chunk, whose usable size is 8 bytes less than a multiple of 16. */
+static uint32_t round_capacity(uint32_t capacity) { return (capacity + 7) / 16 * 16 + 8; }
+
 pack *pack_with_capacity(uint32_t capacity)
 {
-    capacity = (capacity + 7) / 16 * 16 + 8;
+    capacity = round_capacity(capacity);
     pack *p = ks_malloc(sizeof *p + capacity);
     *p = (pack){.capacity = capacity};
     return p;
 }
 
 pack *pack_new(void) { return pack_with_capacity(CAPACITY_MIN); }
+
+static pack *resize(pack *p, uint32_t capacity)
+{
+    capacity = round_capacity(capacity);
+    p = ks_realloc(p, sizeof *p + capacity);
+    p->capacity = capacity & ((1u << 30) - 1);
+    return p;
+}
 
 /* Copies `p` into a new pack of the given capacity, leaving `before` free bytes at the front. */
 static pack *copy_resized(const pack *p, uint32_t capacity, uint32_t before)
@@ -73,19 +83,15 @@ static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
     uint32_t used = pack_used(p), offset = at - p->begin;
     bool front = offset == 0 && p->count > 0;
     if (front ? p->begin < n : p->capacity - p->end < n) {
-        uint32_t capacity = p->capacity;
-        if (capacity - used < n) {
-            uint64_t wanted = (uint64_t)used + n + used / 8;
-            capacity = wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted;
-            *where = copy_resized(p, capacity, front ? capacity - used : 0);
-            free(p);
-            p = *where;
-        } else {
-            uint32_t begin = front ? capacity - used : 0;
-            memmove(p->bytes + begin, p->bytes + p->begin, used);
-            p->begin = begin;
-            p->end = begin + used;
+        if (p->capacity - used < n) {
+            uint64_t wanted = (uint64_t)used + n + used / 16;
+            p = *where = resize(p, wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted);
         }
+        uint32_t begin = front ? p->capacity - used : 0;
+        if (begin != p->begin)
+            memmove(p->bytes + begin, p->bytes + p->begin, used);
+        p->begin = begin;
+        p->end = begin + used;
     }
     at = p->begin + offset;
     if (front) {

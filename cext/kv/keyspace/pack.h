@@ -19,6 +19,8 @@ typedef struct pack {
     char bytes[];
 } pack;
 
+#define PACK_SHORT_COST 2u /* Bytes that an entry takes in addition to a text of up to 126 bytes. */
+
 pack *pack_new(void);
 /* Allocates an empty pack for at least `capacity` bytes of entries. */
 pack *pack_with_capacity(uint32_t capacity);
@@ -40,7 +42,12 @@ static inline uint32_t pack_varint_size(uint32_t size)
 /* Returns the entry at offset `at`. Stores the offset of the next entry unless `next` is NULL. */
 static inline fc_slice pack_get(const pack *p, uint32_t at, uint32_t *next)
 {
-    uint64_t n = 0;
+    uint64_t n = (uint8_t)p->bytes[at];
+    if (FC_LIKELY(n < 127)) {
+        if (next)
+            *next = at + (uint32_t)n + PACK_SHORT_COST;
+        return (fc_slice){p->bytes + at + 1, n};
+    }
     const char *text = fc_get_varint(p->bytes + at, p->bytes + p->end, &n);
     if (next) {
         uint32_t size = (uint32_t)(text - p->bytes) - at + (uint32_t)n;

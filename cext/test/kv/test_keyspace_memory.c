@@ -39,7 +39,9 @@ static const char *const TEXTS[] = {"0",
                                     "a",
                                     "999999999999999999",
                                     "-99999999999999999",
+                                    "-999999999999999999",
                                     "9223372036854775807",
+                                    "9223372036854775808",
                                     "-9223372036854775808",
                                     "this-text-is-too-long-for-the-packed-encoding-of-hashes-and-of-sorted-sets"};
 static const char *const SCORES[] = {
@@ -122,6 +124,62 @@ static void test_small_collections_take_one_allocation_and_emptied_ones_none(voi
     run(&c, "zpopmin z 2");
     run(&c, "srem s 1 2 3");
     CHECK(fc_keyspace_stats_of(c.k).bytes == 0 && fc_keyspace_stats_of(c.k).logical_bytes == 0);
+    calls_free(&c);
+}
+
+static bool are_serialized_alike(calls *a, calls *b, const char *key)
+{
+    fc_grow x, y;
+    fc_grow_init(&x, SIZE_MAX);
+    fc_grow_init(&y, SIZE_MAX);
+    bool alike = ks_write_collection(peek(a, key), &x) == 0 && ks_write_collection(peek(b, key), &y) == 0 &&
+                 x.len == y.len && memcmp(x.p, y.p, x.len) == 0;
+    free(x.p);
+    free(y.p);
+    return alike;
+}
+
+/* The hash grows to `fields` and shrinks again. One long value has made the other keyspace's hash a hash table. */
+static void test_large_hash_in_a_pack_behaves_like_a_hash_table(uint32_t fields, int width)
+{
+    static const char *const READS[] = {"hgetall h", "hscan h 0", "hscan h 70 count 50", "hrandfield h -9 withvalues",
+                                        "object encoding h"};
+    calls packed = calls_new(1), table = calls_new(2);
+    RUN(&table, "hset h 0 %0100u", 0u);
+    for (uint32_t i = 0; i <= DICT_SMALL_COUNT; i++) {
+        RUN(&table, "hset h %u v", i);
+        run(&packed, command_text);
+    }
+    CHECK(((const dict *)peek(&packed, "h")->value)->pack && !((const dict *)peek(&table, "h")->value)->pack);
+    for (uint32_t step = 0; step < 6 * fields; step++) {
+        fc_keyspace_trial_begin(packed.k);
+        RUN(&packed, "hdel h %u", below(fields));
+        RUN(&packed, "hset h %u %0*u", below(fields), (int)below(80), step);
+        fc_keyspace_trial_rollback(packed.k);
+        if (below(8) < (step < 4 * fields ? 7 : 1))
+            RUN(&table, "hset h %0*u %0*u", width, below(fields), width, step);
+        else
+            RUN(&table, "hdel h %0*u", width, below(fields));
+        CHECK(strcmp(run(&packed, command_text), table.out.p) == 0);
+        const char *read = READS[below(FC_ARRAY_LEN(READS))];
+        CHECK(strcmp(run(&packed, read), run(&table, read)) == 0);
+        CHECK(!((const dict *)peek(&packed, "h")->value)->pack || entry_value_bytes(peek(&packed, "h")) <= VIEW_MIN);
+        compact_all(&packed);
+        CHECK(total_bytes(packed.k) == total_bytes(table.k) && are_serialized_alike(&packed, &table, "h"));
+        check_totals(&packed);
+    }
+    calls_free(&packed);
+    calls_free(&table);
+}
+
+static void test_members_take_little_more_than_their_data(const char *format, uint32_t count, uint32_t bytes_each)
+{
+    calls c = calls_new(1);
+    for (uint32_t i = 0; i < count; i++) {
+        RUN(&c, format, i, i);
+        compact_all(&c);
+    }
+    CHECK(fc_keyspace_stats_of(c.k).bytes <= 128 + count * bytes_each);
     calls_free(&c);
 }
 
@@ -222,6 +280,12 @@ int main(void)
 {
     test_compaction_changes_neither_replies_nor_logical_sizes();
     test_small_collections_take_one_allocation_and_emptied_ones_none();
+    test_large_hash_in_a_pack_behaves_like_a_hash_table(150, 1);
+    test_large_hash_in_a_pack_behaves_like_a_hash_table(700, 1);
+    test_large_hash_in_a_pack_behaves_like_a_hash_table(500, 64);
+    test_members_take_little_more_than_their_data("hset h field%03u value%03u", 512, 22);
+    test_members_take_little_more_than_their_data("zadd z %u %024u", 128, 28);
+    test_members_take_little_more_than_their_data("rpush l 1%018u", 256, 10);
     test_set_that_loses_most_members_releases_their_slots();
     test_spare_capacity_of_list_nodes_is_counted();
     test_key_that_changes_after_it_was_chosen_is_not_evicted();

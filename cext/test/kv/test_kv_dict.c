@@ -17,13 +17,13 @@ static struct {
     uint32_t value[NAMES]; /* 0 if absent. */
 } model;
 
-static void model_remove(uint32_t name, bool packed)
+static void model_remove(uint32_t name, bool small)
 {
     uint32_t i = 0;
     while (model.order[i] != name)
         i++;
     model.count--;
-    if (packed)
+    if (small)
         memmove(model.order + i, model.order + i + 1, (model.count - i) * sizeof *model.order);
     else
         model.order[i] = model.order[model.count];
@@ -72,12 +72,12 @@ static void test_random_dict_operations_match_model(bool has_values, uint32_t na
     for (uint32_t step = 0; step < steps; step++) {
         uint32_t number = random_below(names), value = has_values ? 1 + random_below(100) : 1;
         fc_slice name = text_of(number, tail, name_space);
-        bool shrinking = step / (2 * names) % 2, packed = d[0]->pack != NULL, exists = model.value[number] > 0;
+        bool shrinking = step / (2 * names) % 2, small = !d[0]->large, exists = model.value[number] > 0;
         if (random_below(4) == 0 ? !shrinking : shrinking) {
             for (int i = 0; i < 2; i++)
                 CHECK(dict_remove(d[i], name) == exists);
             if (exists)
-                model_remove(number, packed);
+                model_remove(number, small);
         } else {
             for (int i = 0; i < 2; i++)
                 CHECK(dict_put(d[i], name, has_values ? text_of(value, tail, value_space) : (fc_slice){0}) == !exists);
@@ -141,6 +141,7 @@ int main(void)
     test_random_dict_operations_match_model(false, 60, 0, 20000);
     test_random_dict_operations_match_model(true, 60, 40, 20000);
     test_random_dict_operations_match_model(true, 300, 0, 20000);
+    test_random_dict_operations_match_model(true, 800, 60, 20000);
     test_random_dict_operations_match_model(false, NAMES, 0, 60000);
     test_random_dict_operations_match_model(true, NAMES, 300, 60000);
     test_backward_scan_visits_every_unchanged_member_while_others_are_added_and_removed();

@@ -7,7 +7,7 @@ usage: python -m perf.load.kv.cache [--only NAME] [--redis PATH] [--megabytes N]
 
 Neither result depends on the speed of the machine, so each is measured once.
 
-Not covered: clusters, and traces whose popular keys change over time.
+Not covered: clusters, collections that grow over time, and traces whose popular keys change over time.
 """
 
 import argparse
@@ -49,15 +49,21 @@ SHAPES: dict[str, tuple[Words, bool]] = {
     "hash of 5 fields of 100 bytes": (["HSET", *fields(5, lambda _: "v" * 100)], False),
     "hash of 20 integers": (["HSET", *fields(20, lambda i: 1000 * i)], False),
     "hash of 100 fields": (["HSET", *fields(100, "value{}".format)], False),
+    "hash of 500 fields": (["HSET", *fields(500, "value{}".format)], False),
+    "hash of 500 integers with integer names": (["HSET", *(n for i in range(500) for n in (i, 1000 * i))], False),
     "list of 5 letters": (["RPUSH", *"abcde"], False),
     "list of 100 integers": (["RPUSH", *range(1000, 1100)], False),
+    "list of 200 IDs of 19 digits": (["RPUSH", *range(10**18, 10**18 + 200)], False),
+    "list of 500 integers": (["RPUSH", *range(1000, 1500)], False),
     "list of 1,000 words": (["RPUSH", *map("element{}".format, range(1000))], False),
     "set of 5 words": (["SADD", *map("member{}".format, range(5))], False),
     "set of 20 integers": (["SADD", *range(1000, 1020)], False),
+    "set of 500 integers": (["SADD", *range(1000, 1500)], False),
     "set of 1,000 words": (["SADD", *map("member{}".format, range(1000))], False),
     "sorted set of 5 members": (["ZADD", *scored(5, int)], False),
     "sorted set of 20 prices": (["ZADD", *scored(20, "{}.25".format)], False),
     "sorted set of 100 timestamps": (["ZADD", *scored(100, lambda i: 1_800_000_000 + i)], False),
+    "sorted set of 128 members of 24 bytes": (["ZADD", *(w for i in range(128) for w in (i, f"m{i:023}"))], False),
     "sorted set of 1,000 members": (["ZADD", *scored(1000, int)], False),
     "stream of 1 entry": (["XADD", "*", *fields(3, "value{}".format)], False),
 }
