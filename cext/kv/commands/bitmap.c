@@ -230,7 +230,7 @@ const fc_command ks_bitmap_commands[] = {
     KS_COMMAND("bitfield", -2, ks_cmd_bitfield, "3.2.0",
                "key [(GET encoding offset)|([OVERFLOW overflow] ((SET encoding offset value)|(INCRBY encoding offset "
                "increment)))]...",
-               "Read and modify integers of any width in a string", COSTLY, ONE_KEY),
+               "Read and modify integers of any width in a string", COSTLY, ONE_KEY, CHEAP),
     KS_COMMAND("bitfield_ro", -2, ks_cmd_bitfield_ro, "6.0.0", "key [(GET encoding offset)]...",
                "Read integers of any width from a string", READS),
     KS_COMMAND("bitop", -4, bitop, "2.6.0", "(AND|OR|XOR|NOT) destination key...",
@@ -238,6 +238,7 @@ const fc_command ks_bitmap_commands[] = {
     KS_COMMAND("bitpos", -3, bitpos, "2.8.7", "key bit [start [end [BYTE|BIT]]]",
                "Find the first set or clear bit of a string", READS),
     KS_COMMAND("getbit", 3, getbit, "2.2.0", "key offset", "Get one bit of a string", READS),
-    KS_COMMAND("setbit", 4, setbit, "2.2.0", "key offset bit", "Set or clear one bit of a string", COSTLY, ONE_KEY),
+    KS_COMMAND("setbit", 4, setbit, "2.2.0", "key offset bit", "Set or clear one bit of a string", COSTLY, ONE_KEY,
+               CHEAP),
     {0},
 };

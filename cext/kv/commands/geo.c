@@ -154,7 +154,7 @@ static KS_VARIANT(geopos, reply_members, geo_reply_point, fc_resp_put_null_array
 const fc_command ks_geo_commands[] = {
     KS_COMMAND("geoadd", -5, geoadd, "3.2.0", "key [NX|XX] [CH] (longitude latitude member)...",
                "Add members to a geospatial index", .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY,
-               .group = "geo"),
+               .group = "geo", CHEAP),
     KS_COMMAND("geodist", -4, geodist, "3.2.0", "key member member [M|KM|FT|MI]",
                "Get the distance between two members", READS),
     KS_COMMAND("geohash", -2, geohash, "3.2.0", "key [member...]", "Get the geohash strings of members", READS),

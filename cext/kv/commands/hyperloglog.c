@@ -296,7 +296,7 @@ static int pfmerge(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 const fc_command ks_hyperloglog_commands[] = {
     KS_COMMAND("pfadd", -2, pfadd, "2.8.9", "key [element...]", "Add elements to a HyperLogLog",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, GROUP),
+               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, GROUP, CHEAP),
     KS_COMMAND("pfcount", -2, pfcount, "2.8.9", "key...", "Estimate the number of distinct elements in HyperLogLogs",
                .flags = FC_COMMAND_READS, ALL_KEYS, GROUP),
     KS_COMMAND("pfmerge", -2, pfmerge, "2.8.9", "destination [source...]", "Merge HyperLogLogs into the first one",

@@ -233,7 +233,7 @@ const fc_command ks_key_commands[] = {
                "Copy a value to another key",
                .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY | FC_COMMAND_CROSS_DB,
                .group = "generic", TWO_KEYS),
-    KS_COMMAND("del", -2, del, "1.0.0", "key...", "Delete keys", WRITES, ALL_KEYS),
+    KS_COMMAND("del", -2, del, "1.0.0", "key...", "Delete keys", WRITES, ALL_KEYS, CHEAP),
     KS_COMMAND("exists", -2, exists, "1.0.0", "key...", "Count the given keys that exist", READS, ALL_KEYS),
     KS_COMMAND("memory", -3, memory, "4.0.0", "USAGE key [SAMPLES count]", "Estimate a key's memory usage in bytes",
                .flags = FC_COMMAND_READS, .group = "server", .first_key = 2, .last_key = 2, .key_step = 1),
@@ -248,6 +248,6 @@ const fc_command ks_key_commands[] = {
     KS_COMMAND("touch", -2, touch, "3.2.1", "key...", "Mark keys as used, and count those that exist", READS, ALL_KEYS),
     KS_COMMAND("type", 2, type, "1.0.0", "key", "Get the type of a key's value", READS, ONE_KEY),
     KS_COMMAND("unlink", -2, del, "4.0.0", "key...", "Delete keys (same as DEL; both free memory lazily)", WRITES,
-               ALL_KEYS),
+               ALL_KEYS, CHEAP),
     {0},
 };

@@ -38,6 +38,15 @@ bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc)
     return c->key_keyword == NULL || fc_command_keys(c, args, argc, at, FC_ARRAY_LEN(at)) > 1;
 }
 
+bool ks_is_cheap(const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    /* A conditional SET with GET copies the old value and may leave it in place. */
+    for (uint32_t i = 3; c->cheap && argc > 4 && i < argc; i++)
+        if (args[i].n == 3 && fc_arg_is(args[i], "get") && strcmp(c->name, "set") == 0)
+            return false;
+    return c->cheap;
+}
+
 bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out)
 {
     if (bytes > 0 && ks_exceeds_limit(k, bytes, call->memory.hard))

@@ -4,6 +4,9 @@
 
 #include "fc/kv/keyspace.h"
 
+/* Returns whether this call of a write is cheap, as fc_command.cheap defines it. */
+bool ks_is_cheap(const fc_command *c, const fc_slice *args, uint32_t argc);
+
 /* What the earlier writes of the sequence may have done to the keyspace. */
 typedef struct cost_forecast {
     uint64_t unseen_bytes; /* Any key may have gained this much data. */

@@ -106,11 +106,12 @@ static int smembers(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 #define WRITES .flags = FC_COMMAND_WRITES
 
 const fc_command ks_set_commands[] = {
-    KS_COMMAND("sadd", -3, sadd, "1.0.0", "key member...", "Add members", GROWS, ONE_KEY, SET),
-    KS_COMMAND("srem", -3, ks_cmd_srem, "1.0.0", "key member...", "Remove members", WRITES, ONE_KEY, SET),
+    KS_COMMAND("sadd", -3, sadd, "1.0.0", "key member...", "Add members", GROWS, ONE_KEY, SET, CHEAP),
+    KS_COMMAND("srem", -3, ks_cmd_srem, "1.0.0", "key member...", "Remove members", WRITES, ONE_KEY, SET, CHEAP),
     KS_COMMAND("smove", 4, smove, "1.0.0", "source destination member", "Move a member to another set", WRITES,
-               TWO_KEYS, SET),
-    KS_COMMAND("spop", -2, spop, "1.0.0", "key [count]", "Remove members chosen at random", WRITES, ONE_KEY, SET),
+               TWO_KEYS, SET, CHEAP),
+    KS_COMMAND("spop", -2, spop, "1.0.0", "key [count]", "Remove members chosen at random", WRITES, ONE_KEY, SET,
+               CHEAP),
     KS_COMMAND("sismember", 3, sismember, "1.0.0", "key member", "Check whether a value is a member of a set", READS,
                ONE_KEY, SET),
     KS_COMMAND("smismember", -3, smismember, "6.2.0", "key member...", "Check whether each value is a member of a set",

@@ -371,10 +371,10 @@ static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 const fc_command ks_stream_commands[] = {
     KS_COMMAND("xack", -4, ks_cmd_xack, "5.0.0", "key group id...", "Remove entries from a group's pending list",
-               WRITES, ONE_KEY, STREAM),
+               WRITES, ONE_KEY, STREAM, CHEAP),
     KS_COMMAND("xadd", -5, xadd, "5.0.0",
                "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
-               "Append an entry to a stream", GROWS | FC_COMMAND_TRIMS, ONE_KEY, STREAM),
+               "Append an entry to a stream", GROWS | FC_COMMAND_TRIMS, ONE_KEY, STREAM, CHEAP),
     KS_COMMAND("xautoclaim", -6, ks_cmd_xautoclaim, "6.2.0",
                "key group consumer min-idle-time start [COUNT count] [JUSTID]",
                "Scan a group's pending list and transfer idle entries to a consumer", DELIVERS, ONE_KEY, STREAM),
@@ -404,6 +404,6 @@ const fc_command ks_stream_commands[] = {
     KS_COMMAND("xsetid", -3, xsetid, "5.0.0", "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
                "Set a stream's last ID and counters", GROWS, ONE_KEY, STREAM),
     KS_COMMAND("xtrim", -4, xtrim, "5.0.0", "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
-               "Remove the oldest entries", WRITES | FC_COMMAND_TRIMS, ONE_KEY, STREAM),
+               "Remove the oldest entries", WRITES | FC_COMMAND_TRIMS, ONE_KEY, STREAM, CHEAP),
     {0},
 };

@@ -92,9 +92,9 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 #define COSTLY .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, .group = "string"
 
 const fc_command ks_string_range_commands[] = {
-    KS_COMMAND("append", 3, append, "2.0.0", "key value", "Append to a string", GROWS),
+    KS_COMMAND("append", 3, append, "2.0.0", "key value", "Append to a string", GROWS, CHEAP),
     KS_COMMAND("getrange", 4, getrange, "2.4.0", "key start end", "Get a substring", READS),
-    KS_COMMAND("setrange", 4, setrange, "2.2.0", "key offset value", "Overwrite part of a string", COSTLY),
+    KS_COMMAND("setrange", 4, setrange, "2.2.0", "key offset value", "Overwrite part of a string", COSTLY, CHEAP),
     KS_COMMAND("strlen", 2, strlen_, "2.2.0", "key", "Get the length of a string in bytes", READS),
     KS_COMMAND("substr", 4, getrange, "1.0.0", "key start end", "Get a substring (alias of GETRANGE)", READS),
     {0},

@@ -189,6 +189,7 @@ void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items);
 
 /* --- command tables, each terminated by an entry with a NULL name ------------------------------------------------- */
 
+#define CHEAP .cheap = true
 #define ONE_KEY .first_key = 1, .last_key = 1, .key_step = 1
 #define TWO_KEYS .first_key = 1, .last_key = 2, .key_step = 1
 #define ALL_BUT_LAST .first_key = 1, .last_key = -2, .key_step = 1

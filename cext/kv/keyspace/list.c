@@ -116,6 +116,10 @@ static void drop_pack(list *l, uint32_t i)
     l->bytes -= pack_used(p);
     l->count -= p->count;
     l->allocated -= pack_footprint(p);
+    if (FC_UNLIKELY(l->tracked) && p->scratch) { /* The rollback will free it, so a placeholder suffices. */
+        free(p);
+        p = pack_new();
+    }
     if (FC_UNLIKELY(l->tracked))
         undo_add((undo_record){undo_drop_pack, l, p, i}, p->capacity);
     else

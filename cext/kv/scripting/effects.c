@@ -288,9 +288,9 @@ static void copy_command(scripts *x, const item *it)
     require_memory(kvs_batch_add_copy(x->output, x->input, it, args[argc - 1].p + args[argc - 1].n));
 }
 
-/* Copies and times an expensive write of a transaction, unless the earlier ones have used up the transaction's time or
+/* Copies and times a write of a transaction, unless the earlier ones have used up the transaction's time or
  * its `room` in memory, where the undo log keeps the values that they replaced. */
-static void copy_costly_command(scripts *x, const item *it, int64_t room)
+static void copy_timed_write(scripts *x, const item *it, int64_t room)
 {
     if (x->writes_ns > 0)
         kvs_script_yield_if_due(x);
@@ -321,7 +321,8 @@ static void run_transaction(scripts *x, const item *it)
     size_t entry_before = b->entry.len;
     uint32_t first = b->count;
     bool has_scripts = false;
-    int64_t room = (int64_t)(x->s->memory_capacity + TRANSACTION_SLACK - fc_keyspace_bytes(x->s->scripting->keyspace));
+    int64_t unused = (int64_t)(x->s->memory_capacity - fc_keyspace_bytes(x->s->scripting->keyspace));
+    int64_t room = (unused > 0 ? unused : 0) + TRANSACTION_SLACK;
     require_memory(kvs_batch_add_copy(b, x->input, it, from->p + it->at));
     for (uint32_t i = 1; i <= it->count && !x->stop; i++) {
         has_scripts |= it[i].script;
@@ -330,8 +331,8 @@ static void run_transaction(scripts *x, const item *it)
         x->memory = is_first_write ? x->batch_memory : kvs_transaction_memory_limits(x->batch_memory);
         if (it[i].script)
             run_script(x, it + i);
-        else if (may_be_costly(it[i].command))
-            copy_costly_command(x, it + i, room);
+        else if (it[i].logged)
+            copy_timed_write(x, it + i, room);
         else
             copy_command(x, it + i);
     }

@@ -74,6 +74,8 @@ static void run_result(shard *sh, const batch *b, const item *it)
     count_if_error(s, it->command, from);
 }
 
+static bool is_plain_read(const item *it) { return it->kind == ITEM_COMMAND && !it->logged && it->command->run; }
+
 static void run_item(shard *sh, const batch *b, const item *it, bool in_transaction)
 {
     server *s = sh->s;
@@ -92,6 +94,8 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         kvs_blocked_retry_done(c, true);
         return;
     }
+    if (FC_UNLIKELY(s->out.failed || (c->conn.dead && !c->call)) && is_plain_read(it))
+        return; /* The reply would be discarded. */
     uint32_t argc;
     fc_slice *args = kvs_batch_args(s, b, it, &argc);
     size_t from = s->out.n;
@@ -111,10 +115,12 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         call.memory = kvs_transaction_memory_limits(call.memory);
     track_reads(c, it->command, args, argc);
     bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
-    uint64_t took_us;
+    uint64_t took_us = 0;
     count_if_error(s, it->command, from);
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_slowlog_add(c, it->command, args, argc, took_us);
+    if (FC_UNLIKELY(took_us) && !it->logged && !in_transaction)
+        c->reads.took_us += took_us;
     if (FC_UNLIKELY(it->command == &kvs_change_command))
         kvs_config_refresh(s);
     else if (it->kind == ITEM_RETRY)
@@ -221,7 +227,8 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
             completed++;
             if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !kvs_cross_shard_part_done(c, from))
                 continue;
-            kvs_client_finish_reply(c, from);
+            if (FC_UNLIKELY(!kvs_client_finish_reply(c, from)) && is_plain_read(it))
+                kvs_on_oversized_read(c);
             kvs_client_order_reply(c, it->reply_seq, from);
         } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
         kvs_client_deliver(c, begin);

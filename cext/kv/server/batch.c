@@ -120,6 +120,7 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
         return false;
     if (FC_UNLIKELY(needs_trial(command, args, argc)) && kind != ITEM_BARRIER)
         b->scripts = b->items[b->count].script = true;
+    b->items[b->count].weight = kvs_write_weight(c->s, command, args, argc);
     finish_item(b, command);
     return true;
 }
@@ -171,9 +172,11 @@ bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slic
     bool ok = add_command(b, c, command, ITEM_RETRY, &to) &&
               fc_grow_add(to, head, (size_t)(entry_put_count(head, argc | ENTRY_WAITED, db) - head)) &&
               fc_grow_add(to, args, encoded.n - (size_t)(args - encoded.p));
-    if (ok)
-        finish_item(b, command);
-    return ok;
+    if (!ok)
+        return false;
+    b->items[b->count].weight = is_logged(command) && !command->cheap;
+    finish_item(b, command);
+    return true;
 }
 
 bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count)

@@ -29,6 +29,7 @@ typedef struct item {
     uint32_t reply_seq; /* Position of the reply in the client's reply order. */
     uint8_t kind;
     uint8_t db;
+    uint8_t weight; /* See kvs_write_weight. */
     bool logged;
     bool is_part; /* ITEM_RESULT: the request was an ITEM_PART. */
     bool script;  /* The command runs before it is logged; see needs_trial. */

@@ -9,7 +9,10 @@
  *
  * Those estimates see only the applied keys, which earlier writes may yet delete, rename or enlarge. If a batch could
  * cost more than UNTIMED_COST_MAX at worst, it therefore runs tentatively before it is logged, like a script. That
- * measures its real time, splits it between requests, and discards a transaction that is too slow (effects.c). */
+ * measures its real time, splits it between requests, and discards a transaction that is too slow (effects.c).
+ *
+ * Estimates exist for only some commands, and cannot see the pending writes of other nodes. So a batch is also timed,
+ * whatever the keyspace holds, if it has many writes that are not known to be cheap. */
 #include <stdio.h>
 #include <sys/resource.h>
 #include <unistd.h>
@@ -26,6 +29,13 @@
 #define ENTRY_COST_MAX (128ull << 20) /* Work budget of one log entry, in bytes scanned or allocated. */
 #define TRANSACTION_COST_MAX (32ull << 30)
 #define UNTIMED_COST_MAX (1ull << 30)
+#define UNTIMED_WEIGHT_MAX 64u
+#define UNTIMED_COMMANDS_MAX 65536u /* In transactions. Even cheap writes may take some microseconds each. */
+#define BLIND_COPY_WEIGHT 8u        /* For a write that may copy a whole value whose size this node cannot know. */
+#define WINDOW_INITIAL 16u
+#define WINDOW_MAX 8192u
+#define WINDOW_GROWTH 8u
+#define WINDOW_US 20000u /* The time that the reads of one window should take. */
 
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
@@ -177,14 +187,73 @@ static uint64_t forecast_batch(shard *sh, const batch *b, cost_forecast *f)
     return total - largest;
 }
 
+uint8_t kvs_write_weight(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    if (!is_logged(command) || ks_is_cheap(command, args, argc))
+        return 0;
+    if (command == &kvs_once_command) { /* It is never cheap, because it may repeat a large stored reply. */
+        command = kvs_command_find(args[ONCE_INNER]);
+        args += ONCE_INNER;
+        argc -= ONCE_INNER;
+    }
+    bool copies = (command->flags & FC_COMMAND_COSTLY) && !command->cheap && fc_command_grows(command, args, argc);
+    return copies && s->settings.replicated ? BLIND_COPY_WEIGHT : 1;
+}
+
+static bool has_too_many_writes(const batch *b)
+{
+    uint64_t weight = 0, in_transactions = 0;
+    for (const item *it = b->items + b->first; it < b->items + b->count; it++) {
+        weight += it->weight;
+        in_transactions += it->logged ? it->count : 0;
+    }
+    return weight > UNTIMED_WEIGHT_MAX || in_transactions > UNTIMED_COMMANDS_MAX;
+}
+
 bool kvs_must_time_batch(shard *sh, const batch *b)
 {
-    if (FC_LIKELY(!has_several_costly_commands(b)) || !sh->log)
+    if (!sh->log || !b->entry.len || b->count < 2)
         return false;
-    cost_forecast f = {0};
+    if (has_too_many_writes(b))
+        return true;
+    if (FC_LIKELY(!has_several_costly_commands(b)))
+        return false;
+    cost_forecast f = {.may_shrink = is_replicated(sh)};
     for (const batch *earlier = sh->proposed; earlier; earlier = earlier->next)
         forecast_batch(sh, earlier, &f);
     /* Keys are evicted only between batches, and the tentative run also splits a batch that adds too much. */
     bool evicts = sh->s->settings.eviction.policy != FC_NOEVICTION;
     return forecast_batch(sh, b, &f) > smaller(UNTIMED_COST_MAX, evicts ? kvs_eviction_margin(sh->s) : UINT64_MAX);
+}
+
+/* --- reads -------------------------------------------------------------------------------------------------------- */
+
+/* A batch cannot yield to other clients, and the cost of a read is not known in advance. A client's reads are therefore
+ * admitted in windows, each sized by the time that the previous one took, like TCP's slow start. */
+bool kvs_admit_read(client *c)
+{
+    read_window *w = &c->reads;
+    if (FC_UNLIKELY(!w->size))
+        w->size = WINDOW_INITIAL;
+    if (w->queued >= w->size && c->pending)
+        return false;
+    w->queued++;
+    return true;
+}
+
+void kvs_end_read_window(read_window *w)
+{
+    uint64_t size = w->queued < w->size ? w->size : smaller(w->size * WINDOW_GROWTH, WINDOW_MAX);
+    if (w->took_us * size > (uint64_t)w->queued * WINDOW_US && (w->queued >= w->size || w->took_us > WINDOW_US))
+        size = 1 + (uint64_t)w->queued * WINDOW_US / w->took_us;
+    *w = (read_window){.size = w->oversized ? 1 : (uint32_t)size};
+}
+
+/* A window that cheap reads have enlarged may hold thousands of such replies. Redis disconnects at the first one. */
+void kvs_on_oversized_read(client *c)
+{
+    if (++c->reads.oversized > WINDOW_INITIAL && !c->conn.dead) {
+        c->s->stats.too_slow++;
+        kvs_client_close(c);
+    }
 }

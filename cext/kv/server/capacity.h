@@ -19,7 +19,16 @@ bool kvs_admit_cost(shard *sh, uint8_t db, const fc_command *command, const fc_s
 /* Return whether a transaction would scan or copy so much data that it would stall every replica, and stall log replay
  * after a restart. */
 bool kvs_is_transaction_too_costly(shard *sh, const batch *commands);
+/* Return how much a command counts towards the limit on the writes of a batch that is logged without being timed. */
+uint8_t kvs_write_weight(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Return whether the next batch to be proposed might stall every replica, and must therefore run tentatively first. */
 bool kvs_must_time_batch(shard *sh, const batch *b);
+
+/* Return whether the client may add a read to a batch. If not, it must wait until it has no pending commands. */
+bool kvs_admit_read(client *c);
+/* Choose the size of the next window, once the client has no pending commands. */
+void kvs_end_read_window(read_window *w);
+/* Record that the reply to a read in a batch exceeded limits.output. May close the client. */
+void kvs_on_oversized_read(client *c);
 
 #endif

@@ -6,6 +6,7 @@
 #include <string.h>
 #include <sys/socket.h>
 
+#include "capacity.h"
 #include "dispatch.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
@@ -266,6 +267,8 @@ void kvs_client_complete_pending(client *c, uint32_t count)
         free_if_unused(c);
         return;
     }
+    if (c->reads.queued)
+        kvs_end_read_window(&c->reads);
     kvs_client_release(c, HELD_ORDER);
     if (c->closing || c->read_eof)
         fc_loop_later(c->s->loop, &c->resume);

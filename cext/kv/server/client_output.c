@@ -121,10 +121,11 @@ void kvs_client_push(client *c, const char *p, size_t n)
     }
 }
 
-void kvs_client_finish_reply(client *c, size_t from)
+bool kvs_client_finish_reply(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
-    if (FC_UNLIKELY(out->failed || out->n - from > c->s->settings.output_bytes)) {
+    bool fits = !out->failed && out->n - from <= c->s->settings.output_bytes;
+    if (FC_UNLIKELY(!fits)) {
         out->failed = false;
         out->n = from;
         /* Redis disconnects the client. Many clients would then send a write such as LPOP again. */
@@ -133,6 +134,7 @@ void kvs_client_finish_reply(client *c, size_t from)
     }
     if (FC_UNLIKELY(c->reply != REPLY_ON))
         out->n = from;
+    return fits;
 }
 
 /* --- reply ordering ----------------------------------------------------------------------------------------------- */

@@ -209,9 +209,12 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
             kvs_client_hold(c, HELD_RETRY);
         return false;
     }
+    bool is_read = command->run && !is_logged(command);
+    if (is_read && kind == ITEM_COMMAND && !kvs_admit_read(c))
+        return defer_request(c, HELD_ORDER);
     batch *b = kvs_shard_open_batch(sh);
     bool needs_limits = is_logged(command) && (command->flags & (FC_COMMAND_GROWS | FC_COMMAND_COSTLY));
-    bool logs_time = command->run && !is_logged(command) && kvs_has_overdue_key(sh, c->db, command, args, argc);
+    bool logs_time = is_read && kvs_has_overdue_key(sh, c->db, command, args, argc);
     if (!b || (needs_limits && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
         !kvs_batch_add(b, c, command, kind, args, argc)) {
         PUT_ERROR(&s->out, "OOM not enough memory to queue the command");

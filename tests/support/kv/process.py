@@ -42,6 +42,10 @@ class KvProcess(ServiceProcess):
         except AssertionError as error:
             raise AssertionError(f"{error}:\n{''.join(self.log)}") from None
 
+    def count_entries(self) -> int:
+        """Return the number of log entries that the node has proposed."""
+        return int(self.get("/metrics").split("\nfastcore_kv_log_entries_total ")[1].split()[0])
+
     def client(self, protocol: int = 3, **options: Any) -> "redis.Redis":
         """Return a redis-py client with retries disabled, so that the test sees every failure."""
         return redis.Redis(

@@ -108,6 +108,9 @@ typedef struct fc_command {
     const char *other_key_keyword; /* An alternative to key_keyword (GEORADIUS: "storedist"), or NULL. */
     /* Keyword that is followed by n keys and then n other arguments (XREAD: "streams"), or NULL. */
     const char *keys_keyword;
+    /* The write's work depends only on its arguments and on the data that it deletes, however large its keys are. If
+     * in doubt, leave this unset: long batches of the command are then merely timed before they are logged. */
+    bool cheap;
 } fc_command;
 
 /* Looks up a command by case-insensitive name. Returns NULL if it is unknown. */

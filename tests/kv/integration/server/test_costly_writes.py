@@ -1,5 +1,7 @@
-"""Writes whose cost depends on earlier, unapplied writes cannot make one log entry take arbitrarily long."""
+"""Neither expensive writes nor the reads that are pipelined behind them can make one batch take arbitrarily long."""
 
+import os
+import signal
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -29,6 +31,10 @@ CASES: dict[str, tuple[list[Command], list[Command]]] = {
     "renamed": ([("RENAME", "big", "k")], [COPY]),
     "script": ([("EVAL", "redis.call('rename', 'big', 'k')", 0)], [COPY]),
     "restore": ([], [("RESTORE", "k", 0, payload(COMPRESSED), "REPLACE")]),
+    "getex": ([], [("GETEX", "big")]),
+    "set-get": ([], [("SET", "big", "", "NX", "GET")]),
+    "lmove": ([("RPUSH", "l", "x" * (8 << 20))], [("LMOVE", "l", "l", "LEFT", "RIGHT")]),
+    "once": ([("ONCE", "token", 60_000, "GETEX", "big")], [("ONCE", "token", 60_000, "SET", "k", "v")]),
 }
 
 
@@ -61,18 +67,19 @@ def queue(pipeline: Any, case: str, times: int) -> Any:
     return pipeline
 
 
-def kill_transaction(kv: KvProcess, client: Any, commands: list[Command]) -> None:
-    def kill() -> bool:
-        try:
-            return bool(client.script_kill())
-        except redis.ResponseError:
-            return False
+def kill(client: Any) -> bool:
+    try:
+        return bool(client.script_kill())
+    except redis.ResponseError:
+        return False
 
+
+def kill_transaction(kv: KvProcess, client: Any, commands: list[Command]) -> None:
     with Pending(kv, ("MULTI",), *commands) as transaction:
         for _ in range(1 + len(commands)):
             transaction.reply()
         transaction.send(("EXEC",))
-        eventually(kill)
+        eventually(lambda: kill(client))
         assert transaction.error().startswith("EXECABORT")
 
 
@@ -81,6 +88,35 @@ def test_costly_transaction_runs_tentatively_and_can_be_killed(kv: KvProcess, cl
     first, repeated = CASES[case]
     kill_transaction(kv, client, [("SET", "first", 1), *first, *repeated * 2000])
     assert client.keys() == ["big"]
+
+
+def test_tentative_transaction_that_rotates_a_list_is_applied_once(client: Any) -> None:
+    items = [f"{number:05000}" for number in range(7)]
+    client.rpush("l", *items)
+    transaction = client.pipeline()
+    for _ in range(100):
+        transaction.lmove("l", "l")
+    assert transaction.execute() == [items[number % 7] for number in range(100)]
+    assert client.lrange("l", 0, -1) == items[2:] + items[:2]
+
+
+@pytest.mark.full
+def test_transaction_is_timed_although_its_node_has_not_seen_its_source_grow(cluster: KvCluster) -> None:
+    follower = cluster.followers()[0]
+    commands: list[Command] = [("SET", "first", 1), *[COPY] * 2000]
+    with cluster.leader().client() as leader, Pending(follower, ("MULTI",), *commands) as transaction:
+        for _ in range(1 + len(commands)):
+            transaction.reply()
+        os.killpg(follower.process.pid, signal.SIGSTOP)
+        try:
+            leader.setrange("k", SIZE - 1, "x")
+            transaction.send(("EXEC",))
+        finally:
+            os.killpg(follower.process.pid, signal.SIGCONT)
+        with follower.client() as client:
+            eventually(lambda: kill(client))
+        assert transaction.error().startswith("EXECABORT")
+        assert not leader.exists("first", "copy")
 
 
 @pytest.mark.full
@@ -101,11 +137,11 @@ def test_transaction_may_set_many_bits_at_high_offsets(client: Any) -> None:
 @pytest.mark.full
 def test_pipeline_that_deletes_and_recreates_a_large_key_is_split(kv: KvProcess, client: Any) -> None:
     requests = b"DEL big\r\nSETBIT big %d 1\r\n" % (SIZE * 8 - 1) * 40
-    before = client.info("replication")["master_repl_offset"]
+    before = kv.count_entries()
     with socket.create_connection(("127.0.0.1", kv.port), SECONDS) as sock, sock.makefile("rb") as replies:
         sock.sendall(requests)
         assert replies.read(8 * 40) == b":1\r\n:0\r\n" * 40
-    eventually(lambda: client.info("replication")["master_repl_offset"] - before > 2)
+    assert kv.count_entries() - before > 2
 
 
 @pytest.mark.full
@@ -150,3 +186,35 @@ def test_write_with_an_oversized_reply_reports_that_it_was_executed(tmp_path: Pa
 def test_transaction_that_decodes_one_sketch_many_times_can_be_killed(kv: KvProcess, client: Any) -> None:
     client.pfadd("h", *range(1500))
     kill_transaction(kv, client, [("PFADD", "h", 1)] * 200_000)
+
+
+@pytest.mark.full
+def test_pipelined_reads_with_oversized_replies_do_not_share_one_batch(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, "limits: {output: 1MB}\n")
+
+    def pipeline(client: Any, key: str, times: int) -> list[Any]:
+        commands = client.pipeline(transaction=False)
+        for _ in range(times):
+            commands.incr("n").lrange(key, 0, -1)
+        return list(commands.execute(raise_on_error=False))
+
+    def is_disconnected_after_cheap_reads() -> bool:
+        with node.client() as client:
+            pipeline(client, "missing", 200)
+            try:
+                pipeline(client, "l", 100)
+            except redis.ConnectionError:
+                return True
+            return False
+
+    try:
+        with node.client() as client:
+            client.rpush("l", *["x" * 500_000] * 3)
+            before = node.count_entries()
+            replies = pipeline(client, "l", 50)
+            assert replies[::2] == list(range(1, 51))
+            assert all("reply was discarded" in str(reply) for reply in replies[1::2])
+            assert node.count_entries() - before > 10
+        eventually(is_disconnected_after_cheap_reads)
+    finally:
+        node.stop()

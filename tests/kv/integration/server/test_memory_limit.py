@@ -32,10 +32,6 @@ def existing(node: KvProcess) -> list[bool]:
         return [client.exists(key) == 1 for key in KEYS]
 
 
-def count_entries(node: KvProcess) -> int:
-    return int(node.get("/metrics").split("\nfastcore_kv_log_entries_total ")[1].split()[0])
-
-
 def restart_with(node: KvProcess, old: str, new: str) -> None:
     node.kill()
     node.file.write_text(node.file.read_text().replace(old, new))
@@ -191,12 +187,12 @@ def test_pipeline_that_scans_too_much_data_is_split_across_log_entries_but_such_
     try:
         with node.client() as client:
             client.rpush("list", *["x" * MB] * 10)
-            entries = count_entries(node)
+            entries = node.count_entries()
             pipeline = client.pipeline(transaction=False)
             for _ in range(300):
                 pipeline.lrem("list", 0, "missing")
             assert pipeline.execute() == [0] * 300
-            assert count_entries(node) - entries >= 20
+            assert node.count_entries() - entries >= 20
             transaction = client.pipeline().set("first", 1)
             for _ in range(5000):
                 transaction.lrem("list", 0, "missing")
