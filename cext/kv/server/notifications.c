@@ -7,6 +7,7 @@
 #include "fc/base/slice.h"
 #include "kv/scripting/scripting.h"
 #include "kv/server/commands/pubsub.h"
+#include "kv/server/commands/transaction.h"
 
 /* Bits of server.notifications besides the FC_NOTIFY_* classes. */
 enum {
@@ -77,10 +78,11 @@ uint32_t kvs_notification_classes(const server *s)
 
 void kvs_update_observed_events(server *s)
 {
+    uint32_t classes = kvs_notification_classes(s) | (s->tracking_clients ? FC_NOTIFY_CHANGES : 0) |
+                       (s->registries[WATCHED_MISSING_KEYS].count ? FC_NOTIFY_NEW : 0);
     FOR_SHARDS (s, sh)
         if (sh->number || !s->settings.id) /* Skip the cluster metadata. */
-            fc_keyspace_observe(sh->keyspace,
-                                kvs_notification_classes(s) | (s->tracking_clients ? FC_NOTIFY_CHANGES : 0));
+            fc_keyspace_observe(sh->keyspace, classes);
 }
 
 /* --- publishing --------------------------------------------------------------------------------------------------- */
@@ -115,6 +117,11 @@ static void publish_event(server *s, uint8_t db, const char *event, fc_slice key
 void kvs_on_key_event(void *owner, uint8_t db, const char *event, fc_slice key)
 {
     shard *sh = owner;
+    if (!strcmp(event, "new")) {
+        kvs_watch_on_key_created(sh->s, db, key);
+        if (!(sh->s->notifications & FC_NOTIFY_NEW))
+            return;
+    }
     if (!is_sharded(sh->s) || sh->replica.is_leader)
         publish_event(sh->s, db, event, key, false);
 }

@@ -57,6 +57,7 @@ typedef enum registry_kind {
     BLOCKING_KEYS,
     TRACKED_KEYS,
     TRACKED_PREFIXES,
+    WATCHED_MISSING_KEYS,
     REGISTRY_KINDS
 } registry_kind;
 

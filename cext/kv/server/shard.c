@@ -13,6 +13,7 @@
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/blocking.h"
 #include "kv/server/commands/tracking.h"
+#include "kv/server/commands/transaction.h"
 #include "kv/server/config/effective.h"
 #include "notifications.h"
 #include "server.h"
@@ -69,8 +70,10 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
     /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
     kvs_scripts_cancel(sh);
     bool replaces = sh->keyspace != NULL;
-    if (replaces)
+    if (replaces) {
         kvs_tracking_invalidate_all(sh->s);
+        kvs_watch_on_snapshot(sh->s);
+    }
     release_keyspace(sh->keyspace);
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};

@@ -1,6 +1,7 @@
 /* MULTI, EXEC and WATCH. Commands are queued until EXEC and then executed atomically. A transaction that writes is
  * stored in one log entry with the versions of its watched keys, which each replica checks when it applies the
- * entry. */
+ * entry. A missing key has no version that would show that it was created and deleted again, so the client's own node
+ * looks out for its creation. */
 #include "transaction.h"
 
 #include "admin.h"
@@ -11,11 +12,41 @@
 #include "kv/server/acl/acl.h"
 #include "kv/server/capacity.h"
 #include "kv/server/dispatch.h"
+#include "kv/server/notifications.h"
 #include "kv/server/reply.h"
 #include "wait.h"
 
+/* Returns the name of a key in the registry WATCHED_MISSING_KEYS, which is a secret hash stored in `name`. */
+static fc_slice registry_name(const server *s, uint8_t db, fc_slice key, char name[8])
+{
+    fc_put64(name, fc_hash(&s->hash_key, key.p, key.n) + db);
+    return (fc_slice){name, 8};
+}
+
+/* Makes the client's next EXEC fail, by giving its last watched key a version that no key has. */
+static void invalidate_watches(client *c) { fc_put64(c->watched.p + c->watched.len - 8, UINT64_MAX); }
+
+void kvs_watch_on_key_created(server *s, uint8_t db, fc_slice key)
+{
+    char name[8];
+    const registry_entry *p = kvs_registry_find(s, WATCHED_MISSING_KEYS, registry_name(s, db, key, name));
+    for (const membership *m = p ? p->first : NULL; m; m = m->next)
+        invalidate_watches(m->client);
+}
+
+void kvs_watch_on_snapshot(server *s)
+{
+    for (client *c = s->clients; c; c = c->next)
+        if (c->memberships[WATCHED_MISSING_KEYS].count)
+            invalidate_watches(c);
+}
+
 static void unwatch_all(client *c)
 {
+    if (c->memberships[WATCHED_MISSING_KEYS].count) {
+        kvs_registry_remove_all(c, WATCHED_MISSING_KEYS);
+        kvs_update_observed_events(c->s);
+    }
     fc_grow_reset(&c->watched, 0);
     c->watched_count = 0;
     if (!c->transaction)
@@ -269,7 +300,7 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
     /* Only the leader's clock may expire keys. A follower has just had it logged, if that was needed. */
     uint64_t now_ms = is_replicated(sh) && !sh->replica.is_leader ? sh->written_ms : kvs_clock_ms(s);
     for (uint32_t i = 1; i < argc; i++) {
-        char length[FC_VARINT64_MAX], version[8];
+        char length[FC_VARINT64_MAX], version[8], name[8];
         size_t n = (size_t)(entry_put_count(length, (uint32_t)args[i].n, c->db) - length);
         fc_put64(version, fc_keyspace_version(sh->keyspace, c->db, args[i], now_ms));
         if (!fc_grow_reserve(&c->watched, n + args[i].n + sizeof version)) {
@@ -280,6 +311,12 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         fc_grow_add(&c->watched, args[i].p, args[i].n);
         fc_grow_add(&c->watched, version, sizeof version);
         c->watched_count++;
+        if (fc_get64(version))
+            continue;
+        if (kvs_registry_add(c, WATCHED_MISSING_KEYS, registry_name(s, c->db, args[i], name)) < 0)
+            invalidate_watches(c);
+        else if (s->registries[WATCHED_MISSING_KEYS].count == 1)
+            kvs_update_observed_events(s);
     }
     PUT_OK(&s->out);
 }

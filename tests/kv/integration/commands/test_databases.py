@@ -97,6 +97,17 @@ def test_watch_applies_to_the_database_in_which_it_was_sent(connect: Connect, ch
     assert watcher.execute_command("EXEC") == (None if aborts else [1])
 
 
+@pytest.mark.parametrize(("db", "aborts"), [(0, False), (1, True)])
+@pytest.mark.parametrize("creation", [["SET", "k", 1], ["EVAL", "return redis.call('sadd', 'k', 1)", 0]])
+def test_watch_notices_a_missing_key_that_was_created_and_deleted(
+    node: KvProcess, connect: Connect, creation: list[Word], db: int, aborts: bool
+) -> None:
+    watch: list[list[Word]] = [["SELECT", 1], ["WATCH", "k", "other"], ["SELECT", db]]
+    transaction: list[list[Word]] = [["MULTI"], ["SET", "a", 1], ["EXEC"]]
+    replies = values(node.port, *watch, creation, ["DEL", "k"], *transaction, *watch, *transaction)
+    assert (replies[7] is None, replies[-1] is None) == (aborts, False)
+
+
 @pytest.mark.parametrize("command", [["SWAPDB", 0, 1], ["MOVE", "queue", 1], ["COPY", "queue", "queue", "DB", 1]])
 def test_blocked_client_is_served_only_when_data_reaches_its_database(connect: Connect, command: list[Word]) -> None:
     producer = connect(0)

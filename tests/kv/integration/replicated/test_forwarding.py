@@ -95,6 +95,13 @@ def test_watch_sees_exactly_the_later_writes_through_other_nodes(nodes: Nodes) -
             transaction.multi()
             with pytest.raises(redis.WatchError):
                 transaction.incr("k").execute()
+            transaction.watch("missing")
+            other.set("missing", 1)
+            assert transaction.get("missing") == "1"
+            other.delete("missing")
+            transaction.multi()
+            with pytest.raises(redis.WatchError):
+                transaction.incr("k").execute()
 
 
 def test_scan_cursor_is_valid_on_every_node(nodes: Nodes) -> None:
