@@ -104,6 +104,12 @@ const char *kvs_find_subcommand(const char *subcommands, fc_slice word)
     return NULL;
 }
 
+bool kvs_has_invalid_subcommand(const fc_slice *args, uint32_t argc)
+{
+    const command_spec *spec = kvs_spec_of(args, argc);
+    return spec ? spec->arity && !arity_allows(spec->arity, argc) : kvs_spec_of(args, 1) != NULL;
+}
+
 void kvs_reply_subcommand_error(client *c, const fc_slice *args)
 {
     const fc_command *command = kvs_command_find(args[0]);
@@ -115,7 +121,7 @@ void kvs_reply_subcommand_error(client *c, const fc_slice *args)
         upper[i] = fc_ascii_upper(name[i]);
     for (int i = 0; i < n && i < (int)sizeof lower - 1; i++)
         lower[i] = fc_ascii_lower(args[1].p[i]);
-    if (kvs_find_subcommand(handler->subcommands, args[1]))
+    if (kvs_find_subcommand(handler->subcommands, args[1]) || arg_is(args[1], "help"))
         kvs_reply_error(&c->s->out, "ERR wrong number of arguments for '%s|%s' command", name, lower);
     else
         kvs_reply_error(&c->s->out, "ERR unknown subcommand '%.*s'. Try %s HELP.", n, args[1].p, upper);
@@ -402,14 +408,27 @@ static bool reject(client *c, const fc_command *command, const char *reason, con
         kvs_client_close_after_reply(c);
         return true;
     }
-    if (!command && !reason)
+    char text[256];
+    bool is_subscribed = reason == SUBSCRIBED;
+    if (command && !has_arity(command, argc)) {
+        snprintf(text, sizeof text, "ERR wrong number of arguments for '%s' command", command->name);
+        reason = text;
+    } else if (is_subscribed) {
+        const command_spec *spec = kvs_spec_of(args, argc);
+        snprintf(text, sizeof text, SUBSCRIBED, spec ? spec->name : command->name);
+        reason = text;
+    }
+    if (!reason) {
         put_unknown(out, args, argc);
-    else if (command && !has_arity(command, argc))
-        kvs_reply_error(out, "ERR wrong number of arguments for '%s' command", command->name);
-    else if (reason == SUBSCRIBED)
-        kvs_reply_error(out, SUBSCRIBED, command->name);
-    else
+    } else if (is_subscribed && kvs_has_invalid_subcommand(args, argc)) {
+        kvs_reply_subcommand_error(c, args);
+    } else if (arg_is(args[0], "exec")) { /* Clients take any reply to EXEC as the end of the transaction. */
+        kvs_reply_error(out, "EXECABORT Transaction discarded because of: %s",
+                        strncmp(reason, "ERR ", 4) ? reason : reason + 4);
+        kvs_transaction_end(c);
+    } else {
         fc_resp_put_error(out, reason, strlen(reason));
+    }
     kvs_count_error(c->s, command, from, true);
     c->transaction_failed = true;
     return true;
@@ -497,17 +516,11 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
 }
 
 /* Handles a request that arrives while a script is running: defers it and returns false or, once the script has run for
- * script_busy_ms, rejects it with BUSY. As in Redis, a rejected EXEC discards the transaction. */
+ * script_busy_ms, rejects it with BUSY. */
 static bool wait_for_script(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     const char *busy = kvs_script_busy_error(c->s);
-    if (!busy)
-        return defer_request(c, HELD_RETRY);
-    if (!c->transaction || strcmp(command->name, "exec"))
-        return reject(c, command, busy, args, argc);
-    kvs_reply_error(&c->s->out, "EXECABORT Transaction discarded because of: %s", busy);
-    kvs_transaction_end(c);
-    return true;
+    return busy ? reject(c, command, busy, args, argc) : defer_request(c, HELD_RETRY);
 }
 
 /* Logs the change of settings that a request asks for. Returns false if the request must wait. */

@@ -58,6 +58,8 @@ static inline bool arity_allows(int arity, uint32_t argc)
     return arity >= 0 ? argc == (uint32_t)arity : argc >= (uint32_t)-arity;
 }
 static inline bool has_arity(const fc_command *c, uint32_t argc) { return arity_allows(c->arity, argc); }
+/* Returns whether the request names an unknown subcommand, or gives a subcommand the wrong number of arguments. */
+bool kvs_has_invalid_subcommand(const fc_slice *args, uint32_t argc);
 /* Fills `to` with all commands, keyspace commands first, and returns their number. */
 uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity);
 static inline const server_command *as_server_command(const fc_command *c)

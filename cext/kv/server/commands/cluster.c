@@ -301,15 +301,20 @@ static void scan_slot(server *s, slot_keys *x)
         fc_keyspace_each_key(sh->keyspace, 0, kvs_clock_ms(s), visit_key, x);
 }
 
-static bool read_slot(fc_slice text, int64_t *slot)
+static bool read_number(server *s, fc_slice text, int64_t *number)
 {
-    return arg_number(text, slot) && *slot >= 0 && *slot <= LAST_SLOT;
+    if (arg_number(text, number))
+        return true;
+    PUT_ERROR(&s->out, "ERR value is not an integer or out of range");
+    return false;
 }
 
 static void count_keys_in_slot(server *s, fc_slice slot)
 {
     int64_t number;
-    if (!read_slot(slot, &number)) {
+    if (!read_number(s, slot, &number))
+        return;
+    if (number < 0 || number > LAST_SLOT) {
         PUT_ERROR(&s->out, "ERR Invalid slot");
         return;
     }
@@ -321,7 +326,9 @@ static void count_keys_in_slot(server *s, fc_slice slot)
 static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
 {
     int64_t number, count;
-    if (!read_slot(slot, &number) || !arg_number(limit, &count) || count < 0) {
+    if (!read_number(s, slot, &number) || !read_number(s, limit, &count))
+        return;
+    if (number < 0 || number > LAST_SLOT || count < 0) {
         PUT_ERROR(&s->out, "ERR Invalid slot or number of keys");
         return;
     }

@@ -308,6 +308,10 @@ static int matches_kill_filters(client *c, client *other, const fc_slice *args, 
             return -1;
         }
     }
+    if (argc % 2) {
+        PUT_ERROR(&c->s->out, "ERR syntax error");
+        return -1;
+    }
     return chosen;
 }
 
@@ -317,10 +321,6 @@ static void client_kill(client *c, const fc_slice *args, uint32_t argc)
     int64_t killed = 0;
     bool legacy_form = argc == 3, skip_me = !legacy_form;
     const fc_slice by_address[] = {args[0], args[1], {"addr", 4}, args[argc - 1]};
-    if (argc % 2 && !legacy_form) {
-        PUT_ERROR(out, "ERR syntax error");
-        return;
-    }
     for (client *other = c->s->clients, *next; other; other = next) {
         next = other->next;
         int chosen = legacy_form ? matches_kill_filters(c, other, by_address, 4, &skip_me)

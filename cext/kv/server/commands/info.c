@@ -300,8 +300,10 @@ static void wait_replicas(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
     int64_t replicas, timeout;
-    if (!arg_number(args[1], &replicas) || !arg_number(args[2], &timeout))
+    if (!arg_number(args[1], &replicas))
         PUT_ERROR(&c->s->out, "ERR value is not an integer or out of range");
+    else if (!arg_number(args[2], &timeout))
+        PUT_ERROR(&c->s->out, "ERR timeout is not an integer or out of range");
     else if (timeout < 0)
         PUT_ERROR(&c->s->out, "ERR timeout is negative");
     else

@@ -2,6 +2,7 @@
 #include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "admin.h"
@@ -55,7 +56,7 @@ static void put_allocator_stats(fc_resp_out *out)
     FILE *f = open_memstream(&text, &n);
     bool written = f && malloc_info(0, f) == 0;
     if (f && fclose(f) == 0 && written)
-        fc_resp_put_blob(out, text, n);
+        fc_resp_put_verbatim(out, "txt", text, n);
     else
         PUT_ERROR(out, "OOM not enough memory for the allocator's statistics");
     free(text);
@@ -86,7 +87,8 @@ static void memory(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "malloc-stats")) {
         put_allocator_stats(out);
     } else if (arg_is(args[1], "doctor")) {
-        kvs_reply_text(out, diagnose(c->s));
+        const char *report = diagnose(c->s);
+        fc_resp_put_verbatim(out, "txt", report, strlen(report));
     } else {
         kvs_reply_subcommand_error(c, args);
     }

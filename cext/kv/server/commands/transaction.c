@@ -85,7 +85,10 @@ bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice 
     size_t bytes = batch_bytes(b) + c->watched.len;
     for (uint32_t i = 0; i < argc; i++)
         bytes += args[i].n;
-    if (bytes > c->s->settings.request_bytes) {
+    if (kvs_has_invalid_subcommand(args, argc)) {
+        kvs_reply_subcommand_error(c, args);
+        c->transaction_failed = true;
+    } else if (bytes > c->s->settings.request_bytes) {
         PUT_ERROR(out, "ERR the transaction must not exceed the maximum request size (limits.request)");
         c->transaction_failed = true;
     } else if (!kvs_batch_add(b, c, command, ITEM_COMMAND, args, argc)) {
