@@ -175,6 +175,18 @@ def test_expired_event_is_published_although_no_client_uses_the_key(node: KvProc
         assert subscriber.read() == (b"__keyevent@7__:expired", b"session")
 
 
+def test_config_set_selects_only_expired_events(node: KvProcess, connect: Connect) -> None:
+    client = connect(0)
+    previous = client.config_get("notify-keyspace-events")["notify-keyspace-events"]
+    client.config_set("notify-keyspace-events", "Ex")
+    try:
+        with EventSubscriber(node.port) as subscriber:
+            client.set("session", 1, px=1)
+            assert subscriber.read() == (b"__keyevent@0__:expired", b"session")
+    finally:
+        client.config_set("notify-keyspace-events", previous)
+
+
 def test_killed_script_publishes_no_events(node: KvProcess, connect: Connect) -> None:
     client = connect(0)
     client.config_set("busy-reply-threshold", 1)

@@ -634,6 +634,7 @@ def test_server_at_the_memory_limit_runs_scripts_that_add_no_data(tmp_path: Path
             lock = client.lock("lock")
             assert lock.acquire()
             client.setrange("big", 2_000_000, "x")
+            assert client.eval("return 1", 0) == 1
             lock.release()  # redis-py does this with a script.
             with pytest.raises(redis.exceptions.OutOfMemoryError):
                 client.eval("redis.call('set', 'more', 1)", 0)

@@ -229,9 +229,10 @@ def test_used_memory_follows_resident_memory_which_is_returned_after_deletion(tm
     node = KvProcess(tmp_path, "write: memory\n")
     try:
         with node.client() as client:
-            for remove in removals:
+            # Lists are also measured alone, because the larger values would hide an error in their size.
+            for remove, mix in zip(removals, (shapes[:1], shapes), strict=True):
                 empty = resident(client)
-                for start, shape in zip(range(0, 160_000, 1000), itertools.cycle(shapes)):
+                for start, shape in zip(range(0, 200_000, 1000), itertools.cycle(mix)):
                     client.eval(FILL, 0, start, *shape)
                 growth = resident(client) - empty
                 assert used(client) == pytest.approx(growth, rel=0.15)

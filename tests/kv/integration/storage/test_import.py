@@ -1,6 +1,7 @@
 """`fastcore kv import` from RDB files and from a real Redis."""
 
 import random
+import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -113,6 +114,15 @@ def test_import_copies_types_ttls_databases_groups_and_libraries(
     assert ("refused SYNC" in output) == (method == "scan")
     assert read_databases(node.port, 0, 15) == read_databases(source.port, 0, 15)
     assert ours.fcall("answer", 0) == 42
+
+
+def test_import_reports_the_progress_of_each_phase(
+    source: RedisServer, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("fastcore_services.common.runtime.progress.LINE_DELAY_SECONDS", 0)
+    fill_with_large_values(source.client())
+    output = fastcore("import", source.url)[1]
+    assert set(re.findall(r"(\w+): \d+ % of", output)) == {"download", "validate", "compare", "import", "verify"}
 
 
 def test_tls_source_is_imported_with_a_value_that_restore_would_reject(
