@@ -11,6 +11,7 @@ from typing import Any
 
 from tests.support.kv.command_generator import DATABASES, STREAM_ID_NAMES, Command, CommandGenerator, Spec
 from tests.support.kv.redis_twin import Reply, Word
+from tests.support.kv.server_cases import UNSUPPORTED
 
 PRIVATE_KEYS = (b"{a}scratch", b"fastcore:once:")
 """Prefixes of the keys that may differ from those in Redis."""
@@ -47,8 +48,7 @@ class Case:
 
 
 def is_data_command(spec: Spec) -> bool:
-    is_unsupported = spec.name in ("lolwut", "migrate", "pfdebug")
-    has_keys = bool(spec.flags & {"write", "readonly"}) and not is_unsupported
+    has_keys = bool(spec.flags & {"write", "readonly"}) and spec.name not in UNSUPPORTED
     return has_keys and spec.group != "scripting" and spec.name != "once"
 
 
@@ -109,12 +109,45 @@ class CaseGenerator:
         self._tokens = 0
         self._select_rate = 0.05 if databases else 0
 
-    def generate(self) -> list[Case]:
-        """Return a case, after those that prepare its keys."""
-        wrapper = self._random.choice(["plain", "plain", "plain", "multi", "once", "script"])
-        command = self._command(wrapper)
+    def generate(self, spec: Spec | None = None) -> list[Case]:
+        """Return a case, after those that prepare its keys. Its command is `spec`, or a random one."""
+        wrapper = "plain" if spec else self._random.choice(["plain", "plain", "plain", "multi", "once", "script"])
+        command = self._generator.generate(spec, may_block=False) if spec else self._command(wrapper)
         if select := self._maybe_select():
             return [self._wrap("plain", select)]
+        setup: list[list[Word]] = []
+        if self._random.random() < (0.5 if spec or command.values("group") else 0.1):
+            setup = [request for key in command.values("key")[:2] for request in self._fill(key, command)]
+        return [*([Case("setup", [], setup, setup)] if setup else []), *self._cases_of(command, wrapper)]
+
+    def _fill(self, key: bytes, command: Command) -> list[list[Word]]:
+        """Return requests after which the key has the members, or the pending entries, that the command names."""
+        members = [b"a", *command.values("member", "element", "field", "pivot")[:4]]
+        requests: list[list[Word]] = [["DEL", key]] if self._random.random() < 0.2 else []
+        match command.spec.group:
+            case "list" | "set":
+                requests += [["RPUSH" if command.spec.group == "list" else "SADD", key, *members]]
+            case "hash":
+                requests += [["HSET", key, member, i] for i, member in enumerate(members)]
+            case "sorted-set":
+                requests += [["ZADD", key, i, member] for i, member in enumerate(members)]
+            case "geo":
+                requests += [["GEOADD", key, i / 100, 0.03, member] for i, member in enumerate(members)]
+            case "stream":
+                named = [word for word in command.values("id")[:3] if re.fullmatch(rb"\d{1,6}(-1)?", word)]
+                entries = [*sorted(named if command.spec.name != "xadd" else []), self._generator.next_stream_id()]
+                requests += [["XADD", key, entry, "field", 1] for entry in entries]
+                for group in command.values("group"):
+                    requests += [["XGROUP", "CREATE", key, group, 0]]
+                    requests += [["XREADGROUP", "GROUP", group, "alice", "STREAMS", key, ">"]]
+                requests += [["XADD", key, self._generator.next_stream_id(), "field", i] for i in range(2)]
+            case "generic" if command.spec.name.startswith("sort"):
+                requests += [["RPUSH", key, 2, 1]]
+            case "generic" | "string" | "bitmap":
+                requests += [["SET", key, 12, "NX", "EX", 10**8]]
+        return requests
+
+    def _cases_of(self, command: Command, wrapper: str) -> list[Case]:
         if not command.values("key"):  # A cluster allows these only at the top level.
             return [self._wrap("plain", [command])]
         if not self._is_ordinary(command, wrapper):
@@ -146,8 +179,6 @@ class CaseGenerator:
             return False
         if _relies_on_c_parsing(command):
             return False
-        if wrapper == "multi" and "|" in name and (command.values("extra") or command.is_truncated):
-            return False  # Redis checks the arity of a subcommand beforehand, and we check it when it runs.
         if wrapper == "script" and command.spec.group == "stream" and command.has_token(b"BLOCK"):
             return False  # Both refuse it, but Redis first reports an error in an earlier option.
         if name == "xautoclaim" and any(count > 10**6 for count in _integers(command.values("count"))):
@@ -236,6 +267,21 @@ def normalize(name: str, reply: Reply) -> Any:
     if name in UNORDERED or name == "hgetall" or name.startswith(("georadius", "geosearch")):
         return kind, sorted(value)
     return _with_floats(reply) if name.lstrip("b").startswith("z") else reply
+
+
+def _has_content(reply: Reply) -> bool:
+    kind, value = reply
+    if isinstance(value, list):
+        return any(_has_content(item[1] if kind == "%" else item) for item in value)
+    return kind != "-" and value not in (None, b"", b"0", b"0-0", b"none") and (kind != ":" or value > 0)
+
+
+def covered_command(case: Case, expected: list[Reply]) -> str | None:
+    """Return the name of the case's command if Redis's reply shows that it has found or changed something."""
+    if not expected or case.wrapper not in ("plain", "blocking"):
+        return None
+    name, reply = case.commands[0].spec.name, expected[-1]
+    return name if _has_content(reply) or (name, reply[0]) == ("object|idletime", ":") else None
 
 
 def replies_match(command: Command, actual: Reply, expected: Reply) -> bool:

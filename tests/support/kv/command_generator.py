@@ -103,9 +103,9 @@ class Spec:
 
 def read_table(info: Reply, docs: Reply) -> list[Spec]:
     """Return the specs in the RESP3 replies to COMMAND and COMMAND DOCS."""
-    flags = {row[0]: set(row[2]) for row in plain(info)}
+    flags = {row[0]: set(row[2]) for command in plain(info) for row in (command, *command[9])}
     return [
-        Spec(name, doc["group"], flags[command], form.get("arguments", []))
+        Spec(name, doc["group"], flags.get(name, flags[command]), form.get("arguments", []))
         for command, doc in sorted(plain(docs).items())
         for name, form in sorted(doc.get("subcommands", {command: doc}).items())
     ]
@@ -117,7 +117,6 @@ class Command:
     words: list[bytes] = field(default_factory=list)
     roles: list[str] = field(default_factory=list)
     """For each word: "key", "token", or the argument's name."""
-    is_truncated: bool = False
 
     def add(self, role: str, word: Word) -> None:
         self.words += words_of((word,))
@@ -151,7 +150,6 @@ class CommandGenerator:
         command, mutation = self._command, self.random.random()
         if mutation < 0.01 and len(command.words) > 1 and may_block:
             del command.words[-1], command.roles[-1]
-            command.is_truncated = True
         elif mutation < 0.02 and command.roles[-1] != "timeout":  # That would become a key of another slot.
             command.add("extra", self._key())
         return command
@@ -217,12 +215,17 @@ class CommandGenerator:
             return self.random.randrange(600)
         return choice(VALUES[name])
 
+    def next_stream_id(self) -> Word:
+        self._newest_id += self.random.randrange(3)
+        return self.random.choice([self._newest_id, f"{self._newest_id}-*", f"{self._newest_id}-1"])
+
     def _stream_id(self, name: str) -> Word:
         if self._command.spec.name == "xadd" and name == "id":
-            self._newest_id += self.random.randrange(3)
-            return self.random.choice([self._newest_id, f"{self._newest_id}-*", f"{self._newest_id}-1"])
+            return self.next_stream_id()
         if self._command.spec.name == "xreadgroup" and self.random.random() < 0.7:
             return ">"
+        if self._command.spec.name in ("xack", "xclaim", "xdel") and self.random.random() < 0.6:
+            return self._newest_id + self.random.randrange(1, 3)  # The case's setup may add this entry.
         recent = max(0, self._newest_id - self.random.randrange(40))
         special = {"start": "-", "end": "+", "threshold": 5, "last-id": self._newest_id + 1}.get(name, 0)
         return self.random.choice([recent, f"{recent}-1", special, special])

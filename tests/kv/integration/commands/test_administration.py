@@ -12,13 +12,12 @@ from fastcore_services.cli.kv import command_reference
 from tests.support.kv.command_generator import plain
 from tests.support.kv.process import KvProcess
 from tests.support.kv.redis_twin import Reply
+from tests.support.kv.server_cases import UNSUPPORTED
 from tests.support.kv.session import CLOSED, Session
 from tests.support.redis_server import RedisServer
 
 ROOT = Path(__file__).parents[4]
 TUNING_OPTIONS = re.findall(r'^    \{"([a-z-]+)"', (ROOT / "cext/kv/server/config/tuning.c").read_text(), re.MULTILINE)
-UNSUPPORTED = {"sync", "psync", "replconf", "replicaof", "slaveof", "failover", "migrate", "debug"}
-UNSUPPORTED |= {"pfdebug", "pfselftest", "lolwut"}
 TOPOLOGY_CHANGES = {"addslots", "addslotsrange", "bumpepoch", "delslots", "delslotsrange", "failover", "flushslots"}
 TOPOLOGY_CHANGES |= {"forget", "meet", "replicate", "reset", "set-config-epoch", "setslot"}
 REFUSED_SUBCOMMANDS = {

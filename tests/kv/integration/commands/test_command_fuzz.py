@@ -7,21 +7,23 @@ import contextlib
 import os
 import socket
 import time
-from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from fastcore.resp import pack_many
+from tests.support.kv import server_cases
 from tests.support.kv.command_cases import (
     LIBRARY,
     PRIVATE_KEYS,
     Case,
     CaseGenerator,
     case_matches,
+    covered_command,
     is_data_command,
     normalize,
 )
@@ -40,6 +42,7 @@ COMMANDS_PER_RESTART = min(COMMANDS // 3, 10_000)
 ELECTION_ERRORS = (b"MOVED", b"UNKNOWN", b"CLUSTERDOWN", b"TRYAGAIN", b"UNBLOCKED", b"LOADING")
 DISRUPTIVE = {"client|pause", "client|kill", "config|set"}
 """These would disturb the test's other connections."""
+NEED_OTHER_SETTINGS = {"object|freq"}
 
 READ_ALL: dict[bytes, list[Word]] = {
     b"string": ["get"],
@@ -150,8 +153,8 @@ def is_election_error(reply: Reply) -> bool:
     return reply[0] == "-" and reply[1].startswith(ELECTION_ERRORS)
 
 
-def run_cases(servers: Servers, cases: list[Case], protocol: int, succeeded: Counter[str]) -> bool:
-    """Run the cases everywhere and compare the replies. Return False if an election interrupted them."""
+def run_cases(servers: Servers, cases: list[Case], protocol: int, covered: set[str | None]) -> bool:
+    """Run the cases everywhere, compare the replies, and update `covered`. Return False after an election."""
     requests = [request for case in cases for request in case.requests]
     results = {
         "standalone node": run_pipeline(servers.standalone.port, requests, protocol),
@@ -173,8 +176,7 @@ def run_cases(servers: Servers, cases: list[Case], protocol: int, succeeded: Cou
                 f"seed {SEED}, {server}, RESP{protocol}, {case.wrapper}: {[c.words for c in case.commands]!r:.2000}\n"
                 f"fastcore: {actual!r:.2000}\nRedis: {expected!r:.2000}"
             )
-            if len(case.commands) == 1 and case.wrapper in ("plain", "blocking") and actual[0][0] != "-":
-                succeeded[case.commands[0].spec.name] += 1
+            covered.add(covered_command(case, expected))
     return True
 
 
@@ -193,16 +195,32 @@ def flush(servers: Servers) -> None:
     )
 
 
+def cover_remaining_commands(
+    servers: Servers, generator: CaseGenerator, protocol: int, covered: set[str | None]
+) -> None:
+    """Repeat the data commands that have only failed or found nothing so far, until each has a result to compare."""
+    names = {spec.name for spec in table_of(servers.redis.port)} - NEED_OTHER_SETTINGS
+    for _ in range(100):
+        remaining = [spec for spec in generator.specs if spec.name in names - covered]
+        if not remaining:
+            return
+        cases = [case for spec in (*remaining, None, None, None) * 20 for case in generator.generate(spec)]
+        if not run_cases(servers, cases, protocol, covered):
+            flush(servers)
+    pytest.fail(f"the generator produces no effective RESP{protocol} request for {[spec.name for spec in remaining]}")
+
+
 @pytest.mark.timeout(300 + COMMANDS // 100)
 def test_commands_match_redis_on_all_replicas_and_after_crashes(servers: Servers) -> None:
     generator = case_generator(servers)
-    succeeded = Counter[str]()
+    covered: dict[int, set[str | None]] = {2: set(), 3: set()}
     sent = pipelines = restarts = interruptions = 0
     flush(servers)
     while sent < COMMANDS:
         cases = [case for _ in range(CASES_PER_PIPELINE) for case in generator.generate()]
         pipelines += 1
-        if run_cases(servers, cases, 2 + pipelines % 2, succeeded):
+        protocol = 2 + pipelines % 2
+        if run_cases(servers, cases, protocol, covered[protocol]):
             sent += sum(len(case.commands) for case in cases)
         else:
             interruptions += 1
@@ -211,9 +229,9 @@ def test_commands_match_redis_on_all_replicas_and_after_crashes(servers: Servers
         if sent >= min((restarts + 1) * COMMANDS_PER_RESTART, COMMANDS):
             restarts += 1
             check_data(servers, servers.cluster[restarts % 3])
-    never = [spec.name for spec in generator.specs if not succeeded[spec.name]]
-    assert len(never) <= len(generator.specs) // 20, f"the generator produces no valid arguments for {never}"
-    print(f"{sent} commands, {restarts} restarts, {interruptions} interruptions; never successful: {never}")
+    print(f"{sent} commands, {restarts} restarts, {interruptions} interruptions")
+    for protocol in covered:
+        cover_remaining_commands(servers, generator, protocol, covered[protocol])
 
 
 @pytest.mark.timeout(300 + COMMANDS // 100)
@@ -247,6 +265,43 @@ def test_keyspace_events_match_redis_on_every_node(servers: Servers) -> None:
                     )
 
 
+@pytest.fixture
+def cluster_redis(tmp_path: Path) -> Iterator[RedisServer]:
+    with contextlib.closing(
+        RedisServer(tmp_path, {"cluster-enabled": "yes", "cluster-port": str(*free_ports(1))})
+    ) as server:
+        yield server
+
+
+@pytest.mark.timeout(300 + COMMANDS // 100)
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_server_and_connection_commands_match_redis(
+    servers: Servers, cluster_redis: RedisServer, protocol: int
+) -> None:
+    names = (
+        {spec.name for spec in table_of(servers.redis.port)} - server_cases.UNSUPPORTED - server_cases.NOT_COMPARABLE
+    )
+    specs = [spec for spec in table_of(servers.standalone.port) if spec.name in names and not is_data_command(spec)]
+    generator = server_cases.SessionGenerator(SEED + protocol, specs)
+    nodes = [servers.standalone, *([servers.entry_point()] if servers.mode == "replicated" else [])]
+    flush(servers)
+    for spec in specs:
+        reference = cluster_redis if spec.group == "cluster" else servers.redis
+        has_succeeded, attempts = spec.name in server_cases.ALWAYS_FAIL, 0
+        while attempts < COMMANDS // 6000 or not has_succeeded:
+            attempts += 1
+            assert has_succeeded or attempts < 200, f"the generator produces no valid request for {spec.name}"
+            requests = generator.session(spec)
+            expected = server_cases.run_session(reference.port, requests, protocol)
+            for node in nodes:
+                actual = server_cases.run_session(node.port, requests, protocol)
+                if not server_cases.is_saving(expected):
+                    assert server_cases.comparable(spec, actual) == server_cases.comparable(spec, expected), (
+                        f"seed {SEED}, node {nodes.index(node)}: {requests!r:.2000}"
+                    )
+                has_succeeded |= all(kind != "-" for kind, _ in actual[-2:])
+
+
 @pytest.mark.timeout(300 + COMMANDS // 100)
 def test_server_and_connection_commands_never_crash_a_node(servers: Servers) -> None:
     table = table_of(servers.standalone.port)
@@ -256,7 +311,7 @@ def test_server_and_connection_commands_never_crash_a_node(servers: Servers) -> 
         node = [servers.standalone, *servers.cluster][i % 4]
         commands = [generator.generate(spec).words for spec in generator.random.choices(specs, k=8)]
         with socket.create_connection(("127.0.0.1", node.port), 3 * SECONDS) as connection:
-            connection.sendall(pack_many(commands))
+            connection.sendall(pack_many([["HELLO", 2 + i // 4 % 2], *commands]))
             connection.shutdown(socket.SHUT_WR)
             with contextlib.suppress(ConnectionResetError):
                 while connection.recv(1 << 20):
