@@ -22,19 +22,19 @@ typedef struct item {
 } item;
 
 typedef struct request {
-    const fc_slice *args;
+    fc_slice *patterns; /* The GET patterns. */
     fc_slice by, store; /* The BY pattern and STORE key; p is NULL if the option is absent. */
-    uint32_t argc, gets;
+    uint32_t gets;
     int64_t offset, count;
     bool alpha, descending, no_sort;
 } request;
 
 static bool has_star(fc_slice pattern) { return memchr(pattern.p, '*', pattern.n) != NULL; }
 
-/* Parses the options. GET patterns are only counted; next_get reads them from `args` later. */
+/* Parses the options. The caller must free r->patterns, also after an error. */
 static bool read_request(const fc_slice *args, uint32_t argc, bool stores, request *r, fc_resp_out *out)
 {
-    *r = (request){.args = args, .argc = argc, .count = -1};
+    *r = (request){.patterns = ks_malloc(argc / 2 * sizeof *args), .count = -1};
     for (uint32_t i = 2; i < argc; i++) {
         uint32_t left = argc - i - 1;
         if (fc_arg_is(args[i], "asc")) {
@@ -54,26 +54,12 @@ static bool read_request(const fc_slice *args, uint32_t argc, bool stores, reque
             r->by = args[++i];
             r->no_sort = !has_star(r->by);
         } else if (fc_arg_is(args[i], "get") && left >= 1) {
-            r->gets++;
-            i++;
+            r->patterns[r->gets++] = args[++i];
         } else {
             return ks_reply_syntax(out);
         }
     }
     return true;
-}
-
-/* Returns the next GET pattern at or after args[*at], which must exist, and advances *at. */
-static fc_slice next_get(const request *r, uint32_t *at)
-{
-    for (;; ++*at) {
-        if (fc_arg_is(r->args[*at], "limit"))
-            *at += 2;
-        else if (fc_arg_is(r->args[*at], "store") || fc_arg_is(r->args[*at], "by"))
-            ++*at;
-        else if (fc_arg_is(r->args[*at], "get"))
-            return r->args[(*at += 2) - 1];
-    }
 }
 
 /* --- values of other keys ----------------------------------------------------------------------------------------- */
@@ -185,11 +171,10 @@ static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += LOOKUP_
 static void emit_item(fc_keyspace *k, const request *r, const item *i, const fc_call *call,
                       void (*emit)(void *, fc_slice), void *ctx)
 {
-    uint32_t at = 2;
     if (r->gets == 0)
         emit(ctx, i->text);
     for (uint32_t n = 0; n < r->gets; n++)
-        emit(ctx, look_up(k, next_get(r, &at), i->text, call, emit != add_size));
+        emit(ctx, look_up(k, r->patterns[n], i->text, call, emit != add_size));
 }
 
 static void emit_to_client(void *out, fc_slice text)
@@ -228,8 +213,8 @@ static bool check_result(fc_keyspace *k, const request *r, const item *items, si
     if (!check_cost(cost, out))
         return false;
     cost = 0;
-    for (uint32_t i = 0, at = 2; i < r->gets && cost <= PATTERN_BYTES_MAX; i++)
-        cost += pattern_cost(k, next_get(r, &at), items, count, call);
+    for (uint32_t i = 0; i < r->gets && cost <= PATTERN_BYTES_MAX; i++)
+        cost += pattern_cost(k, r->patterns[i], items, count, call);
     if (!check_cost(cost, out))
         return false;
     for (size_t i = 0; r->store.p != NULL && i < count; i++)
@@ -237,13 +222,9 @@ static bool check_result(fc_keyspace *k, const request *r, const item *items, si
     return ks_reserve_memory(k, bytes, call, out);
 }
 
-static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                      bool stores)
+static int sort_key(fc_keyspace *k, fc_slice key, request r, const fc_call *call, fc_resp_out *out)
 {
-    request r;
-    if (!read_request(args, argc, stores, &r, out))
-        return 0;
-    const entry *e = ks_find_source(k, args[1], call);
+    const entry *e = ks_find_source(k, key, call);
     if (e != NULL && e->type != KV_LIST && e->type != KV_SET && e->type != KV_ZSET)
         return ks_reply_wrong_type(out);
     /* As in Redis, SORT with STORE sorts a set alphabetically even if BY disables sorting, so that the stored list is
@@ -285,6 +266,16 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
             emit_item(k, &r, &items[from + i], call, emit_to_client, out);
     }
     free(items);
+    return 0;
+}
+
+static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                      bool stores)
+{
+    request r;
+    if (read_request(args, argc, stores, &r, out))
+        sort_key(k, args[1], r, call, out);
+    free(r.patterns);
     return 0;
 }
 

@@ -218,3 +218,8 @@ def test_pipelined_reads_with_oversized_replies_do_not_share_one_batch(tmp_path:
         eventually(is_disconnected_after_cheap_reads)
     finally:
         node.stop()
+
+
+def test_sort_does_not_scan_its_options_for_each_item(client: Any) -> None:
+    client.rpush("l", *[b"1"] * 60_000)
+    assert client.execute_command("SORT", "l", *[b"ASC"] * 60_000, "GET", "#", "STORE", "sorted") == 60_000
