@@ -80,6 +80,7 @@ struct fc_keyspace {
     uint8_t db;           /* The selected database. */
     uint32_t allocated;   /* Bit mask of the databases that have a table. Tables are allocated on first use. */
     uint32_t observed;    /* FC_NOTIFY_* bits. */
+    uint64_t skipped_ms;  /* Keys that had expired at this time have no `expired` event. */
     uint64_t other_bytes; /* Logical size of the databases that are not selected. */
     fc_hash_key key;
     fc_keyspace_options options;

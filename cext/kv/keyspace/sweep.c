@@ -37,9 +37,15 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
     return true;
 }
 
+void fc_keyspace_skip_expired_events(fc_keyspace *k) { k->skipped_ms = k->now_ms; }
+
 void ks_expire_entry(fc_keyspace *k, entry *e)
 {
+    uint32_t observed = k->observed;
+    if (is_expired(e, k->skipped_ms))
+        k->observed &= ~(uint32_t)FC_NOTIFY_EXPIRED;
     ks_notify(k, FC_NOTIFY_EXPIRED, "expired", entry_key(e));
+    k->observed = observed;
     ks_remove_entry(k, e);
     k->stats.expired++;
 }
@@ -63,6 +69,7 @@ void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
         ks_remove_expired(k, UINT64_MAX);
         FOR_DATABASES (k, db)
             fc_wheel_rewind(&k->tables[db]->wheel, now_ms);
+        k->skipped_ms = 0;
     }
     k->now_ms = now_ms;
     fc_keyspace_set_access_time(k, now_ms);

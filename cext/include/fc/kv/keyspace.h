@@ -220,6 +220,8 @@ typedef struct fc_keyspace_ops {
 void fc_keyspace_listen(fc_keyspace *k, const fc_keyspace_ops *ops, void *owner);
 /* Chooses the events that are reported, as a mask of FC_NOTIFY_* bits. Initially none are. */
 void fc_keyspace_observe(fc_keyspace *k, uint32_t classes);
+/* Omits the `expired` events of the keys that have expired so far but have not been removed yet. */
+void fc_keyspace_skip_expired_events(fc_keyspace *k);
 
 typedef struct fc_keyspace_stats {
     uint64_t keys, expires;

@@ -57,6 +57,10 @@ static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, re
         else
             confirm(c, event, kind, &args[i]);
     }
+    /* Replaying the log recreates keys that expired long ago. Their events were published before the restart. */
+    if (!c->s->stats.subscribers)
+        FOR_SHARDS (c->s, sh)
+            fc_keyspace_skip_expired_events(sh->keyspace);
     c->s->stats.subscribers += !before && kvs_subscription_count(c);
     announce(c->s);
 }

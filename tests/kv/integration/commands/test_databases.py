@@ -187,6 +187,23 @@ def test_config_set_selects_only_expired_events(node: KvProcess, connect: Connec
         client.config_set("notify-keyspace-events", previous)
 
 
+@pytest.mark.full
+def test_restarted_node_does_not_report_the_same_expired_keys_again(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, "notify_keyspace_events: Ex\n")
+    try:
+        with node.client() as client:
+            client.eval("for i = 1, 100000 do redis.call('set', i, 1, 'px', 1) end", 0)
+            eventually(lambda: client.info("stats")["expired_keys"] == 100_000, "the keys to expire")
+            client.set("durable", 1)
+        node.kill()
+        node.start()
+        with EventSubscriber(node.port) as subscriber, node.client() as client:
+            client.set("new", 1, px=1)
+            assert subscriber.read() == (b"__keyevent@0__:expired", b"new")
+    finally:
+        node.kill()
+
+
 def test_killed_script_publishes_no_events(node: KvProcess, connect: Connect) -> None:
     client = connect(0)
     client.config_set("busy-reply-threshold", 1)
