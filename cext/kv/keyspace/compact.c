@@ -12,6 +12,8 @@
  *     text    0: a non-negative integer    01: a length, followed by the bytes    11: a negative integer
  *     score   0: an integer                01: a number of hundredths             11: followed by a double
  *
+ * In a list of several nodes, each starts with NODE_START and its size, because the logical size depends on them.
+ *
  * An entry with a compact form has no `value`, or an unchanged copy that is dropped without encoding it again. */
 #include <math.h>
 #include <stdlib.h>
@@ -30,8 +32,9 @@
 #define TABLE_MEMBERS_MAX 16u
 #define TEXT_BYTES_MAX 4096u
 #define BYTES_MAX 12288u /* For collections with numbers, which save more than text does. */
-/* An item is at most one byte longer than in a pack. */
-#define FORM_BYTES_MAX (BYTES_MAX + ITEMS_MAX + FC_VARINT64_MAX)
+/* An item is at most one byte longer than in a pack, and the start of its node takes at most three. */
+#define FORM_BYTES_MAX (BYTES_MAX + 4 * ITEMS_MAX + FC_VARINT64_MAX)
+#define NODE_START 3 /* As a text item, this would be the integer -0, which does not occur. */
 /* Including the sign. Longer integers would not fit in a varint together with their kind. */
 #define INTEGER_DIGITS_MAX 19u
 #define SCORE_MAX 1e15 /* Doubles represent all integers up to this size exactly. */
@@ -121,8 +124,11 @@ static char *encode(char *p, kv_type type, const void *value)
     packs all = packs_of(type, value);
     bool large = (type == KV_HASH || type == KV_SET) && ((const dict *)value)->large;
     p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 1 | large);
-    for (uint32_t i = 0; i < all.n; i++)
+    for (uint32_t i = 0; i < all.n; i++) {
+        if (all.n > 1)
+            p = fc_put_varint(fc_put_varint(p, NODE_START), pack_used(all.at[i]));
         p = put_pack(p, type, all.at[i]);
+    }
     dict_item item;
     for (dict_iter w = {0}; all.n == 0 && dict_next(value, &w, &item);)
         p = type == KV_HASH ? put_text(put_text(p, item.name), item.value) : put_text(p, item.name);
@@ -186,23 +192,43 @@ uint64_t ks_compact_logical_bytes(const entry *e)
     return get_varint(&r) >> 1;
 }
 
-static void *decode(const entry *e, const fc_hash_key *key)
+/* Decodes the items up to the end of the form or of a list node. They must fit in `capacity` bytes. */
+static pack *get_pack(reader *r, kv_type type, uint64_t capacity)
 {
-    reader r = read_form(e);
-    uint64_t head = get_varint(&r);
-    pack *items = pack_with_capacity((uint32_t)(head >> 1));
+    pack *items = pack_with_capacity((uint32_t)capacity);
     char digits[INTEGER_DIGITS_MAX + 1], scored[sizeof(double) + BYTES_MAX];
-    while (r.p < r.end) {
-        double score = e->type == KV_ZSET ? get_score(&r) : 0;
-        fc_slice text = get_text(&r, digits + sizeof digits);
-        if (e->type == KV_ZSET) {
+    while (r->p < r->end && !(type == KV_LIST && *r->p == NODE_START)) {
+        double score = type == KV_ZSET ? get_score(r) : 0;
+        fc_slice text = get_text(r, digits + sizeof digits);
+        if (type == KV_ZSET) {
             memcpy(scored, &score, sizeof score);
             text = (fc_slice){scored, (size_t)(fc_slice_write(scored + sizeof score, text) - scored)};
         }
         pack_append(items, text);
     }
+    return items;
+}
+
+static list *get_list(reader *r, uint64_t capacity)
+{
+    list *l = list_new();
+    while (r->p < r->end) {
+        if (*r->p == NODE_START) {
+            r->p++;
+            capacity = get_varint(r);
+        }
+        list_append_pack(l, get_pack(r, KV_LIST, capacity));
+    }
+    return l;
+}
+
+static void *decode(const entry *e, const fc_hash_key *key)
+{
+    reader r = read_form(e);
+    uint64_t head = get_varint(&r);
     if (e->type == KV_LIST)
-        return list_from_pack(items);
+        return get_list(&r, head >> 1);
+    pack *items = get_pack(&r, e->type, head >> 1);
     return e->type == KV_ZSET ? (void *)zset_from_pack(items, key)
                               : dict_from_pack(items, e->type == KV_HASH, head & 1, key);
 }

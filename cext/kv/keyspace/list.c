@@ -136,13 +136,11 @@ list *list_new(void)
     return l;
 }
 
-list *list_from_pack(pack *p)
+void list_append_pack(list *l, pack *p)
 {
-    list *l = list_new();
-    add_pack(l, 0, p);
-    l->count = p->count;
-    l->bytes = pack_used(p);
-    return l;
+    add_pack(l, l->used, p);
+    l->count += p->count;
+    l->bytes += pack_used(p);
 }
 
 static void insert_in(list *l, uint32_t i, uint32_t at, fc_slice text)
@@ -426,9 +424,7 @@ static void *read_list(const char *p, size_t n, const fc_hash_key *key)
         pack *next = pack_read(&p, end);
         if (next == NULL)
             break;
-        add_pack(l, l->used, next);
-        l->count += next->count;
-        l->bytes += pack_used(next);
+        list_append_pack(l, next);
         if (next->count == 0)
             break;
     }

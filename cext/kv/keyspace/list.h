@@ -30,8 +30,8 @@ typedef struct list_pos {
 } list_pos;
 
 list *list_new(void);
-/* Creates a list whose only node is `p`, which must not be empty. */
-list *list_from_pack(pack *p);
+/* Makes `p`, which must not be empty, the list's last node. */
+void list_append_pack(list *l, pack *p);
 
 void list_push(list *l, bool back, fc_slice text);
 /* These functions return or remove the first item, or the last if `back` is set. The list must not be empty. */

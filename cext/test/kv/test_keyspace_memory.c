@@ -139,6 +139,25 @@ static bool are_serialized_alike(calls *a, calls *b, const char *key)
     return alike;
 }
 
+/* The number of nodes is part of the logical size, which decides whether a logged write exceeds the memory limit. */
+static void test_compaction_keeps_the_nodes_of_a_list(void)
+{
+    calls compacted = calls_new(1), plain = calls_new(2);
+    for (uint32_t step = 0; step < 1500; step++) {
+        fc_grow_reset(&plain.k->expanded, 0);
+        if (step < 250 || step % 2)
+            RUN(&plain, "rpush l 1%0*u", step % 50 == 25 ? 400 : 18, step);
+        else
+            RUN(&plain, "lpop l %u", 1 + (step % 8 == 0));
+        CHECK(strcmp(run(&compacted, command_text), plain.out.p) == 0);
+        compact_all(&compacted);
+        CHECK(total_bytes(compacted.k) == total_bytes(plain.k) && are_serialized_alike(&compacted, &plain, "l"));
+        check_totals(&compacted);
+    }
+    calls_free(&compacted);
+    calls_free(&plain);
+}
+
 /* The hash grows to `fields` and shrinks again. One long value has made the other keyspace's hash a hash table. */
 static void test_large_hash_in_a_pack_behaves_like_a_hash_table(uint32_t fields, int width)
 {
@@ -280,6 +299,7 @@ int main(void)
 {
     test_compaction_changes_neither_replies_nor_logical_sizes();
     test_small_collections_take_one_allocation_and_emptied_ones_none();
+    test_compaction_keeps_the_nodes_of_a_list();
     test_large_hash_in_a_pack_behaves_like_a_hash_table(150, 1);
     test_large_hash_in_a_pack_behaves_like_a_hash_table(700, 1);
     test_large_hash_in_a_pack_behaves_like_a_hash_table(500, 64);
