@@ -508,9 +508,10 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
         run_now(c, sh, command, args, argc);
         return true;
     }
+    bool may_block = (command->flags & FC_COMMAND_BLOCKS) && kvs_may_block(command, args, argc);
     if (!kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, wanted.write))
         return false;
-    if (command->flags & FC_COMMAND_BLOCKS) /* The command may block, so later requests must wait. */
+    if (may_block) /* Later requests must wait. */
         kvs_client_hold(c, HELD_ORDER);
     return true;
 }

@@ -88,6 +88,14 @@ static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t
     return true;
 }
 
+bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    fc_stream_read r;
+    if (!command->keys_keyword)
+        return command->flags & FC_COMMAND_BLOCKS;
+    return !fc_stream_read_parse(args, argc, &r) && r.blocks;
+}
+
 bool kvs_finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];

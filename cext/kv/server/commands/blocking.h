@@ -5,6 +5,8 @@
 
 #include "kv/server/server.h"
 
+/* Returns whether the command blocks if it finds no data. XREAD and XREADGROUP do so only with BLOCK. */
+bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Blocks the client on the keys of a command that found no data. */
 void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc);
 /* Returns whether a blocking write would find no data now. Such a command changes nothing and need not be logged. */

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "blocking.h"
 #include "kv/cluster/leaderless.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -24,14 +25,6 @@ int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, u
     return n;
 }
 
-static bool may_block(const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    fc_stream_read r;
-    if (!command->keys_keyword)
-        return command->flags & FC_COMMAND_BLOCKS;
-    return !fc_stream_read_parse(args, argc, &r) && r.blocks;
-}
-
 const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc)
 {
     const fc_command *inner = kvs_command_find(args[ONCE_INNER]);
@@ -41,7 +34,7 @@ const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t ar
     if (!arg_number(args[2], &ms) || ms <= 0 || ms > INT64_MAX / 2)
         return "ERR the time to keep the reply of ONCE must be a positive number of milliseconds below 2^62";
     if (!inner || !is_logged(inner) || inner == &kvs_once_command || (inner->flags & FC_COMMAND_ALL) ||
-        may_block(inner, args + ONCE_INNER, argc - ONCE_INNER))
+        kvs_may_block(inner, args + ONCE_INNER, argc - ONCE_INNER))
         return "ERR ONCE must wrap a non-blocking command that writes specific keys";
     if (s->leaderless && kvs_has_leaderless_key(s, inner, args + ONCE_INNER, argc - ONCE_INNER))
         return "ERR Leaderless keys cannot be used with ONCE";

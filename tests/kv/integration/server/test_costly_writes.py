@@ -223,3 +223,13 @@ def test_pipelined_reads_with_oversized_replies_do_not_share_one_batch(tmp_path:
 def test_sort_does_not_scan_its_options_for_each_item(client: Any) -> None:
     client.rpush("l", *[b"1"] * 60_000)
     assert client.execute_command("SORT", "l", *[b"ASC"] * 60_000, "GET", "#", "STORE", "sorted") == 60_000
+
+
+def test_pipelined_stream_reads_without_block_share_log_entries(kv: KvProcess, client: Any) -> None:
+    pipeline = client.pipeline(transaction=False).xgroup_create("s", "g", mkstream=True)
+    for number in range(50):
+        pipeline.xadd("s", {"n": number}).xreadgroup("g", "c", {"s": ">"}).xread({"s": "$"})
+    before = kv.count_entries()
+    pipeline.execute()
+    assert kv.count_entries() - before < 25
+    assert client.xpending("s", "g")["pending"] == 50
