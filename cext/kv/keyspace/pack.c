@@ -4,6 +4,8 @@
 #include "internal.h"
 
 #define CAPACITY_MIN 24u
+/* Smaller packs grow in larger steps, because their collections lose the spare capacity when they are compacted. */
+#define SMALL_BYTES 2048u
 /* Maximum capacity of a pack in bytes. It is enough for one item of the maximum size, FC_STRING_MAX. */
 #define CAPACITY_MAX ((1u << 30) - 24)
 
@@ -84,7 +86,7 @@ static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
     bool front = offset == 0 && p->count > 0;
     if (front ? p->begin < n : p->capacity - p->end < n) {
         if (p->capacity - used < n) {
-            uint64_t wanted = (uint64_t)used + n + used / 16;
+            uint64_t wanted = (uint64_t)used + n + (used < SMALL_BYTES ? used / 8 : used / 16);
             p = *where = resize(p, wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted);
         }
         uint32_t begin = front ? p->capacity - used : 0;
