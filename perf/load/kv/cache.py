@@ -15,6 +15,7 @@ import itertools
 import random
 import socket
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
@@ -112,6 +113,7 @@ def measure_size(service: Service, client: redis.Redis, words: Words, ttl: bool,
 
     before = client.info("memory")
     send_all(service.port, requests(), 1 + ttl)
+    time.sleep(0.25)  # Redis updates used_memory_rss only ten times a second.
     after = client.info("memory")
     resident, used = ((after[name] - before[name]) / keys for name in ("used_memory_rss", "used_memory"))
     return resident, used
