@@ -199,7 +199,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         int error, snapshot_error
         uint32_t groups, led_groups, groups_without_leader, connected
         uint64_t snapshots_received
-        bint full, ready, requires_login
+        bint full, ready, requires_login, users_unconfirmed
         fc_leaderless_stats leaderless
 
     ctypedef struct fc_kv_diagnostic:

@@ -184,6 +184,7 @@ typedef struct fc_kv_stats {
     bool full;                      /* The disk is full or nearly full, so writes that add data may be rejected. */
     bool ready;                     /* The node can serve or redirect a command on any key. */
     bool requires_login;            /* A client that does not authenticate lacks some or all permissions. */
+    bool users_unconfirmed;         /* `requires_login` may be stale: the node has not caught up since it started. */
     fc_leaderless_stats leaderless;
 } fc_kv_stats;
 

@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.error import HTTPError
 
 import pytest
 
@@ -122,6 +123,13 @@ def test_node_that_restarts_without_a_majority_does_not_use_the_rules_of_its_sna
             with Session(node.port) as session:
                 assert session("CONSISTENCY READ any") == "OK"
                 assert session(line).startswith("LOADING")
+        for path in ("/livez", "/metrics", "/diagnostics", "/cluster"):
+            node.get(path)
+        for path in ("/slowlog", "/clients"):
+            with pytest.raises(HTTPError) as refusal:
+                node.get(path)
+            with refusal.value as response:
+                assert b"control_token" in response.read()
         cluster.start()
         assert eventually(lambda: try_requests(node, "AUTH new", "GET k")) == ["OK", "secret"]
     finally:

@@ -40,8 +40,8 @@ class DataPlaneAuth:
     """The client password, which also protects the control plane if `control_token` is not set. None if clients
     authenticate only by other means, such as JWTs or certificates.
     """
-    is_required: Callable[[], bool] = lambda: True
-    """Returns whether clients must authenticate at the moment."""
+    is_required: Callable[[str], bool] = lambda path: True
+    """Returns whether a request for a path needs credentials at the moment. It may raise an HTTP error instead."""
 
 
 def data_plane_auth(password: SecretStr | None, tls: Tls | None) -> DataPlaneAuth | None:
@@ -80,7 +80,7 @@ class Guard:
             if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
                 raise falcon.HTTPForbidden(description="the control port needs a control_token to serve remote clients")
             is_public = req.path in self._open or (is_read and req.path in MONITORING_PATHS)
-            if self._data_plane and not is_public and self._data_plane.is_required():
+            if self._data_plane and not is_public and self._data_plane.is_required(req.path):
                 _require_password(req, self._data_plane.password)
         elif req.path not in self._open and not self.is_authorized(req):
             raise falcon.HTTPUnauthorized(

@@ -21,6 +21,8 @@ STATISTICS = (
 )
 NO_LEADER = "there is no leader: an election is in progress, or a majority of the nodes is unreachable"
 NO_GROUP_LEADER = "some groups have no leader: a majority of their replicas is unreachable"
+STARTUP_PATHS = frozenset({"/cluster", "/cluster/bootstrap", "/diagnostics"})
+"""Endpoints that are needed before there is a leader. They expose no client data and change no existing cluster."""
 
 
 def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
@@ -43,8 +45,20 @@ def _data_plane_auth(service: ServiceState) -> DataPlaneAuth:
     settings = service.settings
     if settings.acl_file or data_plane_auth(settings.password, settings.tls):
         return DataPlaneAuth(settings.password)
-    # ACL SETUSER and CONFIG SET requirepass can restrict the default user at run time.
-    return DataPlaneAuth(None, lambda: service.node is not None and bool(service.node.stats()["requires_login"]))
+    return DataPlaneAuth(None, lambda path: _requires_login(service, path))
+
+
+def _requires_login(service: ServiceState, path: str) -> bool:
+    """Return whether a command has restricted the default user. Raises HTTP 503 if the node cannot know that yet."""
+    if service.node is None:
+        return False
+    stats = service.node.stats()
+    if stats["users_unconfirmed"] and path not in STARTUP_PATHS:
+        raise falcon.HTTPServiceUnavailable(
+            description="this node has not caught up with a leader since it started, so it cannot tell whether clients "
+            "must authenticate; try again later, or set a control_token in the config"
+        )
+    return bool(stats["requires_login"])
 
 
 class Plane:
