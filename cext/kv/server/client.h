@@ -106,6 +106,7 @@ struct client {
     bool processing;         /* The client's requests are being processed, so server.out may hold replies to it. */
     bool in_exec;            /* The commands of the client's transaction are being executed. */
     bool transaction_failed; /* A command since MULTI was rejected. */
+    bool queued_login;       /* The transaction ends with AUTH, or HELLO with that option. */
     bool part_applied;       /* A part of the current cross-shard command may have taken effect. */
     bool part_failed;        /* A part of the current cross-shard command failed. */
     bool caught_up;          /* The ITEM_BARRIER of the next request has completed. */

@@ -72,7 +72,7 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
     bool replaces = sh->keyspace != NULL;
     if (replaces) {
         kvs_tracking_invalidate_all(sh->s);
-        kvs_watch_on_snapshot(sh->s);
+        kvs_watch_on_snapshot(sh);
     }
     release_keyspace(sh->keyspace);
     sh->keyspace = k;

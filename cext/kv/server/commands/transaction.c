@@ -34,10 +34,10 @@ void kvs_watch_on_key_created(server *s, uint8_t db, fc_slice key)
         invalidate_watches(m->client);
 }
 
-void kvs_watch_on_snapshot(server *s)
+void kvs_watch_on_snapshot(const shard *sh)
 {
-    for (client *c = s->clients; c; c = c->next)
-        if (c->memberships[WATCHED_MISSING_KEYS].count)
+    for (client *c = sh->s->clients; c; c = c->next)
+        if (c->memberships[WATCHED_MISSING_KEYS].count && kvs_shard_of_slot(sh->s, c->slot) == sh)
             invalidate_watches(c);
 }
 
@@ -71,11 +71,16 @@ static void multi(client *c, const fc_slice *args, uint32_t argc)
     }
     c->transaction = kvs_batch_new();
     c->queued_db = c->db;
-    c->transaction_failed = false;
+    c->transaction_failed = c->queued_login = false;
     if (c->transaction)
         PUT_OK(out);
     else
         PUT_ERROR(out, "OOM not enough memory to start a transaction");
+}
+
+static bool is_login(const fc_slice *args, uint32_t argc)
+{
+    return arg_is(args[0], "auth") || (arg_is(args[0], "hello") && argc > 4);
 }
 
 bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
@@ -88,6 +93,9 @@ bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice 
     if (kvs_has_invalid_subcommand(args, argc)) {
         kvs_reply_subcommand_error(c, args);
         c->transaction_failed = true;
+    } else if (c->queued_login) { /* The permissions of all commands are checked before the login runs. */
+        PUT_ERROR(out, "ERR AUTH or HELLO AUTH must be the last command of a transaction. Authenticate before MULTI");
+        c->transaction_failed = true;
     } else if (bytes > c->s->settings.request_bytes) {
         PUT_ERROR(out, "ERR the transaction must not exceed the maximum request size (limits.request)");
         c->transaction_failed = true;
@@ -95,6 +103,7 @@ bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice 
         PUT_ERROR(out, "OOM not enough memory to queue the command");
         c->transaction_failed = true;
     } else {
+        c->queued_login = is_login(args, argc);
         kvs_predict_select(c->s, command, args, &c->queued_db);
         PUT_RAW(out, "+QUEUED\r\n");
     }

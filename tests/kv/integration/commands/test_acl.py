@@ -289,6 +289,17 @@ def test_subscription_that_starts_just_after_its_permission_was_revoked_is_ended
     assert user.typed("PING") == CLOSED
 
 
+@pytest.mark.parametrize("login", ["AUTH u x", "HELLO 2 AUTH u x"])
+def test_transaction_runs_no_command_after_a_login_with_the_previous_permissions(connect: Connect, login: str) -> None:
+    session = connect()
+    for line in ("ACL SETUSER u on nopass +@transaction", "MULTI", login):
+        session(line)
+    assert "must be the last command" in session("SET k v")
+    assert session("EXEC").startswith("EXECABORT")
+    assert [session(line) for line in ("MULTI", "HELLO 2", "GET k")] == ["OK", "QUEUED", "QUEUED"]
+    assert session("EXEC")[1] is None
+
+
 def test_the_logged_form_of_a_change_is_not_a_command(connect: Connect) -> None:
     assert connect()("fastcore:change a acl setuser").startswith("ERR unknown command")
 
