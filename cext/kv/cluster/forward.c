@@ -7,6 +7,7 @@
 #include "kv/scripting/scripting.h"
 #include "kv/server/commands/blocking.h"
 #include "kv/server/commands/pubsub.h"
+#include "kv/server/config/effective.h"
 #include "kv/server/server.h"
 
 #define HOLD_ELECTIONS 6u   /* The default of settings.failover_ms, in election timeouts. */
@@ -175,6 +176,7 @@ void kvs_forward_resume(shard *sh)
     f->synced = f->has_served = true;
     f->cut_off = false;
     f->available_ms = f->progress_ms = fc_loop_now_ms(sh->s->loop);
+    kvs_config_refresh(sh->s);
     kvs_shard_requeue(sh);
     if (sh->s->users_unconfirmed)
         kvs_clients_release_held(sh->s);

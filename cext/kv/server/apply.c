@@ -122,7 +122,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     if (FC_UNLIKELY(took_us) && !it->logged && !in_transaction)
         c->reads.took_us += took_us;
     if (FC_UNLIKELY(it->command == &kvs_change_command))
-        kvs_config_refresh(s);
+        kvs_config_on_change(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
     else if (it->kind == ITEM_RETRY)
         kvs_blocked_retry_done(c, !would_block);
     else if (would_block && in_transaction && it->command->last_key == 2)

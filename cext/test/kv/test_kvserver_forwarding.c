@@ -346,6 +346,63 @@ static void test_follower_serves_no_stale_read_after_a_majority_lost_entries_tha
     CHECK(starts_with(receive(reader), "$3\r\nnew"));
 }
 
+/* No earlier test may change a setting. In the second round, another change gets the version of the lost one. */
+static void test_follower_forgets_a_change_of_users_that_a_majority_lost(void)
+{
+    for (int replaced = 0; replaced < 2; replaced++) {
+        int fd = connect_to(follower);
+        isolate(other);
+        CHECK(starts_with(call(fd, "CONSISTENCY WRITE quorum"), "+OK"));
+        CHECK(starts_with(call(fd, "ACL SETUSER lost on"), "+OK"));
+        isolate(follower);
+        stop_node(leader);
+        fc_disk_close(leader->disk); /* A simulated power failure might keep the entry. */
+        leader->disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
+        start_node(leader, "a test secret");
+        link_nodes(leader, other);
+        link_nodes(other, leader);
+        CHECK(starts_with(call(connect_to(other), replaced ? "ACL SETUSER kept on" : "SET k v"), "+OK"));
+        heal();
+        CHECK(starts_with(call(fd, "ACL GETUSER lost"), "$-1"));
+        RUN_UNTIL(is_settled());
+        for (node *n = nodes; n < nodes + NODES; n++) /* As a leader, it would refuse the other nodes' writes. */
+            CHECK(n->s->users_version <= leader->s->settings_version);
+    }
+}
+
+static void test_acl_load_changes_nothing_on_a_node_that_is_cut_off(void)
+{
+    char *path = follower->s->settings.acl_file;
+    int file = mkstemp(strcpy(path, "/tmp/fastcore-acl-XXXXXX"));
+    CHECK(dprintf(file, "user intruder on nopass +@all\n") > 0 && close(file) == 0);
+    cut_off(follower);
+    CHECK(starts_with(call(connect_to(follower), "ACL LOAD"), "-LOADING"));
+    step(1000);
+    CHECK(starts_with(call(connect_to(follower), "AUTH intruder x"), "-WRONGPASS"));
+    unlink(path);
+    path[0] = 0;
+}
+
+static void test_snapshot_aborts_only_the_transactions_that_watch_a_missing_key_of_its_group(void)
+{
+    int admin = connect_to(leader), watchers[] = {connect_to(follower), connect_to(follower), connect_to(other)};
+    uint64_t received = follower->s->stats.snapshots_received;
+    CHECK(starts_with(call(admin, "SET present 1"), "+OK"));
+    CHECK(starts_with(call(watchers[0], "WATCH k"), "+OK") && starts_with(call(watchers[1], "WATCH present"), "+OK"));
+    CHECK(starts_with(call(watchers[2], "WATCH untouched"), "+OK"));
+    kvs_shard_set_keyspace(kvs_shard_get_or_create(other->s, 2), kvs_keyspace_new(other->s));
+    cut_off(follower);
+    CHECK(starts_with(call(admin, "SET k 1"), "+OK") && starts_with(call(admin, "DEL k"), ":1"));
+    leader->s->host->o.retained_bytes = 1;
+    CHECK(starts_with(call(admin, "SAVE"), "+OK"));
+    heal();
+    RUN_UNTIL(is_settled());
+    CHECK(follower->s->stats.snapshots_received > received);
+    for (size_t i = 0; i < FC_ARRAY_LEN(watchers); i++)
+        CHECK(starts_with(call(watchers[i], "MULTI"), "+OK") &&
+              starts_with(call(watchers[i], "EXEC"), i ? "*0" : "*-1"));
+}
+
 static void test_login_under_stale_rules_is_closed_on_a_follower_with_a_slow_clock(void)
 {
     int admin = connect_to(leader), early = connect_to(follower);
@@ -524,6 +581,9 @@ int main(void)
         test_key_that_a_script_saw_expired_stays_expired_on_a_follower_with_a_slow_clock,
         test_watch_notices_a_deletion_on_a_follower_with_a_fast_clock,
         test_follower_serves_no_stale_read_after_a_majority_lost_entries_that_it_has_applied,
+        test_follower_forgets_a_change_of_users_that_a_majority_lost,
+        test_acl_load_changes_nothing_on_a_node_that_is_cut_off,
+        test_snapshot_aborts_only_the_transactions_that_watch_a_missing_key_of_its_group,
         test_login_under_stale_rules_is_closed_on_a_follower_with_a_slow_clock,
         test_snapshot_closes_the_connections_whose_password_it_does_not_accept,
         test_blocked_client_of_a_lagging_follower_is_not_served_after_losing_its_permission,

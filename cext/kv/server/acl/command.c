@@ -101,13 +101,25 @@ static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, c
         kvs_change_fail(ch, SHARDED_USERS_ERROR);
 }
 
+/* Adds the steps that make the file's users the only ones on all nodes. */
 static void prepare_load(client *c, change *ch)
 {
     fc_kv_diagnostic error;
+    fc_grow text = {.max = SIZE_MAX / 2};
+    setting_list users = {0};
     if (c->transaction)
         kvs_change_fail(ch, "ERR Command not allowed inside a transaction");
-    else if (!kvs_config_reload_users(c->s, ch, &error))
+    else if (!kvs_acl_read_users(c->s, &text, &error))
         kvs_change_fail(ch, "ERR %s. The users were not changed", error.text);
+    kvs_settings_decode(&users, list_text(&text));
+    kvs_change_add(ch, STEP_RESET_USERS, &(setting){SETTING_USER, OTHER_USERS, 0, {"", 0}}, (fc_slice){"", 0});
+    for (uint32_t i = 0; i < users.count; i++) {
+        setting configured = kvs_config_configured(c->s, SETTING_USER, users.items[i].name);
+        configured.value.n = 0; /* The step does not depend on it. */
+        kvs_change_add(ch, STEP_SET, &configured, users.items[i].value);
+    }
+    free(users.items);
+    free(text.p);
 }
 
 static bool prepare(client *c, const fc_slice *args, uint32_t argc, change *ch)
@@ -141,7 +153,7 @@ static void use_file(server *s, bool saves)
     int failure = saves ? kvs_acl_write_users(s) : 0;
     if (failure)
         kvs_reply_error(&s->out, "ERR cannot write the ACL file: %s", strerror(-failure));
-    else if (!kvs_config_reload_users(s, NULL, &error))
+    else if (!kvs_config_reload_users(s, &error))
         kvs_reply_error(&s->out, "ERR %s. The users were not changed", error.text);
     else
         PUT_OK(&s->out);

@@ -63,6 +63,6 @@ void kvs_acl_on_snapshot(server *s)
 {
     uint64_t confirmed_ms = s->acl->confirmed_ms;
     s->acl->confirmed_ms = LOGIN_CONFIRMED;
-    kvs_config_refresh(s);
+    kvs_config_on_snapshot(s);
     s->acl->confirmed_ms = confirmed_ms;
 }

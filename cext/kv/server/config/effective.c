@@ -9,6 +9,7 @@
 #include "kv/server/acl/acl.h"
 #include "kv/server/acl/rules.h"
 #include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
 #include "parameter.h"
 
 #define HISTORY_FILE "configured"
@@ -21,6 +22,7 @@ typedef struct config_state {
     fc_grow text;         /* The encoding of `configured`, into which that list points. */
     bool unsaved;         /* HISTORY_FILE is missing or out of date. */
     bool applied;         /* The settings have been applied since `configured` last changed. */
+    bool replaced;        /* A snapshot has arrived since then, in which equal versions may have other contents. */
     uint64_t reported_ms; /* Conflicts have been logged for the overrides up to this time. */
     change adoption;      /* A STEP_ADOPT for each override that an edit of the configuration replaces. */
     fc_kv_call call;      /* Receives the reply to `adoption`. on_reply is NULL unless that is pending. */
@@ -145,7 +147,7 @@ setting kvs_config_configured(const server *s, setting_kind kind, fc_slice name)
     return found ? *found : (setting){kind, name, 0, {"", 0}};
 }
 
-bool kvs_config_reload_users(server *s, change *ch, fc_kv_diagnostic *error)
+bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error)
 {
     config_state *x = s->config;
     fc_grow users = {.max = SIZE_MAX / 2};
@@ -155,14 +157,7 @@ bool kvs_config_reload_users(server *s, change *ch, fc_kv_diagnostic *error)
         kvs_settings_put(&list, x->configured.items[i]);
     kvs_settings_decode(&list, list_text(&users));
     if (valid)
-        update_configured(x, &list, ch ? kvs_clock_ms(s) : 0);
-    if (valid && ch) {
-        kvs_change_add(ch, STEP_RESET_USERS, &(setting){SETTING_USER, OTHER_USERS, 0, {"", 0}}, (fc_slice){"", 0});
-        for (const setting *item = x->configured.items; item < x->configured.items + x->configured.count; item++)
-            if (item->kind == SETTING_USER && item->value.n)
-                kvs_change_add(ch, STEP_SET, &(setting){SETTING_USER, item->name, item->changed_ms, {"", 0}},
-                               item->value);
-    }
+        update_configured(x, &list, 0);
     free(list.items);
     free(users.p);
     return valid;
@@ -242,12 +237,16 @@ void kvs_config_refresh(server *s)
     const shard *sh = shard_of_overrides(s);
     uint64_t version = sh ? fc_keyspace_version(sh->keyspace, FC_SYSTEM_DB, OVERRIDES_KEY, sh->written_ms) : 0;
     /* Keep the overrides while a replica is without its data, because they may restrict users. */
-    if (x->applied && (version == s->settings_version || !version))
+    bool lacks_data = !version && s->settings.replicated && !(sh && sh->replica.forwarder.synced);
+    if (x->applied && (lacks_data || (version == s->settings_version && !x->replaced)))
         return;
     fc_slice stored = {NULL, 0};
     if (version)
         fc_keyspace_get(sh->keyspace, FC_SYSTEM_DB, OVERRIDES_KEY, sh->written_ms, &stored);
+    if (version < s->users_version) /* A majority has lost an unsynced change that this node had applied. */
+        s->users_version = version;
     x->applied = true;
+    x->replaced = false;
     s->settings_version = version;
     apply(s, stored);
     int error = version && x->unsaved ? write_history(s) : 0;
@@ -257,6 +256,20 @@ void kvs_config_refresh(server *s)
                      "the configuration may not replace values from CONFIG SET or ACL: %s",
                      fc_wal_strerror(error));
     x->unsaved &= !version || error;
+}
+
+void kvs_config_on_change(server *s, const fc_slice *args, bool succeeded)
+{
+    /* Otherwise the next start would take the loaded file for an edit that replaces later changes. */
+    if (succeeded && arg_is(args[3], "load"))
+        kvs_config_reload_users(s, &(fc_kv_diagnostic){0});
+    kvs_config_refresh(s);
+}
+
+void kvs_config_on_snapshot(server *s)
+{
+    s->config->replaced = true;
+    kvs_config_refresh(s);
 }
 
 /* A failure needs no handling, because the steps are submitted again until the overrides have changed. */

@@ -19,13 +19,17 @@ int kvs_config_open(server *s, fc_kv_diagnostic *diagnostic);
 void kvs_config_free(server *s);
 /* Applies the overrides if they have changed. This may disconnect clients. */
 void kvs_config_refresh(server *s);
+/* Refreshes the settings after kvs_change_command has run with `args` for a client of this node. */
+void kvs_config_on_change(server *s, const fc_slice *args, bool succeeded);
+/* Refreshes the settings after a snapshot has replaced the keyspace. */
+void kvs_config_on_snapshot(server *s);
 /* Refreshes the settings, and logs the edits of the configuration that replace overrides, so that other nodes and
  * backups do not keep the replaced values. Called periodically. */
 void kvs_config_tick(server *s);
 /* Returns the configured state of a setting; its value is empty if it has none. */
 setting kvs_config_configured(const server *s, setting_kind kind, fc_slice name);
-/* Reads the ACL file again. Unless `ch` is NULL, the file's users count as changed now, and `ch` receives the steps
- * that make them the only users on all nodes. Returns false after writing the reason to `error`. */
-bool kvs_config_reload_users(server *s, change *ch, fc_kv_diagnostic *error);
+/* Reads the ACL file again, without counting its differences as edits that replace overrides. Returns false after
+ * writing the reason to `error`. */
+bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error);
 
 #endif

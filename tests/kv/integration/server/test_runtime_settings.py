@@ -69,6 +69,14 @@ def test_reverting_an_edit_does_not_revive_an_older_change(kv: KvProcess) -> Non
     assert run(kv, "AUTH later") == ["OK"]
 
 
+@pytest.mark.full
+def test_change_after_acl_load_wins_over_the_loaded_file_after_a_restart(kv: KvProcess, users: Path) -> None:
+    users.write_text(users.read_text().replace(">one", ">two"))
+    assert run(kv, "ACL LOAD", "ACL SETUSER app resetpass >three") == ["OK", "OK"]
+    restart(kv)
+    assert run(kv, "AUTH app three") == ["OK"]
+
+
 def test_acl_save_and_load_use_the_file_and_shutdown_stops_the_service(kv: KvProcess, users: Path) -> None:
     assert run(kv, "ACL SETUSER new on >two", "ACL SAVE") == ["OK", "OK"]
     saved = users.read_text()
