@@ -100,6 +100,10 @@ def is_server_specific(spec: Spec) -> bool:
     return spec.name in SERVER_SPECIFIC or spec.name.endswith("|help") or spec.group == "cluster"
 
 
+def is_login(request: list[Word]) -> bool:
+    return request[0] == b"auth" or (request[0] == b"hello" and len(request) > 4)
+
+
 class SessionGenerator(CommandGenerator):
     def __init__(self, seed: int, specs: list[Spec]) -> None:
         super().__init__(seed)
@@ -113,6 +117,8 @@ class SessionGenerator(CommandGenerator):
         if spec.name in ("exec", "discard"):
             context = [each for each in context if each.name not in NOT_IN_TRANSACTION]
         requests: list[list[Word]] = [list(self.generate(each).words) for each in (*context, spec)]
+        if spec.name in ("exec", "discard"):  # We accept a login only as the last command of a transaction.
+            requests[:-2] = [request for request in requests[:-2] if not is_login(request)]
         if spec.name.startswith("command|getkeys") and self.random.random() < 0.5:
             requests[-1] += ["{a}", 1]
         if spec.name == "shutdown":
