@@ -120,7 +120,9 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
         return false;
     if (FC_UNLIKELY(needs_trial(command, args, argc)) && kind != ITEM_BARRIER)
         b->scripts = b->items[b->count].script = true;
-    b->items[b->count].weight = kvs_write_weight(c->s, command, args, argc);
+    /* Plain GET and SET have no weight, and skip the call. */
+    if (b->items[b->count].logged && (!command->cheap || argc > 3))
+        b->items[b->count].weight = kvs_write_weight(c->s, command, args, argc);
     finish_item(b, command);
     return true;
 }

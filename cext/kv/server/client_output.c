@@ -185,12 +185,13 @@ static bool reserve_reorder(client *c, uint32_t outstanding)
     return true;
 }
 
-void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
+/* Not inlined, so that the usual case in kvs_client_order_reply needs no stack frame. */
+__attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, size_t from)
 {
     fc_resp_out *out = &c->s->out;
-    if (FC_LIKELY(seq == c->next_seq)) {
+    if (seq == c->next_seq) {
         c->next_seq++;
-        if (FC_UNLIKELY(c->reorder != NULL))
+        if (c->reorder)
             flush_reordered(c);
         client_release_pushes(c, &c->s->out);
         return;
@@ -210,4 +211,12 @@ void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
     c->reorder[seq & (c->reorder_capacity - 1)] = e;
     c->reorder_bytes += n;
     c->reorder_count++;
+}
+
+void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
+{
+    if (FC_LIKELY(seq == c->next_seq && !c->reorder && !c->pushes.len))
+        c->next_seq++;
+    else
+        reorder_reply(c, seq, from);
 }
