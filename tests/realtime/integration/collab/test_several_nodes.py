@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import json
 import os
 import signal
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ from typing import NamedTuple
 import jwt
 import psycopg
 import pytest
+from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
@@ -188,6 +190,20 @@ def test_access_control_and_removal_apply_to_editors_on_other_nodes(cluster: Clu
         here.api("collab_remove", room="minutes")
         assert bob.wait("closed")["code"] == 4404
     assert read(there, "minutes") == ""
+
+
+def test_replayed_disconnect_applies_only_to_editors_that_connected_before_it(cluster: Cluster) -> None:
+    token = jwt.encode({"sub": "joe", "collab": ["replayed"]}, SECRET, "HS256")
+    with connect(f"{url(cluster.nodes[0])}/replayed?token={token}") as editor:
+        editor.send(sync_message(STEP1, b"\0"))
+        editor.recv(SECONDS)
+        for age, code in ((3600, 4001), (0, 4002)):
+            command = {"age": age, "order": "collab_disconnect", "details": {"user": "joe", "code": code, "reason": ""}}
+            cluster.redis.client().publish("fastcore{:\0workers}", f"0 0 0\n{json.dumps(command)}")
+        with pytest.raises(ConnectionClosed):
+            while True:
+                editor.recv(SECONDS)
+        assert editor.close_code == 4002
 
 
 def test_one_node_calls_the_change_webhook_and_retries_after_an_error(cluster: Cluster) -> None:

@@ -77,13 +77,16 @@ class Editor:
         "_time_slice",
         "address",
         "client",
+        "connected_at",
         "has_document",
         "permit",
         "room",
     )
 
-    def __init__(self, rooms: "RoomManager", room: "Room", permit: Permit, address: str):
+    def __init__(self, rooms: "RoomManager", room: "Room", permit: Permit, address: str, connected_at: int):
         self.address = address
+        self.connected_at = connected_at
+        """The time at which the handshake began, as Unix time in seconds."""
         self.client: Client
         self.room, self.permit = room, permit
         self.has_document = False

@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import math
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -114,7 +115,7 @@ class RoomManager:
             UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
         """
         connection_options, message_max = self._connection_options, self._settings.limits.document + HEADER_BYTES
-        address = client_address(environ, self._node.settings.trusted_proxies)
+        address, connected_at = client_address(environ, self._node.settings.trusted_proxies), int(time.time())
         try:
             name = self.authorizer.parse_room_name(path.encode("latin-1"))
             permit = self.authorizer.authorize(name, environ["QUERY_STRING"], headers, address)
@@ -127,7 +128,7 @@ class RoomManager:
                 self._upgrade_handler.accept(environ, RejectedSession(), connection_options), denied.code, str(denied)
             )
             return
-        editor = Editor(self, room, permit, address)
+        editor = Editor(self, room, permit, address, connected_at)
         try:
             self._upgrade_handler.accept(environ, editor, connection_options, message_max=message_max)
             self._node.metrics.connects.inc()
@@ -202,14 +203,17 @@ class RoomManager:
         after those, so they get 4403 instead.
         """
         code = details["code"]
-        for editor in self.editors():
-            if editor.permit.user == details["user"]:
-                editor.reject(FORBIDDEN if 3500 <= code < 4000 else code, details["reason"])
+        for editor in self._selected_editors(details):
+            editor.reject(FORBIDDEN if 3500 <= code < 4000 else code, details["reason"])
 
     def _refresh(self, details: Mapping[str, Any]) -> None:
-        for editor in self.editors():
-            if editor.permit.user == details["user"]:
-                editor.permit = editor.permit._replace(expires=details["expire_at"])
+        for editor in self._selected_editors(details):
+            editor.permit = editor.permit._replace(expires=details["expire_at"])
+
+    def _selected_editors(self, details: Mapping[str, Any]) -> list[Editor]:
+        """Return the editors of a request's user, except those that have connected since a late request was sent."""
+        user, sent_at = details["user"], details.get("sent_at", math.inf)
+        return [editor for editor in self.editors() if editor.permit.user == user and editor.connected_at <= sent_at]
 
     # --- disconnection and maintenance ---
 
