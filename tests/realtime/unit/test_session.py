@@ -86,7 +86,8 @@ class Engine:
         self._yield_or_fail()
 
     def start(self, on_control: Callable[[bytes], None], on_gap: object, on_orphan: object) -> None:
-        self.broadcast = self.broadcast_command = on_control
+        self.broadcast = on_control
+        self.broadcast_command = lambda command, revokes: on_control(command)
 
     def worker_count(self) -> int:
         return 1

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.contracts.realtime_engine import ENVIRONMENT, SETTINGS, publish_with_retry
+from tests.support.contracts.realtime_engine import ENVIRONMENT, SETTINGS, closed_with, publish_with_retry
 from tests.support.realtime.process import RealtimeProcess
 from tests.support.redis_deployments import KINDS, RedisSentinel, deployment
 from tests.support.redis_server import RedisServer
@@ -72,3 +72,25 @@ def test_subscribers_are_told_of_a_publication_that_a_replaced_primary_has_ackno
         assert client.push()["unsubscribe"]["code"] == 2500
         again = client.subscribe("news", recoverable=True, recover=True, epoch=position["epoch"])
         assert not again.get("recovered")
+
+
+def test_disconnect_reaches_a_node_that_uses_the_other_primary_during_a_failover(tmp_path: Path) -> None:
+    (tmp_path / "new").mkdir()
+    with (
+        contextlib.closing(RedisSentinel(tmp_path)) as old,
+        contextlib.closing(RedisServer(tmp_path / "new")) as new,
+        running(tmp_path, old.settings) as late,
+        running(tmp_path, {"url": new.url}) as early,
+        late.connect() as late_client,
+        late.connect() as witness,
+        early.connect() as early_client,
+    ):
+        early.api("disconnect", client=late_client.connect_result["client"])
+        for client in (early_client, witness):
+            late.api("disconnect", client=client.connect_result["client"])
+        assert closed_with(witness) == 3503
+        sentinel = old.sentinel.client()
+        sentinel.execute_command("SENTINEL", "REMOVE", "main")
+        sentinel.execute_command("SENTINEL", "MONITOR", "main", "127.0.0.1", new.port, 1)
+        assert closed_with(late_client) == 3503
+        assert closed_with(early_client) == 3503

@@ -49,6 +49,7 @@ DRAIN_RATE = 500
 # do not reconnect to one of them.
 DRAIN_DELAY_SECONDS = 0.2
 DEADLINE_GROUP_SECONDS = 0.05  # Sessions that start within this time share a connect deadline, which saves memory.
+REVOCATIONS = ("disconnect", "unsubscribe", "collab_disconnect")  # The control commands that only take access away.
 
 
 class Connection(Protocol):
@@ -220,7 +221,7 @@ class Node:
 
     def send_command(self, kind: str, **details: Any) -> None:
         """Send a control command to all workers, including this one, without waiting for replies."""
-        self.engine.broadcast_command(msgspec.json.encode({"order": kind, "details": details}))
+        self.engine.broadcast_command(msgspec.json.encode({"order": kind, "details": details}), kind in REVOCATIONS)
 
     def query(self, kind: str, seconds: float = QUERY_TIMEOUT_SECONDS, /, **details: Any) -> list[Any]:
         """Send a control command to all workers, and return the replies that arrive within `seconds`."""

@@ -148,8 +148,11 @@ class Engine(Protocol):
     def broadcast(self, message: bytes) -> None:
         """Send a control message to all workers on all machines, including this one."""
 
-    def broadcast_command(self, command: bytes) -> None:
-        """Like `broadcast`, but a worker that is cut off receives `command`, a JSON object, when it reconnects."""
+    def broadcast_command(self, command: bytes, revokes: bool) -> None:
+        """Like `broadcast`, but a worker that is cut off receives `command`, a JSON object, when it reconnects.
+
+        If the command `revokes` access, it also survives a failover, but may then arrive after later commands.
+        """
 
     def worker_count(self) -> int:
         """Return the number of workers that receive control messages."""

@@ -130,7 +130,7 @@ class EmbeddedEngine:
     def broadcast(self, message: bytes) -> None:
         self._channels.publish(CONTROL_CHANNEL, message)
 
-    def broadcast_command(self, command: bytes) -> None:
+    def broadcast_command(self, command: bytes, revokes: bool) -> None:
         self.broadcast(command)
 
     def health(self) -> BackboneHealth:

@@ -1,15 +1,21 @@
 """Receives the control messages that workers send each other.
 
 Pub/Sub loses the messages that are sent while a worker is reconnecting. Commands such as `disconnect` revoke access and
-must not be lost, so they are also appended to a stream in Redis, the command log. Its IDs are times, which keep
-increasing when Redis restarts or fails over.
+must not be lost, so they are also appended to a stream in Redis, the command log. Its IDs consist of a time and a
+random number, so they identify a command even across servers.
+
+During a failover, the old and the new primary can both accept commands for a while, and their logs diverge. A worker
+therefore reads the log again if it lacks the worker's latest command, and appends its own revocations again if they are
+missing. Other commands are never executed out of order, because they could restore access that has been revoked since.
 """
 
 import logging
+import secrets
 import time
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 import gevent
 import gevent.lock
@@ -32,18 +38,37 @@ POLL_SECONDS = 1.0
 StreamId = tuple[int, ...]
 
 
+@dataclass(slots=True)
+class Revocation:
+    """A command that revokes access, as remembered by the worker that sent it."""
+
+    command: bytes
+    first_id: bytes
+    """The ID with which it was first logged."""
+    log_id: bytes
+    sent_at: float
+    executions: int
+    """The number of commands that the worker had executed when it sent this one."""
+    checked_at: float
+    """The monotonic time of the last request that left the command in the log."""
+
+
 class ControlChannel:
-    """Passes each control message to a handler, and each logged command exactly once and in order."""
+    """Passes each control message to a handler, and each logged command at most once."""
 
     def __init__(self, topics: Topics):
         self._topics = topics
         self._key = topics.key(CONTROL_CHANNEL, ":commands")
-        self._started = time.monotonic()
-        self._cursor: StreamId = ()
-        """The ID after which the log has commands that this worker has not executed, or () if it is not known yet."""
+        self._started = self._changed_at = time.monotonic()
+        self._cursor: StreamId = (0, 0)
+        """The ID after which the log has commands that this worker has not executed."""
+        self._latest: StreamId = ()
+        """While the log is being read, the cursor at which that began."""
         self._executed: OrderedDict[StreamId, None] = OrderedDict()
-        """Recent IDs. The cursor cannot identify duplicates, because the clock of a new primary may be behind."""
+        self._executions = 0
+        self._revocations: deque[Revocation] = deque(maxlen=LOG_MAX)
         self._lock = gevent.lock.RLock()
+        topics.on_change.append(self._record_change)
 
     def start(self, on_control: Callable[[bytes], None]) -> None:
         self._on_control = on_control
@@ -59,10 +84,32 @@ class ControlChannel:
         self._topics.before_restore = bool
         gevent.killall(self._greenlets)
 
-    def append(self, command: bytes) -> None:
+    def append(self, command: bytes, revokes: bool) -> None:
         """Add a JSON object to the log, and send it to all workers. Raises EngineError."""
-        arguments = self._topics.servers.publish, self._topics.key(CONTROL_CHANNEL), command, LOG_MAX - 1, LOG_SECONDS
-        self._topics.execute(CONTROL_CHANNEL, *scripts.APPEND_COMMAND.call([self._key], *arguments))
+        now, executions = time.monotonic(), self._executions
+        log_id = self._append(command, b"new" if revokes else b"")
+        if revokes:
+            self._revocations.append(Revocation(command, log_id, log_id, now, executions, now))
+
+    def _append(self, command: bytes, revocation: bytes) -> bytes:
+        channel, sequence = self._topics.key(CONTROL_CHANNEL), secrets.randbits(48)
+        arguments = self._topics.servers.publish, channel, command, revocation, sequence, LOG_MAX - 1, LOG_SECONDS
+        return bytes(self._topics.execute(CONTROL_CHANNEL, *scripts.APPEND_COMMAND.call([self._key], *arguments)))
+
+    def _record_change(self) -> None:
+        self._changed_at = time.monotonic()
+
+    def _repeat_lost_revocations(self) -> None:
+        """Append this worker's revocations again if a change of servers has lost them. Raises EngineError."""
+        recent, oldest_time = self._revocations, time.monotonic() - LOG_SECONDS
+        # Forget those that may have been removed from the log for their age.
+        while recent and (recent[0].sent_at < oldest_time or recent[0].executions + LOG_MAX <= self._executions):
+            recent.popleft()
+        for sent in [sent for sent in reversed(recent) if sent.checked_at <= self._changed_at]:
+            now = time.monotonic()
+            if not self._topics.execute(CONTROL_CHANNEL, "XRANGE", self._key, sent.log_id, sent.log_id):
+                sent.log_id = self._append(sent.command, sent.first_id)
+            sent.checked_at = now
 
     def _receive(self, messages: "gevent.queue.Queue[bytes]") -> None:
         """Handle the queued messages. That can block, which the callback that receives them must not do."""
@@ -72,12 +119,18 @@ class ControlChannel:
                 continue
             previous, current = map(_parse_id, message[len(scripts.LOGGED) : message.index(b'",')].split())
             with self._lock:
-                if previous <= self._cursor or self._catch_up():
-                    self._execute(current, message)
+                if previous == self._cursor:
+                    self._cursor = current
+                elif current in self._executed or not self._catch_up():
+                    continue
+                if self._claim(current):
+                    self._handle(message)
 
     def _poll(self) -> None:
         while True:
-            self._catch_up()
+            if self._catch_up():
+                with suppress(EngineError):
+                    self._repeat_lost_revocations()
             gevent.sleep(POLL_SECONDS)
 
     def _catch_up(self) -> bool:
@@ -85,35 +138,35 @@ class ControlChannel:
         with self._lock, suppress(EngineError):
             if not self._topics.link(CONTROL_CHANNEL).is_up:
                 return False
-            if not self._cursor:  # Begin at the time at which this worker started, by the clock of Redis.
-                self._cursor = (int((self._redis_time() - (time.monotonic() - self._started)) * 1000), 0)
+            self._latest = max(self._latest, self._cursor)
             while self._read_page() == PAGE_COMMANDS:
                 pass
+            self._latest = ()
             return True
         return False
 
-    def _redis_time(self) -> float:
-        seconds, microseconds = map(int, self._topics.execute(CONTROL_CHANNEL, "TIME"))
-        return seconds + microseconds / 1e6
-
     def _read_page(self) -> int:
         """Execute the next commands in the log, with the additional field "age" in seconds. Returns their number."""
-        after = "({}-{}".format(*self._cursor)
-        page = self._topics.execute(CONTROL_CHANNEL, "XRANGE", self._key, after, "+", "COUNT", PAGE_COMMANDS)
-        now = self._redis_time() if page else 0
-        for current, (_, previous, _, command) in page:
-            if _parse_id(previous) > self._cursor:
+        arguments = "{}-{}".format(*self._cursor), int((time.monotonic() - self._started) * 1000), PAGE_COMMANDS
+        now, cursor, page = self._topics.execute(CONTROL_CHANNEL, *scripts.READ_COMMANDS.call([self._key], *arguments))
+        self._cursor = _parse_id(cursor)
+        for current, (_, previous, _, revocation, _, command) in page:
+            if _parse_id(previous) > max(self._cursor, self._latest):
                 log.error("this worker missed more than %d server API commands, and the oldest are lost", LOG_MAX)
-            self._cursor = _parse_id(current)
-            self._execute(self._cursor, b'{"age":%.3f,' % (now - self._cursor[0] / 1000) + command[1:])
+            self._cursor, first_id = _parse_id(current), _parse_id(revocation or current)
+            if self._claim(first_id) and (revocation or first_id > self._latest):
+                self._handle(b'{"age":%.3f,' % ((now - first_id[0]) / 1000) + command[1:])
         return len(page)
 
-    def _execute(self, stream_id: StreamId, command: bytes) -> None:
-        if stream_id not in self._executed:
-            self._cursor, self._executed[stream_id] = stream_id, None
-            if len(self._executed) > LOG_MAX + QUEUE_MAX:
-                self._executed.popitem(last=False)
-            self._handle(command)
+    def _claim(self, first_id: StreamId) -> bool:
+        """Mark a command as executed, and return whether it is new."""
+        if first_id in self._executed:
+            return False
+        self._executed[first_id] = None
+        self._executions += 1
+        if len(self._executed) > LOG_MAX + QUEUE_MAX:
+            self._executed.popitem(last=False)
+        return True
 
     def _handle(self, message: bytes) -> None:
         try:

@@ -158,9 +158,9 @@ class RedisEngine:
     def broadcast(self, message: bytes) -> None:
         self._send(CONTROL_CHANNEL, message)
 
-    def broadcast_command(self, command: bytes) -> None:
+    def broadcast_command(self, command: bytes, revokes: bool) -> None:
         self._check_length(len(command))
-        self._control.append(command)
+        self._control.append(command, revokes)
 
     def worker_count(self) -> int:
         self._topics.open(CONTROL_CHANNEL, is_pinned=True)  # Otherwise this worker would miss the replies to its query.

@@ -188,18 +188,42 @@ return meta[1] == ARGV[3] and 1 or 0
 """)
 
 # Appends a control command to the stream KEYS[1], and publishes it with the additional field "log", which holds the IDs
-# of the previous entry and of the new one.
+# of the previous entry and of the new one. Returns the new ID.
 #
-# ARGV: PUBLISH or SPUBLISH, the Pub/Sub channel, the command (a JSON object), the number of older commands to keep, and
-# the stream's TTL in seconds.
+# ARGV:
+#   publish, channel: PUBLISH or SPUBLISH, and the Pub/Sub channel.
+#   command: A JSON object.
+#   revocation: '' unless the command revokes access. Then it is 'new', or the first ID of a command that was lost. The
+#     latter is not published, because workers must read that ID from the log to recognize a duplicate.
+#   sequence: A random number for the ID.
+#   kept, ttl: The number of older commands to keep, and the stream's TTL in seconds.
 APPEND_COMMAND = _script(f"""
+local publish, channel, command, revocation, sequence, kept, ttl = unpack(ARGV)
 -- Trim first: when Redis is out of memory, it still lets a script continue that has begun to write.
-redis.call('XTRIM', KEYS[1], 'MAXLEN', ARGV[4])
+redis.call('XTRIM', KEYS[1], 'MAXLEN', kept)
 local last = redis.call('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)[1]
 local previous = last and last[1] or '0-0'
-local id = redis.call('XADD', KEYS[1], '*', 'previous', previous, 'command', ARGV[3])
-redis.call('EXPIRE', KEYS[1], ARGV[5])
-redis.call(ARGV[1], ARGV[2], '0 0 0\\n{LOGGED.decode()}' .. previous .. ' ' .. id .. '",' .. string.sub(ARGV[3], 2))
+local previous_ms, previous_sequence = string.match(previous, '(%d+)-(%d+)')
+local id = now .. '-' .. sequence
+if now <= tonumber(previous_ms) then id = string.format('%s-%.0f', previous_ms, previous_sequence + 1) end
+local first_id = revocation == 'new' and id or revocation
+redis.call('XADD', KEYS[1], id, 'previous', previous, 'revocation', first_id, 'command', command)
+redis.call('EXPIRE', KEYS[1], ttl)
+if revocation == '' or revocation == 'new' then
+  redis.call(publish, channel, '0 0 0\\n{LOGGED.decode()}' .. previous .. ' ' .. id .. '",' .. string.sub(command, 2))
+end
+return id
+""")
+
+# Reads the entries of the command log KEYS[1] that follow a cursor. If the log does not have the cursor, reads those
+# since the worker started. Returns the time in milliseconds, the ID after which it has read, and the entries.
+#
+# ARGV: the cursor, the worker's uptime in milliseconds, and the maximum number of entries.
+READ_COMMANDS = _script("""
+local last = redis.call('XRANGE', KEYS[1], ARGV[1], ARGV[1])[1]
+  or redis.call('XREVRANGE', KEYS[1], string.format('%.0f', now - ARGV[2]), '-', 'COUNT', 1)[1]
+local cursor = last and last[1] or '0-0'
+return {now, cursor, redis.call('XRANGE', KEYS[1], '(' .. cursor, '+', 'COUNT', ARGV[3])}
 """)
 
 # Extends the TTL of a channel's metadata hash (KEYS[1]) to at least ARGV[1] milliseconds.
@@ -270,6 +294,7 @@ SCRIPTS = (
     READ,
     END_OVERLAPPING_EPOCH,
     APPEND_COMMAND,
+    READ_COMMANDS,
     RENEW,
     ADD_PRESENCE,
     REMOVE_PRESENCE,
