@@ -259,6 +259,28 @@ def test_write_that_waits_for_a_parsing_permit_holds_no_transaction(database: Po
         assert text_of(documents.diff("room", b"\0")[1]) == "a"
 
 
+def test_write_that_times_out_leaves_no_session_waiting_for_the_lock(
+    database: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each retry would otherwise leave one behind, until PostgreSQL has no connections for the application."""
+
+    def wait_and_disconnect(pool: ConnectionPool, opening: str) -> None:
+        with contextlib.closing(pool.connect()) as connection:
+            connection.pgconn.send_query(f"BEGIN; {opening}".encode())
+            session = "SELECT 1 FROM pg_stat_activity WHERE pid = %s", connection.info.backend_pid
+        eventually(lambda: not database.run(*session), "the session has ended")
+        raise InterruptedError
+
+    settings = Collab(store=url(database.port), store_schema="abandoned")
+    with contextlib.closing(PostgresStore(settings)) as store, psycopg.connect(database.dsn) as frozen_node:
+        store.positions([])
+        frozen_node.execute("SELECT pg_advisory_xact_lock(%s)", [postgres._lock_key("abandoned", "room")])
+        monkeypatch.setattr(postgres, "STATEMENT_SECONDS", 0.1)
+        monkeypatch.setattr(ConnectionPool, "transaction", wait_and_disconnect)
+        with pytest.raises(InterruptedError):
+            append(store, "room", b"a")
+
+
 def test_writes_are_flushed_even_if_synchronous_commit_is_off(database: PostgresServer) -> None:
     """Crash recovery would otherwise lose updates without changing the epoch, and editors would diverge."""
     settings = Collab(store=f"{url(database.port)}?options=-csynchronous_commit%3Doff", store_schema="flushed")

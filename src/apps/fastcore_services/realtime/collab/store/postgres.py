@@ -45,9 +45,10 @@ RECOVERY_SECONDS = 5.0
 
 # The idle timeout does not apply in the middle of a large statement or result, so TCP must detect the silence then.
 # Commits must be synchronous, because crash recovery loses asynchronous ones without necessarily changing the epoch.
+# A session that waits for a lock does not notice that its client has given up, so it needs its own timeout.
 LOCK = """
     SET LOCAL idle_in_transaction_session_timeout = '{seconds}s'; SET LOCAL tcp_user_timeout = '{seconds}s';
-    SET LOCAL tcp_keepalives_idle = 5; SET LOCAL tcp_keepalives_interval = 1;
+    SET LOCAL tcp_keepalives_idle = 5; SET LOCAL tcp_keepalives_interval = 1; SET LOCAL lock_timeout = '{wait}s';
     SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off';
     SELECT pg_advisory_xact_lock({key})
 """
@@ -164,7 +165,7 @@ class PostgresStore:
 
     @contextlib.contextmanager
     def locking(self, name: str, size: int = 0) -> Iterator[Writer]:
-        lock = LOCK.format(seconds=LOCK_IDLE_SECONDS, key=_lock_key(self._pool.schema, name))
+        lock = LOCK.format(seconds=LOCK_IDLE_SECONDS, wait=STATEMENT_SECONDS, key=_lock_key(self._pool.schema, name))
         with contextlib.ExitStack() as stack:
             if size > LARGE_BYTES:
                 stack.enter_context(self._large_writers)
