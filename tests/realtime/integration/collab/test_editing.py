@@ -435,6 +435,17 @@ def test_editor_can_join_a_room_whose_awareness_states_exceed_the_message_limit(
             assert ("status", {"status": "disconnected"}) not in ann.events
 
 
+def test_awareness_state_that_grows_in_its_echo_does_not_disconnect_other_editors(server: RealtimeProcess) -> None:
+    """JSON.stringify writes 1e20 with 21 digits, so the echo of these states exceeds `limits.document`."""
+    state = block(b"[%s0]" % (b"1e20," * 190))
+    with editors(server, "echo", 1) as (ann,), connect(f"{url(server)}/echo") as hostile:
+        hostile.send(awareness_message([number(index) + b"\1" + state for index in range(30)]))
+        eventually(lambda: len(ann.do("awareness")) == 31, "the states")
+        ann.do("insert", 0, "saved")
+        eventually(lambda: text_of(base64.b64decode(server.api("collab_read", room="echo")["update"])), "the edit")
+        assert ("sync", False) not in ann.events
+
+
 def test_editors_per_room_are_limited(server: RealtimeProcess) -> None:
     """Each of the two workers allows 12 editors."""
     with contextlib.ExitStack() as stack:
@@ -555,7 +566,7 @@ def test_documented_backup_restores_the_documents(server: RealtimeProcess, tmp_p
 
 def test_oversized_message_closes_connection_with_4413(server: RealtimeProcess) -> None:
     with connect(f"{url(server)}/long") as editor:
-        editor.send(sync_message(UPDATE, b"x" * 70_000))
+        editor.send(sync_message(UPDATE, b"x" * 200_000))
         with pytest.raises(ConnectionClosed) as closed:
             receive(editor)
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 4413

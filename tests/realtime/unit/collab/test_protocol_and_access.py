@@ -27,6 +27,7 @@ from fastcore_services.realtime.collab.protocol import (
     read_messages,
     sync_message,
 )
+from fastcore_services.realtime.collab.room_manager import INITIAL_SYNC_BYTES
 from fastcore_services.realtime.config.settings import load_settings
 from fastcore_services.realtime.core import room_access
 
@@ -139,6 +140,23 @@ def test_awareness_client_ids_per_connection_are_limited() -> None:
     awareness = Awareness(1000)
     entries = [Entry(client_id, 1, b"{}") for client_id in range(1000)]
     assert len(awareness.apply(read_entries(next(read_messages(message(entries))).body), ANN, 0)) == 64
+
+
+def test_editor_can_report_that_all_awareness_states_of_a_room_have_expired() -> None:
+    """y-websocket does that in one message, which must not get it disconnected."""
+    awareness = Awareness(1000)
+    accepted = awareness.apply([Entry(client_id, 1, b"{}") for client_id in range(11_000)], None, 0)
+    assert editor_entries(*(entry._replace(state=b"null") for entry in accepted))
+    assert awareness.apply([Entry(0, 2, b"{}")], None, 0)  # A full room still accepts changes.
+
+
+def test_joining_editor_gets_only_as_many_awareness_states_as_fit_in_its_output_queue() -> None:
+    awareness, small = Awareness(16 << 10), Entry(1000, 1, b"{}")
+    large = b'"%s"' % (b"x" * 16_000)
+    for entry in [*(Entry(client_id, 1, large) for client_id in range(1000)), small]:
+        awareness.apply([entry], object(), 0)
+    for entries in (awareness.present(0), awareness.present_locally(0)):
+        assert small in entries and len(message(entries)) < INITIAL_SYNC_BYTES
 
 
 # --- permissions and settings ---

@@ -6,6 +6,7 @@ echo every update back to the server, so entries that are not newer must be drop
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import Any, NamedTuple
 
 from fastcore_services.realtime.collab.protocol import (
@@ -25,8 +26,15 @@ CLIENT_IDS_MAX = 64  # Maximum number of client IDs per connection. Browser tabs
 # that they have received about other clients.
 ENTRIES_MAX = 10_000
 # Outgoing entries are split into messages of this size. An editor sends each message back, and would be disconnected
-# if that exceeded ENTRIES_MAX or the smallest `limits.document`.
+# if that exceeded ENTRIES_MAX or the size limit for messages.
 MESSAGE_BYTES = 32 << 10
+ECHO_GROWTH = 5  # An editor encodes the states again before it sends them back. "1e20" then has 21 digits.
+# Maximum number of client IDs per room. An editor reports all states that have expired in one message, which must stay
+# below ENTRIES_MAX even in a background tab, whose timers run only once a minute.
+ROOM_CLIENT_IDS_MAX = 3_000
+# Maximum size of the states that are sent to a joining editor or worker. More could fill an editor's output queue
+# before the document is sent. The remaining states arrive when they are renewed.
+INITIAL_STATES_BYTES = 512 << 10
 
 
 class Entry(NamedTuple):
@@ -113,7 +121,7 @@ class Awareness:
         for entry in entries:
             client = self._clients.get(entry.client_id)
             if client is None:
-                if entry.state == REMOVED:
+                if entry.state == REMOVED or len(self._clients) >= ROOM_CLIENT_IDS_MAX:
                     continue
                 if editor is not None:
                     if owned is None:
@@ -162,13 +170,21 @@ class Awareness:
                 del self._clients[client_id]
 
     def present(self, now: float) -> list[Entry]:
-        """Return the latest awareness entry of each client in the room, after dropping expired entries."""
+        """Return the entries for a joining editor: those of all clients, up to INITIAL_STATES_BYTES."""
         self.expire(now)
-        return [client.entry for client in self._clients.values() if client.entry.state != REMOVED]
+        return _smallest_entries(self._clients.values())
 
     def present_locally(self, now: float) -> list[Entry]:
-        """Return the latest awareness (presence) entry of each client that is connected to this worker."""
-        return [entry for entry in self.present(now) if self._clients[entry.client_id].editor is not None]
+        """Return the entries for a joining worker: those of this worker's clients, up to INITIAL_STATES_BYTES."""
+        self.expire(now)
+        return _smallest_entries(client for client in self._clients.values() if client.editor is not None)
+
+
+def _smallest_entries(clients: Iterable[ClientState]) -> list[Entry]:
+    entries = [client.entry for client in clients if client.entry.state != REMOVED]
+    entries.sort(key=lambda entry: len(entry.state))
+    totals = accumulate(len(entry.state) for entry in entries)
+    return [entry for entry, total in zip(entries, totals, strict=True) if total <= INITIAL_STATES_BYTES]
 
 
 def message(entries: Sequence[Entry]) -> bytes:

@@ -14,6 +14,7 @@ from fastcore.fanout import Client, ConnectionOptions
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.authorizer import EXPIRED_REASON, AccessDeniedError, Authorizer
+from fastcore_services.realtime.collab.awareness import ECHO_GROWTH, MESSAGE_BYTES
 from fastcore_services.realtime.collab.change_notifier import ChangeNotifier
 from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, Changes, DocumentCache
 from fastcore_services.realtime.collab.editor import (
@@ -77,6 +78,8 @@ class RoomManager:
         self.inbox_max, self.input_max = settings.limits.document, INPUT_DOCUMENTS * settings.limits.document
         self.inbox_bytes = 0
         """Total bytes of received messages that are queued for all editors of this worker."""
+        echo_max = ECHO_GROWTH * max(MESSAGE_BYTES, settings.limits.awareness)
+        self._message_max = max(settings.limits.document, echo_max) + HEADER_BYTES
         queue = INITIAL_SYNC_BYTES + DELETION_HEADROOM * settings.limits.document
         self._connection_options = ConnectionOptions(
             **node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True, too_big_code=FULL_DOCUMENT
@@ -114,7 +117,7 @@ class RoomManager:
         Raises:
             UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
         """
-        connection_options, message_max = self._connection_options, self._settings.limits.document + HEADER_BYTES
+        connection_options, message_max = self._connection_options, self._message_max
         address, connected_at = client_address(environ, self._node.settings.trusted_proxies), int(time.time())
         try:
             name = self.authorizer.parse_room_name(path.encode("latin-1"))
