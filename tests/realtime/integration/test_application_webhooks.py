@@ -302,9 +302,14 @@ def test_publication_to_a_private_channel_that_the_webhook_accepts_survives_a_di
         assert reader.push()["pub"]["data"] == 1
 
 
-def test_client_cannot_escape_the_refresh_webhook_with_a_token(server: RealtimeProcess) -> None:
-    with server.connect() as client, pytest.raises(ConnectionClosed) as closed:
-        client.command("refresh", token=signed(sub="ann"))
+@pytest.mark.parametrize(("kind", "fields"), [("refresh", {}), ("sub_refresh", {"channel": "hooked:kept"})])
+def test_client_cannot_escape_a_refresh_webhook_with_a_token(
+    server: RealtimeProcess, kind: str, fields: dict[str, str]
+) -> None:
+    with server.connect() as client:
+        client.subscribe("hooked:kept")
+        with pytest.raises(ConnectionClosed) as closed:
+            client.command(kind, token=signed(sub="ann", **fields), **fields)
     assert closed.value.rcvd is not None and closed.value.rcvd.code == 3501
 
 

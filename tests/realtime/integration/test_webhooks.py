@@ -225,6 +225,16 @@ class TestStalledWebhook:
             assert server.api("channels", pattern="hooked:slow")["channels"] == {}
 
 
+def test_token_cannot_extend_what_the_connect_webhook_has_granted(
+    server: RealtimeProcess, webhooks: WebhookBackend
+) -> None:
+    granted = {"user": "ann", "channels": ["$staff"], "expire_at": int(time.time()) + 60}
+    webhooks.responses["/connect"] = {"result": granted}
+    with server.connect() as client, pytest.raises(ConnectionClosed) as closed:
+        client.command("refresh", token=signed(sub="ann"))
+    assert closed.value.rcvd is not None and closed.value.rcvd.code == 3501
+
+
 def test_connect_webhook_is_called_again_after_connection_expires(
     server: RealtimeProcess, webhooks: WebhookBackend
 ) -> None:

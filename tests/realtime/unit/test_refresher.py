@@ -32,7 +32,7 @@ def node() -> Iterator[Any]:
     client = MagicMock()
     for _ in range(COUNT):
         session = Session(node, {}, 25)
-        session.client, session.awaits_connect, session.refresher = client, False, node.refresher
+        session.client, session.awaits_connect, session.is_from_webhook = client, False, True
         session.expires = session.next_expiry = 1000
         node.add_session(session)
     yield node

@@ -44,7 +44,7 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
     session.info = principal.info
     session.meta = principal.meta
     session.expires = principal.expires
-    session.refresher = None if request.token else node.refresher
+    session.is_from_webhook = not request.token and node.settings.webhooks.connect is not None
     session.headers = node.webhooks.headers_to_retain(session.headers)
     session.awaits_connect = False
     node.add_session(session)
@@ -164,8 +164,8 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     """
     if not request.token:
         raise DisconnectError(codes.BAD_COMMAND, "the command must have a token")
-    if session.refresher is not None:  # With a token, the client could bypass the refresh webhook and keep its access.
-        raise DisconnectError(codes.BAD_COMMAND, "the refresh webhook extends this connection, so a token cannot")
+    if session.is_from_webhook:  # The client would keep the channels and `meta` that the webhook granted for a time.
+        raise DisconnectError(codes.BAD_COMMAND, "a token cannot extend a connection that the connect webhook accepted")
     principal = _verify_token(session, request.token)
     if principal.user != session.user:
         raise DisconnectError(codes.INVALID_TOKEN, f"the new token is for another user, {principal.user!r}")

@@ -83,13 +83,13 @@ class Session:
         "id",
         "info",
         "is_closed",
+        "is_from_webhook",
         "may_retry",
         "meta",
         "next_expiry",
         "node",
         "pending",
         "ping",
-        "refresher",
         "subscriptions",
         "user",
         "wire",
@@ -123,8 +123,8 @@ class Session:
         self.expires = 0
         self.next_expiry = 0
         """The earliest expiry (Unix time) of the connection and its subscriptions, or 0 if none expires."""
-        self.refresher: Refresher | None = None
-        """Extends the connection when it expires, if the refresh webhook applies to it."""
+        self.is_from_webhook = False
+        """Whether the connect webhook authenticated the client. Only the application can then extend the connection."""
         self.pending: PendingCommands | None = None
         self.subscriptions: dict[str, Subscription] = {}
         # The next four are None instead of empty, because an idle connection should take little memory.
@@ -428,7 +428,7 @@ class Session:
         """End the connection or the subscriptions that have expired and were not refreshed. `now` is Unix time."""
         if now < self.next_expiry:
             return
-        if self._has_lapsed(None, self.refresher, now):
+        if self._has_lapsed(None, self.node.refresher if self.is_from_webhook else None, now):
             self.disconnect(codes.CONNECTION_EXPIRED, "the connection expired and was not refreshed")
             return
         for subscription in list(self.subscriptions.values()):

@@ -368,6 +368,8 @@ def refresh(session: "Session", request: SubRefreshRequest) -> bytes:
         raise CommandError(codes.PERMISSION_DENIED, "the client is not subscribed to the channel")
     if not request.token:
         raise DisconnectError(codes.BAD_COMMAND, "the command must have a token")
+    if subscription.options.sub_refresh_webhook:
+        raise DisconnectError(codes.BAD_COMMAND, "a token cannot extend a subscription with sub_refresh_webhook")
     # Clients get another token after a failed refresh only if the error is marked as temporary.
     grant = _verify_token(session, request.channel, request.token, codes.TOKEN_EXPIRED._replace(temporary=True))
     extend(session, subscription, grant.expires, grant.info)
