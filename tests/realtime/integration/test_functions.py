@@ -4,7 +4,6 @@ import contextlib
 import json
 import os
 import signal
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import MagicMock
@@ -14,11 +13,12 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 
 from fastcore.metrics import Metrics
+from fastcore_services.common.runtime import background
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.functions import pool
 from fastcore_services.realtime.metrics import RealtimeMetrics
-from tests.support.processes import command_line
+from tests.support.processes import ROOT, command_line
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.realtime.wire_client import WireClient
@@ -34,8 +34,15 @@ TEMPORARY = {"code": 100, "message": "internal server error", "temporary": True}
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    settings = f"{OPEN}{TOKENS}functions: {json.dumps(FUNCTIONS)}\ntimeouts: {{function: 5m}}\n"
-    running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), settings, workers=1, environment=ENVIRONMENT)
+    """A server whose functions cannot be imported while its directory has a file named `broken`."""
+    directory = tmp_path_factory.mktemp("realtime")
+    (directory / "application.py").write_text(
+        f"import os\nassert not os.path.exists('{directory}/broken')\ndef answer(data, caller): return 42\n"
+    )
+    functions = json.dumps({"answer": "application:answer", **FUNCTIONS})
+    settings = f"{OPEN}{TOKENS}functions: {functions}\ntimeouts: {{function: 5m}}\n"
+    environment = {**ENVIRONMENT, "PYTHONPATH": f"{directory}:{ROOT}"}
+    running = RealtimeProcess(directory, settings, workers=1, environment=environment)
     yield running
     assert running.terminate() == 0  # The log has the tracebacks of the functions, which `stop` rejects.
 
@@ -79,17 +86,20 @@ def test_function_that_never_yields_blocks_nothing_and_its_process_is_replaced_w
 
 
 def test_reload_lets_a_running_function_finish(server: RealtimeProcess, tmp_path: Path) -> None:
-    file, workers = tmp_path / "file", server.workers()
+    file, (worker,) = tmp_path / "file", server.workers()
+    heartbeat = next(link for link in Path(f"/proc/{worker}/fd").iterdir() if "wgunicorn" in str(link.resolve()))
     with server.connect() as client:
         client.socket.send(json.dumps({"id": 99, "rpc": {"method": "remove_when_present", "data": str(file)}}))
         client.command("rpc", method="echo")
         server.process.send_signal(signal.SIGHUP)
         with pytest.raises(ConnectionClosed):
             client.push()
-    time.sleep(0.5)  # No event shows that a worker has decided not to exit.
+    # A draining worker touches its heartbeat file each time before it decides whether to exit.
+    beats: set[int] = set()
+    eventually(lambda: beats.add(heartbeat.stat().st_mtime_ns) or len(beats) > 3, "the worker has decided to wait")
     file.touch()
     eventually(lambda: not file.exists(), "the function has finished")
-    eventually(lambda: not server.workers() & workers, "the old worker has exited")
+    eventually(lambda: worker not in server.workers(), "the old worker has exited")
 
 
 def test_function_can_terminate_a_process_that_it_has_forked(server: RealtimeProcess) -> None:
@@ -110,30 +120,35 @@ def test_children_of_a_function_end_with_its_process(server: RealtimeProcess, vi
 
 
 @pytest.mark.full
-def test_import_error_refuses_a_reload_but_does_not_stop_the_replacement_of_a_worker(tmp_path: Path) -> None:
-    (tmp_path / "application.py").write_text(
-        f"import os\nassert not os.path.exists('{tmp_path}/broken')\ndef answer(data, caller): return 42\n"
-    )
-    settings = f"{OPEN}functions: {{answer: 'application:answer'}}\n"
-    server = RealtimeProcess(tmp_path, settings, workers=1, environment={"PYTHONPATH": str(tmp_path)})
+def test_import_error_refuses_a_reload_but_does_not_stop_the_replacement_of_a_worker(server: RealtimeProcess) -> None:
+    broken, (worker,) = server.file.with_name("broken"), server.workers()
+    broken.touch()
     try:
-        (worker,) = server.workers()
-        (tmp_path / "broken").touch()
         server.process.send_signal(signal.SIGHUP)
         server.wait_log("reload refused")
         os.kill(worker, signal.SIGKILL)
         server.wait_log("the RPC functions cannot be imported", times=2)
         eventually(server.ready, "the replacement is serving")
-        (tmp_path / "broken").unlink()
-        eventually(lambda: server.call("rpc", {"method": "answer"}) == {"result": {"data": 42}}, "the import succeeds")
     finally:
-        server.kill()
-    (tmp_path / "broken").touch()
+        broken.unlink()
+    eventually(lambda: server.call("rpc", {"method": "answer"}) == {"result": {"data": 42}}, "the import succeeds")
+
+
+@pytest.mark.full
+def test_import_error_stops_a_new_server(tmp_path: Path) -> None:
+    server = RealtimeProcess(tmp_path, f"{OPEN}functions: {{a: 'no_such_module:a'}}\n", workers=1, start=False)
     server.launch()
     try:
         assert server.process.wait(SECONDS) != 0
     finally:
         server.kill()
+    assert "No module named 'no_such_module'" in server.log_text()
+
+
+@pytest.fixture
+def fast_supervision(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "CHECK_SECONDS", 0.02)
+    monkeypatch.setattr(background, "RESTART_DELAY", 0.02)
 
 
 def call(functions: pool.FunctionPool, method: str, data: object = None, key: str = "") -> object:
@@ -151,6 +166,7 @@ def process_id(functions: pool.FunctionPool) -> int:
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("fast_supervision")
 def test_timeout_interrupts_a_function_or_else_replaces_its_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -194,6 +210,7 @@ def test_saturated_function_is_reported_and_leaves_a_permit_for_the_others(caplo
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("fast_supervision")
 def test_process_with_a_blocked_event_loop_is_replaced_and_shows_the_cause(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -145,7 +145,9 @@ def test_missed_api_command_does_not_apply_to_a_client_that_connected_after_it(d
         deployment.relay.cut()
         try:
             deployment.direct.api("disconnect", user="ann")
-            time.sleep(2 - time.time() % 1)  # Connection times have a resolution of one second.
+            # Connection times are whole seconds, and the worker's estimate of the command's time can be slightly late.
+            latest_estimate = time.time() + 1
+            eventually(lambda: int(time.time()) > latest_estimate, "a new connection counts as later than the command")
             newer = stack.enter_context(deployment.relayed.connect(token=signed(sub="ann")))
         finally:
             deployment.relay.restore()
