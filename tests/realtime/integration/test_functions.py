@@ -25,7 +25,7 @@ from tests.support.realtime.wire_client import WireClient
 from tests.support.waiting import SECONDS, eventually
 
 NAMES = (
-    *("block_loop", "describe", "echo", "fail", "fork_child", "misbehave"),
+    *("block_loop", "describe", "echo", "fail", "fork_and_exit", "fork_and_exit_async", "fork_child", "misbehave"),
     *("process_id", "raise_rpc_error", "remove_when_present", "wait_forever"),
 )
 FUNCTIONS = {name: f"tests.support.realtime.functions:{name}" for name in NAMES}
@@ -64,7 +64,7 @@ def test_only_the_text_of_an_rpc_error_reaches_the_client(server: RealtimeProces
     with server.connect() as client:
         error = client.command("rpc", method="raise_rpc_error")["error"]
         assert error == {"code": 1001, "message": "a number is missing"}
-        for kind in ("value", "stop", "exit", "file"):
+        for kind in ("value", "stop", "exit", "file", "subclass"):
             assert client.command("rpc", method="fail", data=kind)["error"] == TEMPORARY
     eventually(lambda: "RPC function fail failed: ValueError" in server.log_text(), "the exception is logged")
 
@@ -105,6 +105,12 @@ def test_reload_lets_a_running_function_finish(server: RealtimeProcess, tmp_path
 def test_function_can_terminate_a_process_that_it_has_forked(server: RealtimeProcess) -> None:
     with server.connect() as client:
         assert client.command("rpc", method="fork_child", data="terminate")["rpc"]["data"] == -signal.SIGTERM
+
+
+@pytest.mark.parametrize("method", ["fork_and_exit", "fork_and_exit_async"])
+def test_forked_process_ends_when_it_leaves_the_function(server: RealtimeProcess, method: str) -> None:
+    with server.connect() as client:
+        assert client.command("rpc", method=method) == {"id": 2, "rpc": {"data": 3}}
 
 
 @pytest.mark.full

@@ -5,6 +5,7 @@ import ctypes
 import errno
 import multiprocessing
 import os
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -44,10 +45,16 @@ async def describe(data: Any, caller: Caller) -> Any:
     return [repr(data), caller.user, caller.address, caller.conn_info, caller.meta]
 
 
+class UninitializedError(RpcError):
+    def __init__(self, message: str):
+        pass
+
+
 def fail(data: Any, caller: Caller) -> Any:
     if data == "file":
         raise PermissionError(errno.EACCES, "Permission denied", "/etc/shadow")
-    raise {"value": ValueError, "stop": StopIteration, "exit": SystemExit}[data]("the password is hunter2")
+    kinds = {"value": ValueError, "stop": StopIteration, "exit": SystemExit, "subclass": UninitializedError}
+    raise kinds[data]("the password is hunter2")
 
 
 def misbehave(data: Any, caller: Caller) -> Any:
@@ -78,6 +85,17 @@ def remove_when_present(data: Any, caller: Caller) -> Any:
     while not Path(data).exists():
         time.sleep(0.01)
     Path(data).unlink()
+
+
+def fork_and_exit(data: Any, caller: Caller) -> int:
+    """Fork a process that calls `sys.exit(3)`, and return its exit code."""
+    if not (pid := os.fork()):
+        sys.exit(3)
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+async def fork_and_exit_async(data: Any, caller: Caller) -> int:
+    return fork_and_exit(data, caller)
 
 
 def fork_child(data: Any, caller: Caller) -> Any:

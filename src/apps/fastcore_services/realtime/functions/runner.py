@@ -22,6 +22,7 @@ import msgspec
 from fastcore import logstream
 from fastcore.tasks._internal.django_project import is_django_project, set_up_django
 from fastcore.tasks._internal.eventloop import run_until
+from fastcore.tasks._internal.forks import ForkBoundary
 from fastcore_services.common.runtime.helper_process import configure_helper_logging
 from fastcore_services.realtime.core import codes, payloads
 from fastcore_services.realtime.core.messages import encode, one_line
@@ -61,7 +62,8 @@ class _InterruptibleCall:
                     if self._is_interrupted:
                         raise DeadlineExceededError
                     self._thread_id = threading.get_ident()
-                return self._function()
+                with ForkBoundary():
+                    return self._function()
             finally:
                 self._disarm()
         except DeadlineExceededError as error:
@@ -125,9 +127,6 @@ class Runner:
             response.result = await self._execute(request)
         except codes.CommandError as rejection:
             response.error = rejection.error
-        except RpcError as error:
-            message = str(error).encode(errors="replace").decode()
-            response.error = codes.ErrorCode(error.code, message, error.temporary)
         except BaseException as error:  # Even SystemExit fails only this call.
             if isinstance(error, PermissionError) and error.errno is None:  # With an errno, a system call has failed.
                 response.error = codes.PERMISSION_DENIED
@@ -144,8 +143,12 @@ class Runner:
         except (ValueError, RecursionError):
             raise codes.CommandError(codes.BAD_REQUEST, "the data cannot be decoded as JSON") from None
         caller = Caller(request.user, request.client, request.address, info, meta)
-        async with self._scope():
-            result = await self._call(partial(self._functions[request.method], data, caller), request.deadline)
+        try:
+            async with self._scope():
+                result = await self._call(partial(self._functions[request.method], data, caller), request.deadline)
+        except RpcError as error:  # The conversion can fail for a subclass, and `_respond` must still respond then.
+            message = str(error).encode(errors="replace").decode()
+            raise codes.CommandError(codes.ErrorCode(int(error.code), message, bool(error.temporary))) from None
         return _encode_result(result)
 
     async def _call(self, function: Callable[[], Any], deadline: float) -> Any:
@@ -164,7 +167,8 @@ class Runner:
         if not inspect.isawaitable(result):  # A synchronous decorator may wrap an `async def` function.
             return result
         async with asyncio.timeout_at(deadline):
-            return await result
+            with ForkBoundary():
+                return await result
 
 
 def _decode(text: bytes) -> Any:
