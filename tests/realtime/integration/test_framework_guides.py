@@ -83,6 +83,10 @@ class Site:
             "SESSION_RECHECK_SECONDS = 60": "SESSION_RECHECK_SECONDS = 4",
             "time.sleep(1)": "time.sleep(0)",
             "600_000": "1",
+            "makemigrations -v 0 chat\n$ python manage.py migrate -v 0\n$ python manage.py shell -v 0 -c '": (
+                "shell -v 0 -c 'from django.core.management import call_command as run; "
+                'run("makemigrations", "chat", verbosity=0); run("migrate", verbosity=0); '
+            ),
             "manage.py runserver": "manage.py runserver --noreload",
             "manage.py fastcore_worker": "manage.py fastcore_worker --no-reload --concurrency 1",
             "worker jobs:app": "worker jobs:app --concurrency 1",
@@ -176,13 +180,21 @@ class User:
 def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     with contextlib.closing(PostgresServer()) as database:
         site = Site(request.param, tmp_path_factory.mktemp(request.param), database)
-        background = {
-            **{f"fastcore {service}": partial(site.is_ready, service) for service in ("tasks", "realtime", "gateway")},
-            **dict.fromkeys(("python manage.py runserver", "uvicorn"), partial(site.is_ready, "app")),
-            **dict.fromkeys(("python manage.py fastcore_worker", "fastcore worker"), lambda: True),
-        }
-        with site.tutorial.running(background):
+        servers = ("fastcore ", "uvicorn", "python manage.py runserver", "python manage.py fastcore_worker")
+        with site.tutorial.running(dict.fromkeys(servers, lambda: True)):  # They start concurrently.
+            for server in ("tasks", "realtime", "gateway", "app"):
+                eventually(partial(site.is_ready, server), f"{server} is ready", 6 * SECONDS)
             yield site
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    # The page's `integrity` attribute makes the browser verify that this is the file that the CDN would serve.
+    library = Path(node.environment()["NODE_PATH"]) / "centrifuge/dist/centrifuge.js"
+    with contextlib.closing(Browser(tmp_path_factory.mktemp("browser"))) as browser:
+        cors = {"Access-Control-Allow-Origin": "*"}
+        browser.context.route("https://unpkg.com/**", lambda route: route.fulfill(path=library, headers=cors))
+        yield browser
 
 
 def error_code(client: Client, kind: str, **request: Any) -> int:
@@ -266,6 +278,19 @@ def test_message_is_published_after_a_crash_but_not_after_a_rollback(site: Site)
         assert next(client.publications("room:1"))["data"] == posted
 
 
+@pytest.mark.parametrize("site", ["fastapi"], indirect=True)
+def test_invalid_json_value_is_refused_without_a_server_error(site: Site) -> None:
+    bob = User(site, "bob")
+    for value in ('"\\ud83d"', "NaN"):
+        for path, body in (
+            ("/rooms/1/messages", f'{{"text": {value}}}'),
+            ("/login", f'{{"name": {value}, "password": "x"}}'),
+            ("/login", f'{{"name": "bob", "password": {value}}}'),
+        ):
+            headers = {"Origin": site.origin, "Cookie": bob.cookie, "Content-Type": "application/json"}
+            assert requests.post(site.origin + path, body, headers=headers, timeout=SECONDS).status_code == 422, body
+
+
 def test_only_the_owner_sees_progress_and_a_late_subscriber_gets_the_result(site: Site) -> None:
     eve = User(site, "eve")
     done = {"percent": 100, "result": "Messages written: 0"}
@@ -283,12 +308,8 @@ def test_only_the_owner_sees_progress_and_a_late_subscriber_gets_the_result(site
         assert reply["data"] == reply["publications"][0]["data"] == done
 
 
-def test_page_works_in_a_browser(site: Site, tmp_path: Path) -> None:
-    # The page's `integrity` attribute makes the browser verify that this is the file that the CDN would serve.
-    library = Path(node.environment()["NODE_PATH"]) / "centrifuge/dist/centrifuge.js"
-    with contextlib.closing(Browser(tmp_path)) as browser, User(site, "bob").connect() as observer:
-        cors = {"Access-Control-Allow-Origin": "*"}
-        browser.context.route("https://unpkg.com/**", lambda route: route.fulfill(path=library, headers=cors))
+def test_page_works_in_a_browser(site: Site, browser: Browser) -> None:
+    with User(site, "bob").connect() as observer:
         browser.open(f"{site.origin}/rooms/1/")
         browser.page.fill("[name=username], [name=name]", "ann")
         browser.page.fill("[name=password]", site.secret("demo"))
