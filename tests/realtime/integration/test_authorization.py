@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import socket
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -13,8 +14,10 @@ from hypothesis import strategies as st
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
+from tests.support.http1 import Wire
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.process import ALLOWED, Client, RealtimeProcess
+from tests.support.realtime.raw_websocket import CLOSE, TEXT, frame
 from tests.support.realtime.webhook_backend import WebhookBackend
 from tests.support.waiting import SECONDS
 
@@ -276,12 +279,30 @@ def status(server: RealtimeProcess, method: str, path: str, headers: dict[str, A
 
 
 class TestHandshake:
-    @pytest.mark.parametrize("path", ["/connection/websocket", "/collab/plans"])
-    @pytest.mark.parametrize("origin", ["http://[", "http://]", "http://[x]", "//[", "://", "", "http://\xe9"])
-    def test_handshake_with_malformed_origin_is_forbidden(
-        self, server: RealtimeProcess, path: str, origin: str
+    @pytest.mark.parametrize(("path", "code"), [("/connection/websocket", 3507), ("/collab/plans", 4403)])
+    @pytest.mark.parametrize(
+        "origin", ["https://evil.example", "http://[", "http://]", "http://[x]", "//[", "://", "", "http://\xe9"]
+    )
+    def test_forbidden_origin_gets_only_a_final_close_code_and_reaches_no_webhook(
+        self, server: RealtimeProcess, webhooks: WebhookBackend, path: str, code: int, origin: str
     ) -> None:
-        assert status(server, "GET", path, {**HANDSHAKE, "Origin": origin}) == 403
+        webhooks.requests.clear()
+        headers = {**HANDSHAKE, "Host": "localhost", "Origin": origin, "Cookie": "session=secret"}
+        head = f"GET {path} HTTP/1.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in headers.items()) + "\r\n"
+        with Wire(socket.create_connection(("127.0.0.1", server.port), SECONDS)) as wire:
+            wire.send(head.encode("latin-1") + frame(TEXT, b'{"id":1,"connect":{}}'))
+            status = wire.read_head().status
+            assert not webhooks.requests
+            assert status == 101
+            close = frame(CLOSE, code.to_bytes(2) + b"origin not allowed", masked=False)
+            assert wire.read(len(close)) == close
+        server.api("info")
+        assert not webhooks.requests
+
+    def test_plain_get_of_a_room_reaches_no_webhook(self, server: RealtimeProcess, webhooks: WebhookBackend) -> None:
+        webhooks.requests.clear()
+        assert status(server, "GET", "/collab/plans", {"Cookie": "session=secret"}) == 426
+        assert not webhooks.requests
 
     def test_empty_subprotocol_header_is_ignored(self, server: RealtimeProcess) -> None:
         assert status(server, "GET", "/connection/websocket", {**HANDSHAKE, "Sec-WebSocket-Protocol": ""}) == 101

@@ -58,6 +58,13 @@ SUBSCRIBE = """async ([transport, origin, channel]) => {
     }
 }"""
 
+AWAIT_DISCONNECT = """([transport, endpoint]) => new Promise((resolve, reject) => {
+    const client = new Centrifuge([{ transport, endpoint }], { timeout: 20000 });
+    client.on("disconnected", (event) => resolve(event.code));
+    client.on("error", (event) => reject(new Error(JSON.stringify(event))));
+    client.connect();
+})"""
+
 
 def test_pings_keep_idle_connections_open(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
@@ -138,6 +145,12 @@ def test_browser_streams_from_another_origin_with_cookies(
             browser.open(f"{page_origins['direct'].replace('127.0.0.1', 'localhost')}/{encoding}.html")
             with pytest.raises(PageError, match="transport"):
                 browser.page.evaluate(SUBSCRIBE, [transport, f"http://127.0.0.1:{deployment.server.port}", "browser"])
+        # Unless a stream sends cookies, the page can read the close code, and the client gives up.
+        for transport, encoding in (*STREAMS, ("websocket", "json"), ("websocket", "protobuf")):
+            browser.open(f"{page_origins['direct'].replace('127.0.0.1', 'localhost')}/{encoding}.html")
+            scheme = "ws" if transport == "websocket" else "http"
+            endpoint = f"{scheme}://127.0.0.1:{deployment.server.port}/connection/{transport}"
+            assert browser.page.evaluate(AWAIT_DISCONNECT, [transport, endpoint]) == 3507
         assert not backend.requests
 
 

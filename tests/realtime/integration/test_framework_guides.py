@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 import requests
-from websockets.exceptions import ConnectionClosed, InvalidStatus
+from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from tests.support import node
@@ -130,8 +130,8 @@ class Site:
         finally:
             requests.delete(url, timeout=SECONDS).raise_for_status()
 
-    def connect(self, cookie: str, origin: str = "") -> Client:
-        return Client(self.socket_url, {}, origin=origin or self.origin, additional_headers={"Cookie": cookie})
+    def connect(self, cookie: str) -> Client:
+        return Client(self.socket_url, {}, origin=self.origin, additional_headers={"Cookie": cookie})
 
     def refusal(self, cookie: str) -> int:
         """Return the close code or error code with which a connection is refused."""
@@ -208,8 +208,11 @@ def test_client_without_a_login_is_refused_with_a_final_code(site: Site, cookie:
 
 def test_page_of_another_origin_cannot_use_the_cookie(site: Site) -> None:
     ann = User(site, "ann")
-    with pytest.raises(InvalidStatus, match="403"):
-        site.connect(ann.cookie, "https://evil.example")
+    with (
+        connect(site.socket_url, additional_headers={"Cookie": ann.cookie, "Origin": "https://evil.example"}) as ws,
+        pytest.raises(ConnectionClosed, match="3507"),
+    ):
+        ws.recv(SECONDS)
     assert ann.post("/rooms/1/messages", "https://evil.example", text="forged").status_code == 403
     assert ann.post("/reports", "https://evil.example").status_code == 403
 

@@ -144,10 +144,16 @@ class TestUpgrade:
         assert self.status(server, Transfer_Encoding="chunked") == 400
 
     def test_only_same_host_and_listed_origins_are_allowed(self, server: RealtimeProcess) -> None:
-        assert self.status(server, Origin=f"http://127.0.0.1:{server.port}") == 101
-        assert self.status(server, Origin="https://chat.example") == 101
+        for origin in (f"http://127.0.0.1:{server.port}", "https://chat.example"):
+            with Client(server.url, {}, origin=origin) as client:
+                assert client.connect_result["client"]
         for origin in ("https://evil.example", "http://chat.example", "null", f"http://127.0.0.1:{server.port + 1}"):
-            assert self.status(server, Origin=origin) == 403
+            with (
+                connect(server.url, additional_headers={"Origin": origin}) as ws,
+                pytest.raises(ConnectionClosed, match="3507"),
+            ):
+                ws.recv(SECONDS)
+            assert self.status(server, Origin=origin, Connection="close") == 403
 
     def test_handshake_returns_503_at_connection_limit(self, server: RealtimeProcess) -> None:
         with contextlib.ExitStack() as stack:

@@ -18,7 +18,7 @@ import centrifuge
 import jwt
 import pytest
 from redis import Redis
-from websockets.exceptions import ConnectionClosed, InvalidStatus
+from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from fastcore_services.realtime.collab.editor import BUSY
@@ -168,11 +168,12 @@ class TestLog:
         assert_logged(server, reason, code=code, address=ADDRESS)
 
     def test_origin_that_matches_no_wildcard_is_logged(self, server: RealtimeProcess) -> None:
-        with connect(server.url, additional_headers={"Origin": "https://a.example.com"}):
+        with connect(server.url, additional_headers={"Origin": "https://a.example.com"}) as ws:
+            ws.send(json.dumps({"id": 1, **login()}))
+            assert "connect" in json.loads(ws.recv(SECONDS))
+        with connect(server.url, additional_headers={**PROXIED, "Origin": "https://example.org"}):
             pass
-        with pytest.raises(InvalidStatus):
-            connect(server.url, additional_headers={**PROXIED, "Origin": "https://example.org"})
-        assert_logged(server, "'https://example.org' is not allowed", action="handshake", code=403, address=ADDRESS)
+        assert_logged(server, "'https://example.org' is not allowed", action="handshake", code=3507, address=ADDRESS)
 
     def test_refused_editor_is_logged(self, server: RealtimeProcess) -> None:
         for token, code, reason in (

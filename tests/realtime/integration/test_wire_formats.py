@@ -9,12 +9,14 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 from urllib.parse import quote
 
 import pytest
 from centrifuge.fossil import apply_delta
 
 from tests.support.realtime.process import ALLOWED, RealtimeProcess
+from tests.support.realtime.raw_sessions import CONTENT_TYPES, encode_command, split_replies
 from tests.support.realtime.wire_client import WIRE_FORMATS, ClosedError, WireClient
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
@@ -266,13 +268,28 @@ def test_sse_accepts_a_long_connect_command(server: RealtimeProcess) -> None:
 
 def test_stream_endpoints_check_the_origin_and_send_cors_headers(server: RealtimeProcess) -> None:
     for path in ("/connection/sse", "/connection/http_stream", "/emulation"):
-        assert request(server, "POST", path, CONNECT, Origin="https://evil.example")[0] == 403
         status, headers = request(server, "OPTIONS", path, Origin="https://app.example")
         assert (status, headers["Access-Control-Allow-Origin"]) == (204, "https://app.example")
         assert request(server, "PUT", path)[0] == 405
         assert request(server, "POST", path, b"")[0] == 400
     status, headers = request(server, "POST", "/connection/sse", CONNECT, Origin="https://app.example")
     assert (status, headers["Access-Control-Allow-Credentials"], headers["X-Accel-Buffering"]) == (200, "true", "no")
+
+
+@pytest.mark.parametrize("wire", STREAMS)
+def test_stream_from_a_forbidden_origin_holds_only_a_final_close_code(server: RealtimeProcess, wire: str) -> None:
+    transport, _, encoding = wire.partition("/")
+    path, headers = f"/connection/{transport}", {"Origin": "https://evil.example"}
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", server.port, timeout=SECONDS)) as connection:
+        for method, status in (("OPTIONS", 204), ("POST", 200)):
+            body = encode_command(encoding, 1, "connect") if method == "POST" else None
+            connection.request(method, path, body, {**headers, "Content-Type": CONTENT_TYPES[encoding]})
+            with connection.getresponse() as response:
+                assert (response.status, response.headers["Access-Control-Allow-Origin"]) == (status, "*")
+                assert "Access-Control-Allow-Credentials" not in response.headers
+                content = response.read()
+            assert request(server, method, "/emulation", body, **headers)[0] == 403
+    assert split_replies(encoding, content)[0] == [{"push": {"disconnect": {"code": 3507, "reason": ANY}}}]
 
 
 def test_another_site_cannot_act_through_a_get_request(server: RealtimeProcess) -> None:

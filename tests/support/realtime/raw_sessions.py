@@ -49,7 +49,7 @@ def http_request(method: str, target: str, encoding: str = "json", body: bytes =
     return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
 
-def _split_replies(encoding: str, data: bytes) -> tuple[list[Reply], bytes]:
+def split_replies(encoding: str, data: bytes) -> tuple[list[Reply], bytes]:
     """Parse the complete replies in `data`, and return them with the remaining bytes."""
     if encoding == "json":
         *lines, rest = data.split(b"\n")
@@ -83,7 +83,7 @@ class WebSocketSession:
 
     def _read(self) -> Iterator[Reply]:
         while (received := self._connection.next())[0] != CLOSE:
-            replies, rest = _split_replies(self._encoding, received[1] + b"\n" * (self._encoding == "json"))
+            replies, rest = split_replies(self._encoding, received[1] + b"\n" * (self._encoding == "json"))
             assert not rest, "a frame must contain only complete replies"
             yield from replies
         yield {"push": {"disconnect": {"code": struct.unpack(">H", received[1][:2])[0]}}}
@@ -125,7 +125,7 @@ class StreamSession:
         with contextlib.suppress(EndOfStreamError):
             while True:
                 rest += self._wire.read(1)
-                replies, rest = _split_replies(self._encoding, rest + self._wire.read(len(self._wire.pending())))
+                replies, rest = split_replies(self._encoding, rest + self._wire.read(len(self._wire.pending())))
                 for reply in replies:
                     if "connect" in reply:
                         self._address = {name: reply["connect"][name] for name in ("node", "session")}

@@ -5,13 +5,16 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from fastcore_services.realtime.api import create_app
+from fastcore_services.realtime.collab.editor import FORBIDDEN
 from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.core.client_address import client_address
+from fastcore_services.realtime.core.codes import FORBIDDEN_ORIGIN
+from fastcore_services.realtime.core.origins import is_origin_allowed
 from fastcore_services.realtime.core.wire_formats import WEBSOCKET_JSON, WEBSOCKET_PROTOBUF, WireFormat
 from fastcore_services.realtime.data import http_streams
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import Session
-from fastcore_services.realtime.data.upgrade import UpgradeHandler, UpgradeRejectedError
+from fastcore_services.realtime.data.upgrade import RejectedSession, UpgradeHandler, UpgradeRejectedError
 
 WEBSOCKET_PATH = "/connection/websocket"
 COLLAB_PREFIX = "/collab/"
@@ -25,6 +28,7 @@ class DataPlaneApp:
     def __init__(self, node: Node, upgrade_handler: UpgradeHandler, rooms: RoomManager | None = None):
         """Create the app. `rooms` is None if collaborative editing is disabled."""
         self._node, self._upgrade_handler, self._rooms = node, upgrade_handler, rooms
+        self._origins = node.settings.origins
         self._api = create_app(node, rooms)
         self._streams = http_streams.HttpStreams(node, upgrade_handler)
         self._forwarded_headers = {f"HTTP_{name.upper().replace('-', '_')}": name for name in node.webhooks.headers}
@@ -37,16 +41,20 @@ class DataPlaneApp:
         headers = {name: environ[key] for key, name in self._forwarded_headers.items() if key in environ}
         address = client_address(environ, self._node.settings.trusted_proxies)
         cors: http_streams.Headers = []
+        origin, response = environ.get("HTTP_ORIGIN"), None
         try:
-            if self._rooms is not None and is_editor:
+            # Without this check, any website could connect with its visitor's cookies (RFC 6455, section 10.2).
+            if origin is not None and not is_origin_allowed(origin, environ.get("HTTP_HOST", ""), self._origins):
+                response = self._refuse_origin(environ, address, is_editor)
+            elif self._rooms is not None and is_editor:
+                # Any website can cause a plain GET that has cookies but no Origin. It must not reach the webhook.
+                self._upgrade_handler.negotiate(environ)
                 self._rooms.connect(environ, path.removeprefix(COLLAB_PREFIX), headers)
             elif path == WEBSOCKET_PATH:
                 self._connect(environ, headers, address)
             else:
                 cors = self._streams.cors_headers(environ)
-                if (response := self._streams.serve(environ, headers, address, cors)) is not None:
-                    start_response(response.status, response.headers)
-                    return [response.body]
+                response = self._streams.serve(environ, headers, address, cors)
         except UpgradeRejectedError as rejection:
             action = "emulation request" if path == http_streams.EMULATION_PATH else "handshake"
             if action == "handshake":
@@ -54,7 +62,38 @@ class DataPlaneApp:
             self._node.refusals.record(action, int(rejection.status[:3]), str(rejection), address=address)
             start_response(rejection.status, [("Content-Type", "text/plain; charset=utf-8"), *rejection.headers, *cors])
             return [f"{rejection}\n".encode()]
-        return []
+        if response is None:
+            return []
+        start_response(response.status, response.headers)
+        return [response.body]
+
+    def _refuse_origin(self, environ: dict[str, Any], address: str, is_editor: bool) -> http_streams.Response | None:
+        """Send a final close code to a client from a forbidden origin, without creating a session for it.
+
+        Browsers hide the status of a failed handshake from scripts, so clients would retry forever after a 403.
+
+        Returns:
+            The response, or None if the request became a WebSocket that is closing.
+
+        Raises:
+            UpgradeRejectedError: The request cannot receive a close code.
+        """
+        reason = f"origin {environ['HTTP_ORIGIN']!r} is not allowed; it must be listed in the `origins` setting"
+        code, response = FORBIDDEN if is_editor else FORBIDDEN_ORIGIN.code, None
+        if environ["PATH_INFO"] == http_streams.EMULATION_PATH:
+            raise UpgradeRejectedError("403 Forbidden", reason)
+        if environ["PATH_INFO"] in http_streams.STREAM_PATHS:
+            response = http_streams.refuse_origin(environ)
+        else:
+            options = self._node.encodings.connection_options(WEBSOCKET_JSON)
+            try:
+                client = self._upgrade_handler.accept(environ, RejectedSession(), options, protocols=[*SUBPROTOCOLS])
+            except UpgradeRejectedError:
+                raise UpgradeRejectedError("403 Forbidden", reason) from None
+            client.close(code, FORBIDDEN_ORIGIN.reason)
+        self._node.metrics.connections_rejected["403"].inc()
+        self._node.refusals.record("handshake", code, reason, address=address)
+        return response
 
     def _connect(self, environ: dict[str, Any], headers: Mapping[str, str], address: str) -> None:
         node, query = self._node, parse_qs(environ["QUERY_STRING"])

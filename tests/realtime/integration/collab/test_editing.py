@@ -326,9 +326,12 @@ def test_collab_webhook_decides_room_access(start: Start) -> None:
     webhooks.close()
 
 
-def test_forbidden_origin_is_rejected_at_handshake(server: RealtimeProcess) -> None:
-    with pytest.raises(Exception, match="403"), connect(f"{url(server)}/room", origin="https://evil.example"):  # type: ignore[arg-type]
-        pass
+def test_forbidden_origin_is_closed_with_a_final_code(server: RealtimeProcess) -> None:
+    with (
+        connect(f"{url(server)}/room", additional_headers={"Origin": "https://evil.example"}) as ws,
+        pytest.raises(ConnectionClosed, match="4403"),
+    ):
+        ws.recv(SECONDS)
 
 
 # --- server API ---

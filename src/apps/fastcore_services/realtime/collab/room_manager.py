@@ -10,7 +10,7 @@ from typing import Any
 import gevent
 
 from fastcore.channels import ChannelsError
-from fastcore.fanout import Client, ConnectionOptions
+from fastcore.fanout import ConnectionOptions
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.authorizer import EXPIRED_REASON, AccessDeniedError, Authorizer
@@ -33,7 +33,7 @@ from fastcore_services.realtime.collab.store.local import LocalStore
 from fastcore_services.realtime.config.collab import Collab
 from fastcore_services.realtime.core.client_address import client_address
 from fastcore_services.realtime.data.node import Node
-from fastcore_services.realtime.data.upgrade import UpgradeHandler
+from fastcore_services.realtime.data.upgrade import RejectedSession, UpgradeHandler
 from fastcore_services.realtime.engine.base import EngineError
 
 log = logging.getLogger("fastcore.realtime")
@@ -49,21 +49,6 @@ INPUT_DOCUMENTS = 32
 # Interval at which open rooms are compared with the store. It bounds the delay of an update whose relay was lost.
 POLL_SECONDS = 1.0
 POLL_ROOMS = 1_000  # Maximum number of rooms in one query.
-
-
-class RejectedSession:
-    """A no-op event handler for a rejected editor, whose WebSocket is opened only to send it a close code."""
-
-    client: Client
-
-    def message(self, data: bytes, is_binary: bool) -> None:
-        """Ignore messages that the rejected client sends before it sees the close frame."""
-
-    def overrun(self) -> None:
-        """Ignore the notification that the client has missed messages. A rejected client has no subscriptions."""
-
-    def closed(self, code: int) -> None:
-        """Do nothing: a rejected client has no state to release."""
 
 
 class RoomManager:

@@ -64,6 +64,7 @@ FORCE_DISCONNECT = CloseReason(3503, "force disconnect")
 CONNECTION_LIMIT = CloseReason(3504, "connection limit")
 CHANNEL_LIMIT = CloseReason(3505, "channel limit")
 INAPPROPRIATE_PROTOCOL = CloseReason(3506, "inappropriate protocol")
+FORBIDDEN_ORIGIN = CloseReason(3507, "origin not allowed")
 UNSUPPORTED = CloseReason(3508, "not available")
 
 # Why `fastcore.fanout.Client` closes a connection by itself, by close code.

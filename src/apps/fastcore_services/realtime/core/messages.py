@@ -272,6 +272,11 @@ def push(channel: str, kind: str, body: bytes) -> bytes:
     return b'{"push":{"channel":%s,"%s":%s}}' % (encode(channel), kind.encode(), body)
 
 
+def disconnect_push(code: int, reason: str) -> bytes:
+    """Encode the push that ends an SSE or HTTP stream, which has no Close frame."""
+    return b'{"push":{"disconnect":%s}}' % encode({"code": code, "reason": reason})
+
+
 def one_line(data: bytes) -> bytes:
     """Replace the line breaks in the JSON text `data` with spaces, because the protocol separates messages by newlines.
 

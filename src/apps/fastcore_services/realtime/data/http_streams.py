@@ -5,8 +5,16 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qs
 
 from fastcore_services.realtime.core import wire_formats
-from fastcore_services.realtime.core.codes import BAD_COMMAND, MESSAGE_TOO_LARGE, TRANSPORT_FAILURES, DisconnectError
-from fastcore_services.realtime.core.messages import read_commands, read_emulation_request
+from fastcore_services.realtime.core.codes import (
+    BAD_COMMAND,
+    FORBIDDEN_ORIGIN,
+    MESSAGE_TOO_LARGE,
+    TRANSPORT_FAILURES,
+    CloseReason,
+    DisconnectError,
+)
+from fastcore_services.realtime.core.messages import disconnect_push, read_commands, read_emulation_request
+from fastcore_services.realtime.core.wire_formats import WireFormat
 from fastcore_services.realtime.data.emulation import ForwardingLimitError
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import Session
@@ -43,8 +51,7 @@ class HttpStreams:
         self._message_max = node.settings.limits.message_bytes
 
     def cors_headers(self, environ: dict[str, Any]) -> Headers:
-        """Verify the request's origin, and return the response headers that let its scripts read the response."""
-        self._upgrade_handler.check_origin(environ)
+        """Return the response headers that let scripts from an allowed origin read the response."""
         if (origin := environ.get("HTTP_ORIGIN")) is None:
             # Browsers omit Origin from a GET that another site causes with an image, but they do send cookies.
             if environ.get("HTTP_SEC_FETCH_SITE") in ("cross-site", "same-site"):
@@ -79,28 +86,25 @@ class HttpStreams:
         if method not in METHODS[path]:
             allowed = ", ".join((*METHODS[path], "OPTIONS"))
             raise UpgradeRejectedError("405 Method Not Allowed", f"allowed methods: {allowed}", [("Allow", allowed)])
-        is_binary = environ.get("CONTENT_TYPE", "").partition(";")[0].strip().lower() == PROTOBUF_TYPE
+        is_binary = _is_binary(environ)
         if path == EMULATION_PATH:
             self._emulate(environ, is_binary)
             return Response("204 No Content", cors)
         if path == SSE_PATH and is_binary:
             raise UpgradeRejectedError("415 Unsupported Media Type", "server-sent events support only JSON")
-        wire = wire_formats.HTTP_STREAM_PROTOBUF if is_binary else wire_formats.HTTP_STREAM_JSON
-        wire = wire_formats.SSE if path == SSE_PATH else wire
+        wire = _stream_format(environ)
         session = Session(self._node, forwarded, self._node.ping, address, wire)
-        headers = [("Content-Type", CONTENT_TYPES[wire]), *STREAM_HEADERS, *cors]
         try:
             commands = self._read_first_commands(environ)
-        except DisconnectError as refusal:  # Clients reconnect after any HTTP error, but not after a final close code.
+        except DisconnectError as refusal:
             session.log_refusal("connection", refusal.close_reason.code, refusal.detail)
-            body = session.close_message(*refusal.close_reason)
-            return Response("200 OK", [*headers, ("Content-Length", str(len(body)))], body)
+            return _closed_stream(wire, refusal.close_reason, cors)
         try:
             self._node.emulation.listen()
         except EngineError as error:
             raise UpgradeRejectedError("503 Service Unavailable", f"cannot receive commands: {error}") from None
         options = self._node.encodings.connection_options(wire)
-        client = self._upgrade_handler.stream(environ, session, options, headers)
+        client = self._upgrade_handler.stream(environ, session, options, _stream_headers(wire, cors))
         self._node.await_connect(session)
         client.receive(commands, binary=wire.is_binary)
         return None
@@ -154,6 +158,37 @@ class HttpStreams:
         # A closed session is not an error, or its client would reconnect before it has read the stream's close code.
         if is_connected is None:
             raise UpgradeRejectedError("404 Not Found", "the session or its worker is unknown; connect again")
+
+
+def refuse_origin(environ: dict[str, Any]) -> Response:
+    """Return the response to a stream request, or to its preflight request, from a forbidden origin.
+
+    The response is the same for every user. Its CORS headers let any page read it, but only without credentials.
+    """
+    cors = [("Access-Control-Allow-Origin", "*")]
+    if environ["REQUEST_METHOD"] == "OPTIONS":
+        return Response("204 No Content", [*cors, ("Access-Control-Allow-Headers", "*")])
+    return _closed_stream(_stream_format(environ), FORBIDDEN_ORIGIN, cors)
+
+
+def _is_binary(environ: Mapping[str, str]) -> bool:
+    return environ.get("CONTENT_TYPE", "").partition(";")[0].strip().lower() == PROTOBUF_TYPE
+
+
+def _stream_format(environ: Mapping[str, str]) -> WireFormat:
+    if environ["PATH_INFO"] == SSE_PATH:
+        return wire_formats.SSE
+    return wire_formats.HTTP_STREAM_PROTOBUF if _is_binary(environ) else wire_formats.HTTP_STREAM_JSON
+
+
+def _stream_headers(wire: WireFormat, cors: Headers) -> Headers:
+    return [("Content-Type", CONTENT_TYPES[wire]), *STREAM_HEADERS, *cors]
+
+
+def _closed_stream(wire: WireFormat, close_reason: CloseReason, cors: Headers) -> Response:
+    """Return a stream that holds only a close code. Clients would reconnect after any HTTP error."""
+    body = wire.write(disconnect_push(*close_reason))
+    return Response("200 OK", [*_stream_headers(wire, cors), ("Content-Length", str(len(body)))], body)
 
 
 def _check_read_only(data: bytes) -> None:

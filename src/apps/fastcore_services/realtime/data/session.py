@@ -19,6 +19,7 @@ from fastcore_services.realtime.core.messages import (
     ClientInfo,
     Command,
     Raw,
+    disconnect_push,
     encode,
     error_reply,
     push,
@@ -472,7 +473,7 @@ class Session:
 
     def close_message(self, code: int, reason: str) -> bytes:
         """Return the push that ends an SSE or HTTP stream, which has no Close frame."""
-        return self.wire.write(b'{"push":{"disconnect":%s}}' % encode({"code": code, "reason": reason}))
+        return self.wire.write(disconnect_push(code, reason))
 
     def closed(self, code: int) -> None:
         self.node.metrics.disconnected(code)

@@ -1,6 +1,6 @@
 """Turns an HTTP request into a WebSocket or a stream.
 
-This checks Origin, validates the handshake, and enforces the connection and accept-rate limits.
+This validates the handshake, and enforces the connection and accept-rate limits. `DataPlaneApp` checks the origin.
 """
 
 from collections.abc import Sequence
@@ -8,9 +8,8 @@ from typing import Any
 
 from fastcore.fanout import Client, ConnectionOptions, Fanout
 from fastcore.limiter import RateLimiter
-from fastcore.websocket.handshake import Deflate, HandshakeError, server_handshake
+from fastcore.websocket.handshake import Deflate, Handshake, HandshakeError, server_handshake
 from fastcore_services.realtime.config.settings import Realtime
-from fastcore_services.realtime.core.origins import is_origin_allowed
 
 HANDSHAKE_HEADERS = {
     "HTTP_CONNECTION": "Connection",
@@ -30,6 +29,21 @@ class UpgradeRejectedError(Exception):
         self.status, self.headers = status, headers
 
 
+class RejectedSession:
+    """A no-op event handler for a rejected client, whose WebSocket is opened only to send it a close code."""
+
+    client: Client
+
+    def message(self, data: bytes, is_binary: bool) -> None:
+        """Ignore messages that the rejected client sends before it sees the close frame."""
+
+    def overrun(self) -> None:
+        """Ignore the notification that the client has missed messages. A rejected client has no subscriptions."""
+
+    def closed(self, code: int) -> None:
+        """Do nothing: a rejected client has no state to release."""
+
+
 class UpgradeHandler:
     """Upgrades WSGI requests to WebSocket connections or streams."""
 
@@ -40,6 +54,20 @@ class UpgradeHandler:
         # Disable compression context takeover. Each message is compressed once for all recipients, so the result must
         # not depend on any connection's earlier messages.
         self._deflate = Deflate(server_no_context_takeover=True, client_no_context_takeover=True)
+
+    def negotiate(self, environ: dict[str, Any], protocols: Sequence[str] = ()) -> Handshake:
+        """Validate a WebSocket handshake without completing it. Raises UpgradeRejectedError if it is invalid."""
+        try:
+            return server_handshake(
+                environ["REQUEST_METHOD"],
+                [(name, environ[key]) for key, name in HANDSHAKE_HEADERS.items() if key in environ],
+                http_version=environ["SERVER_PROTOCOL"].removeprefix("HTTP/"),
+                protocols=protocols,
+                deflate=self._deflate if self._settings.compress is not None else None,
+            )
+        except HandshakeError as error:
+            headers = [(name.decode(), value.decode()) for name, value in error.headers]
+            raise UpgradeRejectedError(f"{error.status} No WebSocket", str(error), headers) from None
 
     def accept(
         self,
@@ -58,20 +86,9 @@ class UpgradeHandler:
             message_max: Maximum incoming message size in bytes. 0 selects `limits.message_bytes`.
 
         Raises:
-            UpgradeRejectedError: The origin or handshake is invalid, or a connection limit is reached.
+            UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
         """
-        self.check_origin(environ)
-        try:
-            handshake = server_handshake(
-                environ["REQUEST_METHOD"],
-                [(name, environ[key]) for key, name in HANDSHAKE_HEADERS.items() if key in environ],
-                http_version=environ["SERVER_PROTOCOL"].removeprefix("HTTP/"),
-                protocols=protocols,
-                deflate=self._deflate if self._settings.compress is not None else None,
-            )
-        except HandshakeError as error:
-            headers = [(name.decode(), value.decode()) for name, value in error.headers]
-            raise UpgradeRejectedError(f"{error.status} No WebSocket", str(error), headers) from None
+        handshake = self.negotiate(environ, protocols)
         header_lines = b"".join(b"%s: %s\r\n" % header for header in handshake.headers)
         sock, rest, tls = self._take_connection(environ, "a WebSocket handshake must not have a request body")
         return Client(
@@ -91,7 +108,7 @@ class UpgradeHandler:
     ) -> Client:
         """Take over the request's connection and start a 200 response whose body ends when the connection closes.
 
-        The caller must have checked the origin. Raises UpgradeRejectedError if a connection limit is reached.
+        Raises UpgradeRejectedError if a connection limit is reached.
         """
         header_lines = "".join(f"{name}: {value}\r\n" for name, value in headers).encode("latin-1")
         sock, _, tls = self._take_connection(environ, "a GET request must not have a body")
@@ -122,15 +139,4 @@ class UpgradeHandler:
         if self._accept_limiter is not None and not self._accept_limiter.hit("accept"):
             raise UpgradeRejectedError(
                 "503 Service Unavailable", "too many new connections per second (limits.accept_rate)"
-            )
-
-    def check_origin(self, environ: dict[str, Any]) -> None:
-        """Reject the request with 403 if its Origin header is neither this host nor listed in `origins`.
-
-        Otherwise any website could connect with its visitor's cookies (RFC 6455, section 10.2).
-        """
-        origin = environ.get("HTTP_ORIGIN")
-        if origin is not None and not is_origin_allowed(origin, environ.get("HTTP_HOST", ""), self._settings.origins):
-            raise UpgradeRejectedError(
-                "403 Forbidden", f"origin {origin!r} is not allowed; it must be listed in the `origins` setting"
             )
