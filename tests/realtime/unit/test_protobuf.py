@@ -11,7 +11,7 @@ import pytest
 from centrifuge.protocol import client_pb2
 from google.protobuf import proto
 
-from fastcore_services.realtime.core import messages, protobuf
+from fastcore_services.realtime.core import delta, messages, payloads, protobuf, publications
 
 # These fields belong to map subscriptions and shared poll, which centrifuge-python's schema does not have yet.
 NEWER_FIELDS = {"type", "phase", "cursor", "limit", "asc", "key", "removed", "track", "untrack"}
@@ -82,3 +82,17 @@ def test_work_of_one_call_is_bounded_for_any_message() -> None:
     with io.BytesIO() as message, pytest.raises(ValueError, match="nested messages"):
         proto.serialize_length_prefixed(command, message)
         protobuf.read_commands(message.getvalue())
+
+
+@pytest.mark.parametrize(
+    "payload", [b"null", b'{"data":1,"binary":true}', b' [1,\n"\\u00e9"] ', b"\xff\0", b'1,"offset":9']
+)
+@pytest.mark.parametrize("tags", [b"", b'{"t":"v"}'])
+def test_full_payload_is_the_same_on_every_conversion_path(payload: bytes, tags: bytes) -> None:
+    data, extra = publications.stored_payload(*payloads.from_bytes(payload))
+    before, after, (head, tail) = publications.push_parts("c", publications.Entry(data, tags=tags, extra=extra), True)
+    live = before + b"7" + after
+    recovered = delta.rewrite_publication(live[head:-tail], b"", True, True)
+    expected = client_pb2.Publication(data=payload, offset=7, tags={"t": "v"} if tags else {})
+    for message in (live, delta.rewrite_message(live, b"", True, bool), messages.push("c", "pub", recovered)):
+        assert client_pb2.Reply.FromString(protobuf.write_reply(message)[1:]).push.pub == expected

@@ -53,6 +53,8 @@ def rewrite_publication(publication: bytes, previous: bytes, is_binary: bool, de
         is_binary: Whether the client uses Protobuf.
         delta_publish: Whether to use a delta even if the publisher did not request one.
     """
+    if is_binary and not previous:  # Protobuf has the same form for a full payload with and without delta compression.
+        return publication
     base = _decode_publication(previous) if previous else None
     return _rewrite(_decode_publication(publication), base, is_binary, delta_publish)
 
