@@ -85,9 +85,17 @@ def test_function_that_never_yields_blocks_nothing_and_its_process_is_replaced_w
         assert client.command("rpc", method="process_id")["rpc"]["data"] != process
 
 
+def heartbeat_file(worker: int) -> Path:
+    for link in Path(f"/proc/{worker}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # The worker may be closing a connection.
+            if "wgunicorn" in str(link.readlink()):
+                return link
+    raise AssertionError(f"worker {worker} has no heartbeat file")
+
+
 def test_reload_lets_a_running_function_finish(server: RealtimeProcess, tmp_path: Path) -> None:
     file, (worker,) = tmp_path / "file", server.workers()
-    heartbeat = next(link for link in Path(f"/proc/{worker}/fd").iterdir() if "wgunicorn" in str(link.resolve()))
+    heartbeat = heartbeat_file(worker)
     with server.connect() as client:
         client.socket.send(json.dumps({"id": 99, "rpc": {"method": "remove_when_present", "data": str(file)}}))
         client.command("rpc", method="echo")
