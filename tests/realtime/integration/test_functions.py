@@ -26,7 +26,7 @@ from tests.support.waiting import SECONDS, eventually
 
 NAMES = (
     *("block_loop", "describe", "echo", "fail", "fork_and_exit", "fork_and_exit_async", "fork_child", "misbehave"),
-    *("process_id", "raise_rpc_error", "remove_when_present", "wait_forever"),
+    *("fork_until_called_again", "process_id", "raise_rpc_error", "remove_when_present", "wait_forever"),
 )
 FUNCTIONS = {name: f"tests.support.realtime.functions:{name}" for name in NAMES}
 TEMPORARY = {"code": 100, "message": "internal server error", "temporary": True}
@@ -64,7 +64,7 @@ def test_only_the_text_of_an_rpc_error_reaches_the_client(server: RealtimeProces
     with server.connect() as client:
         error = client.command("rpc", method="raise_rpc_error")["error"]
         assert error == {"code": 1001, "message": "a number is missing"}
-        for kind in ("value", "stop", "exit", "file", "subclass"):
+        for kind in ("value", "stop", "exit", "file", "subclass", "code"):
             assert client.command("rpc", method="fail", data=kind)["error"] == TEMPORARY
     eventually(lambda: "RPC function fail failed: ValueError" in server.log_text(), "the exception is logged")
 
@@ -119,6 +119,13 @@ def test_function_can_terminate_a_process_that_it_has_forked(server: RealtimePro
 def test_forked_process_ends_when_it_leaves_the_function(server: RealtimeProcess, method: str) -> None:
     with server.connect() as client:
         assert client.command("rpc", method=method) == {"id": 2, "rpc": {"data": 3}}
+
+
+def test_forked_process_does_not_respond_to_other_calls(server: RealtimeProcess) -> None:
+    with server.connect() as client:
+        expected = client.command("rpc", method="process_id")["rpc"]
+        replies = client.pipeline(2, "rpc", method="fork_until_called_again")
+    assert [reply.get("rpc") for reply in replies] == [expected, expected]
 
 
 @pytest.mark.full

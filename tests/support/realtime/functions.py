@@ -50,9 +50,17 @@ class UninitializedError(RpcError):
         pass
 
 
+class NegativeCodeError(RpcError):
+    def __init__(self, message: str):
+        super().__init__(message)
+        self.code = -32601
+
+
 def fail(data: Any, caller: Caller) -> Any:
     if data == "file":
         raise PermissionError(errno.EACCES, "Permission denied", "/etc/shadow")
+    if data == "code":
+        raise NegativeCodeError("the method is unknown")
     kinds = {"value": ValueError, "stop": StopIteration, "exit": SystemExit, "subclass": UninitializedError}
     raise kinds[data]("the password is hunter2")
 
@@ -96,6 +104,21 @@ def fork_and_exit(data: Any, caller: Caller) -> int:
 
 async def fork_and_exit_async(data: Any, caller: Caller) -> int:
     return fork_and_exit(data, caller)
+
+
+_callers: list[str] = []
+
+
+async def fork_until_called_again(data: Any, caller: Caller) -> int:
+    """Fork processes that return to the event loop until the client has made a second call. Return the process ID."""
+    _callers.append(caller.client)
+    while _callers.count(caller.client) < 2:
+        if not (pid := os.fork()):
+            await asyncio.sleep(0)
+            break
+        os.waitpid(pid, 0)
+        await asyncio.sleep(0)
+    return os.getpid()
 
 
 def fork_child(data: Any, caller: Caller) -> Any:

@@ -95,6 +95,7 @@ class Runner:
         set_up_django()
         self._functions = {method: _import_function(target) for method, target in setup.functions.items()}
         self._responses = responses
+        self._pid = os.getpid()
         self._failures = FailureLog()
         self._tasks: set[asyncio.Task[None]] = set()
         self._scope: Callable[[], contextlib.AbstractAsyncContextManager[None]] = contextlib.nullcontext
@@ -134,6 +135,8 @@ class Runner:
                 needs_traceback = not isinstance(error, TimeoutError | InvalidResultError)
                 self._failures.record(f"RPC function {request.method}", error, with_traceback=needs_traceback)
                 response.error = codes.INTERNAL
+        if os.getpid() != self._pid:  # A forked child has returned to the event loop, and runs its parent's calls.
+            os._exit(1)
         _send(self._responses, response)
 
     async def _execute(self, request: Request) -> bytes:
@@ -148,7 +151,8 @@ class Runner:
                 result = await self._call(partial(self._functions[request.method], data, caller), request.deadline)
         except RpcError as error:  # The conversion can fail for a subclass, and `_respond` must still respond then.
             message = str(error).encode(errors="replace").decode()
-            raise codes.CommandError(codes.ErrorCode(int(error.code), message, bool(error.temporary))) from None
+            validated = RpcError(message, error.code, temporary=error.temporary)
+            raise codes.CommandError(codes.ErrorCode(validated.code, message, validated.temporary)) from None
         return _encode_result(result)
 
     async def _call(self, function: Callable[[], Any], deadline: float) -> Any:
