@@ -341,6 +341,22 @@ def test_refreshed_token_extends_the_subscriptions_that_it_lists() -> None:
     harness.node.stop()
 
 
+@pytest.mark.parametrize(("first", "second"), [(1000, 3000), (1000, 0), (0, 1000)])
+def test_connection_token_cannot_postpone_the_sub_refresh_webhook(first: int, second: int) -> None:
+    harness = Harness(may_block=False)
+    harness.node.tokens = MagicMock(claims=lambda token: {"subs": {"a": {"expire_at": int(token)}}})
+    session = harness.session = Session(harness.node, {}, 25)
+    session.client = harness.client  # type: ignore[assignment]
+    session.message(b'{"id":1,"connect":{"token":"%d"}}' % first, False)
+    harness.settle()
+    subscription = session.subscriptions["a"]
+    subscription.options = subscription.options.model_copy(update={"sub_refresh_webhook": True})
+    session.message(b'{"id":2,"refresh":{"token":"%d"}}' % second, False)
+    harness.settle()
+    assert (subscription.expires, harness.client.code) == (1000, 0)
+    harness.node.stop()
+
+
 def test_connect_timeout_is_not_final_if_the_server_is_still_authenticating_the_client() -> None:
     harness = Harness(may_block=True)  # The `connect` command waits for its greenlet to run.
     harness.session.enforce_connect_timeout()

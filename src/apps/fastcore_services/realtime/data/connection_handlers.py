@@ -177,7 +177,10 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     change_info(session, principal.info)
     for name in from_token:
         subscription, grant = session.subscriptions[name], principal.channels[name]
-        subscription_handlers.extend(session, subscription, grant.expires, grant.info or subscription.info)
+        expires = grant.expires
+        if subscription.options.sub_refresh_webhook:  # Only the webhook may postpone the expiry.
+            expires = min(filter(None, (expires, subscription.expires)), default=0)
+        subscription_handlers.extend(session, subscription, expires, grant.info or subscription.info)
     return encode(
         RefreshResult(session.id, __version__, expires=bool(principal.expires), ttl=seconds_left(principal.expires))
     )
