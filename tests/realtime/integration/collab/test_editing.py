@@ -449,6 +449,22 @@ def test_awareness_state_that_grows_in_its_echo_does_not_disconnect_other_editor
         assert ("sync", False) not in ann.events
 
 
+def test_editor_can_send_back_all_awareness_states_in_one_message(default_server: RealtimeProcess) -> None:
+    """A second browser tab does that with the states that it gets from the first one."""
+    state, echoed = b"[%s0]" % (b"1e20," * 3270), b"[%s0]" % (b"%d," % 10**20 * 3270)
+    with connect(f"{url(default_server)}/tabs") as editor:
+        editor.send(awareness_message([number(index) + b"\1" + block(state) for index in range(63)] + [b"\x40\1\2{}"]))
+        received = b""
+        while not received.endswith(b"{}"):
+            received += bytes(receive(editor))  # type: ignore[arg-type]
+        editor.send(
+            awareness_message([number(index) + b"\1" + block(echoed) for index in range(received.count(state))])
+        )
+        editor.send(sync_message(STEP1, b"\0"))
+        while receive(editor) != sync_message(STEP2, b"\0\0"):
+            pass
+
+
 def test_editors_per_room_are_limited(server: RealtimeProcess) -> None:
     """Each of the two workers allows 12 editors."""
     with contextlib.ExitStack() as stack:
@@ -569,7 +585,7 @@ def test_documented_backup_restores_the_documents(server: RealtimeProcess, tmp_p
 
 def test_oversized_message_closes_connection_with_4413(server: RealtimeProcess) -> None:
     with connect(f"{url(server)}/long") as editor:
-        editor.send(sync_message(UPDATE, b"x" * 200_000))
+        editor.send(sync_message(UPDATE, b"x" * 1_100_000))
         with pytest.raises(ConnectionClosed) as closed:
             receive(editor)
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 4413

@@ -150,8 +150,20 @@ def test_editor_can_report_that_all_awareness_states_of_a_room_have_expired() ->
     assert awareness.apply([Entry(0, 2, b"{}")], None, 0)  # A full room still accepts changes.
 
 
+def test_awareness_states_fit_again_after_others_shrink_leave_or_expire() -> None:
+    awareness, large = Awareness(1000, 1500), b'"%s"' % (b"x" * 900)
+    assert awareness.apply([Entry(1, 1, large), Entry(2, 1, large)], ANN, 0) == [Entry(1, 1, large)]
+    assert awareness.apply([Entry(1, 2, large)], ANN, 0)
+    assert len(awareness.apply([Entry(1, 3, b"{}"), Entry(2, 1, large)], ANN, 0)) == 2
+    assert not awareness.apply([Entry(1, 4, large)], ANN, 0)
+    awareness.leave(ANN)
+    assert awareness.apply([Entry(3, 1, large)], None, 0)
+    awareness.expire(60)
+    assert awareness.apply([Entry(4, 1, large), Entry(5, 1, large)], None, 60) == [Entry(4, 1, large)]
+
+
 def test_joining_editor_gets_only_as_many_awareness_states_as_fit_in_its_output_queue() -> None:
-    awareness, small = Awareness(16 << 10), Entry(1000, 1, b"{}")
+    awareness, small = Awareness(16 << 10, 32 << 20), Entry(1000, 1, b"{}")
     large = b'"%s"' % (b"x" * 16_000)
     for entry in [*(Entry(client_id, 1, large) for client_id in range(1000)), small]:
         awareness.apply([entry], object(), 0)

@@ -26,7 +26,7 @@ def test_large_update_of_another_worker_is_not_copied_to_the_shared_ring_buffer(
     with contextlib.closing(LocalStore(settings)) as store:
         other_worker = DocumentCache(settings, store)
         documents = DocumentCache(settings, store, on_read=lambda name, position: room.observe(position))
-        room = Room("room", fanout, Mock(), documents, settings.limits.awareness)
+        room = Room("room", fanout, Mock(), documents, awareness.Awareness(settings.limits.awareness))
         room.enter(editor)
         received = [documents.diff("room", b"\0")[1]]
         for words, expected_path in (("a", "ring"), ("b" * 100_000, "direct"), ("c", "ring")):
@@ -41,7 +41,7 @@ def test_large_update_of_another_worker_is_not_copied_to_the_shared_ring_buffer(
 def test_awareness_states_that_the_room_already_has_are_not_sent_again() -> None:
     """Whenever a worker opens the room, all other workers send the states of all their editors."""
     fanout, relay = Mock(), Mock()
-    Room("room", fanout, relay, Mock(), 1024)
+    Room("room", fanout, relay, Mock(), awareness.Awareness(1024))
     _, receive = relay.listen.call_args.args
     ann, bob = awareness.Entry(1, 1, b'"Ann"'), awareness.Entry(2, 1, b'"Bob"')
     for entries in ([ann], [ann], [ann, bob]):
@@ -52,7 +52,7 @@ def test_awareness_states_that_the_room_already_has_are_not_sent_again() -> None
 
 def test_large_awareness_states_of_another_worker_are_not_copied_to_the_shared_ring_buffer() -> None:
     fanout, relay, editor = Mock(), Mock(), Mock()
-    Room("room", fanout, relay, Mock(), 16 << 10).enter(editor)
+    Room("room", fanout, relay, Mock(), awareness.Awareness(16 << 10)).enter(editor)
     _, receive = relay.listen.call_args.args
     messages = [awareness.message([awareness.Entry(1, clock, b'"%s"' % (b"x" * 10_000))]) for clock in (1, 2)]
     for message in messages:

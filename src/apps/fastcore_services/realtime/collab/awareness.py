@@ -4,6 +4,7 @@ Each client has an ID and a clock that it increments with every update. A `null`
 echo every update back to the server, so entries that are not newer must be dropped, or they would circulate forever.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
@@ -28,7 +29,9 @@ ENTRIES_MAX = 10_000
 # Outgoing entries are split into messages of this size. An editor sends each message back, and would be disconnected
 # if that exceeded ENTRIES_MAX or the size limit for messages.
 MESSAGE_BYTES = 32 << 10
-ECHO_GROWTH = 5  # An editor encodes the states again before it sends them back. "1e20" then has 21 digits.
+# An editor encodes the states again before it sends them back, which turns "1e20" into 21 digits.
+EXPONENT, EXPONENT_GROWTH = re.compile(rb"[0-9][eE]"), 17
+ENTRY_HEADER_BYTES = 16  # Upper bound for an entry's client ID, clock and length.
 # Maximum number of client IDs per room. An editor reports all states that have expired in one message, which must stay
 # below ENTRIES_MAX even in a background tab, whose timers run only once a minute.
 ROOM_CLIENT_IDS_MAX = 3_000
@@ -48,6 +51,10 @@ class Entry(NamedTuple):
     def encode(self) -> bytes:
         return number(self.client_id) + number(self.clock) + block(self.state)
 
+    def echo_bytes(self) -> int:
+        """Estimate the size of this entry when an editor sends it back."""
+        return ENTRY_HEADER_BYTES + len(self.state) + EXPONENT_GROWTH * len(EXPONENT.findall(self.state))
+
 
 @dataclass(slots=True, eq=False)
 class ClientState:
@@ -57,6 +64,7 @@ class ClientState:
     editor: Any
     """The connection that owns this Yjs client ID, or None if the client is connected to another worker."""
     updated_at: float
+    echo_bytes: int
 
 
 def read_entries(update: bytes) -> list[Entry]:
@@ -98,8 +106,9 @@ class Awareness:
     The `editor` argument of the methods can be any object that identifies a connection.
     """
 
-    def __init__(self, state_max: int):
-        self._state_max = state_max
+    def __init__(self, state_max: int, total_max: int = INITIAL_STATES_BYTES):
+        """Create an empty room. `total_max` limits the sum of the states' `echo_bytes`."""
+        self._state_max, self._free_bytes = state_max, total_max
         self._clients: dict[int, ClientState] = {}
 
     def drop_oversized(self, entries: Sequence[Entry]) -> list[Entry]:
@@ -129,19 +138,34 @@ class Awareness:
                     if owned >= CLIENT_IDS_MAX:
                         continue
                     owned += 1
-                self._clients[entry.client_id] = ClientState(entry, editor, now)
+                client = ClientState(entry, editor, now, 0)
+                if not self._store(client, entry):
+                    continue
             elif entry.clock > client.entry.clock:
-                if editor is None or is_first or client.entry.state == REMOVED:
+                was_removed = client.entry.state == REMOVED
+                if not self._store(client, entry):
+                    continue
+                if editor is None or is_first or was_removed:
                     client.editor = editor
-                client.entry, client.updated_at = entry, now
+                client.updated_at = now
             elif entry.clock == client.entry.clock and entry.state == REMOVED != client.entry.state:
-                client.entry = entry
+                self._store(client, entry)
             else:
                 if is_first:
                     client.editor = editor
                 continue
             changed.append(entry)
         return changed
+
+    def _store(self, client: ClientState, entry: Entry) -> bool:
+        """Make `entry` the client's latest entry, or return False if it does not fit. A removal always fits."""
+        size = 0 if entry.state == REMOVED else entry.echo_bytes()
+        if size - client.echo_bytes > self._free_bytes:
+            return False
+        self._free_bytes -= size - client.echo_bytes
+        client.entry, client.echo_bytes = entry, size
+        self._clients[entry.client_id] = client
+        return True
 
     def client_ids(self, editor: Any) -> list[int]:
         """Return the Yjs client IDs whose awareness state is active and belongs to the connection `editor`."""
@@ -167,7 +191,7 @@ class Awareness:
         """Drop the awareness (presence) state of each client that has not updated it for STATE_TTL_SECONDS."""
         for client_id, client in list(self._clients.items()):
             if now - client.updated_at > STATE_TTL_SECONDS:
-                del self._clients[client_id]
+                self._free_bytes += self._clients.pop(client_id).echo_bytes
 
     def present(self, now: float) -> list[Entry]:
         """Return the entries for a joining editor: those of all clients, up to INITIAL_STATES_BYTES."""

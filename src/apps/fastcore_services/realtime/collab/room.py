@@ -31,11 +31,11 @@ RING_AWARENESS_BYTES_MAX = 2048  # Larger awareness updates from other workers a
 class Room:
     """The editors and awareness states of one room in this worker."""
 
-    def __init__(self, name: str, fanout: Fanout, relay: Relay, documents: DocumentCache, awareness_max: int):
+    def __init__(self, name: str, fanout: Fanout, relay: Relay, documents: DocumentCache, states: Awareness):
         """Open the room. Raises EngineError."""
         self.name = name
         self.editors: set[Editor] = set()
-        self.awareness = Awareness(awareness_max)
+        self.awareness = states
         self.echoes: dict[bytes, None] = {}
         """The awareness messages that were recently sent to the room. Yjs editors send each one back unchanged.
         Recognizing such a duplicate by a lookup here is 20 times faster than parsing it.

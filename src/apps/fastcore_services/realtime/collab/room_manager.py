@@ -14,7 +14,7 @@ from fastcore.fanout import ConnectionOptions
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.authorizer import EXPIRED_REASON, AccessDeniedError, Authorizer
-from fastcore_services.realtime.collab.awareness import ECHO_GROWTH, MESSAGE_BYTES
+from fastcore_services.realtime.collab.awareness import Awareness
 from fastcore_services.realtime.collab.change_notifier import ChangeNotifier
 from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, Changes, DocumentCache
 from fastcore_services.realtime.collab.editor import (
@@ -41,6 +41,7 @@ log = logging.getLogger("fastcore.realtime")
 MAINTENANCE_SECONDS = 5.0  # Interval of expiry checks and keepalives. Editors time out after 30 s without a message.
 RETENTION_SECONDS = 3600.0  # Interval at which open rooms are marked as used, and unused documents are deleted.
 HEADER_BYTES = 16  # Upper bound for the header that precedes the update in a sync message.
+MESSAGE_MAX_FLOOR = 1 << 20  # Leaves space for a room's awareness states even if `limits.document` is small.
 # Extra output buffer space per editor, for the awareness states and state vector that are sent before the document.
 INITIAL_SYNC_BYTES = 2 << 20
 # A worker process may buffer this many times the maximum document size (`limits.document`) in partially received
@@ -63,8 +64,8 @@ class RoomManager:
         self.inbox_max, self.input_max = settings.limits.document, INPUT_DOCUMENTS * settings.limits.document
         self.inbox_bytes = 0
         """Total bytes of received messages that are queued for all editors of this worker."""
-        echo_max = ECHO_GROWTH * max(MESSAGE_BYTES, settings.limits.awareness)
-        self._message_max = max(settings.limits.document, echo_max) + HEADER_BYTES
+        self._message_max = max(settings.limits.document, MESSAGE_MAX_FLOOR, 4 * settings.limits.awareness)
+        self._message_max += HEADER_BYTES
         queue = INITIAL_SYNC_BYTES + DELETION_HEADROOM * settings.limits.document
         self._connection_options = ConnectionOptions(
             **node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True, too_big_code=FULL_DOCUMENT
@@ -127,8 +128,11 @@ class RoomManager:
             self._close_if_empty(room)
 
     def _open(self, name: str) -> Room:
+        # A new browser tab gets all states from another tab, and sends them to the server in one message. Half of that
+        # message is reserved for states that have expired here, but not yet in the other tab.
+        states = Awareness(self._settings.limits.awareness, self._message_max // 2)
         try:
-            room = Room(name, self._node.fanout, self._relay, self.documents, self._settings.limits.awareness)
+            room = Room(name, self._node.fanout, self._relay, self.documents, states)
         except EngineError as error:
             raise AccessDeniedError(FAILED, str(error)) from None
         self._rooms[name] = room
