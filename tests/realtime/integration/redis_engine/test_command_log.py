@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
+import gevent
 import pytest
 import redis
 
@@ -15,16 +16,19 @@ from tests.support.redis_server import RedisServer
 
 
 class Worker:
-    """A control channel that receives commands only by reading the log."""
+    """A control channel without a Pub/Sub subscription."""
 
     def __init__(self, primary: redis.Redis):
         self._primary = primary
+        self.link = SimpleNamespace(is_up=True)
         self._topics: Any = SimpleNamespace(
             key=lambda channel, kind="": (channel + kind).encode(),
             execute=lambda channel, *command: self._primary.execute_command(*command),
-            link=lambda channel: SimpleNamespace(is_up=True),
+            link=lambda channel: self.link,
             servers=SimpleNamespace(publish="PUBLISH"),
             on_change=[],
+            listen_always=lambda channel, on_message: None,
+            open=lambda channel, is_pinned: None,
         )
         self.executed: list[dict[str, Any]] = []
         self._channel = control.ControlChannel(self._topics)
@@ -38,6 +42,15 @@ class Worker:
         self._primary = primary
         for callback in self._topics.on_change:
             callback()
+
+    def receive(self, message: bytes) -> None:
+        messages: Any = [message.partition(b"\n")[2]]
+        self._channel._receive(messages)
+
+    def prepare_to_restore_subscriptions(self) -> None:
+        self._channel.start(self._channel._on_control)
+        gevent.killall(self._channel._greenlets)  # Polling must not read the log instead.
+        self._topics.before_restore()
 
     def poll(self) -> list[str]:
         """Return all commands that the worker has executed so far."""
@@ -105,3 +118,66 @@ def test_revocation_that_was_trimmed_from_the_log_is_not_repeated(
     worker.poll()
     other = Worker(primaries[0])
     assert other.poll() == ["subscribe"] * 3
+
+
+def log_future_refresh(primaries: list[redis.Redis]) -> None:
+    """Add a command as a primary would whose clock is an hour ahead."""
+    log_id = f"{int(time.time() + 3600) * 1000}-1"
+    entry: Any = {"previous": "0-0", "revocation": "", "command": '{"order":"refresh"}'}
+    for primary in primaries:
+        primary.xadd(control.CONTROL_CHANNEL + ":commands", entry, log_id)
+
+
+def test_new_commands_are_executed_when_the_clock_of_the_new_primary_is_behind(primaries: list[redis.Redis]) -> None:
+    log_future_refresh(primaries[:1])
+    worker = Worker(primaries[0])
+    worker.poll()
+    worker.move(primaries[1])
+    worker.poll()
+    worker.send("subscribe")
+    assert worker.poll() == ["refresh", "subscribe"]
+
+
+def test_commands_are_told_apart_when_the_clocks_of_both_primaries_are_behind_the_log(
+    primaries: list[redis.Redis],
+) -> None:
+    log_future_refresh(primaries)
+    late, early = map(Worker, primaries)
+    late.send("unsubscribe")
+    early.send("disconnect")
+    assert late.poll() == ["refresh", "unsubscribe"]
+    late.move(primaries[1])
+    assert late.poll() == ["refresh", "unsubscribe", "disconnect"]
+    assert early.poll() == ["refresh", "disconnect", "unsubscribe"]
+
+
+def test_queued_subscribe_from_a_replaced_primary_does_not_undo_a_later_unsubscribe(
+    primaries: list[redis.Redis],
+) -> None:
+    old, new = primaries
+    with contextlib.closing(old.pubsub()) as messages:
+        messages.subscribe(control.CONTROL_CHANNEL)
+        listener = messages.listen()
+        next(listener)
+        Worker(old).send("subscribe")
+        queued = next(listener)["data"]
+    worker = Worker(new)
+    worker.send("unsubscribe")
+    assert worker.poll() == ["unsubscribe"]
+    worker.receive(queued)
+    assert worker.poll() == ["unsubscribe"]
+
+
+def test_subscriptions_are_not_restored_until_the_shard_with_the_log_has_had_time_to_reconnect(
+    primaries: list[redis.Redis], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker = Worker(primaries[0])
+    worker.send("disconnect")
+    worker.link.is_up = False
+    with monkeypatch.context() as patch:
+        patch.setattr(control, "RECONNECT_SECONDS", 0)
+        worker.prepare_to_restore_subscriptions()
+    assert not worker.executed, "a shard that stays down must not block the others"
+    gevent.spawn_later(0.02, setattr, worker.link, "is_up", True)
+    worker.prepare_to_restore_subscriptions()
+    assert [command["order"] for command in worker.executed] == ["disconnect"]

@@ -24,6 +24,7 @@ import gevent.queue
 from fastcore_services.common.runtime import background
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis import scripts
+from fastcore_services.realtime.engine.redis.link import BACKOFF_MAX_SECONDS
 from fastcore_services.realtime.engine.redis.topics import Topics
 
 log = logging.getLogger("fastcore.realtime")
@@ -34,6 +35,7 @@ LOG_MAX = 10_000  # Maximum number of commands in the log.
 LOG_SECONDS = 3600  # How long the log is kept after its last command.
 PAGE_COMMANDS = 16  # Small, because a page must fit into Redis's client output buffer.
 POLL_SECONDS = 1.0
+RECONNECT_SECONDS = BACKOFF_MAX_SECONDS + 1  # The time in which a connection returns once its server is reachable.
 
 StreamId = tuple[int, ...]
 
@@ -76,7 +78,7 @@ class ControlChannel:
         self._topics.listen_always(CONTROL_CHANNEL, messages.put_nowait)
         self._greenlets = [background.spawn(self._receive, messages), background.spawn(self._poll)]
         # A client whose access was revoked during an outage must not receive the publications that are replayed.
-        self._topics.before_restore = self._catch_up
+        self._topics.before_restore = self._await_catch_up
         with suppress(EngineError):  # The subscription is retried, and the health monitor logs the cause.
             self._topics.open(CONTROL_CHANNEL, is_pinned=True)
 
@@ -92,7 +94,7 @@ class ControlChannel:
             self._revocations.append(Revocation(command, log_id, log_id, now, executions, now))
 
     def _append(self, command: bytes, revocation: bytes) -> bytes:
-        channel, sequence = self._topics.key(CONTROL_CHANNEL), secrets.randbits(48)
+        channel, sequence = self._topics.key(CONTROL_CHANNEL), secrets.randbits(32) + 1
         arguments = self._topics.servers.publish, channel, command, revocation, sequence, LOG_MAX - 1, LOG_SECONDS
         return bytes(self._topics.execute(CONTROL_CHANNEL, *scripts.APPEND_COMMAND.call([self._key], *arguments)))
 
@@ -121,10 +123,10 @@ class ControlChannel:
             with self._lock:
                 if previous == self._cursor:
                     self._cursor = current
-                elif current in self._executed or not self._catch_up():
-                    continue
-                if self._claim(current):
-                    self._handle(message)
+                    if self._claim(current):
+                        self._handle(message)
+                elif current not in self._executed:
+                    self._catch_up()
 
     def _poll(self) -> None:
         while True:
@@ -132,6 +134,12 @@ class ControlChannel:
                 with suppress(EngineError):
                     self._repeat_lost_revocations()
             gevent.sleep(POLL_SECONDS)
+
+    def _await_catch_up(self) -> None:
+        """Catch up, and allow for the shard with the log to reconnect later than the others after a partition."""
+        deadline = time.monotonic() + RECONNECT_SECONDS
+        while not self._catch_up() and time.monotonic() < deadline:
+            gevent.sleep(0.05)
 
     def _catch_up(self) -> bool:
         """Execute the logged commands that this worker has missed, and return whether Redis could be read."""

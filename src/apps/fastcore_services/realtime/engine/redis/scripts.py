@@ -195,7 +195,7 @@ return meta[1] == ARGV[3] and 1 or 0
 #   command: A JSON object.
 #   revocation: '' unless the command revokes access. Then it is 'new', or the first ID of a command that was lost. The
 #     latter is not published, because workers must read that ID from the log to recognize a duplicate.
-#   sequence: A random number for the ID.
+#   sequence: A positive random number for the ID.
 #   kept, ttl: The number of older commands to keep, and the stream's TTL in seconds.
 APPEND_COMMAND = _script(f"""
 local publish, channel, command, revocation, sequence, kept, ttl = unpack(ARGV)
@@ -205,7 +205,7 @@ local last = redis.call('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)[1]
 local previous = last and last[1] or '0-0'
 local previous_ms, previous_sequence = string.match(previous, '(%d+)-(%d+)')
 local id = now .. '-' .. sequence
-if now <= tonumber(previous_ms) then id = string.format('%s-%.0f', previous_ms, previous_sequence + 1) end
+if now <= tonumber(previous_ms) then id = string.format('%s-%.0f', previous_ms, previous_sequence + sequence) end
 local first_id = revocation == 'new' and id or revocation
 redis.call('XADD', KEYS[1], id, 'previous', previous, 'revocation', first_id, 'command', command)
 redis.call('EXPIRE', KEYS[1], ttl)

@@ -426,7 +426,8 @@ class Topics:
                 continue
             self.servers.refresh_topology()
             lost = [topic for topic in self._lost if self.servers.link_for(topic.key).is_up]
-            self.before_restore()
+            if lost:
+                self.before_restore()
             lost.sort(key=lambda topic: not topic.is_pinned)  # Pinned channels have no history.
             for begin in range(0, len(lost), RESUBSCRIBE_BATCH):
                 self._resubscribe(lost[begin : begin + RESUBSCRIBE_BATCH])
