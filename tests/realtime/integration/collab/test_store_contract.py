@@ -5,6 +5,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import gevent
 import gevent.event
@@ -279,6 +280,23 @@ def test_write_that_times_out_leaves_no_session_waiting_for_the_lock(
         monkeypatch.setattr(ConnectionPool, "transaction", wait_and_disconnect)
         with pytest.raises(InterruptedError):
             append(store, "room", b"a")
+
+
+@pytest.mark.parametrize("route", ["database", pytest.param("pooler", marks=pytest.mark.full)])
+def test_read_that_times_out_leaves_no_session_waiting_for_a_locked_table(
+    database: PostgresServer, route: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = Collab(store=url(request.getfixturevalue(route).port), store_schema=f"locked_{route}")
+    with contextlib.closing(PostgresStore(settings)) as store, psycopg.connect(database.dsn) as administrator:
+        store.positions([])
+        administrator.execute(f"LOCK TABLE locked_{route}.collab_rooms".encode())
+        monkeypatch.setattr(postgres, "STATEMENT_SECONDS", 0.1)
+        # Only PostgreSQL can end the wait in time, because the store's own timeout is postponed.
+        monkeypatch.setattr(postgres, "gevent", Mock(Timeout=lambda _, error: gevent.Timeout(SECONDS, error)))
+        for read in (lambda: store.positions(["room"]), lambda: store.read("room", None)):
+            with pytest.raises(StoreUnavailableError, match="lock timeout"):
+                read()
+        assert not database.run("SELECT 1 FROM pg_locks WHERE NOT granted AND locktype = 'relation'")
 
 
 def test_writes_are_flushed_even_if_synchronous_commit_is_off(database: PostgresServer) -> None:

@@ -44,11 +44,14 @@ EXPIRY_BATCH = 100
 RECOVERY_SECONDS = 5.0
 
 # The idle timeout does not apply in the middle of a large statement or result, so TCP must detect the silence then.
-# Commits must be synchronous, because crash recovery loses asynchronous ones without necessarily changing the epoch.
 # A session that waits for a lock does not notice that its client has given up, so it needs its own timeout.
-LOCK = """
+# Every statement runs in a transaction that begins with these settings, because PgBouncer does not keep a session's.
+TIMEOUTS = """
     SET LOCAL idle_in_transaction_session_timeout = '{seconds}s'; SET LOCAL tcp_user_timeout = '{seconds}s';
     SET LOCAL tcp_keepalives_idle = 5; SET LOCAL tcp_keepalives_interval = 1; SET LOCAL lock_timeout = '{wait}s';
+"""
+# Commits must be synchronous, because crash recovery loses asynchronous ones without necessarily changing the epoch.
+LOCK = """
     SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off';
     SELECT pg_advisory_xact_lock({key})
 """
@@ -165,7 +168,7 @@ class PostgresStore:
 
     @contextlib.contextmanager
     def locking(self, name: str, size: int = 0) -> Iterator[Writer]:
-        lock = LOCK.format(seconds=LOCK_IDLE_SECONDS, wait=STATEMENT_SECONDS, key=_lock_key(self._pool.schema, name))
+        lock = _timeouts() + LOCK.format(key=_lock_key(self._pool.schema, name))
         with contextlib.ExitStack() as stack:
             if size > LARGE_BYTES:
                 stack.enter_context(self._large_writers)
@@ -222,8 +225,10 @@ class PostgresStore:
         self._run(RELEASE, {"name": notification.room.encode(), "delay": delay, "attempts": notification.attempts})
 
     def _run(self, statement: LiteralString, parameters: Mapping[str, Any]) -> list[Row]:
-        with self._operation():
-            return self._pool.run(statement, parameters)
+        with self._operation(), self._pool.transaction(_timeouts()) as connection:
+            rows = self._pool.run_on(connection, statement, parameters)
+            self._pool.run_on(connection, "COMMIT", {})
+            return rows
 
     @contextlib.contextmanager
     def _operation(self) -> Iterator[None]:
@@ -293,6 +298,10 @@ class _Writer:
 def _read(run: Run, name: str, known: Version | None) -> Log:
     [(*version, snapshot, updates)] = run(READ, {"name": name.encode(), **(known or Version(0, 0, 0, 0, 0))._asdict()})
     return Log(Version(*version), snapshot, updates)
+
+
+def _timeouts() -> str:
+    return TIMEOUTS.format(seconds=LOCK_IDLE_SECONDS, wait=STATEMENT_SECONDS)
 
 
 def _lock_key(schema: str, name: str) -> int:
