@@ -22,6 +22,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.frames import Frame, Opcode
 from websockets.sync.client import ClientConnection, connect
 
+from fastcore_services.realtime.collab.awareness import read_entries
 from fastcore_services.realtime.collab.protocol import (
     KEEPALIVE,
     STEP1,
@@ -31,6 +32,7 @@ from fastcore_services.realtime.collab.protocol import (
     block,
     number,
     permission_denied_message,
+    read_messages,
     sync_message,
 )
 from fastcore_services.realtime.collab.store.room_locks import RoomLocks
@@ -424,7 +426,8 @@ def test_unusual_awareness_states_do_not_stop_an_editor_from_syncing(server: Rea
 def test_editor_can_join_a_room_whose_awareness_states_exceed_the_message_limit(server: RealtimeProcess) -> None:
     """y-websocket sends each awareness message back, so one large message would get it closed with 4413."""
     state = block(b'"%s"' % (b"x" * 1000))
-    with connect(f"{url(server)}/crowded") as one, connect(f"{url(server)}/crowded") as other:
+    address = f"{url(server)}/crowded"
+    with connect(address, max_queue=None) as one, connect(address, max_queue=None) as other:
         for first, editor in ((0, one), (40, other)):
             editor.send(awareness_message([number(first + index) + b"\1" + state for index in range(40)]))
             while state not in editor.recv(SECONDS):
@@ -441,8 +444,10 @@ def test_editor_can_join_a_room_whose_awareness_states_exceed_the_message_limit(
 def test_awareness_state_that_grows_in_its_echo_does_not_disconnect_other_editors(server: RealtimeProcess) -> None:
     """JSON.stringify writes 1e20 with 21 digits, so the echo of these states exceeds `limits.document`."""
     state = block(b"[%s0]" % (b"1e20," * 190))
-    with editors(server, "echo", 1) as (ann,), connect(f"{url(server)}/echo") as hostile:
-        hostile.send(awareness_message([number(index) + b"\1" + state for index in range(30)]))
+    with editors(server, "echo", 1) as (ann,), contextlib.ExitStack() as stack:
+        for first in (0, 15):
+            hostile = stack.enter_context(connect(f"{url(server)}/echo", max_queue=None))
+            hostile.send(awareness_message([number(first + index) + b"\1" + state for index in range(15)]))
         eventually(lambda: len(ann.do("awareness")) == 31, "the states")
         ann.do("insert", 0, "saved")
         eventually(lambda: text_of(base64.b64decode(server.api("collab_read", room="echo")["update"])), "the edit")
@@ -452,17 +457,44 @@ def test_awareness_state_that_grows_in_its_echo_does_not_disconnect_other_editor
 def test_editor_can_send_back_all_awareness_states_in_one_message(default_server: RealtimeProcess) -> None:
     """A second browser tab does that with the states that it gets from the first one."""
     state, echoed = b"[%s0]" % (b"1e20," * 3270), b"[%s0]" % (b"%d," % 10**20 * 3270)
-    with connect(f"{url(default_server)}/tabs") as editor:
-        editor.send(awareness_message([number(index) + b"\1" + block(state) for index in range(63)] + [b"\x40\1\2{}"]))
-        received = b""
-        while not received.endswith(b"{}"):
-            received += bytes(receive(editor))  # type: ignore[arg-type]
-        editor.send(
-            awareness_message([number(index) + b"\1" + block(echoed) for index in range(received.count(state))])
-        )
+    with contextlib.ExitStack() as stack:
+        editor, *others = [
+            stack.enter_context(connect(f"{url(default_server)}/tabs", compression=None, max_queue=None))
+            for _ in range(64)
+        ]
+        for index, other in enumerate(others):
+            other.send(awareness_message([number(index) + b"\1" + block(state)]))
+        editor.send(awareness_message([b"\x40\1\2{}"]))
+        received: set[int] = set()
+        while 0x40 not in received:
+            for message in read_messages(bytes(receive(editor))):  # type: ignore[arg-type]
+                received.update(entry.client_id for entry in read_entries(message.body))
+        editor.send(awareness_message([number(index) + b"\1" + block(echoed) for index in received - {0x40}]))
         editor.send(sync_message(STEP1, b"\0"))
         while receive(editor) != sync_message(STEP2, b"\0\0"):
             pass
+
+
+@pytest.mark.full
+def test_awareness_flood_from_read_only_connections_does_not_disturb_other_editors(
+    default_server: RealtimeProcess,
+) -> None:
+    address = f"{url(default_server)}/flooded?token={token(collab={'flooded': 'read'})}"
+    state = block(b'"%s"' % (b"x" * 16_000))
+    with editors(default_server, "flooded", 2) as (ann, bob), contextlib.ExitStack() as stack:
+        hostile = [stack.enter_context(connect(address, compression=None, max_queue=None)) for _ in range(4)]
+        for clock in range(1, 21):
+            for at, connection in enumerate(hostile):
+                connection.send(awareness_message([number(64 * at + n) + number(clock) + state for n in range(64)]))
+            ann.do("insert", 0, "a")
+            ann.do("setAwareness", {"at": clock})
+        eventually(lambda: bob.text == "a" * 20, "all edits")
+        with editors(default_server, "flooded", 1) as (newcomer,):
+            avatar = {"avatar": "y" * 16_100}
+            newcomer.do("setAwareness", avatar)
+            for expected in ({"at": 20}, avatar):
+                eventually(lambda expected=expected: expected in bob.do("awareness").values(), "the latest state")
+        assert ("sync", False) not in [*ann.events, *bob.events]
 
 
 def test_editors_per_room_are_limited(server: RealtimeProcess) -> None:

@@ -162,6 +162,18 @@ def test_awareness_states_fit_again_after_others_shrink_leave_or_expire() -> Non
     assert awareness.apply([Entry(4, 1, large), Entry(5, 1, large)], None, 60) == [Entry(4, 1, large)]
 
 
+@pytest.mark.parametrize("are_ids_taken", [False, True])
+def test_one_connection_cannot_fill_the_space_for_awareness_states(are_ids_taken: bool) -> None:
+    awareness, large = Awareness(16 << 10), b'"%s"' % (b"x" * 16_300)
+    if are_ids_taken:
+        awareness.apply([Entry(client_id, 1, b"{}") for client_id in range(64)], None, 0)
+    for now, clock in ((0, 2), (0, 3), (60, 4)):
+        awareness.expire(now)
+        assert len(awareness.apply([Entry(client_id, clock, large) for client_id in range(64)], ANN, now)) == 4
+    assert awareness.apply([Entry(100, 1, large)], BOB, 60)
+    assert awareness.apply([Entry(101, 1, large)], ANN, 60, own_id=101)
+
+
 def test_joining_editor_gets_only_as_many_awareness_states_as_fit_in_its_output_queue() -> None:
     awareness, small = Awareness(16 << 10, 32 << 20), Entry(1000, 1, b"{}")
     large = b'"%s"' % (b"x" * 16_000)

@@ -5,6 +5,7 @@ echo every update back to the server, so entries that are not newer must be drop
 """
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
@@ -23,6 +24,7 @@ from fastcore_services.realtime.collab.values import check_json
 STATE_TTL_SECONDS = 30.0
 REMOVED = b"null"
 CLIENT_IDS_MAX = 64  # Maximum number of client IDs per connection. Browser tabs can share a connection.
+CONNECTION_BYTES_MAX = 64 << 10  # Maximum total size of the states that a connection sends besides its own.
 # Maximum entries in one awareness update from an editor. The limit is high because editors also send back the entries
 # that they have received about other clients.
 ENTRIES_MAX = 10_000
@@ -65,6 +67,8 @@ class ClientState:
     """The connection that owns this Yjs client ID, or None if the client is connected to another worker."""
     updated_at: float
     echo_bytes: int
+    sender: Any = None
+    """The connection that `echo_bytes` is charged to. It sent the entry, but need not own the client ID."""
 
 
 def read_entries(update: bytes) -> list[Entry]:
@@ -110,18 +114,24 @@ class Awareness:
         """Create an empty room. `total_max` limits the sum of the states' `echo_bytes`."""
         self._state_max, self._free_bytes = state_max, total_max
         self._clients: dict[int, ClientState] = {}
+        self._sender_max = max(CONNECTION_BYTES_MAX, 2 * state_max)
+        self._sender_bytes = Counter[Any]()
 
     def drop_oversized(self, entries: Sequence[Entry]) -> list[Entry]:
         """Return `entries` without those whose state exceeds the size limit."""
         return [entry for entry in entries if len(entry.state) <= self._state_max]
 
-    def apply(self, entries: Sequence[Entry], editor: Any, now: float, *, is_first: bool = False) -> list[Entry]:
+    def apply(
+        self, entries: Sequence[Entry], editor: Any, now: float, *, is_first: bool = False, own_id: int | None = None
+    ) -> list[Entry]:
         """Apply Yjs awareness entries, such as cursor positions, and return those that changed the room's state.
 
         Args:
             editor: The connection that sent the entries, or None if another worker relayed them.
             is_first: Whether this is the connection's first update, which describes the editor itself. The connection
                 then becomes the owner of these entries, even if the editor's previous connection is still open.
+            own_id: The editor's own client ID. Its state does not count toward the connection's share, which the
+                editor may have used up by passing on what another browser tab has received.
         """
         changed = []
         # Number of client IDs that this connection owns. Recently removed IDs count too; otherwise an editor could add
@@ -129,6 +139,7 @@ class Awareness:
         owned: int | None = None
         for entry in entries:
             client = self._clients.get(entry.client_id)
+            sender = None if entry.client_id == own_id else editor
             if client is None:
                 if entry.state == REMOVED or len(self._clients) >= ROOM_CLIENT_IDS_MAX:
                     continue
@@ -139,17 +150,17 @@ class Awareness:
                         continue
                     owned += 1
                 client = ClientState(entry, editor, now, 0)
-                if not self._store(client, entry):
+                if not self._store(client, entry, sender):
                     continue
             elif entry.clock > client.entry.clock:
                 was_removed = client.entry.state == REMOVED
-                if not self._store(client, entry):
+                if not self._store(client, entry, sender):
                     continue
                 if editor is None or is_first or was_removed:
                     client.editor = editor
                 client.updated_at = now
             elif entry.clock == client.entry.clock and entry.state == REMOVED != client.entry.state:
-                self._store(client, entry)
+                self._store(client, entry, sender)
             else:
                 if is_first:
                     client.editor = editor
@@ -157,15 +168,22 @@ class Awareness:
             changed.append(entry)
         return changed
 
-    def _store(self, client: ClientState, entry: Entry) -> bool:
+    def _store(self, client: ClientState, entry: Entry, sender: Any) -> bool:
         """Make `entry` the client's latest entry, or return False if it does not fit. A removal always fits."""
         size = 0 if entry.state == REMOVED else entry.echo_bytes()
-        if size - client.echo_bytes > self._free_bytes:
+        charged = self._sender_bytes[sender] - (client.echo_bytes if client.sender is sender else 0)
+        if size - client.echo_bytes > self._free_bytes or (sender is not None and charged + size > self._sender_max):
             return False
-        self._free_bytes -= size - client.echo_bytes
-        client.entry, client.echo_bytes = entry, size
+        self._release(client)
+        self._free_bytes -= size
+        self._sender_bytes[sender] += size
+        client.entry, client.echo_bytes, client.sender = entry, size, sender
         self._clients[entry.client_id] = client
         return True
+
+    def _release(self, client: ClientState) -> None:
+        self._free_bytes += client.echo_bytes
+        self._sender_bytes[client.sender] -= client.echo_bytes
 
     def client_ids(self, editor: Any) -> list[int]:
         """Return the Yjs client IDs whose awareness state is active and belongs to the connection `editor`."""
@@ -191,12 +209,17 @@ class Awareness:
         """Drop the awareness (presence) state of each client that has not updated it for STATE_TTL_SECONDS."""
         for client_id, client in list(self._clients.items()):
             if now - client.updated_at > STATE_TTL_SECONDS:
-                self._free_bytes += self._clients.pop(client_id).echo_bytes
+                self._release(self._clients.pop(client_id))
+        self._sender_bytes = +self._sender_bytes  # Forget the connections that have no states left.
 
     def present(self, now: float) -> list[Entry]:
         """Return the entries for a joining editor: those of all clients, up to INITIAL_STATES_BYTES."""
         self.expire(now)
         return _smallest_entries(self._clients.values())
+
+    def latest(self, now: float) -> list[Entry]:
+        """Return the entries for an editor that has missed some: those of `present`, and the recent removals."""
+        return self.present(now) + [client.entry for client in self._clients.values() if client.entry.state == REMOVED]
 
     def present_locally(self, now: float) -> list[Entry]:
         """Return the entries for a joining worker: those of this worker's clients, up to INITIAL_STATES_BYTES."""

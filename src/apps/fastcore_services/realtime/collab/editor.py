@@ -68,11 +68,11 @@ class Editor:
 
     __slots__ = (
         "_close_code",
-        "_has_sent_awareness",
         "_inbox",
         "_inbox_bytes",
         "_is_refused",
         "_is_warned",
+        "_own_id",
         "_rooms",
         "_time_slice",
         "address",
@@ -93,8 +93,8 @@ class Editor:
         """Whether the editor has read or written the stored document on this connection."""
         self._rooms = rooms
         self._time_slice = TimeSlice()
-        self._has_sent_awareness = False
-        """Whether the editor has sent an awareness update."""
+        self._own_id: int | None = None
+        """The Yjs client ID in the editor's first awareness entry, which describes the editor itself."""
         self._is_refused = self._is_warned = False
         self._inbox: deque[Message] = deque()
         self._inbox_bytes = 0
@@ -106,7 +106,7 @@ class Editor:
     # --- incoming messages ---
 
     def message(self, data: bytes, is_binary: bool) -> None:
-        if self._has_sent_awareness and data in self.room.echoes:
+        if self._own_id is not None and data in self.room.echoes:
             return
         began = time.monotonic()
         try:
@@ -221,17 +221,18 @@ class Editor:
 
     def _update_awareness(self, update: bytes) -> None:
         received = read_editor_entries(update)
-        if self.client.closing:
+        if self.client.closing or not received:
             return
+        if is_first := self._own_id is None:
+            self._own_id = received[0].client_id
         entries = self.room.awareness.drop_oversized(received)
         if len(entries) < len(received):
             self._rooms.log_oversized_awareness(self)
             # The editor times out unless it receives something, which is normally the echo of its own state.
             self.client.send(KEEPALIVE, binary=True)
         self.room.publish_awareness(
-            self.room.awareness.apply(entries, self, time.monotonic(), is_first=not self._has_sent_awareness)
+            self.room.awareness.apply(entries, self, time.monotonic(), is_first=is_first, own_id=self._own_id)
         )
-        self._has_sent_awareness = True
 
     def _write(self, updates: list[bytes]) -> None:
         if not updates:

@@ -15,6 +15,7 @@ from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.collab import awareness
 from fastcore_services.realtime.collab.awareness import Awareness, Entry, read_entries
+from fastcore_services.realtime.collab.awareness_queue import AwarenessQueue
 from fastcore_services.realtime.collab.document_cache import Changes, DocumentCache
 from fastcore_services.realtime.collab.editor import FAILED, Editor
 from fastcore_services.realtime.collab.protocol import KEEPALIVE, UPDATE, read_messages, sync_message
@@ -24,8 +25,8 @@ from fastcore_services.realtime.core import codes
 
 log = logging.getLogger("fastcore.realtime")
 
-ECHOES_MAX = 256
-RING_AWARENESS_BYTES_MAX = 2048  # Larger awareness updates from other workers are sent without the ring buffer.
+ECHOES_MAX = 1024
+BACKLOG_BYTES_MAX = 64 << 10  # An editor with more unsent output than this gets no awareness entries.
 
 
 class Room:
@@ -47,13 +48,16 @@ class Room:
         self._channel = f"\0editors {self._ring.reader_id} {name}"
         self._is_behind = False
         self._reader: gevent.Greenlet[[], None] | None = None
-        self._unsent_states: dict[int, Entry] = {}
-        self._state_sender: gevent.Greenlet[[], None] | None = None
+        self._to_editors = AwarenessQueue(self._deliver_awareness)
+        self._to_workers = AwarenessQueue(self._relay_awareness)
+        self._skipped: set[Editor] = set()
+        """The editors that have missed awareness entries because they were not reading fast enough."""
         self._stop_listening = relay.listen(name, self._on_message)
         relay.send(name, AwarenessQuery())
 
     def close(self) -> None:
         self._stop_listening()
+        self._relay_awareness(self._to_workers.take_all())  # The worker may exit before these departures are due.
         if self._reader is not None:
             self._reader.kill(block=False)
 
@@ -69,15 +73,15 @@ class Room:
 
     def leave(self, editor: Editor) -> None:
         self.editors.discard(editor)
+        self._skipped.discard(editor)
         self.publish_awareness(self.awareness.leave(editor))
 
     def _on_message(self, message: Message) -> None:
         if isinstance(message, AwarenessQuery):
-            for states in awareness.messages(self.awareness.present_locally(time.monotonic())):
-                self._relay.send(self.name, AwarenessUpdate(states))
+            self._to_workers.put(self.awareness.present_locally(time.monotonic()))
         elif isinstance(message, AwarenessUpdate):
             for _, _, body in read_messages(message.message):
-                self._receive_awareness(self.awareness.apply(read_entries(body), None, time.monotonic()))
+                self._to_editors.put(self.awareness.apply(read_entries(body), None, time.monotonic()))
         elif message.changes is None:
             self.catch_up()
         else:
@@ -168,39 +172,39 @@ class Room:
         self.awareness.expire(time.monotonic())
         for editor in self.editors - self.awareness.editors():
             editor.client.send(KEEPALIVE, binary=True)
+        if self._skipped:
+            gevent.spawn(self._deliver_awareness, [])  # They must catch up even if no state changes.
 
     def publish_awareness(self, entries: list[Entry]) -> None:
         """Send awareness entries of this worker's editors to the room's editors on all workers."""
+        self._to_editors.put(entries)
+        self._to_workers.put(entries)
+
+    def _relay_awareness(self, entries: list[Entry]) -> None:
         for message in awareness.messages(entries):
-            self._deliver_awareness(message)
             self._relay.send(self.name, AwarenessUpdate(message))
 
-    def _receive_awareness(self, entries: list[Entry]) -> None:
-        """Send new awareness entries of other workers to this worker's editors."""
-        if sum(len(entry.state) for entry in entries) > RING_AWARENESS_BYTES_MAX:
-            self._unsent_states.update((entry.client_id, entry) for entry in entries)
-            if not self._state_sender:  # A greenlet that has finished is false.
-                self._state_sender = gevent.spawn(self._send_unsent_states)
-        elif entries:
-            self._deliver_awareness(awareness.message(entries))
+    def _deliver_awareness(self, entries: list[Entry]) -> None:
+        """Send entries to the editors that keep up. The others get the current states once they have caught up.
 
-    def _send_unsent_states(self) -> None:
-        while self._unsent_states:
-            messages = awareness.messages(self._unsent_states.values())
-            self._unsent_states.clear()
-            for message in messages:
-                self._expect_echo(message)
-            self._send_directly(messages)
-
-    def _expect_echo(self, message: bytes) -> None:
-        self.echoes[message] = None
-        if len(self.echoes) > ECHOES_MAX:
+        The ring buffer is not used, because it cannot skip messages and would disconnect an editor that falls behind.
+        """
+        # An editor leaves its own entry out of an echo, so only the echoes of single entries are sure to be recognized.
+        messages = [awareness.message([entry]) for entry in entries]
+        self.echoes.update(dict.fromkeys(messages))
+        while len(self.echoes) > ECHOES_MAX:
             del self.echoes[next(iter(self.echoes))]
-
-    def _deliver_awareness(self, message: bytes) -> None:
-        self._expect_echo(message)
-        try:
-            self._ring.publish(self._channel, message, binary=True)
-        except (ChannelsError, TimeoutError, ValueError) as error:
-            # Losing the update is harmless, because editors resend their awareness state within 15 s.
-            log.warning("room %r: cannot publish an awareness update: %s", self.name, error)
+        time_slice = TimeSlice()
+        for editor in list(self.editors):
+            began, client = time.monotonic(), editor.client
+            if client.closing:
+                continue
+            if client.lagging or client.unread > BACKLOG_BYTES_MAX:
+                self._skipped.add(editor)
+            else:
+                missed = awareness.messages(self.awareness.latest(began)) if editor in self._skipped else []
+                self._skipped.discard(editor)
+                for message in missed + messages:
+                    client.send(message, binary=True)
+            time_slice.charge(began)
+            time_slice.yield_if_used_up()
