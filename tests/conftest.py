@@ -14,6 +14,7 @@ from gevent.hub import Hub
 from hypothesis import HealthCheck, settings
 
 from tests.support import processes
+from tests.support.fork_server import FORK_SERVERS
 
 # Test classes inherit from the contracts, whose failed assertions should show their values too.
 pytest.register_assert_rewrite("tests.support.contracts")
@@ -36,6 +37,7 @@ def pytest_configure() -> None:
     os.environ["PYDANTIC_DISABLE_PLUGINS"] = "1"
     # Debian puts nginx, pgbouncer and tc in directories that only root has on its PATH.
     os.environ["PATH"] += ":/usr/sbin:/sbin"
+    FORK_SERVERS.is_enabled = True
 
     # A shell ignores SIGINT and SIGQUIT in background jobs, and nohup ignores SIGHUP. Child processes would inherit that
     # and disregard the signals that tests send. Unlike SIG_IGN, a handler is reset to the default action by exec.
@@ -44,6 +46,10 @@ def pytest_configure() -> None:
     for number in (signal.SIGQUIT, signal.SIGHUP):
         if signal.getsignal(number) == signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
+
+
+def pytest_unconfigure() -> None:
+    FORK_SERVERS.close()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -87,9 +93,14 @@ def remove_module_directories(
 @pytest.fixture(scope="module", autouse=True)
 def no_process_outlives_its_module(remove_module_directories: None) -> Iterator[None]:
     """Kill and report processes that a test module left running, so that they cannot disturb later tests."""
-    before = processes.children(os.getpid())
+
+    def started() -> set[int]:
+        servers = FORK_SERVERS.pids()
+        return processes.children(os.getpid()).union(*map(processes.children, servers)) - servers
+
+    before = started()
     yield
-    left = {pid: processes.command_line(pid) for pid in processes.children(os.getpid()) - before}
+    left = {pid: processes.command_line(pid) for pid in started() - before}
     # A zombie has no command line. multiprocessing keeps its resource tracker until the interpreter exits.
     running = {pid: command for pid, command in left.items() if command and "resource_tracker" not in command}
     for pid in running:

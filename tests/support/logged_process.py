@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from tests.support.fork_server import FORK_SERVERS, ForkedProcess
 from tests.support.waiting import SECONDS
 
 
@@ -20,9 +21,15 @@ class LoggedProcess:
 
     def spawn(self, command: Sequence[str], **options: Any) -> None:
         """Start `command` in a new session. `options` are those of `Popen`."""
-        self.process = subprocess.Popen(
-            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True, **options
-        )
+        environment = options.get("env", os.environ)
+        needs_exec = any(value is not None for name, value in options.items() if name != "env")
+        self.process: subprocess.Popen[bytes] | ForkedProcess
+        if not needs_exec and FORK_SERVERS.can_start(command, environment):
+            self.process = FORK_SERVERS.start(command, environment)
+        else:
+            self.process = subprocess.Popen(
+                command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True, **options
+            )
         self.reader = threading.Thread(target=self._read, args=[self.process.stdout], daemon=True)
         self.reader.start()
 

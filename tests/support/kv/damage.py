@@ -7,7 +7,6 @@ import shlex
 import signal
 import struct
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,7 +18,9 @@ from fastcore.hashing import crc32c, crc32c_mask
 from fastcore.wal import Log
 from fastcore_services.kv.repair.directory import RepairError
 from fastcore_services.kv.repair.procedures import Options, repair
+from tests.support.fork_server import FASTCORE
 from tests.support.kv.process import KvProcess
+from tests.support.logged_process import LoggedProcess
 from tests.support.waiting import SECONDS, eventually
 
 SNAPSHOT_HEADER = 368
@@ -62,8 +63,13 @@ def fail_second_replay(directory: Path, marker: bytes) -> None:
 
 def kv_command(*arguments: object) -> subprocess.CompletedProcess[str]:
     """Run `fastcore kv ...`. The result's `stdout` includes standard error."""
-    command = [sys.executable, "-m", "fastcore_services.cli.main", "kv", *map(str, arguments)]
-    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
+    command, running = [*FASTCORE, "kv", *map(str, arguments)], LoggedProcess()
+    running.spawn(command)
+    try:
+        status = running.process.wait(120)
+    finally:
+        running.kill()
+    return subprocess.CompletedProcess(command, status, running.log_text())
 
 
 def follow_advice(text: str, containing: str = "--data") -> subprocess.CompletedProcess[str]:
