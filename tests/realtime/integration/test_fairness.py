@@ -14,7 +14,8 @@ from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS
 
-SETTINGS = f"{OPEN}memory: {{channels: 256}}\n"
+# A test client replies to pings only while it reads, and some are idle for as long as another client's flood lasts.
+SETTINGS = f"{OPEN}memory: {{channels: 256}}\ntimeouts: {{ping: 10m}}\n"
 COMMANDS = 1000
 
 
