@@ -15,6 +15,9 @@ from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
 
+SMALL_LOG = "limits: {request: 2MB, segment: 8MB}\n"
+"""With the default limits, each node writes 430 MB to preallocate its log, which doubles the cost of starting it."""
+
 
 def single_node_cluster(data: Path, peer_port: int) -> str:
     """Bootstrap a cluster of one node in `data`, and return its settings except for `data` and `peer_secret`."""
@@ -31,6 +34,7 @@ class KvCluster:
         start: False only writes the settings files; the cluster is neither bootstrapped nor started.
         environments: Additional environment variables by node number.
         replicated: Whether to use replicated mode, in which `groups` does not apply.
+        small_log: Whether to add `SMALL_LOG` if `settings` has no `limits`.
     """
 
     def __init__(
@@ -43,7 +47,10 @@ class KvCluster:
         start: bool = True,
         environments: dict[int, dict[str, str]] | None = None,
         replicated: bool = False,
+        small_log: bool = True,
     ):
+        if small_log and "limits:" not in settings:
+            settings = SMALL_LOG + settings
         ports = free_ports(count)
         peers = ", ".join(f"{i}=127.0.0.1:{via(port)}" for i, port in enumerate(ports, 1))
 

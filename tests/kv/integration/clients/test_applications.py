@@ -33,7 +33,7 @@ def kv(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory)
         yield process
         process.stop()
         return
-    cluster = KvCluster(directory, replicated=True)
+    cluster = KvCluster(directory, replicated=True, small_log=False)
     try:
         cluster.wait_until_balanced()
         yield cluster.followers()[0]

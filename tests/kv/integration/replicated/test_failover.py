@@ -37,7 +37,7 @@ class Network:
         self.heal()
         self.environment = {FAILOVER: "60s"}  # A slow election on a busy machine must not fail requests.
         environments = dict.fromkeys(self._reachable, self.environment)
-        self.cluster = KvCluster(directory, via=via, environments=environments, replicated=True)
+        self.cluster = KvCluster(directory, via=via, environments=environments, replicated=True, small_log=False)
         stack.callback(self.cluster.kill)
         stack.callback(self.heal)
 

@@ -18,7 +18,9 @@ Connect = Callable[["redis.Redis"], Any]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    nodes = KvCluster(tmp_path_factory.mktemp("kv"), settings="scripting: {busy_threshold: 1s}\n", replicated=True)
+    nodes = KvCluster(
+        tmp_path_factory.mktemp("kv"), settings="scripting: {busy_threshold: 1s}\n", replicated=True, small_log=False
+    )
     try:
         eventually(lambda: all(node.get("/status")["connected"] == 2 for node in nodes.running), "all connections")
         yield nodes

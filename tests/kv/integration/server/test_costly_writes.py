@@ -47,7 +47,7 @@ def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    nodes = KvCluster(tmp_path_factory.mktemp("cluster"), replicated=True)
+    nodes = KvCluster(tmp_path_factory.mktemp("cluster"), replicated=True, small_log=False)
     yield nodes
     nodes.stop()
 

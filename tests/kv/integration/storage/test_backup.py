@@ -27,7 +27,7 @@ def standalone(tmp_path: Path) -> Iterator[KvProcess]:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[KvCluster]:
-    cluster = KvCluster(tmp_path, count=3, groups=5)
+    cluster = KvCluster(tmp_path, count=3, groups=5, small_log=False)
     cluster.wait_until_balanced()
     yield cluster
     cluster.stop()

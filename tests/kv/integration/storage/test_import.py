@@ -328,7 +328,7 @@ def test_redis_cluster_is_imported_into_a_sharded_cluster(fastcore: Fastcore, tm
             servers[-1].client().function_load(LIBRARY)
         clients = [server.client() for server in servers]
         clients[0].execute_command("CLUSTER", "MEET", "127.0.0.1", servers[1].port, bus_ports[1])
-        cluster = KvCluster(tmp_path, count=3, groups=5)
+        cluster = KvCluster(tmp_path, count=3, groups=5, small_log=False)
         stack.callback(cluster.stop)
         cluster.wait_until_balanced()
         eventually(lambda: all(b"state:ok" in c.execute_command("CLUSTER", "INFO") for c in clients), "Redis Cluster")
