@@ -186,7 +186,7 @@ class TestLog:
     def test_editor_that_sends_an_oversized_message_is_logged(self, server: RealtimeProcess) -> None:
         url = f"ws://127.0.0.1:{server.port}/collab/large?token={signed(sub='ann', collab=['large'])}"
         with connect(url) as ws, pytest.raises(ConnectionClosed):
-            ws.send(bytes(200_000))  # The limit for a message is at least 160 KB.
+            ws.send(bytes(2 << 20))  # The limit for a message is at least 1 MB.
             while True:
                 ws.recv(SECONDS)
         assert_logged(server, "collab.limits.document", action="editor", code=4413, user="ann", room="large")
