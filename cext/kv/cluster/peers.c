@@ -285,9 +285,17 @@ static void on_leadership(server *s, uint64_t from, fc_slice text)
     }
 }
 
+/* Returns whether `node` leads a group. After a restart, the leader's announcement can arrive before its first Raft
+ * heartbeat. Ignoring it would change the replication ID if this node became the leader before the next one. */
+static bool is_led_by(const server *s, uint32_t number, uint64_t node)
+{
+    uint64_t leader = kvs_leader_of(s, number);
+    return node == (leader ? leader : s->groups[number].leader);
+}
+
 static void on_replication_id(server *s, uint64_t from, fc_slice text)
 {
-    if (text.n == sizeof s->replication_id - 1 && from == kvs_leader_of(s, FC_KV_REPLICATED_GROUP))
+    if (text.n == sizeof s->replication_id - 1 && is_led_by(s, FC_KV_REPLICATED_GROUP, from))
         memcpy(s->replication_id, text.p, text.n);
 }
 
@@ -298,7 +306,7 @@ static void on_group_ids(server *s, uint64_t from, fc_slice text)
         p = fc_get_varint32(p, end, &number);
         if (!p || number >= FC_KV_GROUPS_MAX || end - p < GROUP_ID_DIGITS)
             return;
-        if (from == kvs_leader_of(s, number))
+        if (is_led_by(s, number, from))
             memcpy(s->groups[number].replication_id, p, GROUP_ID_DIGITS);
     }
 }

@@ -20,7 +20,7 @@ SETTINGS = f"{TOKENS}{OPEN}limits: {{user_connections: 1}}\n"
 SCENARIOS = (
     list(itertools.product(backbones.KINDS, backbones.FAULTS))
     if backbones.ALL
-    else [("cluster", "kill"), ("kv-sharded", "freeze")]
+    else [("cluster", "kill"), ("kv-sharded", "freeze"), ("kv-sharded", "switch_over")]
 )
 
 
