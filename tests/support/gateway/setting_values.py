@@ -95,6 +95,9 @@ changes(
     rate_limit_keys=200_000,
     underscores_in_headers=True,
 )
+CONSOLE = {"console": [{"service": "kv", "url": "https://$closed"}]}
+changes("", console=CONSOLE["console"])
+changes("console.0", CONSOLE, service="tasks", url="http://$closed", name="cache", ca_file="$dir/b.pem")
 TLS = {"tls": {"listen": ["$spare"], "certificates": [CERTIFICATE]}}
 TLS_VALUES: dict[str, Any] = {
     "certificate": Also("$dir/b.pem", key="$dir/b.key"),

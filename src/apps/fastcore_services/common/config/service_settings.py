@@ -5,10 +5,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Annotated, Any, Generic, TypeVar
 
-from pydantic import SecretStr
+from pydantic import Field, SecretStr
 
 from fastcore.logformat import LogFormat, LogLevel
 from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, Section
+from fastcore_services.common.config.console import INSTANCES_MAX, Instance, check_console
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
 from fastcore_services.common.config.settings_file import read_settings, read_token
 from fastcore_services.common.config.tls import Tls
@@ -37,6 +38,9 @@ class ProcessSettings(Section):
     """File that contains `control_token`, such as a mounted secret."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
     """Host names that the control plane accepts besides its own address and localhost. Prevents DNS rebinding."""
+    console: Annotated[tuple[Instance, ...], Field(max_length=INSTANCES_MAX)] = ()
+    """The other service instances that this control plane's web console shows. All must have the same
+    `control_token`."""
 
 
 Model = TypeVar("Model", bound=Section)
@@ -87,6 +91,8 @@ class ServiceSettings(Generic[Model]):
         if loaded.settings:
             loaded.settings = self._with_secrets(loaded, loaded.settings)
             findings += self._findings(loaded.settings, environment)
+        if isinstance(settings := loaded.settings, ProcessSettings):
+            findings += check_console(settings.console, settings.control, settings.control_token is not None)
         loaded.add_problems(loaded.problem(path, message) for path, message in findings)
         if loaded.problems:
             loaded.settings = None

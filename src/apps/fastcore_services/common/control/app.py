@@ -14,6 +14,7 @@ from fastcore_services.common.control import openapi, problems
 from fastcore_services.common.control.guard import DataPlaneAuth, Guard
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime import background
+from fastcore_services.common.ui.console import Console
 
 
 class Plane(Protocol):
@@ -100,6 +101,8 @@ def create_control_app(
     def describe(req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = openapi.document(title, table)
 
+    settings = plane.settings
+    console = Console(settings)
     table = (
         Endpoint("/livez", "Liveness probe. Succeeds if this worker responds.", livez, needs_token=False),
         Endpoint(
@@ -119,13 +122,14 @@ def create_control_app(
         Endpoint("/status", "Get the version, uptime and state of the service.", status),
         *([Endpoint("/config", "Get the effective settings and their origins.", config)] if loaded is not None else []),
         *endpoints,
+        console.endpoint,
         Endpoint("/openapi.json", "Get this OpenAPI document.", describe),
     )
-    settings = plane.settings
     token = settings.control_token.get_secret_value() if settings.control_token else None
-    open_paths = [endpoint.path for endpoint in table if not endpoint.needs_token]
+    open_paths = [endpoint.path for endpoint in table if not endpoint.needs_token] + console.open_paths
     guard = Guard(token, settings.control, settings.control_hosts, open_paths, data_plane)
     app: falcon.App[Any, Any] = falcon.App(middleware=[*outer, guard])
     problems.install(app)
     openapi.add_routes(app, table)
+    console.add_routes(app)
     return app

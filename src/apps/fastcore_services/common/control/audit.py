@@ -4,7 +4,7 @@
      "number": 12, ...}
 
 Rejected requests are also logged, with their status. Handlers can add fields through `details(req)`, but must not add
-secrets.
+secrets. If a console forwarded the request, `by` is the console, and `forwarded_for` is the client that it reports.
 """
 
 import json
@@ -22,6 +22,7 @@ import gevent.lock
 import gevent.pool
 
 from fastcore import durable, logformat
+from fastcore_services.common.control.guard import CLIENT_HEADER
 from fastcore_services.common.runtime.threads import in_thread
 
 log = logging.getLogger("fastcore.audit")
@@ -63,6 +64,7 @@ class AuditTrail:
         entry = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "by": req.env.get("REMOTE_ADDR") or "unix",
+            **({"forwarded_for": client[:64]} if (client := req.get_header(CLIENT_HEADER)) else {}),
             "method": req.method,
             "path": req.path,
             "status": falcon.http_status_to_code(resp.status),

@@ -6,6 +6,7 @@
 3. On a loopback address the Host header must name this machine. A page that rebinds its DNS name to 127.0.0.1 reaches
    us from the user's own browser, but sends its own name.
 4. Browsers may not send changes on behalf of other origins. `openapi` also refuses requests that need no preflight.
+5. A request that another instance's console forwards is local only if the console's own client is local too.
 """
 
 import functools
@@ -28,8 +29,11 @@ SECURITY_HEADERS = {
 }
 DENY_ALL_POLICY = "default-src 'none'; frame-ancestors 'none'"
 LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
-MONITORING_PATHS = frozenset({"/metrics", "/status", "/statistics", "/config", "/openapi.json"})
+MONITORING_PATHS = frozenset({"/metrics", "/status", "/statistics", "/config", "/instances", "/openapi.json"})
 """Read-only endpoints that expose no client data or secrets, so local clients need no data plane password for them."""
+CLIENT_HEADER = "Fastcore-Console-Client"
+"""The address of the client for which a console forwards a request, or `unix`. Any peer can send this header, so it
+only ever restricts access."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +83,11 @@ class Guard:
         if self._token is None:
             if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
                 raise falcon.HTTPForbidden(description="the control port needs a control_token to serve remote clients")
+            if (client := req.get_header(CLIENT_HEADER)) not in (None, "unix") and not is_local_peer(client or "?"):
+                raise falcon.HTTPForbidden(
+                    description="this instance has no control_token, so it does not serve a console's remote clients; "
+                    "give all instances the same control_token"
+                )
             is_public = req.path in self._open or (is_read and req.path in MONITORING_PATHS)
             if self._data_plane and not is_public and self._data_plane.is_required(req.path):
                 _require_password(req, self._data_plane.password)

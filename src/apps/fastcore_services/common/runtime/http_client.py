@@ -46,7 +46,9 @@ class _BoundedStream(io.RawIOBase):
         super().close()
 
 
-class _BoundedResponse(HTTPResponse):
+class BoundedResponse(HTTPResponse):
+    """A response that raises OSError once it exceeds WIRE_BYTES_MAX."""
+
     def begin(self) -> None:
         self.fp = io.BufferedReader(_BoundedStream(self.fp.detach()))
         super().begin()
@@ -56,7 +58,7 @@ class _BoundedHandler(urllib.request.HTTPSHandler, urllib.request.HTTPHandler):
     def do_open(self, http_class: Any, req: urllib.request.Request, **options: Any) -> HTTPResponse:
         def connect(*args: Any, **kwargs: Any) -> Any:
             connection = http_class(*args, **kwargs)
-            connection.response_class = _BoundedResponse
+            connection.response_class = BoundedResponse
             return connection
 
         return super().do_open(connect, req, **options)
@@ -140,7 +142,7 @@ class ConnectionPool:
     def _create_connection(self) -> HTTPConnection:
         context = self._context
         connection = HTTPSConnection(self._host, context=context) if context else HTTPConnection(self._host)
-        connection.response_class = _BoundedResponse
+        connection.response_class = BoundedResponse
         return connection
 
     def _take_idle(self) -> HTTPConnection | None:

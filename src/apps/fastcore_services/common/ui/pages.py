@@ -5,8 +5,10 @@ A UI consists of the shared `index.html`, the shared styles and components in `s
 Content-Security-Policy allows resources only from the same origin.
 """
 
+import functools
 from importlib import resources
 from importlib.resources.abc import Traversable
+from string import Template
 
 import falcon
 
@@ -27,8 +29,12 @@ TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg":
 
 
 def static_files(package: str) -> dict[str, Traversable]:
-    """Return the shared static files and the files in the `page` directory of `package`, by name."""
-    directories = [resources.files(__package__) / "static", resources.files(package) / "page"]
+    """Return the shared static files and the files in the `page` directory of `package`, by name.
+
+    The package is not imported, because a console also serves the pages of the other services.
+    """
+    root, *subpackages = package.split(".")
+    directories = [resources.files(__package__) / "static", resources.files(root).joinpath(*subpackages, "page")]
     return {
         file.name: file for directory in directories for file in directory.iterdir() if extension(file.name) in TYPES
     }
@@ -45,15 +51,21 @@ def policy(**overrides: str) -> str:
     return "; ".join(f"{name} {value}" for name, value in rules.items())
 
 
-def endpoints(service: str) -> list[Endpoint]:
-    """Return the endpoints that serve the web UI of `service`: the index at `/`, and other files under `/page/`."""
-    index = (resources.files(__package__) / "index.html").read_text().replace("$service", service)
+def endpoints(service: str, prefix: str = "") -> list[Endpoint]:
+    """Return the endpoints that serve the web UI of `service`: the index at `/`, and other files under `/page/`.
+
+    `prefix` is the path under which the caller serves these endpoints.
+    """
+    template = Template((resources.files(__package__) / "index.html").read_text())
+    index = template.substitute(service=service, prefix=prefix).encode()
+    return [_endpoint("/", "Get the web UI, which prompts for the token.", index, TYPES["html"]), *_files(service)]
+
+
+@functools.cache
+def _files(service: str) -> list[Endpoint]:
     return [
-        _endpoint("/", "Get the web UI, which prompts for the token.", index.encode(), TYPES["html"]),
-        *(
-            _endpoint(f"/page/{name}", "Get a static file of the web UI.", file.read_bytes(), TYPES[extension(name)])
-            for name, file in sorted(static_files(f"fastcore_services.{service}.control").items())
-        ),
+        _endpoint(f"/page/{name}", "Get a static file of the web UI.", file.read_bytes(), TYPES[extension(name)])
+        for name, file in sorted(static_files(f"fastcore_services.{service}.control").items())
     ]
 
 

@@ -52,7 +52,7 @@ def check_unprivileged(text: str, active_text: str) -> None:
     if changed := [dotted(path) for path, content in parts if content not in active]:
         raise TokenRequiredError(
             f"{', '.join(changed[:NAMES_SHOWN])}: the API requires a control_token to change settings that involve "
-            "files, environment variables, code, Unix sockets or the token itself. "
+            "files, environment variables, code, Unix sockets, the console or the token itself. "
             "Set control_token, or make the change in the config file"
         )
 
@@ -79,6 +79,8 @@ def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
             path = value.get("path") if isinstance(value, dict) else value
             if path not in (None, "off", "-"):
                 yield (name,), (name, path)
+        elif name == "console" and value:
+            yield (name,), (name, value)  # The listed instances receive the passwords that the console's users enter.
         elif _is_privileged(name, value) or (name == "redis" and any("?" in url for url in _strings(value))):
             # Setting a Redis URL with a query string also requires `control_token`, because URL options such as
             # ssl_keyfile make the gateway read local files.

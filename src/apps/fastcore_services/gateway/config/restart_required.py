@@ -18,6 +18,7 @@ LIVE = frozenset(
         "control_token",
         "control_token_file",
         "control_hosts",
+        "console",
         "audit_log",
         "auth.providers",
         "ip_filter",

@@ -53,7 +53,8 @@ POLL_SECONDS = 5.0  # Polling interval for file systems without change notificat
 RETRY_SECONDS = 1.0
 HTPASSWD_POLL_SECONDS = 1.0
 WRITER_POLL_SECONDS = 0.1
-CONTROL_SETTINGS = ("control_token", "control_hosts", "audit_log")  # Changing these rebuilds the control plane.
+# Changing these settings rebuilds the control plane.
+CONTROL_SETTINGS = ("control_token", "control_hosts", "console", "audit_log")
 TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 WORKER_POLL_SECONDS = 0.005
 # A reload yields to the event loop after this much work, so that requests are still served. Applying 5,000 routes in

@@ -1,0 +1,182 @@
+"""Forwards the console's API requests to the control plane of another instance.
+
+The console has no credentials of its own. It passes on the client's token and address, and the instance applies its own
+access control to them. An instance is not trusted either: its responses are served from the console's origin, so only
+data is passed back, never anything that a browser would execute or follow.
+"""
+
+import re
+import socket
+import ssl
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
+from typing import Any
+from urllib.parse import unquote
+
+import falcon
+import gevent
+import gevent.lock
+
+from fastcore_services.common.config.console import Instance
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.control.client import connect
+from fastcore_services.common.control.guard import CLIENT_HEADER
+from fastcore_services.common.runtime.http_client import WIRE_BYTES_MAX, BoundedResponse
+from fastcore_services.common.runtime.threads import in_thread
+
+STATUS_SECONDS = 4.0  # Browsers open only six connections per server, so polls of hung instances must end soon.
+READ_SECONDS = 15.0
+WRITE_SECONDS = 75.0  # A gateway can take a minute to apply a new configuration.
+CONCURRENT_MAX = 32  # The limit applies to each instance in each worker.
+
+METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE")
+REQUEST_HEADERS = ("Authorization", "Content-Type", "Idempotency-Key", "If-Match")
+RESPONSE_HEADERS = ("ETag", "Idempotent-Replayed", "Retry-After", "WWW-Authenticate")
+DATA_TYPES = ("application/json", "application/problem+json", "application/yaml", "text/plain")
+
+_STATUSES = frozenset(status for status in HTTPStatus if 200 <= status < 300 or status >= 400)
+_TARGET = re.compile(r"(/[^/?#\\]+)+(\?[^#]*)?")
+_NEXT_LINK = re.compile(r'<(/[^<>]*)>; *rel="?next"?')
+
+
+class Forwarder:
+    """Forwards the requests under the path `prefix` to one instance.
+
+    Args:
+        has_token: Whether the console's own control plane has a `control_token`.
+    """
+
+    def __init__(self, name: str, instance: Instance, prefix: str, has_token: bool):
+        self._name, self._instance, self._prefix, self._has_token = name, instance, prefix, has_token
+        self._address = instance.address
+        self._permits = gevent.lock.BoundedSemaphore(CONCURRENT_MAX)
+        self._tls: ssl.SSLContext | None = None
+        self._lookup: gevent.Greenlet[..., Any] | None = None
+
+    def forward(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Send `req` to the instance, and copy its response to `resp`."""
+        _check_request(req)
+        target = self._target(req)
+        if not self._permits.acquire(blocking=False):
+            raise falcon.HTTPServiceUnavailable(
+                description=f"{CONCURRENT_MAX} requests are already waiting for {self._name}; try again later",
+                retry_after=1,
+            )
+        is_read = req.method in ("GET", "HEAD")
+        seconds = WRITE_SECONDS if not is_read else STATUS_SECONDS if target == "/status" else READ_SECONDS
+        subject = f"{self._name} at {self._instance.url}"
+        caution = "" if is_read else "; check whether the change was made before you repeat it"
+        try:
+            with gevent.Timeout(seconds, TimeoutError()):
+                self._exchange(req, resp, target, seconds)
+        except TimeoutError:
+            raise falcon.HTTPGatewayTimeout(
+                description=f"{subject} did not respond within {seconds:g} s{caution}"
+            ) from None
+        except (OSError, HTTPException, ValueError) as error:
+            reason = getattr(error, "strerror", None) or str(error)
+            raise falcon.HTTPBadGateway(description=f"the request to {subject} failed: {reason:.300}") from None
+        finally:
+            self._permits.release()
+
+    def _target(self, req: falcon.Request) -> str:
+        """Return the request target without the prefix. It stays encoded, because a key can contain a slash."""
+        raw = str(req.env.get("RAW_URI", ""))
+        target = raw.removeprefix(self._prefix)
+        is_plain = target != raw and target.isascii() and _is_header_safe(target) and " " not in target
+        segments = map(unquote, target.partition("?")[0].split("/"))
+        if not is_plain or not _TARGET.fullmatch(target) or not {".", ".."}.isdisjoint(segments):
+            raise falcon.HTTPBadRequest(
+                description="the path must be percent-encoded, and must not have empty, '.' or '..' segments"
+            )
+        return target
+
+    def _exchange(self, req: falcon.Request, resp: falcon.Response, target: str, seconds: float) -> None:
+        body = req.bounded_stream.read()
+        if len(body) != (req.content_length or 0):
+            raise falcon.HTTPBadRequest(description="the request body is shorter than its Content-Length")
+        headers = {name: value for name in REQUEST_HEADERS if (value := req.get_header(name)) is not None}
+        if not all(map(_is_header_safe, headers.values())):  # http.client's error would quote the token.
+            raise falcon.HTTPBadRequest(description="header values must not contain control characters")
+        headers["Host"] = "localhost" if self._address.path else str(self._address)
+        headers[CLIENT_HEADER] = req.env.get("REMOTE_ADDR") or "unix"
+        with closing(self._connect(seconds)) as connection:
+            connection.response_class = BoundedResponse
+            connection.request(req.method, target, body or None, headers)
+            with connection.getresponse() as response:
+                self._copy_response(response, resp)
+
+    def _connect(self, seconds: float) -> HTTPConnection:
+        if self._address.path:
+            return connect(self._address, seconds)
+        if self._instance.uses_tls and self._tls is None:
+            self._tls = in_thread(lambda: ssl.create_default_context(cafile=self._instance.ca_file))
+        # A timeout does not stop a DNS lookup. Requests share one, so that they cannot fill the worker's thread pool.
+        if self._lookup is None or self._lookup.ready():
+            self._lookup = gevent.spawn(_resolve, self._address)
+        found: list[Address] | OSError = self._lookup.get()
+        if isinstance(found, OSError):
+            raise found
+        for address in found[:-1]:
+            try:
+                return connect(address, seconds, self._tls, self._address.host)
+            except ssl.SSLError:
+                raise
+            except OSError:
+                continue
+        return connect(found[-1], seconds, self._tls, self._address.host)
+
+    def _copy_response(self, response: HTTPResponse, resp: falcon.Response) -> None:
+        if response.status == HTTPStatus.UNAUTHORIZED and self._has_token:
+            # The console has accepted this token, so asking the user to sign in again would not help.
+            raise falcon.HTTPForbidden(
+                description=f"{self._name} rejected the console's token; give all instances the same control_token"
+            )
+        if response.status not in _STATUSES:
+            raise ValueError(f"the console does not pass on status {response.status}; check the instance's url")
+        media_type = response.getheader("Content-Type", "").partition(";")[0].strip().lower()
+        if media_type not in DATA_TYPES and response.length != 0:
+            raise ValueError(
+                f"the console passes on only JSON and text, but the response has status {response.status} and type "
+                f"{media_type!r:.60}; check the instance's url, or send this request to it directly"
+            )
+        data = response.read(WIRE_BYTES_MAX + 1)  # BoundedResponse raises an error before this size is reached.
+        if response.length:
+            raise IncompleteRead(b"", response.length)
+        resp.status, resp.data = response.status, data
+        if media_type in DATA_TYPES:
+            # The instance's parameters are dropped, because a browser would use a second type that follows them.
+            resp.content_type = f"{media_type}; charset=utf-8"
+        for name in RESPONSE_HEADERS:
+            if (value := response.getheader(name)) and _is_header_safe(value):
+                resp.set_header(name, value)
+        if (link := _NEXT_LINK.fullmatch(response.getheader("Link", ""))) and _is_header_safe(link[1]):
+            resp.set_header("Link", f"<{self._prefix}{link[1]}>; rel=next")
+
+
+def _check_request(req: falcon.Request) -> None:
+    if req.get_header(CLIENT_HEADER) is not None:
+        raise falcon.HTTPForbidden(
+            description="a request that a console has forwarded is not forwarded again; list the instance in the "
+            "first console's settings"
+        )
+    if req.method not in METHODS:
+        raise falcon.HTTPMethodNotAllowed(METHODS)
+    if req.get_header("Transfer-Encoding") is not None:
+        raise falcon.HTTPLengthRequired(description="a forwarded request with a body must have a Content-Length")
+    if (req.content_length or 0) > WIRE_BYTES_MAX:
+        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {WIRE_BYTES_MAX} bytes")
+
+
+def _is_header_safe(text: str) -> bool:
+    return re.search(r"[\x00-\x1f\x7f]", text) is None
+
+
+def _resolve(address: Address) -> list[Address] | OSError:
+    """Return the IP addresses of `address`. An error is returned, because gevent would print a raised one."""
+    try:
+        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    except OSError as error:
+        return error
+    return [Address(str(entry[4][0]), address.port) for entry in found]
