@@ -218,6 +218,7 @@ nav:
       - command-line.md
       - gunicorn.md
       - logging.md
+      - statsd.md
       - security.md
       - tls.md
       - secrets.md

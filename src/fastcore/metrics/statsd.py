@@ -1,150 +1,204 @@
-"""Periodic export of `fastcore.metrics` to a StatsD server, using the `statsd` package.
+"""Periodic export of `fastcore.metrics` to a statsd server, using the `statsd` package.
 
 Sending one datagram per event would cost more than serving the request. The values are already aggregated in shared
-memory, so one process sends the changes since the last flush:
-
-    counter      name.label-values             |c  increase since the last flush
-    gauge        name.label-values             |g  current value
-    histogram    name.label-values.count       |c  number of observations since the last flush
-                 name.label-values.p50 (...)   |g  their quantiles, in milliseconds if the unit is seconds
-
-StatsD has no labels, so label values are appended to the name, sorted by label name. Characters other than letters,
-digits, `-` and `_` are replaced by `_`.
+memory, so a flush sends only the changes since the previous one. docs/statsd.md describes the names and the types.
 """
 
+import collections
 import re
-from collections.abc import Callable, Iterator, Sequence
+import socket
+import time
+import zlib
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from hashlib import blake2b
+from itertools import accumulate, zip_longest
 from typing import Literal, NamedTuple
 
 from statsd import StatsClient  # type: ignore[import-untyped]
+from statsd.client.udp import Pipeline  # type: ignore[import-untyped]
 
 from fastcore.metrics import Family, HistogramValue, Metrics
+from fastcore.metrics._baseline import Baseline, Totals
+from fastcore.shm import Region
 
-__all__ = ["Flusher", "Line", "lines"]
+__all__ = ["Flusher", "Line"]
 
 QUANTILES = (0.5, 0.95, 0.99)
-NAME_MAX = 200  # StatsD metric names are truncated to this many bytes.
-LINES_MAX = 10_000  # Default limit on the number of StatsD lines sent per reporting interval.
+LABEL_VALUE_MAX = 64
+DATAGRAM_MAX = 1432  # The largest payload that common networks carry without fragmenting it.
+# A flush pauses after each burst, because a default receive buffer holds fewer than 100 datagrams.
+BURST_LINES = 100
+BURST_PAUSE_SECONDS = 0.002
 
-_invalid_char = re.compile(r"[^a-zA-Z0-9_-]")
+_invalid_in_name = re.compile(r"[^a-zA-Z0-9_-]+")
+_invalid_in_tag = re.compile(r"[^a-zA-Z0-9_./-]+")
 
 
 class Line(NamedTuple):
-    """One statsd line: a counter's increase ("c") or a gauge's level ("g")."""
+    """One statsd line: a counter's increase ("c") or a gauge's level ("g"). `tags` is a DogStatsD suffix, or empty."""
 
     kind: Literal["c", "g"]
     name: str
     value: float
-
-
-def _name(family: str, labels: dict[str, str]) -> str:
-    parts = [family, *(labels[label] or "none" for label in sorted(labels))]
-    return ".".join(_invalid_char.sub("_", part) for part in parts)[:NAME_MAX]
-
-
-def _histogram(name: str, unit: str, delta: HistogramValue, quantiles: Sequence[float]) -> Iterator[Line]:
-    yield Line("c", f"{name}.count", delta.count)
-    factor = 1000.0 if unit == "seconds" else 1.0
-    for q in quantiles:
-        yield Line("g", f"{name}.p{f'{q * 100:g}'.replace('.', '_')}", round(delta.quantile(q) * factor, 3))
-
-
-def lines(
-    earlier: list[Family], later: list[Family], *, quantiles: Sequence[float] = QUANTILES, lines_max: int = LINES_MAX
-) -> tuple[list[Line], int]:
-    """Compute the StatsD lines for the interval between two `Metrics.collect` snapshots.
-
-    Unchanged counters and histograms are omitted; gauges are always included. New series start from 0.
-
-    Returns:
-        The first `lines_max` lines, and the number of further lines that were dropped.
-    """
-    before = {
-        (family.name, tuple(sample.labels.items())): sample.value for family in earlier for sample in family.samples
-    }
-    found: list[Line] = []
-    for family in later:
-        for sample in family.samples:
-            name, now = _name(family.name, sample.labels), sample.value
-            then = before.get((family.name, tuple(sample.labels.items())))
-            if isinstance(now, HistogramValue):
-                delta = now.since(then) if isinstance(then, HistogramValue) else now
-                if delta.count > 0:
-                    found.extend(_histogram(name, family.unit, delta, quantiles))
-            elif family.type == "gauge":
-                found.append(Line("g", name, now))
-            else:
-                increase = now - then if isinstance(then, int) else now
-                if increase > 0:
-                    found.append(Line("c", name, increase))
-    return found[:lines_max], max(0, len(found) - lines_max)
+    tags: str = ""
 
 
 class Flusher:
-    """Sends metric changes to a StatsD server over UDP.
+    """Sends metric changes to a statsd server over UDP.
 
-    Every worker may call `flush()` periodically, but only the leader (`Metrics.is_leader`) sends. A new leader's first
-    flush only takes a baseline, so changes since the previous leader's last flush are not sent.
+    Any process that shares `metrics` may flush, from one thread at a time. The totals that were last sent are kept in
+    shared memory, so an increase is never sent twice, and is sent even if the process that counted it has died.
 
-    Attributes:
-        dropped: Total number of lines dropped because of `lines_max`.
+    Args:
+        region: The shared memory for those totals. By default a new region is created and shared with children
+            forked later.
+        prefix: Starts every name, followed by a dot.
+        strip: Prefixes to remove from the names of the metrics. The first one that matches is removed.
+        tags: None appends the labels to the name. A mapping, even an empty one, selects the DogStatsD format: the
+            labels become tags, and the mapping's tags are added to every line.
 
     Raises:
         ValueError: `prefix` contains characters other than ASCII letters, digits, `.`, `-` and `_`.
+        RegionError: `region` has no free space for the totals.
     """
 
     def __init__(
         self,
         metrics: Metrics,
         *,
+        region: Region | None = None,
         host: str = "127.0.0.1",
         port: int = 8125,
         prefix: str = "fastcore",
-        datagram_max: int = 1432,
-        ipv6: bool = False,
+        strip: Sequence[str] = (),
+        tags: Mapping[str, str] | None = None,
+        datagram_max: int = DATAGRAM_MAX,
         quantiles: Sequence[float] = QUANTILES,
-        lines_max: int = LINES_MAX,
     ) -> None:
-        if _invalid_char.search(prefix.replace(".", "")):
+        if _invalid_in_name.search(prefix.replace(".", "")):
             raise ValueError(f"statsd prefix {prefix!r} must contain only letters, digits, '.', '-' and '_'")
-        self.dropped = 0
-        self._metrics = metrics
-        self._connect: Callable[[], StatsClient] = lambda: StatsClient(
-            host, port, prefix=prefix or None, maxudpsize=datagram_max, ipv6=ipv6
-        )
-        self._client: StatsClient | None = None
-        self._quantiles = quantiles
-        self._lines_max = lines_max
-        self._last: list[Family] | None = None
+        self._metrics, self._baseline = metrics, Baseline(metrics, region)
+        self._host, self._port, self._datagram_max = host, port, datagram_max
+        self._prefix, self._strip, self._tags, self._quantiles = prefix, strip, tags, quantiles
 
     def flush(self) -> int:
-        """Send the changes since the last flush and return the number of lines sent (0 in non-leaders).
+        """Send the changes since the last flush, and return the number of lines. See `take` and `send` for errors."""
+        lines = self.take()
+        self.send(lines)
+        return len(lines)
+
+    def claim(self, due: float) -> bool:
+        """Return True in only one of the processes that ask to perform the flush at the monotonic time `due`.
 
         Raises:
-            OSError: The host name could not be resolved. The next flush retries. Send errors are ignored.
+            TimeoutError: Another process has held the lock for too long.
         """
-        self._metrics.claim()
-        if not self._metrics.is_leader():
-            self._last = None
-            return 0
-        if self._client is None:
-            self._client = self._connect()
-        last, now = self._last, self._metrics.collect()
-        self._last = now
-        if last is None:
-            return 0
-        due, dropped = lines(last, now, quantiles=self._quantiles, lines_max=self._lines_max)
-        self.dropped += dropped
-        with self._client.pipeline() as pipe:
-            for line in due:
-                if line.kind == "c":
-                    pipe.incr(line.name, line.value)
-                else:
-                    pipe.gauge(line.name, line.value)
-        return len(due)
+        return self._baseline.claim(due)
 
-    def close(self) -> None:
-        """Close the socket."""
-        if self._client is not None:
-            self._client.close()
-            self._client = None
+    def take(self) -> list[Line]:
+        """Return the lines for all gauges and for the changes since the last call, and record them as sent.
+
+        Raises:
+            TimeoutError: Another process has held the lock for too long. The next call includes the changes.
+        """
+        lines: list[Line] = []
+        with self._baseline.update() as totals:
+            for family in self._metrics.collect():
+                for sample, (name, tags) in zip(family.samples, self._names(family), strict=True):
+                    if isinstance(sample.value, int) and family.type == "gauge":
+                        lines.append(Line("g", name, sample.value, tags))
+                        continue
+                    key = blake2b(repr((family.name, sample.labels)).encode(), digest_size=8).digest()
+                    for kind, suffix, value in self._advance(totals, key, sample.value):
+                        lines.append(Line(kind, name + suffix, value, tags))
+        return lines
+
+    def send(self, lines: Sequence[Line]) -> None:
+        """Send `lines`. The host name is resolved each time, because the server's address may change.
+
+        Raises:
+            OSError: The host name could not be resolved. A datagram that cannot be delivered is not an error.
+        """
+        # Prefer IPv4, because `localhost` also resolves to ::1, on which statsd servers do not listen by default.
+        found = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_DGRAM)
+        family, *_, address = min(found, key=lambda entry: entry[0] != socket.AF_INET)
+        is_ipv6 = family == socket.AF_INET6
+        with closing(StatsClient(address[0], self._port, self._prefix, self._datagram_max, is_ipv6)) as client:
+            for start in range(0, len(lines), BURST_LINES):
+                if start:
+                    time.sleep(BURST_PAUSE_SECONDS)
+                with _TaggingPipeline(client) as pipeline:
+                    for line in lines[start : start + BURST_LINES]:
+                        pipeline.add(line)
+
+    def _names(self, family: Family) -> list[tuple[str, str]]:
+        """Return the name and the tags of each series. Series whose escaped labels are equal get a checksum."""
+        name = next((family.name.removeprefix(p) for p in self._strip if family.name.startswith(p)), family.name)
+        name = _invalid_in_name.sub("_", name)
+        names = [self._name(name, sample.labels, unique=False) for sample in family.samples]
+        uses = collections.Counter(names)
+        return [
+            found if uses[found] == 1 else self._name(name, sample.labels, unique=True)
+            for found, sample in zip(names, family.samples, strict=True)
+        ]
+
+    def _name(self, name: str, labels: Mapping[str, str], unique: bool) -> tuple[str, str]:
+        if self._tags is None:
+            parts = (f".{label}.{_escape(value, _invalid_in_name, unique)}" for label, value in labels.items())
+            return name + "".join(parts), ""
+        tags = [f"{tag}:{_escape(value, _invalid_in_tag, unique)}" for tag, value in {**self._tags, **labels}.items()]
+        return name, f"|#{','.join(tags)}" if tags else ""
+
+    def _advance(
+        self, totals: Totals, key: bytes, value: int | HistogramValue
+    ) -> Iterator[tuple[Literal["c", "g"], str, float]]:
+        """Store the total of a counter or histogram, and yield the kind, name suffix and value of each change."""
+        total = value if isinstance(value, int) else value.count
+        sent, sent_sum, sent_buckets = totals.get(key, (0, 0, ()))
+        if total <= sent:
+            return
+        if isinstance(value, int):
+            totals[key] = (total, 0, ())
+            yield "c", "", total - sent
+            return
+        bounds, buckets = zip(*value.buckets(), strict=True)
+        totals[key] = (total, value.sum, buckets)
+        yield "c", ".count", total - sent
+        yield "c", ".sum", value.sum - sent_sum
+        ranks = list(accumulate(now - before for now, before in zip_longest(buckets, sent_buckets, fillvalue=0)))
+        for quantile in self._quantiles:
+            index = next(i for i, rank in enumerate(ranks) if rank and rank >= quantile * ranks[-1])
+            # The last bucket has no upper bound, so its lower bound is reported.
+            yield "g", ".p" + f"{quantile * 100:g}".replace(".", "_"), bounds[min(index, len(bounds) - 2)]
+
+
+def _escape(value: str, invalid: re.Pattern[str], unique: bool) -> str:
+    """Return a label value without the characters that match `invalid`.
+
+    An altered value gets a checksum if `unique` is true, or if the result no longer identifies the value.
+    """
+    if 0 < len(value) <= LABEL_VALUE_MAX and not invalid.search(value):
+        return value
+    escaped = invalid.sub("_", value).strip("_")[:LABEL_VALUE_MAX]
+    if unique or len(value) > LABEL_VALUE_MAX or not value.isascii():
+        return f"{escaped}-{zlib.crc32(value.encode()):08x}".removeprefix("-")
+    return escaped or "none"
+
+
+class _TaggingPipeline(Pipeline):  # type: ignore[misc]  # statsd is untyped
+    """Adds DogStatsD tags, which the `statsd` package does not support, to its lines."""
+
+    _tags = ""
+
+    def add(self, line: Line) -> None:
+        self._tags = line.tags
+        if line.value < 0:
+            self.gauge(line.name, line.value)  # This sends 0 first, because statsd reads a sign as a relative change.
+        else:
+            # Python writes small floats with an exponent, which not every server parses.
+            number = line.value if isinstance(line.value, int) else f"{line.value:.6f}".rstrip("0").rstrip(".")
+            self._send_stat(line.name, f"{number}|{line.kind}", 1)
+
+    def _after(self, data: str) -> None:
+        super()._after("\n".join(line + self._tags for line in data.split("\n")))

@@ -322,7 +322,8 @@ changes(
     export_interval="2s",
     export_timeout="1s",
 )
-changes("statsd", {"statsd.address": "$closed"}, address="$closed", prefix="other", interval="1s")
+changes("statsd", {"statsd.address": "$closed"}, address="$closed", prefix="other", interval="1s", format="dogstatsd")
+changes("statsd", {"statsd.address": "$closed", "statsd.format": "dogstatsd"}, tags={"env": "test"})
 changes("reload", watch=False, keep=3, directory="$own/history")
 changes(
     "security_headers",

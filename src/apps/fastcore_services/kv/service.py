@@ -23,6 +23,7 @@ from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
+from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
 from fastcore_services.kv.apply_monitor import ApplyMonitor
@@ -101,6 +102,7 @@ class KvService:
             flush_events()
         self.node_metrics = NodeMetrics(self.node, self.cluster, worker.metrics)
         self.history = History(worker.metrics, CHARTED, self.node_metrics.publish_local)
+        self._statsd = StatsdExporter("kv", self.settings.statsd, worker, self.node_metrics.publish)
         self.node.watch_shutdown(lambda: _stop_master(worker))
         self.node.start(reactor)
         for sock in peers:
@@ -154,6 +156,7 @@ class KvService:
         """Stop the background work and close the node."""
         if self.history is not None:
             self.history.stop()
+            self._statsd.stop()
         gevent.killall(self._loggers, block=False)
         if self.cluster is not None:
             self.cluster.stop()

@@ -19,6 +19,7 @@ from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import ServiceApp
+from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.tls import HTTP1, control_context, watched_context
 from fastcore_services.realtime.collab.room_manager import RoomManager
@@ -126,6 +127,7 @@ class RealtimeService:
         worker.tls = control_context(settings.control_tls, worker.region)
         for listener in taken:
             self._server.listen(listener, None if listener.family == socket.AF_UNIX else tls)
+        self._statsd = StatsdExporter("realtime", settings.statsd, worker, lambda: metrics.flush(self.fanout))
         return taken
 
     def _create_engine(self, worker: FastcoreWorker, metrics: RealtimeMetrics) -> Engine:
@@ -167,6 +169,7 @@ class RealtimeService:
             self._server.stop()
             if self.rooms is not None:
                 self.rooms.stop()
+            self._statsd.stop()
             self.node.stop()
 
     def reopen_logs(self) -> None:

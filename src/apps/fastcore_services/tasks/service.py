@@ -15,11 +15,13 @@ from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
+from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
 from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control import create_app
 from fastcore_services.tasks.control.history import History
+from fastcore_services.tasks.control.store_access import StoreAccess
 from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.metrics import MetricsPublisher
@@ -83,7 +85,14 @@ class TaskService:
         self.history.start()
         if isinstance(self._store, EmbeddedStore):
             self._disk_logger = background.spawn(log_disk_space, settings.data, self._store.is_disk_full)
+        self._statsd = StatsdExporter("tasks", settings.statsd, worker, self.publish_metrics)
         return data_listeners
+
+    def publish_metrics(self) -> None:
+        """Update the metrics that are computed from the store. Raises falcon.HTTPError if it is unavailable."""
+        access = StoreAccess(self)
+        failed = bool(access.server.executor.failed)
+        access.read(lambda store, now: self.publisher.publish(now, failed))
 
     def _open_store(self, rules: StoreRules, is_first: bool) -> JobStore:
         """Open the configured job store, or exit the process if that fails.
@@ -140,6 +149,7 @@ class TaskService:
             self.history.stop()
         if self.server is not None:
             self.server.stop()
+            self._statsd.stop()
             self._store.close()
         if self.grpc is not None:
             self.grpc.stop()

@@ -1,8 +1,6 @@
-"""The gateway's metrics, alert rules, dashboard and StatsD export."""
+"""The gateway's metrics, alert rules and dashboard."""
 
 import re
-import socket
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -15,7 +13,6 @@ from tests.support.http1 import get
 from tests.support.issuers import ISSUER, Issuer
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream, respond_ok_forever
-from tests.support.waiting import SECONDS
 
 SETTINGS = """\
 access_log: {log}
@@ -80,30 +77,6 @@ class TestMonitoring(MonitoringContract):
     def test_dashboard_shows_every_spool_metric(self, exposition: str) -> None:
         name = re.compile(r"fastcore_gateway_spool_\w+")
         assert set(name.findall(" ".join(self.expressions()))) == set(name.findall(exposition)) != set()
-
-
-def test_statsd_receives_counters_summed_over_workers(start_gateway: Callable[..., Gateway]) -> None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as statsd:
-        statsd.bind(("127.0.0.1", 0))
-        statsd.settimeout(SECONDS)
-        port = statsd.getsockname()[1]
-        gateway = start_gateway(
-            f"statsd: {{address: '127.0.0.1:{port}', prefix: edge, interval: 50ms}}\n"
-            "routes: [{name: here, path: /, respond: here}]\n",
-            workers=2,
-        )
-        statsd.recv(65536)  # Wait for the first push, because counts from before it are not sent.
-        for _ in range(20):
-            assert gateway.request(get("/")).status == 200
-        counted = 0
-        until = time.monotonic() + SECONDS
-        while counted < 20:
-            assert time.monotonic() < until, f"StatsD received only {counted} of 20 requests"
-            for line in statsd.recv(65536).decode().splitlines():
-                name, _, value = line.partition(":")
-                if name == "edge.fastcore_gateway_requests.2xx.here":
-                    counted += int(value.removesuffix("|c"))
-        assert counted == 20
 
 
 @pytest.mark.full

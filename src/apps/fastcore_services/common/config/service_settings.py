@@ -8,10 +8,11 @@ from typing import Annotated, Any, Generic, TypeVar
 from pydantic import Field, SecretStr
 
 from fastcore.logformat import LogFormat, LogLevel
-from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, Section
+from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, Section, short_for
 from fastcore_services.common.config.console import INSTANCES_MAX, Instance, check_console
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
 from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.statsd import Statsd
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import SocketAddress
 from fastcore_services.common.config.yaml_source import Path, Problem
@@ -41,6 +42,8 @@ class ProcessSettings(Section):
     console: Annotated[tuple[Instance, ...], Field(max_length=INSTANCES_MAX)] = ()
     """The other service instances that this control plane's web console shows. All must have the same
     `control_token`."""
+    statsd: Annotated[Statsd, short_for("address")] | None = None
+    """Send metrics to [statsd](../statsd.md), in addition to serving them at `/metrics`."""
 
 
 Model = TypeVar("Model", bound=Section)

@@ -51,7 +51,6 @@ from fastcore_services.gateway.config.patterns import (
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.config.reload import Reload
 from fastcore_services.gateway.config.static import StaticOrPath
-from fastcore_services.gateway.config.statsd import Statsd
 from fastcore_services.gateway.config.tls import GatewayTls
 from fastcore_services.gateway.config.tracing import Tracing
 from fastcore_services.gateway.config.transforms import (
@@ -514,8 +513,6 @@ class Gateway(ProcessSettings):
     """Storage of the response cache. It is used only by routes that set `cache`."""
     tracing: Tracing | None = None
     """Distributed tracing (W3C Trace Context). By default, `traceparent` and `tracestate` are forwarded unchanged."""
-    statsd: Annotated[Statsd, short_for("address")] | None = None
-    """Push metrics to statsd, in addition to serving them at `/metrics`."""
     reload: Reload = Reload()
     """Live reload and configuration history."""
     security_headers: SecurityOrSwitch | None = None

@@ -19,6 +19,7 @@ from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.listeners import assign_addresses
+from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.gateway.auth.authenticator import AuthService
@@ -33,7 +34,6 @@ from fastcore_services.gateway.metrics import EngineMetrics
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
 from fastcore_services.gateway.telemetry.spool import SpoolMonitor
-from fastcore_services.gateway.telemetry.statsd_push import StatsdPush
 from fastcore_services.gateway.telemetry.tracing import Tracer
 from fastcore_services.gateway.upstreams.health import engine_health
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
@@ -69,7 +69,6 @@ class DataPlane:
         self._acme: AcmeManager | None = None
         self._tls: ListenerTls | None = None
         self._tracer: Tracer | None = None
-        self._statsd: StatsdPush | None = None
 
     # --- Lifecycle methods that the gunicorn worker calls ---
 
@@ -121,8 +120,7 @@ class DataPlane:
             context = self._tls.context if self._tls and own in settings.tls.listen else None
             self.proxy.listen(sock, context, name=own.name, https=own.behind_tls, proxy_protocol=own.proxy_protocol)
         self._publisher = background.spawn(self._publish_forever)
-        if settings.statsd is not None:
-            self._statsd = StatsdPush(settings.statsd, self.metrics_registry)
+        self._statsd = StatsdExporter("gateway", settings.statsd, worker, self._publish)
         return data_listeners
 
     def reconfigure(self, settings: Gateway, maybe_yield: YieldCallback) -> None:
@@ -165,8 +163,7 @@ class DataPlane:
         self.proxy.stop()
         if self._tracer is not None:
             self._tracer.stop()
-        if self._statsd is not None:
-            self._statsd.stop()
+        self._statsd.stop()
         self._publish()
         self.proxy.close_log()
 

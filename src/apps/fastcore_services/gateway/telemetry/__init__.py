@@ -1,1 +1,1 @@
-"""Export of traces (OpenTelemetry) and statsd metrics."""
+"""Export of traces (OpenTelemetry), and monitoring of the body spool."""

@@ -86,6 +86,5 @@ class BrokerStatus:
         }
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
-        failed = bool(self._access.server.executor.failed)
-        self._access.read(lambda store, now: self._service.publisher.publish(now, failed))
+        self._service.publish_metrics()
         return self._service.metrics.exposition(accept)

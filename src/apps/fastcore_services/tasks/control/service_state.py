@@ -6,7 +6,6 @@ from fastcore.metrics import Metrics
 from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control.history import History
 from fastcore_services.tasks.data.server import TaskServer
-from fastcore_services.tasks.metrics import MetricsPublisher
 
 
 class ServiceState(Protocol):
@@ -23,4 +22,5 @@ class ServiceState(Protocol):
     server: TaskServer | None
     history: History | None
     metrics: Metrics
-    publisher: MetricsPublisher
+
+    def publish_metrics(self) -> None: ...
