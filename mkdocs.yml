@@ -63,6 +63,7 @@ nav:
   - Overview:
       - index.md
       - installation.md
+      - console.md
       - changelog.md
   - Gateway:
       - gateway/index.md

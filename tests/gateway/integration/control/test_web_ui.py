@@ -53,7 +53,7 @@ def gateway(start_gateway: Callable[..., Gateway], make_upstream: Callable[..., 
 def test_web_ui_overview_page_lists_upstreams_routes_and_rate_limits(gateway: Gateway, browser: Browser) -> None:
     browser.open(f"http://127.0.0.1:{gateway.control}/")
     eventually(lambda: browser.page.inner_text("#refused") == "0", "a rate, which needs two samples")
-    assert browser.page.inner_text("#state") == "ready"
+    assert browser.page.inner_text("#state") == "degraded"
     assert browser.page.inner_text("#total") == "3"
     assert browser.page.inner_text("#redis") == "Redis is unreachable"
     upstreams = {row[0]: row for row in rows(browser, "upstreams")}

@@ -45,7 +45,7 @@ class Plane(Protocol):
 
 
 def create_control_app(
-    title: str,
+    service: str,
     plane: Plane,
     endpoints: Sequence[Endpoint],
     *,
@@ -57,7 +57,7 @@ def create_control_app(
     """Return the Falcon application for a service's control plane.
 
     Args:
-        title: The title of the OpenAPI document.
+        service: The name of the service, such as `gateway`.
         endpoints: The service-specific endpoints.
         loaded: Returns the settings for /config. Omit it if the service defines that endpoint itself.
         outer: Middleware that runs before access control.
@@ -87,6 +87,7 @@ def create_control_app(
 
     def status(req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = {
+            "service": service,
             "version": __version__,
             "uptime_seconds": round(max(0.0, time.time() - plane.started), 3),
             "ready": not not_ready(),
@@ -99,10 +100,10 @@ def create_control_app(
         resp.media = describe_settings(loaded())
 
     def describe(req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = openapi.document(title, table)
+        resp.media = openapi.document(f"fastcore {service}: control plane", table)
 
     settings = plane.settings
-    console = Console(settings)
+    console = Console(service, settings)
     table = (
         Endpoint("/livez", "Liveness probe. Succeeds if this worker responds.", livez, needs_token=False),
         Endpoint(

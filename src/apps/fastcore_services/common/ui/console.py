@@ -21,13 +21,15 @@ class ConsoleInstance(msgspec.Struct):
 
     name: str
     service: str
-    url: str
+    path: str
+    """The path of the instance's web UI and API on this control plane."""
 
 
 class Console:
     """The routes of the console. `endpoint` is part of the API, and `open_paths` are static files."""
 
-    def __init__(self, settings: ProcessSettings):
+    def __init__(self, service: str, settings: ProcessSettings):
+        self._service = service
         self._has_token = settings.control_token is not None
         self._instances = dict(zip(instance_names(settings.console), settings.console, strict=True))
         self._files = {
@@ -39,7 +41,7 @@ class Console:
         self.open_paths = list(self._files)
         self.endpoint = Endpoint(
             "/instances",
-            "List the other instances of the web console. Requests under /instances/{name}/ are forwarded to them.",
+            "List the instances of the web console, this one first. API requests under their paths are forwarded.",
             self._list,
             schema=list[ConsoleInstance],
         )
@@ -57,8 +59,9 @@ class Console:
         app.add_sink(self._respond, re.compile(r"/instances/(?P<name>[^/]+)"))
 
     def _list(self, req: falcon.Request, resp: falcon.Response) -> None:
-        found = [ConsoleInstance(name, one.service, one.url) for name, one in self._instances.items()]
-        resp.media = msgspec.to_builtins(found)
+        own_name = f"{self._service} (console)" if self._service in self._instances else self._service
+        others = [ConsoleInstance(name, one.service, f"/instances/{name}/") for name, one in self._instances.items()]
+        resp.media = msgspec.to_builtins([ConsoleInstance(own_name, self._service, "/"), *others])
 
     def _respond(self, req: falcon.Request, resp: falcon.Response, **params: Any) -> None:
         # The paths of static files need no token, so no request for one may be forwarded, whatever its method.

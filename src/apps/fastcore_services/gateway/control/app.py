@@ -82,7 +82,7 @@ class Service(Plane, Revoker, CacheService, Protocol):
 def create_app(service: Service, configuration: Configuration) -> "falcon.App[Any, Any]":
     """Create the control plane's WSGI application."""
     return create_control_app(
-        "fastcore gateway: control plane",
+        "gateway",
         DrainableService(service, configuration),
         _Control(service, configuration).endpoints,
         outer=[AuditTrail(service.settings.audit_log)],

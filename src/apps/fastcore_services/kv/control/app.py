@@ -28,7 +28,7 @@ STARTUP_PATHS = frozenset({"/cluster", "/cluster/bootstrap", "/diagnostics"})
 def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
     """Create the control plane's Falcon application for `service`."""
     return create_control_app(
-        "fastcore kv: control plane",
+        "kv",
         Plane(service),
         [
             *(ClusterViews(service).endpoints if service.settings.is_clustered else []),

@@ -30,7 +30,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
     workers = Workers(service)
     plane = Plane(service, workers)
     app = create_control_app(
-        "fastcore realtime: control plane",
+        "realtime",
         plane,
         [
             *ClientViews(workers).endpoints,

@@ -45,7 +45,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         *pages.endpoints("tasks"),
     ]
     app = create_control_app(
-        "fastcore tasks: control plane",
+        "tasks",
         BrokerStatus(service, access),
         [*map(idempotency.protect, endpoints), *BackupViews(access).endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),

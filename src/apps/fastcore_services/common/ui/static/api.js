@@ -1,27 +1,34 @@
 // A client for the control plane's API. The token is kept in this tab's session storage.
 
 export class Problem extends Error {
-  constructor(status, text) {
+  constructor(status, text, body = {}) {
     super(text);
     this.status = status;
+    this.body = body;
   }
 }
 
-export const setToken = (token) => sessionStorage.setItem("token", token);
+// The root of the API: "/", or "/instances/<name>/" if another instance's console serves this module.
+export const ROOT = new URL("..", import.meta.url).pathname;
 
-async function request(method, path, body) {
+export const setToken = (token) => sessionStorage.setItem("token", token);
+export const hasToken = () => Boolean(sessionStorage.getItem("token"));
+
+async function request(method, path, body, root = ROOT) {
   const headers = {};
   const token = sessionStorage.getItem("token");
-  if (token) headers.Authorization = "Bearer " + token;
+  // A header consists of bytes, and the server expects the token in UTF-8.
+  if (token) headers.Authorization = "Bearer " + String.fromCharCode(...new TextEncoder().encode(token));
   if (body !== undefined) headers["Content-Type"] = "application/json";
-  const response = await fetch("." + path, {
+  const response = await fetch(root + path.slice(1), {
     method,
     headers,
     body: body === undefined ? undefined : typeof body === "string" ? body : JSON.stringify(body),
   });
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  throw new Problem(response.status, problem.detail || problem.title || `The server returned status ${response.status}.`);
+  const text = problem.detail || problem.title || `The server returned status ${response.status}.`;
+  throw new Problem(response.status, text, problem);
 }
 
 /** Builds a URL from path segments, which it encodes, and query parameters. Empty parameters are omitted. */
@@ -30,7 +37,13 @@ export function path(parts, query = {}) {
   return "/" + parts.map(encodeURIComponent).join("/") + (params.size ? "?" + params : "");
 }
 
-export const get = (...args) => request("GET", path(...args)).then((response) => response.json());
+/** Returns a function like `get` for the API under the path `root`. */
+export const getFrom =
+  (root) =>
+  (...args) =>
+    request("GET", path(...args), undefined, root).then((response) => response.json());
+
+export const get = getFrom(ROOT);
 export const getText = (parts) => request("GET", path(parts)).then((response) => response.text());
 export const post = (parts, body = {}) => request("POST", path(parts), body).then((response) => response.json());
 export const put = async (parts, body) => void (await request("PUT", path(parts), body));

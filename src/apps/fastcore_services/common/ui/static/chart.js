@@ -4,6 +4,8 @@ import { h } from "./dom.js";
 
 const WIDTH = 600,
   HEIGHT = 100;
+// The units in which a format may show a value: its own, minutes, hours, days, and KB to TB.
+const UNITS = [1, 60, 3600, 86400, 2 ** 10, 2 ** 20, 2 ** 30, 2 ** 40];
 let cursor = null; // The cursor's position on the time axis, from 0 to 1.
 
 /**
@@ -14,7 +16,8 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
   const end = times.length ? times[times.length - 1] : Date.now();
   const start = end - span * 1000;
   const at = (time) => ((time - start) / (end - start)) * WIDTH;
-  const { top, half, height } = scale(Math.max(0, ...lines.flatMap((line) => line.values)));
+  const all = lines.flatMap((line) => line.values).filter((value) => value !== null);
+  const { top, half, height } = scale(Math.max(0, ...all), format, all.every(Number.isInteger));
   const index = cursor === null ? times.length - 1 : nearest(times, start + cursor * (end - start));
   const point = (to) => {
     cursor = to;
@@ -39,7 +42,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
       "div",
       { class: "plot" },
       h("span", { class: "scale top" }, format(top)),
-      h("span", { class: "scale half" }, format(half) === format(top) ? "" : format(half)),
+      h("span", { class: "scale half" }, half === null ? "" : format(half)),
       h(
         "svg",
         {
@@ -116,11 +119,32 @@ function nearest(times, target) {
   return best;
 }
 
-/** Returns a linear scale whose top is 1, 2 or 5 times a power of ten. */
-function linear(max) {
-  const power = 10 ** Math.floor(Math.log10(max || 1));
-  const top = [1, 2, 5, 10].find((step) => step * power >= max) * power;
-  return { top, half: top / 2, height: (value) => value / top };
+/**
+ * Returns a linear scale with round grid values that `format` can show without rounding, so that no label misstates
+ * its line. `isWhole` means that the values are counts, for which a line between two integers gets no label.
+ */
+function linear(max, format, isWhole) {
+  const scale = (top, half) => ({ top, half, height: (value) => value / top });
+  if (isWhole && max <= 1) return scale(1, null);
+  const fits = (half) => (!isWhole || Number.isInteger(half)) && isExact(half, format) && isExact(2 * half, format);
+  const candidates = UNITS.flatMap((unit) => {
+    const exponent = Math.floor(Math.log10(max / 2 / unit));
+    return [0, 1, 2, 3, 4, 5, 6]
+      .flatMap((more) => [1, 2, 2.5, 5].map((step) => Number(`${step}e${exponent + more}`) * unit))
+      .filter((half) => 2 * half >= max && (unit === 1 || half >= unit) && fits(half));
+  });
+  // Decimal values come first, but they win only if the series then fills a good part of the chart.
+  const half = candidates.find((one) => one <= 1.25 * max) ?? Math.min(...candidates);
+  return candidates.length ? scale(2 * half, half) : scale(max, null);
+}
+
+/** Returns whether the label of `value` states it exactly, in any of the units and with any decimal prefix. */
+function isExact(value, format) {
+  const shown = parseFloat(String(format(value)).replaceAll(",", ""));
+  return UNITS.some((unit) => {
+    const exponent = Math.log10(value / unit / shown);
+    return Math.abs(exponent - Math.round(exponent)) < 1e-9;
+  });
 }
 
 /** Returns a logarithmic scale for seconds, starting at 1 ms, so that an outlier does not flatten the other values. */

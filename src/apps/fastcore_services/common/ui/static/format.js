@@ -4,12 +4,24 @@ import { h } from "./dom.js";
 
 export const number = (n) => Math.round(n).toLocaleString("en");
 
-export function short(n) {
-  const tenths = (value) => String(Math.round(value * 10) / 10);
-  if (n >= 1e6) return tenths(n / 1e6) + "M";
-  if (n >= 1e4) return tenths(n / 1e3) + "k";
-  return n >= 10 ? String(Math.round(n)) : tenths(n);
+const tenths = (value) => Math.round(value * 10) / 10;
+
+/** Divides `n` by `base` until it is smaller than `base` after rounding, and appends the unit that results. */
+function scaled(n, base, units) {
+  let index = 0;
+  for (; tenths(n) >= base && index < units.length - 1; index++) n /= base;
+  return tenths(n) + units[index];
 }
+
+/** Formats a count or a rate in a few characters, such as 0.02, 7.5, 1234 or 12.3k. */
+export function short(n) {
+  if (n >= 9999.5) return scaled(n, 1000, ["", "k", "M", "G", "T"]);
+  if (n > 0 && n < 0.1) return String(Number(n.toPrecision(1))); // A low rate must not look like no traffic.
+  return String(n >= 10 ? Math.round(n) : tenths(n));
+}
+
+/** Formats a number of bytes. As in the settings, a KB is 1,024 bytes. */
+export const size = (n) => scaled(Math.round(n), 1024, [" B", " KB", " MB", " GB", " TB"]);
 
 export function duration(seconds) {
   if (seconds === null || seconds === undefined) return "–";
@@ -32,6 +44,6 @@ export function moment(text) {
   return h("time", { datetime: text, title: new Date(text).toLocaleString() }, label);
 }
 
-export const bytes = (kb) => (kb >= 1 << 20 ? (kb / (1 << 20)).toFixed(1) + " GB" : Math.round(kb / 1024) + " MB");
+export const bytes = (kb) => size(kb * 1024);
 
 export const json = (value) => JSON.stringify(value, null, 2);

@@ -1,14 +1,19 @@
 // The application shell: routing, navigation, login and periodic refresh.
 
-import { Problem, get, setToken } from "./api.js";
+import { Problem, ROOT, get, getFrom, getText, hasToken, setToken } from "./api.js";
 import { h, show } from "./dom.js";
 import { short } from "./format.js";
+import { instancesOverview, isUnreachable, linkTo, stateOf } from "./instances.js";
 
 const PERIOD_MS = 2000;
-const main = document.getElementById("main");
+const RAW_TITLES = { "openapi.json": "API description", metrics: "Metrics", config: "Settings" };
+const byId = (id) => document.getElementById(id);
+const main = byId("main");
 let service, pages, links;
+let instances = null; // The response of /instances. It has several elements if the `console` setting is used.
 let draw = () => [];
 let shown = null;
+let isLoaded = false; // Whether `draw` shows the page, instead of an error or the login form.
 
 /**
  * Starts the UI.
@@ -18,12 +23,17 @@ let shown = null;
  * @param navigation Receives the /status response and the route, and returns [{to, name, here, count, bad}].
  */
 export function start(name, routes, navigation) {
-  [service, pages, links] = [name, routes, navigation];
+  [service, pages, links] = [name, { ...routes, raw: { load: raw, manualRefresh: true } }, navigation];
   addEventListener("hashchange", refresh);
   addEventListener("changed", refresh); // A user action has changed the server's state.
   addEventListener("cursormove", redraw); // The chart cursor has moved.
   addEventListener("resize", redraw);
   addEventListener("keydown", search);
+  byId("sign-out").onclick = signOut;
+  document.querySelector(".skip").onclick = (event) => {
+    event.preventDefault(); // The fragment selects the page, so it must not change.
+    main.focus();
+  };
   poll();
 }
 
@@ -32,76 +42,131 @@ function currentRoute() {
   const [path, query] = location.hash.slice(2).split("?");
   const [name, about] = path.split("/");
   return {
-    name: pages[name] ? name : Object.keys(pages)[0],
-    about: about && decodeURIComponent(about),
+    name: Object.hasOwn(pages, name) ? name : Object.keys(pages)[0],
+    about: about && decode(about),
     query: new URLSearchParams(query),
   };
 }
 
+function decode(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text; // The user has typed a % that is not an escape.
+  }
+}
+
+const isOverview = () => ROOT === "/" && instances?.length > 1 && location.hash.length <= 2;
+
 function redraw() {
   show(main, draw());
+  // Keyboard users can scroll an element only if it can get the focus.
+  for (const node of main.querySelectorAll(".scroll, .graph, pre"))
+    if (node.scrollWidth > node.clientWidth || node.scrollHeight > node.clientHeight) node.tabIndex = 0;
+}
+
+/** Fetches the current page's data. Returns its render function or an error, and the service's status if known. */
+async function load(route) {
+  try {
+    if (instances === null || isOverview()) instances = await getFrom("/")(["instances"]);
+  } catch (error) {
+    return { error };
+  }
+  if (isOverview()) return { render: instancesOverview(instances, () => isOverview() && redraw()) };
+  const [status, page] = await Promise.allSettled([get(["status"]), pages[route.name].load(route)]);
+  return { status: status.value, render: page.value, error: page.reason ?? status.reason };
 }
 
 async function refresh() {
   const hash = location.hash,
     route = currentRoute();
-  try {
-    const [status, render] = await Promise.all([get(["status"]), pages[route.name].load(route)]);
-    if (location.hash !== hash) return;
-    header(route, status);
-    draw = render;
-  } catch (error) {
-    if (location.hash !== hash) return;
-    if (error.status === 401) draw = login;
-    else if (error instanceof Problem)
-      draw = () => [h("h1", {}, error.status === 404 ? "Not found" : "Request failed"), h("p", {}, error.message)];
-    else return header(route, null); // The service is unreachable, so keep the current content.
-  }
+  const { status, render, error } = await load(route);
+  if (location.hash !== hash) return;
+  // During an outage the last content stays visible, along with anything that the user has typed.
+  const keepsContent = error && isUnreachable(error) && isLoaded && shown === hash;
+  byId("alert").textContent = keepsContent ? `This page is out of date: ${describe(error)}` : "";
+  if (!keepsContent) [draw, isLoaded] = [error ? () => failure(error) : render, !error];
+  header(route, status, error);
+  const hadLogin = main.querySelector(".login");
   redraw();
+  if (!hadLogin) main.querySelector(".login input")?.focus();
   if (shown !== hash) {
     if (shown !== null) {
       main.focus({ preventScroll: true });
       scrollTo(0, 0);
     }
     shown = hash;
-    document.title = `${main.querySelector("h1")?.textContent || "Web UI"} – ${service}`;
   }
+  const instance = instances?.length > 1 && instances.find(({ path }) => path === ROOT);
+  const subject = isOverview() ? "fastcore" : instance ? `fastcore ${instance.name}` : service;
+  document.title = `${main.querySelector("h1")?.textContent || "Console"} – ${subject}`;
 }
 
-function header(route, status) {
-  const state = document.getElementById("state");
-  state.textContent = status === null ? "unreachable" : status.ready ? "ready" : "not ready";
-  state.className = status?.ready ? "good" : "bad";
-  if (status === null) return;
-  show(
-    document.getElementById("nav"),
-    links(status, route).map(({ to, name, here, count, bad }) =>
-      h(
-        "a",
-        { href: "#/" + to, "aria-current": here && "page" },
-        name,
-        count > 0 && h("span", { class: bad ? "count bad" : "count" }, short(count)),
-      ),
-    ),
-  );
+const describe = (error) => (error instanceof Problem ? error.message : `the request failed (${error.message})`);
+
+function failure(error) {
+  if (error.status === 401) return login();
+  return [h("h1", {}, error.status === 404 ? "Not found" : "Request failed"), h("p", {}, describe(error))];
 }
 
-function login() {
-  return [
+function header(route, status, error) {
+  const needsLogin = error?.status === 401;
+  const state = status ? stateOf(status) : error && isUnreachable(error) && { text: "unreachable", kind: "bad" };
+  byId("state").textContent = state?.text ?? "";
+  byId("state").className = state?.kind ?? "";
+  byId("sign-out").hidden = needsLogin || !hasToken();
+  const link = (href, name, here, count, bad) =>
     h(
-      "form",
-      {
-        class: "card login",
-        onsubmit: (event) => {
-          event.preventDefault();
-          setToken(new FormData(event.target).get("token"));
-          refresh();
-        },
+      "a",
+      { href, "aria-current": here && "page" },
+      name,
+      count > 0 && h("span", { class: bad ? "count bad" : "count" }, short(count)),
+    );
+  show(
+    byId("instances"),
+    instances?.length > 1 && [
+      link("/#/", "All services", isOverview()),
+      instances.map((one) => link(linkTo(one), one.name, !isOverview() && one.path === ROOT)),
+    ],
+  );
+  if (status || needsLogin || isOverview())
+    show(
+      byId("nav"),
+      status && links(status, route).map(({ to, name, here, count, bad }) => link("#/" + to, name, here, count, bad)),
+    );
+}
+
+const login = () =>
+  h(
+    "form",
+    {
+      class: "card login",
+      "data-key": "login",
+      onsubmit: (event) => {
+        event.preventDefault();
+        setToken(new FormData(event.target).get("token"));
+        refresh();
       },
-      h("h1", {}, "Enter the control plane token"),
-      h("input", { name: "token", type: "password", "aria-label": "Token", autocomplete: "off" }),
-      h("button", { class: "primary" }, "Sign in"),
-    ),
+    },
+    h("h1", {}, "Enter the control plane token"),
+    h("p", { class: "soft" }, "Use the service's control_token or, if it has none, its password or API key."),
+    h("input", { name: "token", type: "password", "aria-label": "Token", autocomplete: "current-password" }),
+    h("button", { class: "primary" }, "Sign in"),
+    hasToken() && h("p", { class: "bad", role: "alert" }, "The token was rejected."),
+  );
+
+function signOut() {
+  sessionStorage.clear();
+  location.reload(); // This also discards the data that the pages keep in memory.
+}
+
+/** Shows the response of a monitoring endpoint. A plain link to it would not send the token. */
+async function raw({ about }) {
+  if (!Object.hasOwn(RAW_TITLES, about)) throw new Problem(404, "This page does not exist.");
+  const text = about === "metrics" ? await getText([about]) : JSON.stringify(await get([about]), null, 2);
+  return () => [
+    h("div", { class: "head" }, h("h1", {}, RAW_TITLES[about]), h("code", { class: "soft" }, `GET ${ROOT}${about}`)),
+    h("section", { class: "card" }, h("pre", {}, text)),
   ];
 }
 
@@ -117,6 +182,10 @@ function search(event) {
 
 /** Refreshes the page periodically while the tab is visible. Polls never overlap. */
 async function poll() {
-  if (!document.hidden && (shown !== location.hash || !pages[currentRoute().name].manualRefresh)) await refresh();
-  setTimeout(poll, PERIOD_MS);
+  const isCurrent = isLoaded && shown === location.hash && !byId("alert").textContent;
+  try {
+    if (!document.hidden && (!isCurrent || isOverview() || !pages[currentRoute().name].manualRefresh)) await refresh();
+  } finally {
+    setTimeout(poll, PERIOD_MS);
+  }
 }

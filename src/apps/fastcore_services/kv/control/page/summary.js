@@ -1,0 +1,27 @@
+// The key-value store's card on the console's landing page.
+
+import { number, short, size } from "./format.js";
+
+export async function summary(get, status) {
+  const [series, diagnostics] = await Promise.all([get(["statistics"]), get(["diagnostics"])]);
+  return {
+    numbers: [
+      [number(status.keys), "keys"],
+      [size(status.bytes), "memory used"],
+      [number(status.clients), "clients"],
+      "groups" in status
+        ? [`${status.led_groups} of ${status.groups}`, "groups led"]
+        : [number(status.subscribers), "subscribers"],
+    ],
+    chart: {
+      title: "Commands per second",
+      at: series.at,
+      format: short,
+      lines: [
+        { name: "commands", values: series.commands, area: true },
+        { name: "refused", values: series.refused_commands },
+      ],
+    },
+    problems: diagnostics.filter(({ severe }) => severe).map(({ problem }) => problem),
+  };
+}
