@@ -220,6 +220,7 @@ nav:
       - gunicorn.md
       - logging.md
       - statsd.md
+      - tracing.md
       - security.md
       - tls.md
       - secrets.md

@@ -222,7 +222,7 @@ static void put_fields(fc_exchange *ex, fc_text *out)
         PUT_STRING(out, "subject", ex->subject);
     char id[32];
     if (exchange_trace_id(ex, id))
-        PUT_STRING(out, "trace", (fc_slice){id, sizeof id});
+        PUT_STRING(out, "trace_id", (fc_slice){id, sizeof id});
     if (agent.n)
         PUT_STRING(out, "user_agent", clip(agent, AGENT_MAX));
     if (referer.n) {

@@ -126,3 +126,10 @@ uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns
     fc_pidlock_release(&h->reader);
     return taken;
 }
+
+uint32_t fc_records_count(const fc_records *q)
+{
+    head *h = q->base;
+    uint64_t tail = __atomic_load_n(&h->tail, __ATOMIC_ACQUIRE); /* Read first, because it never passes `next`. */
+    return (uint32_t)(__atomic_load_n(&h->next, __ATOMIC_ACQUIRE) - tail);
+}

@@ -11,6 +11,7 @@ import logging
 import math
 import os
 import re
+import sys
 import time
 from collections.abc import Callable, Mapping
 from typing import Literal, get_args
@@ -52,7 +53,7 @@ class LogFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         timestamp = f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(record.created))}.{int(record.msecs):03d}Z"
         extra = getattr(record, "fields", None)
-        merged = {**self.context(), **(extra if isinstance(extra, dict) else {})}
+        merged = {**(self.context() or _current_span_fields()), **(extra if isinstance(extra, dict) else {})}
         fields = {str(name): self._simplify(value) for name, value in merged.items() if value is not None}
         exception = record.exc_text or (record.exc_info and self.formatException(record.exc_info))
         stacks = {name: text for name, text in (("exception", exception), ("stack", record.stack_info)) if text}
@@ -111,14 +112,28 @@ def configure(level: LogLevel = "info", log_format: LogFormat = "auto") -> None:
     set_format(log_format)
     handler = logging.StreamHandler()
     handler.setFormatter(FORMATTER)
-    logging.basicConfig(handlers=[handler])
+    if not has_root_handler():
+        logging.root.addHandler(handler)
     logging.root.setLevel(level.upper())
     logging.captureWarnings(True)
+
+
+def has_root_handler() -> bool:
+    """Return whether the root logger has a handler, other than the one that OpenTelemetry adds to export records."""
+    return any(not type(handler).__module__.startswith("opentelemetry.") for handler in logging.root.handlers)
 
 
 def parse_trace_id(traceparent: object) -> str | None:
     """Return the trace ID in a `traceparent` header (W3C Trace Context, section 3.2), or None if it has none."""
     return match[1] if isinstance(traceparent, str) and (match := _TRACEPARENT.match(traceparent)) else None
+
+
+def _current_span_fields() -> dict[str, object]:
+    """Return the trace ID of the current span, if the program uses OpenTelemetry."""
+    if (get_span := getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)) is None:
+        return {}
+    context = get_span().get_span_context()
+    return {"trace_id": f"{context.trace_id:032x}"} if context.is_valid else {}
 
 
 def _to_json(value: object) -> str:

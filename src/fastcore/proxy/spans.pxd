@@ -13,6 +13,9 @@ cdef extern from "fc/shm/records.h" nogil:
         uint32_t slots, bytes
     uint64_t fc_records_size(uint32_t slots, uint32_t bytes)
     int fc_records_open(fc_records *q, void *base, uint32_t slots, uint32_t bytes)
+    void *fc_records_put(const fc_records *q, uint64_t *ticket)
+    void fc_records_publish(const fc_records *q, uint64_t ticket)
+    uint32_t fc_records_count(const fc_records *q)
     uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns)
 
 

@@ -20,7 +20,7 @@ SECTION: Final[str]
 SLOTS: Final[int]
 
 class Span(NamedTuple):
-    """The trace data of one proxied request.
+    """The trace data of one HTTP request.
 
     IDs are W3C Trace Context IDs as integers, and times are Unix nanoseconds. Long strings are truncated.
 
@@ -30,6 +30,7 @@ class Span(NamedTuple):
         upstream_start: Start of the last upstream attempt, or 0.
         upstream_response: Arrival of that attempt's response head, or 0.
         status: Response status, or 0 if no response was sent.
+        upstream: Where the request was passed on to: a proxy's upstream, or the channel of a publication.
         grpc_status: Status of a gRPC call, or None for any other request.
     """
 
@@ -68,6 +69,11 @@ class SpanQueue:
         RegionError: The region is full, or the section is locked or has an incompatible layout.
     """
     def __init__(self, region: Region, *, slots: int = ..., section: str = ...) -> None: ...
+    @property
+    def pending(self) -> int:
+        """The number of spans that have not been taken yet."""
+    def put(self, span: Span) -> bool:
+        """Add a span without blocking, and return whether the queue had space for it."""
     def take(self, limit: int = 512) -> list[Span]:
         """Remove and return up to `limit` of the oldest spans without blocking.
 

@@ -11,6 +11,7 @@ producers drop their spans and count them.
 from typing import NamedTuple
 
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from libc.string cimport memcpy, memset
 
 from fastcore.shm import RegionError
 
@@ -23,7 +24,7 @@ SLOTS = 8192
 
 
 class Span(NamedTuple):
-    """The trace data of one proxied request.
+    """The trace data of one HTTP request.
 
     IDs are W3C Trace Context IDs as integers, and times are Unix nanoseconds. Long strings are truncated.
 
@@ -33,6 +34,7 @@ class Span(NamedTuple):
         upstream_start: Start of the last upstream attempt, or 0.
         upstream_response: Arrival of that attempt's response head, or 0.
         status: Response status, or 0 if no response was sent.
+        upstream: Where the request was passed on to: a proxy's upstream, or the channel of a publication.
         grpc_status: Status of a gRPC call, or None for any other request.
     """
 
@@ -93,6 +95,35 @@ cdef object span_of(const fc_trace_span *s):
     )
 
 
+cdef int copy_text(char *field, size_t capacity, str value) except -1:
+    """Copy `value` into a zeroed field, truncated so that a terminating NUL remains."""
+    cdef bytes encoded = value[:capacity].encode("utf-8", "replace")
+    memcpy(field, <const char *>encoded, min(<size_t>len(encoded), capacity - 1))
+    return 0
+
+
+cdef int fill_span(fc_trace_span *s, object span) except -1:
+    cdef bytes trace = span.trace.to_bytes(16, "big"), version = span.protocol.encode("ascii").ljust(3)
+    memset(s, 0, sizeof(fc_trace_span))
+    memcpy(s.trace, <const char *>trace, 16)
+    memcpy(s.version, <const char *>version, 3)
+    s.span, s.parent, s.client = span.span, span.parent, span.client
+    s.start_ns, s.end_ns = span.start, span.end
+    s.upstream_start_ns, s.upstream_response_ns = span.upstream_start, span.upstream_response
+    s.sent_bytes, s.status, s.tries = span.sent_bytes, span.status, span.tries
+    s.secure, s.cached = span.scheme == "https", span.cached
+    s.grpc_status = 0 if span.grpc_status is None else span.grpc_status + 1
+    copy_text(s.method, sizeof(s.method), span.method)
+    copy_text(s.error, sizeof(s.error), span.error)
+    copy_text(s.route, sizeof(s.route), span.route)
+    copy_text(s.upstream, sizeof(s.upstream), span.upstream)
+    copy_text(s.endpoint, sizeof(s.endpoint), span.endpoint)
+    copy_text(s.host, sizeof(s.host), span.host)
+    copy_text(s.client_address, sizeof(s.client_address), span.client_address)
+    copy_text(s.path, sizeof(s.path), span.path)
+    return 0
+
+
 cdef class SpanQueue:
     """A bounded queue of spans in a shared memory region.
 
@@ -114,6 +145,23 @@ cdef class SpanQueue:
             raise RegionError(f"cannot open the span queue in section {section!r}: another process holds its lock")
         if error:
             raise RegionError(f"shared memory section {section!r} is not a span queue of this version and size")
+
+    @property
+    def pending(self):
+        """The number of spans that have not been taken yet."""
+        return fc_records_count(&self.q)
+
+    def put(self, span):
+        """Add a span without blocking, and return whether the queue had space for it."""
+        cdef fc_trace_span filled
+        cdef uint64_t ticket = 0
+        fill_span(&filled, span)  # An invalid span must fail before a slot is reserved.
+        cdef void *slot = fc_records_put(&self.q, &ticket)
+        if slot is NULL:
+            return False
+        memcpy(slot, &filled, sizeof(fc_trace_span))
+        fc_records_publish(&self.q, ticket)
+        return True
 
     def take(self, uint32_t limit=512):
         """Remove and return up to `limit` of the oldest spans without blocking.

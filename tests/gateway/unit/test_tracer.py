@@ -10,8 +10,8 @@ from gevent.fileobject import FileObjectPosix
 
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
+from fastcore_services.common.tracing import tracer as tracing
 from fastcore_services.gateway.config.tracing import Tracing
-from fastcore_services.gateway.telemetry import tracing
 
 REPORT = b'{"sent": 3, "lost": 0}\n'
 
@@ -56,7 +56,7 @@ def test_sent_spans_metric_includes_spans_that_the_exporter_reports_during_shutd
     region = Region(64 << 20)
     metrics = Metrics(region)
     metrics.claim()
-    tracer = tracing.Tracer(Tracing(export="http://127.0.0.1:1/v1/traces"), Mock(), region, metrics, "test")
+    tracer = tracing.Tracer(Tracing(export="http://127.0.0.1:1/v1/traces"), region, metrics, "test", "exporter")
     sent = metrics.counter("test_spans_sent")
     exporter.output.write(before_stop)
     with gevent.Timeout(20):

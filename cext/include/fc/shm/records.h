@@ -49,5 +49,7 @@ void *fc_records_put(const fc_records *q, uint64_t *ticket);
 void fc_records_publish(const fc_records *q, uint64_t ticket);
 /* Dequeue up to `max` records into `out`, oldest first, and return their number. */
 uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns);
+/* Return the number of records that have been reserved and not yet taken. */
+uint32_t fc_records_count(const fc_records *q);
 
 #endif

@@ -18,7 +18,7 @@ from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
 from fastcore_services.common.runtime.privileges import Account, RootOnlyFiles, acting_as
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.common.runtime.shared_region import size_region
+from fastcore_services.common.runtime.shared_region import SPAN_BYTES, size_region
 from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.hook_import import forget_imports
 from fastcore_services.gateway.config.loader import worker_account
@@ -30,8 +30,6 @@ from fastcore_services.gateway.reload.file_watch import MasterWatch
 from fastcore_services.gateway.reload.history import History, private_history
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.service import GatewayApp
-
-SPAN_BYTES = 8 << 20  # Shared memory for the tracing span queue.
 
 CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 

@@ -5,6 +5,7 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from fastcore_services.realtime.api import create_app
+from fastcore_services.realtime.api.tracing import ApiTracer
 from fastcore_services.realtime.collab.editor import FORBIDDEN
 from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.core.client_address import client_address
@@ -25,11 +26,13 @@ SUBPROTOCOLS = {"centrifuge-json": WEBSOCKET_JSON, "centrifuge-protobuf": WEBSOC
 class DataPlaneApp:
     """The WSGI application that serves client traffic on the addresses in the `listen` setting."""
 
-    def __init__(self, node: Node, upgrade_handler: UpgradeHandler, rooms: RoomManager | None = None):
+    def __init__(
+        self, node: Node, upgrade_handler: UpgradeHandler, tracer: ApiTracer, rooms: RoomManager | None = None
+    ):
         """Create the app. `rooms` is None if collaborative editing is disabled."""
         self._node, self._upgrade_handler, self._rooms = node, upgrade_handler, rooms
         self._origins = node.settings.origins
-        self._api = create_app(node, rooms)
+        self._api = create_app(node, tracer, rooms)
         self._streams = http_streams.HttpStreams(node, upgrade_handler)
         self._forwarded_headers = {f"HTTP_{name.upper().replace('-', '_')}": name for name in node.webhooks.headers}
 

@@ -22,6 +22,7 @@ from fastcore_services.common.runtime.service_app import ServiceApp
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.tls import HTTP1, control_context, watched_context
+from fastcore_services.realtime.api.tracing import ApiTracer
 from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Flags, Realtime
 from fastcore_services.realtime.control import create_app
@@ -117,7 +118,8 @@ class RealtimeService:
                 sys.exit(Arbiter.WORKER_BOOT_ERROR)
             if settings.collab.directory is not None:
                 self._disk_logger = background.spawn(log_disk_space, settings.collab.directory)
-        self._server = wsgi_server(worker, reactor, DataPlaneApp(self.node, upgrade_handler, self.rooms))
+        self._tracer = ApiTracer(settings, worker.region, worker.metrics)
+        self._server = wsgi_server(worker, reactor, DataPlaneApp(self.node, upgrade_handler, self._tracer, self.rooms))
         self._server.stream_paths = STREAM_PATHS
         # Every stream client can keep a second connection for `/emulation`, which `limits.connections` does not count.
         self._server.idle_max = max(1, descriptor_share() // 2)
@@ -171,6 +173,7 @@ class RealtimeService:
                 self.rooms.stop()
             self._statsd.stop()
             self.node.stop()
+            self._tracer.stop()
 
     def reopen_logs(self) -> None:
         pass  # There are no log files to reopen, because this service logs only to standard error.

@@ -10,7 +10,7 @@ from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.common.runtime.shared_region import size_region
+from fastcore_services.common.runtime.shared_region import SPAN_BYTES, size_region
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
@@ -48,7 +48,7 @@ def apply_file_limit(settings: Realtime) -> Realtime:
 
 
 def table_bytes(settings: Realtime) -> int:
-    """Return the size of the shared memory for the ring buffer, history, idempotency keys and presence.
+    """Return the size of the shared memory for the ring buffer, history, idempotency keys, presence and spans.
 
     It allows for twice the maximum number of workers, because old and new workers overlap during a reload. Untouched
     pages cost no memory.
@@ -56,7 +56,7 @@ def table_bytes(settings: Realtime) -> int:
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
     presence = 2 * WORKERS_MAX * memory.presence
-    return ring + 2 * (memory.history + memory.idempotency) + presence + counts_bytes(settings)
+    return ring + 2 * (memory.history + memory.idempotency) + presence + counts_bytes(settings) + SPAN_BYTES
 
 
 def plan(launch: Launch) -> Plan:

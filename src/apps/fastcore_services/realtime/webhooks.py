@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 RESPONSE_BYTES_MAX = 1 << 20
 EXCERPT_BYTES = 100  # How much of the body of a refusal is logged.
 ADDRESS_HEADERS = ("X-Real-Ip", "X-Forwarded-For")
+TRACE_HEADERS = ("Traceparent", "Tracestate")
+HANDSHAKE_WEBHOOKS = ("connect", "collab")
 NOT_IDEMPOTENT = ("publish", "rpc")
 NO_PAYLOAD = PayloadRequest()
 NO_HEADERS: Mapping[str, str] = {}  # Shared by all sessions that keep none.
@@ -61,14 +63,18 @@ def _parse_response(body: bytes) -> _Response:
 class WebhookClient:
     """Calls the configured webhooks."""
 
-    def __init__(self, settings: Webhooks, metrics: RealtimeMetrics):
+    def __init__(self, settings: Webhooks, metrics: RealtimeMetrics, *, is_traced: bool = False):
         self._endpoints = {
             name: _Endpoint(name, webhook, settings, metrics) for name, webhook in settings.configured().items()
         }
+        for name, endpoint in self._endpoints.items():
+            # The other webhooks are called up to days after the handshake, so they are not part of its trace.
+            if is_traced and name in HANDSHAKE_WEBHOOKS:
+                endpoint.forwarded += TRACE_HEADERS
         self.headers = {header for endpoint in self._endpoints.values() for header in endpoint.forwarded}
         """The names of the handshake headers that any webhook receives."""
         later = [
-            endpoint for name, endpoint in self._endpoints.items() if name not in ("connect", "collab", "collab_change")
+            endpoint for name, endpoint in self._endpoints.items() if name not in (*HANDSHAKE_WEBHOOKS, "collab_change")
         ]
         self._retained = {header for endpoint in later for header in endpoint.forwarded}
 

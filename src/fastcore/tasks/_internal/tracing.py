@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
+from fastcore._internal.trace_log import log_step, sampled_parent
 from fastcore.tasks.context import Retry, Snooze, running
 from fastcore.tasks.job import TRACE_FIELDS, Job
 from fastcore.tasks.received_job import ReceivedJob
@@ -55,8 +56,20 @@ def send_span(jobs: Sequence[Job]) -> Iterator[None]:
 
 
 def job_span(job: ReceivedJob) -> AbstractContextManager[None] | None:
-    """Return a consumer span that is a child of the producer's span, or None if OpenTelemetry is not in use."""
-    return _process_span(job) if API in sys.modules else None
+    """Return a consumer span that is a child of the producer's span, or None if OpenTelemetry is not in use.
+
+    The start of a job that belongs to a sampled trace is logged in either case.
+    """
+    if API in sys.modules:
+        return _process_span(job)
+    if "traceparent" in job.custom:
+        _log_start(job)
+    return None
+
+
+def _log_start(job: ReceivedJob) -> None:
+    if parent := sampled_parent(job.custom.get("traceparent")):
+        log_step(parent.trace_id, f"{job.jobtype} {job.jid} started attempt {job.attempt}", queue=job.queue)
 
 
 @contextlib.contextmanager
@@ -66,6 +79,7 @@ def _process_span(job: ReceivedJob) -> Iterator[None]:
     token = context.attach(_propagator().extract(_carrier_of(job), context.Context()))
     try:
         with _span("process", [job]):
+            _log_start(job)  # Inside the span, so that OpenTelemetry's own log format also has the trace ID.
             yield
     finally:
         context.detach(token)

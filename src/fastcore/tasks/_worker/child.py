@@ -10,6 +10,7 @@ import sys
 import msgspec
 
 from fastcore import logformat, logstream
+from fastcore._internal.auto_instrumentation import instrument_if_requested
 from fastcore.tasks._internal import sentry
 from fastcore.tasks._internal.django_project import is_django_project
 from fastcore.tasks._internal.failures import log_final_failure
@@ -74,6 +75,7 @@ def main() -> None:
     logformat.set_format(config.log_format)
     try:
         app = App.load(config.app)
+        instrument_if_requested()  # Django's instrumentation would replace settings that have not been chosen yet.
         manifest = to_json(build_manifest(app)).decode()
         broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))
     except Exception:
@@ -84,7 +86,7 @@ def main() -> None:
         sys.exit(EXIT_LOAD_FAILED)
     logformat.FORMATTER.context = _job_log_fields
     logformat.set_format(config.log_format)
-    if not logging.root.handlers:  # The application's own logging configuration takes precedence.
+    if not logformat.has_root_handler():  # The application's own logging configuration takes precedence.
         logformat.configure(config.log_level, config.log_format)
     if is_django_project():
         _prepare_django(app, config)

@@ -114,7 +114,7 @@ def test_log_line_with_optional_fields_matches_schema(gateway: Gateway, target: 
         "tries": 2,
         "request_id": "id-7",
         "subject": "alice",
-        "trace": trace,
+        "trace_id": trace,
         "user_agent": "test/1",
         "referer": "https://a.test/b",
         "error": "response_truncated",
@@ -131,7 +131,7 @@ def test_minimal_request_logs_required_fields(gateway: Gateway) -> None:
     optional = {name for name, _, optional in SCHEMA if optional}
     assert [name for name in line if name not in optional] == [name for name, _, optional in SCHEMA if not optional]
     assert (line["host"], line["protocol"], line["bytes_in"], line["bytes_out"]) == ("", "HTTP/1.0", 21, sent)
-    assert not {"query", "tries", "subject", "trace", "user_agent", "referer", "error"} & set(line)
+    assert not {"query", "tries", "subject", "trace_id", "user_agent", "referer", "error"} & set(line)
 
 
 def test_log_line_reports_byte_counts_and_durations(gateway: Gateway, target: RawUpstream) -> None:
@@ -174,7 +174,7 @@ def test_log_truncates_long_values_and_uses_first_of_repeated_headers(gateway: G
     line = gateway.access_of(path[:1024])
     assert (line["user_agent"], line["query"], line["method"]) == ("a" * 256, "q" * 1024, "M" * 64)
     assert line["referer"] == "\xff" + "r" * 255
-    assert "trace" not in line, "a repeated traceparent must be ignored"
+    assert "trace_id" not in line, "a repeated traceparent must be ignored"
 
 
 @pytest.mark.parametrize(
@@ -187,9 +187,9 @@ def test_log_truncates_long_values_and_uses_first_of_repeated_headers(gateway: G
 )  # fmt: skip
 def test_invalid_traceparent_is_not_logged(gateway: Gateway, bad: str) -> None:
     gateway.request(get("/trace", f"traceparent: {bad}"))
-    assert "trace" not in gateway.access_of("/trace")
+    assert "trace_id" not in gateway.access_of("/trace")
     gateway.request(get("/trace", "traceparent: cc-" + "1" * 32 + "-" + "2" * 16 + "-01-future"))
-    assert gateway.access_of("/trace")["trace"] == "1" * 32
+    assert gateway.access_of("/trace")["trace_id"] == "1" * 32
 
 
 def test_route_can_disable_access_log(gateway: Gateway) -> None:

@@ -6,15 +6,11 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
 
 import pytest
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
 from fastcore_services.common.runtime.process_directory import is_alive
@@ -22,6 +18,7 @@ from fastcore_services.gateway.config import load_settings
 from tests.support.gateway import http2_frames as h2
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import build_response, get
+from tests.support.otlp_collector import Collector, to_dict
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
@@ -29,56 +26,6 @@ from tests.support.waiting import SECONDS, eventually
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 TRACEPARENT = f"traceparent: 00-{TRACE}-{PARENT}-01"
 TRACEPARENT_PATTERN = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-0([01])")
-
-
-class Collector:
-    """An OTLP/HTTP collector. `spans` holds a (span, attributes, resource attributes) tuple per received span."""
-
-    def __init__(self, port: int = 0) -> None:
-        collector = self
-        self.spans: list[tuple[Span, dict[str, Any], dict[str, Any]]] = []
-        self.fields: list[dict[str, str]] = []
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                message = ExportTraceServiceRequest()
-                message.ParseFromString(self.rfile.read(int(self.headers["Content-Length"])))
-                collector.fields.append({name.lower(): value for name, value in self.headers.items()})
-                for group in message.resource_spans:
-                    resource = to_dict(group.resource.attributes)
-                    for scope in group.scope_spans:
-                        collector.spans += [(span, to_dict(span.attributes), resource) for span in scope.spans]
-                self.send_response(200)
-                self.send_header("Content-Length", "0")
-                self.end_headers()
-
-            def log_message(self, *arguments: object) -> None:
-                pass
-
-        self.server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
-        self.server.daemon_threads = True
-        self.url = f"http://127.0.0.1:{self.server.server_port}/v1/traces"
-        self.thread = threading.Thread(target=self.server.serve_forever, args=(0.01,), daemon=True)
-        self.thread.start()
-
-    def spans_for(self, path: str) -> list[Span]:
-        """Return the server and client spans received so far for `path`."""
-        servers = [span for span, attributes, _ in self.spans if attributes.get("url.path") == path]
-        return [*servers, *(s for s, _, _ in self.spans if any(s.parent_span_id == one.span_id for one in servers))]
-
-    def wait_for_spans(self, path: str) -> tuple[Span, Span]:
-        eventually(lambda: len(self.spans_for(path)) == 2, path)
-        first, second = self.spans_for(path)
-        return first, second
-
-    def close(self) -> None:
-        self.server.shutdown()
-        self.server.server_close()
-        self.thread.join(SECONDS)
-
-
-def to_dict(attributes: Any) -> dict[str, Any]:
-    return {each.key: getattr(each.value, each.value.WhichOneof("value")) for each in attributes}
 
 
 @pytest.fixture(scope="module")
@@ -140,7 +87,7 @@ def test_trace_context_is_propagated_with_new_parent_id(gateway: Gateway, target
     assert (trace, sampled) == (TRACE, "1")
     assert parent != PARENT
     assert fields["tracestate"] == ["a=1", "b=2"]
-    assert gateway.access_of("/on")["trace"] == TRACE
+    assert gateway.access_of("/on")["trace_id"] == TRACE
 
 
 def test_unsampled_trace_stays_unsampled_and_is_not_exported(
@@ -173,7 +120,7 @@ def test_missing_or_invalid_traceparent_starts_new_trace(
     assert trace not in (TRACE, "0" * 32)
     assert sampled == "1"
     assert "tracestate" not in fields
-    assert gateway.access_of(path)["trace"] == trace
+    assert gateway.access_of(path)["trace_id"] == trace
 
 
 def test_trace_context_from_untrusted_client_is_ignored(
@@ -198,7 +145,7 @@ def test_trace_headers_pass_unchanged_when_tracing_is_disabled(
     gateway.request(get("/off", TRACEPARENT, "tracestate: a=1"))
     fields = received_headers(target, "/off")
     assert (fields["traceparent"], fields["tracestate"]) == ([TRACEPARENT.partition(": ")[2]], ["a=1"])
-    assert gateway.access_of("/off")["trace"] == TRACE
+    assert gateway.access_of("/off")["trace_id"] == TRACE
 
 
 # --- Spans ------------------------------------------------------------------------------------------------------------

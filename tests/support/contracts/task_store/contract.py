@@ -20,6 +20,7 @@ from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore,
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
 from tests.support.contracts.task_store.pending_steps import PendingSteps
+from tests.support.contracts.task_store.trace_log import TraceLog
 from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs
 from tests.support.contracts.task_store.workflows import Workflows
 
@@ -450,5 +451,6 @@ class StoreContract(
     FairnessKeys,
     SharedLimits,
     QueueRotation,
+    TraceLog,
 ):
     """All store contract tests."""

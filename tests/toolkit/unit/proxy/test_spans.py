@@ -86,3 +86,12 @@ def test_root_span_has_no_parent() -> None:
 def test_unix_socket_endpoint_has_no_port_attribute() -> None:
     client = list(to_otel_spans(SPAN._replace(endpoint="unix:/run/x.sock"), Resource.get_empty()))[1]
     assert "server.port" not in client.attributes
+
+
+def test_queue_returns_the_spans_that_were_put_until_it_is_full() -> None:
+    queue = SpanQueue(Region(1 << 20), slots=2)
+    long = SPAN._replace(upstream="x" * 100, grpc_status=0)
+    assert [queue.put(span) for span in (SPAN, long, SPAN)] == [True, True, False]
+    assert queue.pending == 2
+    assert queue.take() == [SPAN, long._replace(upstream="x" * 63)]
+    assert queue.pending == 0

@@ -19,6 +19,7 @@ from pydantic import BaseModel, ValidationError
 from fastcore_services.common.config import masking, yaml_source
 from fastcore_services.common.config.base import did_you_mean
 from fastcore_services.common.config.damage import find_damage
+from fastcore_services.common.config.otel_environment import tracing_defaults
 from fastcore_services.common.config.references import Expander
 from fastcore_services.common.config.yaml_source import Document, Path, Problem, dotted
 
@@ -132,6 +133,7 @@ def load(
         except ValueError as error:
             loaded.problems.append(loaded.problem(path, str(error)))
         loaded.overrides[path] = f"flag {flag}"
+    _apply_otel_environment(loaded, environ or {})
     # A flag or variable that overrides a setting makes the references in the file's value unnecessary.
     unresolved = [loaded.problem(path, message) for path, message in expander.errors if not loaded.override(path)]
     loaded.problems += unresolved
@@ -209,6 +211,15 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
             loaded.problems.extend(Problem(path, p.message, None, f"environment {name}") for p in document.problems)
             parsed = document.data
         _put(loaded.data, path, parsed)
+
+
+def _apply_otel_environment(loaded: Loaded[Any], environ: Mapping[str, str]) -> None:
+    model, section = model_at(loaded.model, ("tracing",)), loaded.data.get("tracing")
+    if model is None or ("tracing" in loaded.data and not isinstance(section, dict)):
+        return
+    for name, (variable, value) in tracing_defaults(model, section, environ, loaded.warnings.append).items():
+        _put(loaded.data, ("tracing", name), value)
+        loaded.overrides["tracing", name] = f"environment {variable}"
 
 
 def _variables(model: type[BaseModel], prefix: str, path: Path = ()) -> Iterator[tuple[str, Path]]:

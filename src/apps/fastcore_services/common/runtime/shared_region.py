@@ -13,6 +13,8 @@ from fastcore.shm import DEFAULT_SIZE
 REGION_BYTES = "FASTCORE_REGION_BYTES"
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 
+SPAN_BYTES = 8 << 20  # Shared memory for the tracing span queue.
+
 
 def size_region(workers: int, tables: int) -> None:
     """Set the environment variables that size the workers' shared memory region, unless they are already set.

@@ -13,6 +13,7 @@ from fastcore_services.common.config.referenced_files import root_reader
 from fastcore_services.common.config.service_settings import Flags, ServiceSettings
 from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.tls import check_control_tls
+from fastcore_services.common.config.tracing import check_tracing
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.runtime.privileges import Account, acting_as
@@ -30,7 +31,6 @@ from fastcore_services.gateway.config.redis import check_redis
 from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
-from fastcore_services.gateway.config.tracing import check_tracing
 from fastcore_services.gateway.config.user import account_of, check_created_files, check_installation
 
 Kind = TypeVar("Kind", bound=Section)

@@ -5,12 +5,14 @@ making it read or write files, read its environment, load code or use Unix socke
 The check uses the unvalidated data, because validation itself reads files and imports modules.
 """
 
+import os
 import re
 from collections.abc import Iterator
 from typing import Any
 
 from fastcore_services.common.config import yaml_source
 from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.config.otel_environment import HEADER_VARIABLES
 from fastcore_services.common.config.references import has_references
 from fastcore_services.common.config.yaml_source import Path, dotted
 
@@ -81,6 +83,8 @@ def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
                 yield (name,), (name, path)
         elif name == "console" and value:
             yield (name,), (name, value)  # The listed instances receive the passwords that the console's users enter.
+        elif name == "tracing" and any(map(os.environ.get, HEADER_VARIABLES)):
+            yield (name,), (name, value)  # The exporter sends these headers, often an API key, to any endpoint.
         elif _is_privileged(name, value) or (name == "redis" and any("?" in url for url in _strings(value))):
             # Setting a Redis URL with a query string also requires `control_token`, because URL options such as
             # ssl_keyfile make the gateway read local files.

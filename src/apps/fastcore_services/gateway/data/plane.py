@@ -22,6 +22,7 @@ from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context
+from fastcore_services.common.tracing.tracer import Tracer
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import router_of
@@ -34,7 +35,6 @@ from fastcore_services.gateway.metrics import EngineMetrics
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
 from fastcore_services.gateway.telemetry.spool import SpoolMonitor
-from fastcore_services.gateway.telemetry.tracing import Tracer
 from fastcore_services.gateway.upstreams.health import engine_health
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
@@ -86,7 +86,9 @@ class DataPlane:
         self.proxy = create_proxy(reactor, settings)
         self.proxy.use_metrics(self.metrics_registry, PREFIX)
         if settings.tracing is not None:
-            self._tracer = Tracer(settings.tracing, self.proxy, self._region, self.metrics_registry, PREFIX)
+            exporter = "fastcore_services.gateway.telemetry.span_exporter"
+            self._tracer = Tracer(settings.tracing, self._region, self.metrics_registry, PREFIX, exporter)
+            self.proxy.use_tracing(self._tracer.queue, sample=settings.tracing.sample, trust=settings.tracing.trust)
         self._shares_health = False
         self._is_starting = worker.generation == 1
         self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX)

@@ -3,6 +3,7 @@
 import hmac
 import json
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import falcon
@@ -12,6 +13,7 @@ from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.api.documents import Documents
 from fastcore_services.realtime.api.methods import Methods
 from fastcore_services.realtime.api.requests import LegacyCommand
+from fastcore_services.realtime.api.tracing import ApiTracer
 from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.core.client_address import client_address
 from fastcore_services.realtime.data.node import Node
@@ -20,7 +22,7 @@ BODY_BYTES = 8 << 20
 OPENAPI_PATH = "/api/openapi.json"
 
 
-def create_app(node: Node, rooms: RoomManager | None = None) -> "falcon.App[Any, Any]":
+def create_app(node: Node, tracer: ApiTracer, rooms: RoomManager | None = None) -> "falcon.App[Any, Any]":
     """Create the Falcon app of the server API. If `rooms` is given, it includes the `collab_*` methods."""
     key = node.settings.api_key.get_secret_value() if node.settings.api_key else None
     app: falcon.App[Any, Any] = falcon.App(middleware=[HttpErrorLog(node), KeyGuard(key)])
@@ -30,7 +32,7 @@ def create_app(node: Node, rooms: RoomManager | None = None) -> "falcon.App[Any,
         Endpoint(
             f"/api/{name}",
             method.summary,
-            _handler(methods, name),
+            tracer.wrap(partial(_execute, methods, name)),
             method="POST",
             body=method.request,
             body_types=(falcon.MEDIA_JSON, openapi.ANY_TYPE),  # Centrifugo's curl examples send no JSON type.
@@ -41,18 +43,12 @@ def create_app(node: Node, rooms: RoomManager | None = None) -> "falcon.App[Any,
         for name, method in methods.table.items()
     ]
 
-    def execute_legacy(req: falcon.Request, resp: falcon.Response) -> None:
-        try:
-            resp.data = methods.handle_legacy(_read_body(req), req.env)
-        except (ValueError, RecursionError) as error:
-            raise falcon.HTTPBadRequest(description=f"invalid request to /api: {error}") from None
-
     endpoints.append(
         replace(
             endpoints[0],
             path="/api",
             summary="Execute one command per line, as older API libraries request.",
-            handler=execute_legacy,
+            handler=tracer.wrap(partial(_execute_legacy, methods)),
             body=LegacyCommand,
         )
     )
@@ -65,12 +61,17 @@ def create_app(node: Node, rooms: RoomManager | None = None) -> "falcon.App[Any,
     return app
 
 
-def _handler(methods: Methods, name: str) -> openapi.Handler:
-    def on_post(req: falcon.Request, resp: falcon.Response) -> None:
-        resp.content_type = falcon.MEDIA_JSON
-        resp.data = methods.handle(name, _read_body(req), req.env)
+def _execute(methods: Methods, name: str, req: falcon.Request) -> tuple[bytes, bytes]:
+    body = _read_body(req)
+    return body, methods.handle(name, body, req.env)
 
-    return on_post
+
+def _execute_legacy(methods: Methods, req: falcon.Request) -> tuple[bytes, bytes]:
+    body = _read_body(req)
+    try:
+        return body, methods.handle_legacy(body, req.env)
+    except (ValueError, RecursionError) as error:
+        raise falcon.HTTPBadRequest(description=f"invalid request to /api: {error}") from None
 
 
 def _read_body(req: falcon.Request) -> bytes:

@@ -12,6 +12,7 @@ from fastcore_services.common.config.redis import check_connection
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
+from fastcore_services.common.config.tracing import ServiceName, SpanExport, check_tracing
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt.config import KeySources, check_sources
@@ -190,6 +191,11 @@ class Memory(Section):
     """Size of each worker's presence table. An entry (one client in one channel) takes about 200 bytes."""
 
 
+class Tracing(SpanExport):
+    service_name: ServiceName = "fastcore-realtime"
+    """Name of this service in traces."""
+
+
 class Realtime(ProcessSettings):
     """All settings of `fastcore realtime`."""
 
@@ -244,6 +250,9 @@ class Realtime(ProcessSettings):
     """Where to record changes made through the control plane, as JSON lines: `-` for the server log, `off`, or the path
     of a file to append to.
     """
+    tracing: Tracing | None = None
+    """Export a span for each server API request that belongs to a sampled trace, and pass a handshake's trace context
+    to the `connect` and `collab` webhooks. `OTEL_EXPORTER_OTLP_ENDPOINT` also enables this."""
     timeouts: Timeouts = Timeouts()
     """Timeouts and the ping interval."""
     limits: Limits = Limits()
@@ -264,6 +273,7 @@ def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Findin
     for name in ("tokens", "subscription_tokens"):
         if (sources := getattr(settings, name)) is not None:
             yield from check_sources((name,), sources, environ)
+    yield from check_tracing(settings.tracing)
     yield from check_webhooks(settings.webhooks, ("webhooks",))
     if settings.redis is not None:
         yield from check_connection(settings.redis)

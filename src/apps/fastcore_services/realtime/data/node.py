@@ -78,7 +78,7 @@ class Node:
         channel_keys = settings.subscription_tokens
         self.channel_tokens = TokenVerifier(channel_keys, "subscription_tokens") if channel_keys else self.tokens
         self.verifiers = [verifier for verifier in dict.fromkeys((self.tokens, self.channel_tokens)) if verifier]
-        self.webhooks = WebhookClient(settings.webhooks, metrics)
+        self.webhooks = WebhookClient(settings.webhooks, metrics, is_traced=settings.tracing is not None)
         self.refresher = Refresher("refresh", settings.webhooks) if settings.webhooks.refresh else None
         self.sub_refresher = Refresher("sub_refresh", settings.webhooks)
         self.functions = FunctionPool(settings, metrics)

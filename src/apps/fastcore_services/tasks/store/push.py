@@ -14,7 +14,7 @@ class _JobId(Struct):
     jid: str = ""
 
 
-_array = msgspec.json.Decoder(list[Raw]).decode
+split_array = msgspec.json.Decoder(list[Raw]).decode
 _decode_job_id = msgspec.json.Decoder(_JobId).decode
 
 
@@ -36,7 +36,7 @@ class PushMixin:
         The messages are keyed by job id, or by array index if the job has no readable id.
         """
         try:
-            jobs = _array(text)
+            jobs = split_array(text)
         except (msgspec.DecodeError, RecursionError) as error:
             raise InvalidJobError(str(error)) from None
         return self.push_each(enumerate(map(bytes, jobs)), now)

@@ -11,6 +11,7 @@ from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.core.workflow_records import BROKEN, Step, Workflow, WorkflowReader, WorkflowState
 from fastcore_services.tasks.store.interface import RejectedError, StepInfo, Track, WorkflowInfo, WorkflowPage
+from fastcore_services.tasks.store.trace_log import log_pushed
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 SCAN_MAX = 1000  # Maximum number of workflows that one page of a listing examines.
@@ -51,11 +52,13 @@ class WorkflowMixin:
         try:
             plan = read_plan(envelope)
             full = self._check_capacity(plan.jobs.values(), now)
-            return self._change_workflow(envelope.jid, now, lambda changes: changes.accept(plan, full))
+            refusal = self._change_workflow(envelope.jid, now, lambda changes: changes.accept(plan, full))
         except InvalidJobError as error:
-            return RejectedError("ERR", str(error))
+            refusal = RejectedError("ERR", str(error))
         except RejectedError as error:
-            return error
+            refusal = error
+        log_pushed([envelope], [refusal])
+        return refusal
 
     def _cancel_in_workflows(self, outcomes: dict[str, str], now: int) -> dict[str, str]:
         """Cancel the workflows and pending steps among the ids whose outcome is "unknown", and update `outcomes`."""

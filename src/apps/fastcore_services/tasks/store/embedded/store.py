@@ -48,8 +48,9 @@ from fastcore_services.tasks.store.interface import (
     StoreUnavailableError,
     cannot_reopen_batch,
 )
-from fastcore_services.tasks.store.push import PushMixin
+from fastcore_services.tasks.store.push import PushMixin, split_array
 from fastcore_services.tasks.store.schedules import SchedulesMixin
+from fastcore_services.tasks.store.trace_log import TRACE_MARKER, log_enqueued_texts, log_pushed
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 PURGE_INTERVAL_MS = 60_000  # Minimum interval between purges of old dead jobs.
@@ -104,6 +105,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         txn = self._begin(now)
         results = [txn.admit(job) for job in jobs]
         txn.commit()
+        log_pushed(jobs, results)
         return results
 
     def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
@@ -117,6 +119,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                 return [full] * len(texts)
         added, slow_path = result or ({}, range(len(texts)))
         self.counters.pushed.update(added)
+        if added and TRACE_MARKER in b"".join(texts):
+            log_enqueued_texts(texts, slow_path)
         for index in slow_path:
             try:
                 self.push_text(texts[index], now)
@@ -131,6 +135,9 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             return super().push_array(text, now)
         added, slow_path = result
         self.counters.pushed.update(added)
+        if added and TRACE_MARKER in text:
+            with contextlib.suppress(ValueError, RecursionError):  # A job that was left out may be nested too deeply.
+                log_enqueued_texts(split_array(text), (index for index, _ in slow_path))
         return self.push_each(slow_path, now) if slow_path else {}
 
     def _fast_path_capacity(self) -> int:

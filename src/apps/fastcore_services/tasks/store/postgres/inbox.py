@@ -16,6 +16,7 @@ from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool, Row
 from fastcore_services.tasks.store.postgres.rows import storable
 from fastcore_services.tasks.store.postgres.transaction import Transaction
+from fastcore_services.tasks.store.trace_log import log_pushed
 
 # Number of jobs imported per transaction. It is small to bound memory use, because a job can be a megabyte.
 BATCH_JOBS = 200
@@ -149,6 +150,8 @@ class Inbox:
                 holders = self._committer.ids.holders(list(refused.values()), now)
                 jobs = [job for job in jobs if job.jid not in refused or _dead_letter(job, holders.get(job.jid), now)]
             else:
+                live = [job for job in jobs if not job.died]
+                log_pushed(live, [None] * len(live))
                 return True
 
 

@@ -48,6 +48,7 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
 from fastcore_services.tasks.store.push import PushMixin
 from fastcore_services.tasks.store.schedules import SchedulesMixin
+from fastcore_services.tasks.store.trace_log import log_pushed
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -175,7 +176,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         holders = ids.holders(taken, now) if taken else {}
         for job in taken:
             refused[job.jid] = ids.resolve_conflict(job, holders.get(job.jid), self._db.lost_results != lost_results)
-        return [refused.get(job.jid) for job in jobs]
+        replies = [refused.get(job.jid) for job in jobs]
+        log_pushed(jobs, replies)
+        return replies
 
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int

@@ -1,65 +1,74 @@
-"""Per-worker tracing: enables spans in the proxy engine, and runs the exporter process in the leader worker."""
+"""Opens the shared span queue in a worker, and runs the exporter process in the leader worker."""
 
 import contextlib
 import json
 import logging
+import time
 from typing import Any
 
 import gevent
 from gevent import subprocess
 
 from fastcore.metrics import Metrics
-from fastcore.proxy import Proxy
 from fastcore.proxy.spans import SpanQueue
 from fastcore.shm import Region, RegionError
+from fastcore_services.common.config.tracing import SpanExport
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.helper_process import HelperProcess
-from fastcore_services.gateway.config.tracing import Tracing
 
-log = logging.getLogger("fastcore.gateway")
+log = logging.getLogger("fastcore")
 
 LEADER_POLL_SECONDS = 1.0
 # How long to wait for the exporter process to send the queued spans. Its startup alone can take seconds on a busy
 # machine.
 FLUSH_SECONDS = 10.0
 RESTART_SECONDS = 10.0
+HANDOVER_SECONDS = 2.0  # How long a stopping worker waits for the leader to take its last spans or to exit.
 
 
 class Tracer:
     """Sets up request tracing in one worker.
 
     All workers add their spans to a shared queue. One elected worker runs the process that exports them.
+
+    Args:
+        prefix: Prefix of the metric names.
+        exporter: The module of that process, which calls `exporter.export_spans`.
     """
 
-    def __init__(self, settings: Tracing, proxy: Proxy, region: Region, metrics: Metrics, prefix: str):
-        self._settings, self._region, self._metrics = settings, region, metrics
+    def __init__(self, settings: SpanExport, region: Region, metrics: Metrics, prefix: str, exporter: str):
+        self._settings, self._region, self._metrics, self._exporter = settings, region, metrics, exporter
         self._process: Any = None
         self._reader: Any = None
         self._greenlet: Any = None
         self._sent = metrics.counter(f"{prefix}_spans_sent", "Sampled requests exported to the collector")
         self._lost = metrics.counter(f"{prefix}_spans_lost", "Sampled requests whose export failed")
-        queue: SpanQueue | None = None
+        self.queue: SpanQueue | None = None
+        """The queue for sampled requests, or None if spans are not exported."""
         if settings.export is not None:
             try:
-                queue = SpanQueue(region)
+                self.queue = SpanQueue(region)
             except RegionError as error:
                 log.error(
                     "tracing: cannot set up the span queue in shared memory: %s; span export is disabled until "
                     "the next restart",
                     error,
                 )
-        proxy.use_tracing(queue, sample=settings.sample, trust=settings.trust)
-        if queue is not None:
+        if self.queue is not None:
             self._greenlet = background.spawn(self._supervise_exporter)
 
     def stop(self) -> None:
         """Stop the exporter, and wait up to FLUSH_SECONDS for it to send the queued spans."""
-        if self._greenlet is None:
+        if self.queue is None:
             return
         self._greenlet.kill()
+        # At shutdown, the leader may have flushed the queue before this worker finished its last request.
+        deadline = time.monotonic() + HANDOVER_SECONDS
+        while self.queue.pending and not self._metrics.is_leader() and time.monotonic() < deadline:
+            gevent.sleep(0.02)
         try:
             with contextlib.suppress(TimeoutError), gevent.Timeout(FLUSH_SECONDS, TimeoutError()):
-                if self._process is None and self._metrics.is_leader():
+                if self._process is None and self.queue.pending and self._metrics.is_leader():
                     # This worker is responsible for exporting spans but has no exporter process yet, so start one to
                     # send the queued spans.
                     self._start()
@@ -108,9 +117,7 @@ class Tracer:
             "interval": settings.export_interval / 1000,
             "service_name": settings.service_name,
         }
-        process = HelperProcess(
-            "fastcore_services.gateway.telemetry.span_exporter", stdout=subprocess.PIPE, pass_fds=[self._region.fd]
-        )
+        process = HelperProcess(self._exporter, stdout=subprocess.PIPE, pass_fds=[self._region.fd])
         process.send_settings(options)
         self._process = process
         # Read the exporter's counts of sent and lost spans in a separate greenlet. `stop()` kills the current greenlet,

@@ -1,0 +1,118 @@
+"""Derives defaults for the `tracing` section from OpenTelemetry's standard environment variables.
+
+The variables are often set for a whole machine or namespace. The settings therefore take precedence, and an unusable
+value causes a warning instead of an error, as OpenTelemetry's specification requires. The SDK in the exporter process
+reads the variables for headers, certificates, compression and resource attributes itself.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+from urllib.parse import unquote
+
+from pydantic import BaseModel, ValidationError
+
+from fastcore_services.common.config.tracing import NO_LIBRARY, is_exporter_installed
+
+PROTOCOL = "http/protobuf"
+HEADER_VARIABLES = ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS")
+SAMPLER, SAMPLER_ARGUMENT = "OTEL_TRACES_SAMPLER", "OTEL_TRACES_SAMPLER_ARG"
+
+Warn = Callable[[str], None]
+
+
+def tracing_defaults(
+    model: type[BaseModel], section: Mapping[str, Any] | None, environ: Mapping[str, str], warn: Warn
+) -> dict[str, tuple[str, Any]]:
+    """Return {setting: (variable, value)} for the settings of `model` that `section` lacks and the environment has.
+
+    Args:
+        section: The unvalidated `tracing` section, or None if there is none. An endpoint then enables tracing.
+    """
+    variables = {name: value.strip() for name, value in environ.items() if name.startswith("OTEL_") and value.strip()}
+    explicit, defaults = section or {}, {}
+
+    def add(setting: str, variable: str, value: Any) -> None:
+        if setting in model.model_fields and setting not in explicit:
+            try:
+                model.model_validate({setting: value})
+                defaults[setting] = variable, value
+            except ValidationError:  # The message omits the value, because a URL may contain a password.
+                warn(f"environment {variable} is ignored, because its value is not valid for tracing.{setting}")
+
+    if "export" not in explicit and (endpoint := _endpoint(variables, warn)):
+        add("export", *endpoint)
+    if section is None and not defaults:
+        return {}
+    for option in _options(variables):
+        add(*option)
+    if "sample" in model.model_fields and "sample" not in explicit and (SAMPLER in variables or "export" in defaults):
+        defaults["sample"] = SAMPLER, 1.0
+        add("sample", *_sample(variables, warn))
+    return defaults
+
+
+def endpoint_variable(environ: Mapping[str, str]) -> str | None:
+    """Return the name of the variable that holds the collector's URL, or None if the environment enables no export."""
+    exporters = (environ.get("OTEL_TRACES_EXPORTER") or "otlp").lower().split(",")
+    if (
+        environ.get("OTEL_SDK_DISABLED", "").lower() == "true"
+        or environ.get(SAMPLER, "").lower() == "always_off"
+        or not any(name.strip().startswith("otlp") for name in exporters)
+    ):
+        return None
+    return _exporter_variable(environ, "ENDPOINT")
+
+
+def service_name(environ: Mapping[str, str]) -> tuple[str, str] | None:
+    """Return (variable, name) if the environment sets a service name."""
+    if name := environ.get("OTEL_SERVICE_NAME"):
+        return "OTEL_SERVICE_NAME", name
+    for attribute in environ.get("OTEL_RESOURCE_ATTRIBUTES", "").split(","):
+        key, _, value = attribute.partition("=")
+        if key.strip() == "service.name":
+            return "OTEL_RESOURCE_ATTRIBUTES", unquote(value.strip())
+    return None
+
+
+def _exporter_variable(environ: Mapping[str, str], option: str) -> str | None:
+    names = f"OTEL_EXPORTER_OTLP_TRACES_{option}", f"OTEL_EXPORTER_OTLP_{option}"
+    return next(filter(environ.get, names), None)
+
+
+def _endpoint(variables: Mapping[str, str], warn: Warn) -> tuple[str, str] | None:
+    if (name := endpoint_variable(variables)) is None:
+        return None
+    if (protocol := _exporter_variable(variables, "PROTOCOL")) and variables[protocol].lower() != PROTOCOL:
+        warn(f"environment {name} is ignored, because {protocol} must be {PROTOCOL}, not {variables[protocol]!r}")
+        return None
+    if not is_exporter_installed():
+        warn(f"environment {name} is ignored, because {NO_LIBRARY}")
+        return None
+    url = variables[name]
+    if "_TRACES_" not in name:
+        return name, f"{url.rstrip('/')}/v1/traces"
+    return name, url if url.count("/") > 2 else f"{url}/"
+
+
+def _options(variables: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
+    """Yield (setting, variable, value) for the service name and the exporter's timing."""
+    if named := service_name(variables):
+        yield "service_name", *named
+    if name := _exporter_variable(variables, "TIMEOUT"):
+        # The specification says milliseconds, but Python applications in the same environment read it as seconds.
+        yield "export_timeout", name, f"{variables[name]}s"
+    if delay := variables.get("OTEL_BSP_SCHEDULE_DELAY"):
+        yield "export_interval", "OTEL_BSP_SCHEDULE_DELAY", f"{delay}ms"
+
+
+def _sample(variables: Mapping[str, str], warn: Warn) -> tuple[str, float | str]:
+    """Return (variable, fraction) for the sampling of new traces."""
+    sampler = variables.get(SAMPLER, "parentbased_always_on").lower()
+    root = sampler.removeprefix("parentbased_")
+    if root not in ("always_on", "always_off", "traceidratio"):
+        warn(f"environment {SAMPLER}={sampler} is not supported; parentbased_always_on is used instead")
+    elif root == sampler != "always_off":
+        warn(f"environment {SAMPLER}={sampler} is applied as parentbased_{sampler}")
+    if root == "traceidratio":
+        return SAMPLER_ARGUMENT, variables.get(SAMPLER_ARGUMENT, 1.0)
+    return SAMPLER, 0.0 if root == "always_off" else 1.0
