@@ -44,7 +44,7 @@ void exchange_finish(fc_exchange *ex)
     if (row && !ex->background) {
         unsigned class =
             ex->response_started ? (ex->status < 600 ? ex->status : 500u) / 100u - 1 : FC_STATUS_CLASSES - 1;
-        row[(ex->route ? ex->route->cells : proxy->metrics.unrouted)[class]]++;
+        row[(ex->route ? metered_route(ex)->cells : proxy->metrics.unrouted)[class]]++;
         row[proxy->metrics.cell[FC_CELL_BYTES_IN]] += req->body_in;
         row[proxy->metrics.cell[FC_CELL_BYTES_OUT]] += req->bytes_out;
         uint64_t now = proxy->server.loop->now_ns;

@@ -121,6 +121,27 @@ static inline void count(fc_proxy *proxy, fc_proxy_cell cell, uint64_t n)
         proxy->metrics.row[proxy->metrics.cell[cell]] += n;
 }
 
+/* Return the exchange's route with its metrics registered. REQUIRES ex->route and the proxy's metrics. */
+static inline const fc_route *metered_route(fc_exchange *ex)
+{
+    if (!ex->route->duration_us) {
+        fc_proxy_metrics *metrics = &proxy_of(ex->req)->metrics;
+        metrics->register_route(metrics->owner, (fc_route *)(uintptr_t)ex->route);
+    }
+    return ex->route;
+}
+
+static inline void count_cache_lookup(fc_exchange *ex, bool hit)
+{
+    fc_proxy *proxy = proxy_of(ex->req);
+    fc_cache_count(proxy->cache, hit);
+    count(proxy, hit ? FC_CELL_CACHE_HITS : FC_CELL_CACHE_MISSES, 1);
+    if (proxy->metrics.row) {
+        const fc_route *route = metered_route(ex);
+        proxy->metrics.row[hit ? route->cache_hits : route->cache_misses]++;
+    }
+}
+
 /* --- headers.c, request_values.c ---------------------------------------------------------------------------------- */
 
 /* Merge the slashes at the start of the path written since `start`. URL parsers read "//a/b" as "/b" on the host "a".

@@ -182,8 +182,7 @@ bool exchange_cache_serve(fc_exchange *ex)
         exchange_abort(ex);
         return true;
     }
-    fc_cache_count(proxy->cache, true);
-    count(proxy, FC_CELL_CACHE_HITS, 1);
+    count_cache_lookup(ex, true);
     use->body_left -= inline_len;
     ex->state = EX_CACHED;
     if (ex->admitted_ns)

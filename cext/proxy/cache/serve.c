@@ -201,8 +201,7 @@ static bool may_claim(const fc_exchange *ex)
 static enum lookup_result forward_to_origin(fc_exchange *ex, const char *why)
 {
     ex->cache->forward = why;
-    fc_cache_count(proxy_of(ex->req)->cache, false);
-    count(proxy_of(ex->req), FC_CELL_CACHE_MISSES, 1);
+    count_cache_lookup(ex, false);
     return CACHE_FORWARD;
 }
 

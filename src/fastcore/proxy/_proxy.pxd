@@ -377,6 +377,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_cache_policy *cache
         uint32_t *cells
         uint32_t duration_us, upstream_us
+        uint32_t cache_hits, cache_misses, limited
     ctypedef struct fc_route_table:
         uint32_t refs
         fc_router *router
@@ -397,6 +398,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t *cell
         uint32_t duration_us
         uint32_t *unrouted
+        void (*register_route)(void *owner, fc_route *route) noexcept
+        void *owner
     ctypedef struct fc_proxy_settings:
         fc_http_settings http
         const char *name

@@ -63,6 +63,7 @@ HASH_ON = {
 
 include "sockaddr.pxi"
 include "counters.pxi"
+include "route_metrics.pxi"
 include "auth.pxi"
 include "edits.pxi"
 include "cache.pxi"
@@ -169,8 +170,7 @@ cdef class Proxy:
     cdef fc_health_table health
     cdef readonly Authenticator authenticator
     cdef list listeners  # The listeners' settings, kept alive for the C server.
-    # Maps each route name to the positions of the route's metrics in the shared-memory array of metric values.
-    cdef dict cells
+    cdef _RouteMetrics route_metrics
     cdef list retired   # Replaced route tables whose last request has ended. `sweep` frees them.
     cdef readonly SharedCache cache
     cdef readonly SpanQueue spans
@@ -252,7 +252,6 @@ cdef class Proxy:
         self.handle.spool.response_disk_bytes = spool.response_disk_bytes
         self.handle.spool.total_disk_bytes = spool.total_disk_bytes
         self.retired = []
-        self.cells = {}
 
     def __dealloc__(self):
         if self.region is not None:
@@ -372,36 +371,22 @@ cdef class Proxy:
         for i, (name, text) in enumerate(CELLS):
             counter = metrics.counter(f"{prefix}_{name}", text)
             self.handle.metrics.cell[i] = counter.cell
-        for i, cell in enumerate(self.status_cells("")):
-            self.handle.metrics.unrouted[i] = cell
-        self.handle.metrics.duration_us = self.duration_cell("")
+        self.route_metrics = _RouteMetrics(metrics, prefix)
+        unrouted = self.route_metrics.request_cells("")
+        for i in range(<uint32_t>FC_STATUS_CLASSES):
+            self.handle.metrics.unrouted[i] = unrouted[i]
+        self.handle.metrics.duration_us = unrouted[FC_STATUS_CLASSES]
+        self.handle.metrics.register_route = _register_route
+        self.handle.metrics.owner = <void *>self.route_metrics
         self.handle.metrics.row = metrics.row()
-
-    cdef list status_cells(self, str route):
-        cdef Counter counter
-        cdef list cells = []
-        for code in CLASSES:
-            counter = self.metrics.counter(f"{self.prefix}_requests", "Requests by route and status class",
-                                           route=route, code=code)
-            cells.append(counter.cell)
-        return cells
-
-    cdef uint32_t duration_cell(self, str route):
-        cdef Histogram histogram = self.metrics.histogram(
-            f"{self.prefix}_request_duration_seconds", "Time from request head to last byte queued", route=route)
-        return histogram.cell
 
     cdef int register_route_metrics(self, fc_route *r, str route, Upstream upstream) except -1:
         """Register the metrics of `route` and its upstream, and store their shared memory indexes in the C route
         `r`.
         """
         cdef Histogram histogram
-        cdef int i
-        if route not in self.cells:
-            self.cells[route] = (*self.status_cells(route), self.duration_cell(route))
-        for i in range(FC_STATUS_CLASSES):
-            r.cells[i] = self.cells[route][i]
-        r.duration_us = self.cells[route][FC_STATUS_CLASSES]
+        if route in self.route_metrics.cells or len(self.route_metrics.cells) < EAGER_ROUTES_MAX:
+            self.route_metrics.register(r)
         if upstream is not None:
             if upstream.duration_cell == 0:
                 histogram = self.metrics.histogram(
@@ -517,7 +502,8 @@ cdef class Proxy:
         table.table.ip_filter = table.policies.bytes_of(ip_filter)
         table.retired = self.retired
         table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)
-        self.cells = {route.name: self.cells[route.name] for route in routes if route.name in self.cells}
+        if self.route_metrics is not None:
+            self.route_metrics.retain(routes)
         if fc_proxy_set_table(self.handle, table.table) < 0:
             raise MemoryError
         Py_INCREF(table)

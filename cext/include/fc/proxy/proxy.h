@@ -232,9 +232,12 @@ struct fc_route {
     const fc_cache_policy *cache;
     const fc_cors *cors; /* If NULL, the upstream's CORS headers pass through. */
     /* Indexes of this route's metrics in the worker's array of values: one response counter per status class (1xx to
-     * 5xx, then "no response"), and the histograms of total and upstream latency. */
+     * 5xx, then "no response"), and the histograms of total and upstream latency. `duration_us` is 0 until the route's
+     * metrics are registered; see fc_proxy_metrics.register_route. */
     uint32_t cells[FC_STATUS_CLASSES];
     uint32_t duration_us, upstream_us;
+    /* Indexes of the counters that exist only if the route has a cache or rate limits. */
+    uint32_t cache_hits, cache_misses, limited;
 };
 
 struct fc_route_table {
@@ -305,6 +308,10 @@ typedef struct fc_proxy_metrics {
     uint32_t unrouted[FC_STATUS_CLASSES];
     /* Metrics index of the latency histogram for requests that matched no route. */
     uint32_t duration_us;
+    /* Set the metrics indexes of a route whose first request is about to be counted. The number of series is limited,
+     * so a large table spends them only on routes that have traffic. */
+    void (*register_route)(void *owner, fc_route *route);
+    void *owner;
 } fc_proxy_metrics;
 
 /* --- the proxy ---------------------------------------------------------------------------------------------------- */
