@@ -92,7 +92,7 @@ def kv_settings(directory: Path, listen: str) -> str:
 
 def worker_pid(gateway: StockGunicorn) -> int:
     """Return the process ID of the worker that accepts the next connection."""
-    return int(gateway.get("/status")["workers"][0]["pid"])
+    return int(gateway.get("/status")["pid"])
 
 
 def refusal(service: str, directory: Path, settings: str, *options: str) -> str:

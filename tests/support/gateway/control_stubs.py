@@ -7,11 +7,15 @@ from typing import Any
 
 from fastcore import __version__
 from fastcore.metrics import Metrics
+from fastcore.sharedcache import SharedCache
 from fastcore_services.common.config.loader import Loaded, describe_settings
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.data.routing import describe_routes
+from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.ratelimit.limits import describe_limits
 from fastcore_services.gateway.reload.history import Entry
+from fastcore_services.gateway.statistics.counts import RouteCounts
+from fastcore_services.gateway.statistics.history import TrafficHistory
 
 
 class ControlOnly:
@@ -20,6 +24,8 @@ class ControlOnly:
     def __init__(self, settings: Gateway):
         self.settings = settings
         self.started = time.time()
+        counts = RouteCounts(Metrics(series_max=64, slots_max=1), "fastcore_gateway")
+        self.history = TrafficHistory(counts, SharedCache(capacity=1 << 20), lambda: True)
 
     def not_ready(self) -> list[str]:
         return []
@@ -96,5 +102,8 @@ class FixedConfiguration:
         if before or after:
             raise KeyError(before or after)
         return {}
+
+    def explain(self, request: Request) -> dict[str, Any]:
+        raise OSError("the helper process died")
 
     draining = False

@@ -142,7 +142,7 @@ class Gateway(LoggedProcess):
 
     @property
     def worker(self) -> int:
-        return int(self.get("/status")[1]["workers"][0]["pid"])
+        return int(self.get("/status")[1]["pid"])
 
     def resident(self, pid: int) -> int:
         """Return the anonymous resident memory of a process in bytes."""

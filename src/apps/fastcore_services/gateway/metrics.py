@@ -10,6 +10,7 @@ from fastcore.metrics import Counter, Gauge, Metrics
 from fastcore.proxy import Proxy, Upstream
 from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.statistics.workers import WorkerReport
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
 log = logging.getLogger("fastcore.gateway")
@@ -71,6 +72,7 @@ class EngineMetrics:
         self._counters: dict[tuple[str, str, str], Counter] = {}
         self._endpoint_gauges: dict[tuple[str, str, str], Gauge] = {}
         self._log_failed = False
+        self._unreachable: set[tuple[str, str]] = set()
         self.gauges = {name: metrics.gauge(f"{prefix}_{name}", text) for name, text in GAUGES.items()}
         metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)
         self._http2 = {
@@ -113,6 +115,7 @@ class EngineMetrics:
             self._lost.inc(self._delta(None, "log", "lost", log_stats["dropped_error"]))
         is_leader = self._metrics.is_leader()
         published: set[tuple[str, str, str]] = set()
+        self._unreachable = set()
         for member in self._upstreams:
             self._publish_upstream(member.engine, is_leader, published)
             if member.model.grpc_settings():
@@ -127,19 +130,23 @@ class EngineMetrics:
         names = {engine.name for engine in engines}
         self._counters = {key: counter for key, counter in self._counters.items() if key[0] in names}
 
-    def target(self, upstream: str, endpoint: dict[str, Any]) -> dict[str, Any]:
-        """Describe an endpoint for /upstreams. Counts are summed over all workers; health is this worker's view."""
-        labels = {"upstream": upstream, "endpoint": endpoint["address"]}
-        summed = {key: self._counter(key, labels).value for key in ENDPOINT_COUNTERS}
-        summed |= {key: self._gauge(key, labels).value for key in ENDPOINT_GAUGES}
-        return {
-            "address": endpoint["address"],
-            "weight": endpoint["weight"],
-            "health": "up" if endpoint["up"] and not any(_states(endpoint).values()) else "down",
-            **{key: endpoint[key] for key in ("check", "ejected_for", "breaker") if key in endpoint},
-            "connections": summed["open"],
-            **{key: summed[key] for key in ("in_use", *ENDPOINT_COUNTERS)},
+    def upstream(self, engine: Upstream, workers: list[WorkerReport]) -> dict[str, Any]:
+        """Describe an upstream for /upstreams. Numbers are summed over all workers."""
+        view: dict[str, Any] = {
+            "name": engine.name,
+            "balance": engine.balance,
+            "waiting": sum(worker.waiting.get(engine.name, 0) for worker in workers),
+            **{key: value for key, value in engine.health().items() if key in ("breaker", "checker_pid")},
+            "targets": [self._target(engine.name, endpoint, workers) for endpoint in engine.endpoints()],
         }
+        if engine.adaptive():
+            name = f"{self._prefix}_upstream"
+            series: dict[str, Counter | Gauge] = {
+                **{key: self._metrics.gauge(f"{name}_{key}", upstream=engine.name) for key in ADAPTIVE_GAUGES},
+                "shed": self._metrics.counter(f"{name}_shed", upstream=engine.name),
+            }
+            view["adaptive"] = {key: _own_value(one) for key, one in series.items()}
+        return view
 
     def report(self, settings: Gateway) -> None:
         """Log changes in upstream health since the last call, and when access log writes start or stop failing."""
@@ -160,10 +167,10 @@ class EngineMetrics:
             else:
                 log.warning("access log %s: writing again", path)
 
-    def worker(self) -> dict[str, Any]:
-        """Describe this worker for the /status endpoint."""
+    def worker(self) -> WorkerReport:
+        """Describe this worker to the others. Call `publish` first."""
         stats = self._proxy.stats()
-        return {
+        status = {
             "pid": os.getpid(),
             "draining": self._proxy.draining,
             "connections": stats["open"],
@@ -171,12 +178,30 @@ class EngineMetrics:
             "accept_error": errno.errorcode.get(stats["accept_errno"], ""),
             "access_log": self._proxy.log_stats(),
         }
+        waiting = {member.engine.name: member.engine.waiting for member in self._upstreams if member.engine.waiting}
+        return WorkerReport(status, waiting, self._unreachable)
 
     # --- Internals ---
+
+    def _target(self, upstream: str, endpoint: dict[str, Any], workers: list[WorkerReport]) -> dict[str, Any]:
+        labels = {"upstream": upstream, "endpoint": endpoint["address"]}
+        summed = {key: _own_value(self._counter(key, labels)) for key in ENDPOINT_COUNTERS}
+        summed |= {key: _own_value(self._gauge(key, labels)) for key in ENDPOINT_GAUGES}
+        is_unreachable = any((upstream, endpoint["address"]) in worker.unreachable for worker in workers)
+        return {
+            "address": endpoint["address"],
+            "weight": endpoint["weight"],
+            "health": "down" if is_unreachable or any(_states(endpoint).values()) else "up",
+            **{key: endpoint[key] for key in ("check", "ejected_for", "breaker") if key in endpoint},
+            "connections": summed["open"],
+            **{key: summed[key] for key in ("in_use", *ENDPOINT_COUNTERS)},
+        }
 
     def _publish_upstream(self, engine: Upstream, is_leader: bool, published: set[tuple[str, str, str]]) -> None:
         for endpoint in engine.endpoints():
             labels = {"upstream": engine.name, "endpoint": endpoint["address"]}
+            if not endpoint["up"]:
+                self._unreachable.add((engine.name, endpoint["address"]))
             gauges = {key: int(endpoint[key]) for key in ENDPOINT_GAUGES}
             counters = [*ENDPOINT_COUNTERS]
             if engine.tracks_health:
@@ -250,6 +275,11 @@ class EngineMetrics:
         before = self._totals.get(series, 0)
         self._totals[series] = total
         return total - before if total >= before else total
+
+
+def _own_value(series: Counter | Gauge) -> int | None:
+    """Return the value of a series, or None if the registry is full and it is combined with others."""
+    return None if series.overflowed else series.value
 
 
 def _states(endpoint: dict[str, Any]) -> dict[str, bool]:

@@ -30,16 +30,17 @@ from fastcore_services.gateway.reload.file_watch import MasterWatch
 from fastcore_services.gateway.reload.history import History, private_history
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.service import GatewayApp
+from fastcore_services.gateway.statistics.store import STORE_BYTES
 
 CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 
 
 def table_bytes(settings: Gateway) -> int:
-    """Return the bytes of shared memory to reserve for the response cache, the auth caches and the span queue.
+    """Return the bytes of shared memory to reserve for the response cache, auth caches, statistics and span queue.
 
     Cache sizes are doubled to allow for overhead. Disabled features count too, because a reload may enable them.
     """
-    return 2 * settings.cache.memory + 2 * settings.auth.memory + SPAN_BYTES
+    return 2 * settings.cache.memory + 2 * settings.auth.memory + 2 * STORE_BYTES + SPAN_BYTES
 
 
 def plan(launch: Launch) -> Plan:

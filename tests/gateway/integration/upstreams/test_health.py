@@ -92,7 +92,7 @@ def worker_views(gateway: Gateway) -> dict[int, dict[str, Any]]:
             for path in ("/status", "/upstreams"):
                 connection.request("GET", path)
                 bodies.append(json.loads(connection.getresponse().read()))
-            found[bodies[0]["workers"][0]["pid"]] = bodies[1][0]
+            found[bodies[0]["pid"]] = bodies[1][0]
         return len(found) == 2
 
     eventually(one, "both workers have responded")

@@ -1,4 +1,4 @@
-"""The gateway's admin API and status page.
+"""The gateway's admin API and web UI.
 
 The handlers get plain data from a `Service`. Any worker may handle a request, so a `Service` must aggregate its data
 over all workers.
@@ -17,6 +17,8 @@ from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.control.auth import AuthViews, Revoker
 from fastcore_services.gateway.control.cache import CacheService, CacheViews
 from fastcore_services.gateway.control.config import Configuration, ConfigViews
+from fastcore_services.gateway.control.explain import explain_endpoint
+from fastcore_services.gateway.control.statistics import StatisticsService, StatisticsViews
 
 RESET_SCHEMA = {
     "type": "object",
@@ -38,7 +40,7 @@ DRAIN_SCHEMA = {
 }
 
 
-class Service(Plane, Revoker, CacheService, Protocol):
+class Service(Plane, Revoker, CacheService, StatisticsService, Protocol):
     """The control plane's view of the data plane. Methods run on the worker's event loop and must not block it."""
 
     @property
@@ -124,6 +126,8 @@ class _Control:
                 method="POST",
                 body=RESET_SCHEMA,
             ),
+            *StatisticsViews(service).endpoints,
+            explain_endpoint(lambda: service.settings, configuration.explain),
             *AuthViews(service).endpoints,
             *CacheViews(service).endpoints,
             *ConfigViews(configuration).endpoints,

@@ -4,6 +4,7 @@ Requests do not pass through this module. It only polls the engine once per seco
 """
 
 import logging
+import os
 import socket
 import time
 from collections.abc import Mapping
@@ -34,6 +35,10 @@ from fastcore_services.gateway.data.tls import ListenerTls
 from fastcore_services.gateway.metrics import EngineMetrics
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
+from fastcore_services.gateway.statistics.counts import RouteCounts
+from fastcore_services.gateway.statistics.history import TrafficHistory
+from fastcore_services.gateway.statistics.store import open_store
+from fastcore_services.gateway.statistics.workers import WorkerReports
 from fastcore_services.gateway.telemetry.spool import SpoolMonitor
 from fastcore_services.gateway.upstreams.health import engine_health
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
@@ -121,6 +126,14 @@ class DataPlane:
             own = by_address[assigned[sock]]
             context = self._tls.context if self._tls and own in settings.tls.listen else None
             self.proxy.listen(sock, context, name=own.name, https=own.behind_tls, proxy_protocol=own.proxy_protocol)
+        store = open_store(self._region)
+        self._workers = WorkerReports(store, self.metrics_registry)
+        self.started = self._workers.started
+        self._publish()
+        self.history = TrafficHistory(
+            RouteCounts(self.metrics_registry, PREFIX), store, self.metrics_registry.is_leader
+        )
+        self.history.start()
         self._publisher = background.spawn(self._publish_forever)
         self._statsd = StatsdExporter("gateway", settings.statsd, worker, self._publish)
         return data_listeners
@@ -151,6 +164,7 @@ class DataPlane:
         """Stop accepting connections and running health checks. In-flight requests continue."""
         self._upstreams.stop_checks()
         self.proxy.drain()
+        self._publish()
 
     def drained(self) -> bool:
         return not self.proxy.connections
@@ -158,6 +172,7 @@ class DataPlane:
     def stop(self) -> None:
         """Stop the proxy and its background tasks, and close the access log."""
         self._publisher.kill(block=False)
+        self.history.stop()
         self._upstreams.stop()
         for component in (self._sharing, self.auth, self._hooks, self._quotas, self._tls, self._acme):
             if component is not None:
@@ -206,7 +221,8 @@ class DataPlane:
     def status(self) -> dict[str, Any]:
         self._publish()
         return {
-            "workers": [self._engine_metrics.worker()],
+            "pid": os.getpid(),
+            "workers": [report.status for report in self._workers.read()],
             "connections": self._engine_metrics.gauges["connections"].value,
             "active_requests": self._engine_metrics.gauges["active_requests"].value,
         }
@@ -216,19 +232,8 @@ class DataPlane:
 
     def upstreams(self) -> list[dict[str, Any]]:
         self._publish()  # Otherwise a connection that has just become busy would still be reported as idle.
-        return [
-            {
-                "name": member.engine.name,
-                "balance": member.engine.balance,
-                "waiting": member.engine.waiting,
-                **{key: value for key, value in member.engine.health().items() if key in ("breaker", "checker_pid")},
-                **({"adaptive": adaptive} if (adaptive := member.engine.adaptive()) else {}),
-                "targets": [
-                    self._engine_metrics.target(member.engine.name, endpoint) for endpoint in member.engine.endpoints()
-                ],
-            }
-            for member in self._upstreams
-        ]
+        workers = self._workers.read()
+        return [self._engine_metrics.upstream(member.engine, workers) for member in self._upstreams]
 
     def limits(self) -> dict[str, Any]:
         return {**self._limits.view(), **({"redis": self._quotas.view} if self._quotas else {})}
@@ -398,3 +403,4 @@ class DataPlane:
         if self._tls is not None:
             self._tls.publish()
         self._engine_metrics.publish()
+        self._workers.publish(self._engine_metrics.worker())

@@ -11,6 +11,7 @@ from fastcore.proxy import RouteAuth as EngineAuth
 from fastcore.proxy import RouteHooks as EngineHooks
 from fastcore.proxy.resilience import Retry
 from fastcore_services.common.config import masking
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.health import Retries, failure_status_codes
@@ -32,10 +33,13 @@ IMPORTANCE_PERCENT = {"high": 100, "normal": 85, "low": 60}
 
 def describe_routes(settings: Gateway) -> list[dict[str, Any]]:
     """Return each route's name and non-default settings as a dict, in the order of the config file."""
-    return [
-        {"name": route_name(index, route), **masking.dump(route, exclude_defaults=True, exclude={"name"})}
-        for index, route in enumerate(settings.routes)
-    ]
+    return [describe_route(index, route) for index, route in enumerate(settings.routes)]
+
+
+def describe_route(index: int, route: Route) -> dict[str, Any]:
+    """Return a route's name and non-default settings, with secrets masked. May yield to the event loop."""
+    checkpoint()
+    return {"name": route_name(index, route), **masking.dump(route, exclude_defaults=True, exclude={"name"})}
 
 
 def limits_of(settings: Gateway, route: Route) -> tuple[str, ...]:

@@ -1,1 +1,1 @@
-"""`fastcore gateway explain`: shows how the gateway would handle a request."""
+"""`fastcore gateway explain` and POST /explain: show how the gateway would handle a request."""

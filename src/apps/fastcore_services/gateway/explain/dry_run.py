@@ -12,7 +12,7 @@ import tempfile
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import ip_address
 from pathlib import Path
 
 from fastcore import proxy as engine
@@ -25,22 +25,13 @@ from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import router_of
 from fastcore_services.gateway.data.engine import create_proxy, table_options
 from fastcore_services.gateway.data.routing import RouteDependencies, RouteFactory
+from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import no_yield
 
 TIMEOUT_SECONDS = 20.0
 ROUTE_ID_BYTES = 16
 PROBE_STATUS = 202  # A status that the engine never generates itself.
 USER_ID = b"<hash of claims>"  # The engine requires 16 bytes.
-
-
-@dataclass(frozen=True)
-class Request:
-    """A serialized HTTP/1.1 request head, and the connection on which it arrives. A Unix socket has no `client`."""
-
-    head: bytes
-    client: IPv4Address | IPv6Address | None
-    https: bool
-    listener: str | None
 
 
 @dataclass(frozen=True)

@@ -1,20 +1,25 @@
-"""Formats the result of a dry run for a terminal."""
+"""Formats the result of a dry run as lines of text."""
 
+import heapq
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Section
 from fastcore_services.common.config.loader import Loaded
 from fastcore_services.common.config.references import Expanded
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.config.transforms import Respond, mask_literals
 from fastcore_services.gateway.data.routing import WITHOUT_HOOKS, limits_of
-from fastcore_services.gateway.explain.dry_run import DryRun, Outcome, Request
+from fastcore_services.gateway.explain.dry_run import DryRun, Outcome
+from fastcore_services.gateway.explain.request import Request
 
+EXAMINED_ROUTES_MAX = 100  # Each condition of an examined route takes another pass through the proxy engine.
 PATH_KEYS = ("path", "exact", "template", "regex")
 CONDITIONS = (*PATH_KEYS, "host", "hosts", "scheme", "listeners", "methods", "headers", "query")
 # The route settings that form the request path, in their order of execution. Other settings are listed after them.
@@ -39,45 +44,93 @@ STAGES = (
 _SECRET_NAME = re.compile("|".join([*masking.SECRET_PARAMETERS, "cookie"]), re.IGNORECASE)
 
 
-def explain(loaded: Loaded[Gateway], request: Request) -> Iterator[str]:
-    """Yield lines that describe how a gateway with the valid settings `loaded` would handle `request`."""
+@dataclass(frozen=True)
+class Explanation:
+    """The name of the selected route, and the lines of each section by title."""
+
+    route: str | None
+    sections: dict[str, list[str]]
+
+
+def explain_file(loaded: Loaded[Gateway], request: Request) -> Explanation:
+    """Explain `request` to a user who can read the valid config file `loaded`.
+
+    A value that a transform sets is masked only if it comes from a `${...}` reference, or if its name suggests a
+    credential.
+    """
     assert loaded.settings is not None
-    routes = tuple(map(_mask_secrets, loaded.settings.routes, loaded.data.get("routes", ())))
-    settings = loaded.settings.model_copy(update={"routes": routes})
+
+    def is_secret(path: Path) -> bool:
+        raw: Any = loaded.data
+        for step in path[:-1]:
+            raw = raw[step]
+        return isinstance(raw[path[-1]], Expanded) or bool(_SECRET_NAME.search(str(path[-1])))
+
+    return _explain(loaded.settings, request, is_secret, lambda index: f" ({loaded.origin(('routes', index))})")
+
+
+def explain_active(settings: Gateway, request: Request) -> Explanation:
+    """Explain `request` to a client of the admin API. As in /config, every literal that a transform sets is masked."""
+    return _explain(settings, request, lambda path: True, lambda index: "")
+
+
+def _explain(
+    settings: Gateway, request: Request, is_secret: Callable[[Path], bool], origin: Callable[[int], str]
+) -> Explanation:
+    routes = tuple(_mask_secrets(index, route, is_secret) for index, route in enumerate(settings.routes))
+    settings = settings.model_copy(update={"routes": routes})
     names = [route_name(index, route) for index, route in enumerate(routes)]
-    labels = [f"{name} ({loaded.origin(('routes', index))})" for index, name in enumerate(names)]
     with DryRun(settings, request) as dry_run:
         outcome = dry_run.run()
         selected = names.index(outcome.route) if outcome.route in names else None
-        others = [f"{labels[index]}: {reason}" for index, reason in _other_routes(dry_run, routes, selected)]
+        reasons = _other_routes(dry_run, routes, selected, _closest_routes(routes, request))
+        others = [f"{names[index]}{origin(index)}: {reason}" for index, reason in reasons]
+    if others and len(routes) > EXAMINED_ROUTES_MAX:
+        others.append(
+            f"Of {len(routes)} routes, only the {EXAMINED_ROUTES_MAX} with the most similar paths were examined."
+        )
     route = None if selected is None else routes[selected]
     sections = {
-        "Route": ["none" if selected is None else labels[selected]],
+        "Route": ["none" if selected is None else names[selected] + origin(selected)],
         "Routes not selected": others,
         "Policies": list(_policies(settings, route)),
         "Cache key": _cache_key(route, outcome) if route else [],
         f"Request to upstream {outcome.upstream}" if outcome.upstream else "Response": _message(outcome.message),
         "Notes": list(_notes(settings, route, outcome)) if route else [],
     }
-    for title, lines in sections.items():
-        if lines:
-            yield f"{title}:"
-            yield from (f"  {line}" for line in lines)
+    return Explanation(
+        None if selected is None else names[selected], {title: lines for title, lines in sections.items() if lines}
+    )
 
 
-def _mask_secrets(route: Route, raw: dict[str, Any]) -> Route:
-    """Mask the values of transforms that come from a `${...}` reference, or whose names suggest a credential."""
-    route = route.model_copy(deep=True)
+def _mask_secrets(index: int, route: Route, is_secret: Callable[[Path], bool]) -> Route:
+    """Return a copy of `route` in which the secret values of transforms are masked."""
     for key in ("request_headers", "request_query", "response_headers"):
         for action in ("set", "add", "default"):
-            for name, value in (raw.get(key) or {}).get(action, {}).items():
-                if isinstance(value, Expanded) or _SECRET_NAME.search(name):
-                    templates = getattr(getattr(route, key), action)
-                    templates[name] = mask_literals(templates[name])
+            if templates := getattr(getattr(route, key), action, None):
+                masked = {
+                    name: mask_literals(value) if is_secret(("routes", index, key, action, name)) else value
+                    for name, value in templates.items()
+                }
+                route = route.model_copy(update={key: getattr(route, key).model_copy(update={action: masked})})
     return route
 
 
-def _other_routes(dry_run: DryRun, routes: tuple[Route, ...], selected: int | None) -> Iterator[tuple[int, str]]:
+def _closest_routes(routes: tuple[Route, ...], request: Request) -> list[int]:
+    """Return the indexes of the routes whose paths most resemble the request's, in the order of the file."""
+    target = request.head.split(b" ", 2)[1].decode(errors="replace")
+
+    def similarity(index: int) -> int:
+        path = next((value for key in PATH_KEYS if (value := getattr(routes[index], key))), "/").lstrip("^")
+        literal = re.split(r"[{(\[\\]", path)[0]
+        return len(literal) if target.startswith(literal) else -1
+
+    return sorted(heapq.nlargest(EXAMINED_ROUTES_MAX, range(len(routes)), key=similarity))
+
+
+def _other_routes(
+    dry_run: DryRun, routes: tuple[Route, ...], selected: int | None, examined: list[int]
+) -> Iterator[tuple[int, str]]:
     """Yield why each route before the selected one was passed over, and each later route whose path matches."""
 
     def holds(key: str, value: Any) -> bool:
@@ -86,7 +139,8 @@ def _other_routes(dry_run: DryRun, routes: tuple[Route, ...], selected: int | No
 
     if not holds("path", "/"):
         return  # The request is answered before routing.
-    for index, route in enumerate(routes):
+    for index in examined:
+        route = routes[index]
         failed = [key for key in CONDITIONS if (value := getattr(route, key)) and not holds(key, value)]
         if index == selected or (selected is not None and index > selected and failed and failed[0] in PATH_KEYS):
             continue

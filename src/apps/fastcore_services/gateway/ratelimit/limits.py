@@ -12,6 +12,7 @@ from fastcore.metrics import Metrics
 from fastcore.proxy.limits import OUTCOMES, Limits
 from fastcore.shm import Region
 from fastcore_services.common.config import masking
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.data.routing import limits_of
@@ -21,13 +22,13 @@ log = logging.getLogger("fastcore.gateway")
 
 def describe_limits(settings: Gateway) -> list[dict[str, Any]]:
     """Return each rate limit as plain data, with the names of the routes that it applies to."""
-    routes = [(route_name(index, route), limits_of(settings, route)) for index, route in enumerate(settings.routes)]
+    routes: dict[str, list[str]] = {name: [] for name in settings.rate_limits}
+    for index, route in enumerate(settings.routes):
+        for name in limits_of(settings, route):
+            routes[name].append(route_name(index, route))
+        checkpoint()
     return [
-        {
-            "name": name,
-            **masking.dump(limit, exclude_defaults=True),
-            "routes": [route for route, names in routes if name in names],
-        }
+        {"name": name, **masking.dump(limit, exclude_defaults=True), "routes": routes[name]}
         for name, limit in settings.rate_limits.items()
     ]
 

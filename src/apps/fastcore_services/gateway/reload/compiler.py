@@ -1,10 +1,11 @@
-"""Validates settings in a helper process, because 5,000 routes would block a worker for a second.
+"""Validates, compares and explains settings in a helper process, because 5,000 routes would block a worker.
 
 The helper starts on demand and is stopped when idle. It reads pickled requests from standard input and writes pickled
 responses to standard output. It exits when its input closes, so it never outlives its worker.
 """
 
 import contextlib
+import dataclasses
 import os
 import pickle
 import sys
@@ -25,7 +26,8 @@ from fastcore_services.common.runtime.helper_process import (
 )
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.privileged import check_unprivileged
-from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, compile_text
+from fastcore_services.gateway.explain.request import Request
+from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, compile_text, no_yield
 
 TIMEOUT_SECONDS = 60.0
 IDLE_SECONDS = 30.0
@@ -70,6 +72,19 @@ class Compiler:
         """
         description: dict[str, Any] = self._call("describe", text)
         return description
+
+    def compare(self, before: str, after: str) -> dict[str, dict[str, Any]]:
+        """Return the settings that differ between two YAML texts, with secrets masked.
+
+        Raises the same errors as `compile`.
+        """
+        changes: dict[str, dict[str, Any]] = self._call("compare", (before, after))
+        return changes
+
+    def explain(self, compiled: Compiled, request: Request) -> dict[str, Any]:
+        """Return how `compiled` would handle `request`. Raises OSError if the helper process died or timed out."""
+        explanation: dict[str, Any] = self._call("explain", (compiled, request))
+        return explanation
 
     def stop(self) -> None:
         """Kill the child process that validates configurations. Any call that is waiting for it raises OSError."""
@@ -116,7 +131,7 @@ class Compiler:
 
 
 def handle_request(operation: str, text: Any, file: str | None, flags: Flags | None) -> object:
-    """Check, compile or describe the configuration `text`, as `operation` specifies, and return the result.
+    """Execute the `Compiler` method `operation` for the argument or arguments in `text`, and return the result.
 
     This runs in a worker's child process. InvalidSettingsError is returned instead of raised, so that it can be sent
     back to the worker.
@@ -127,12 +142,36 @@ def handle_request(operation: str, text: Any, file: str | None, flags: Flags | N
             return None
         if operation == "compile":
             return compile_text(text, file, flags)
-        # If the gateway started without a config file, the history holds an empty text, which means the default
-        # settings.
-        loaded = load_settings(file, text="{}" if is_empty(text) else text, flags=flags)
-        return describe_settings(loaded) if loaded.settings else InvalidSettingsError.of(loaded.problems)
+        if operation == "explain":
+            return _explain(*text)
+        if operation == "compare":
+            return _compare(*(_describe(one, file, flags) for one in text))
+        return _describe(text, file, flags)
     except InvalidSettingsError as error:
         return error
+
+
+def _describe(text: str, file: str | None, flags: Flags | None) -> dict[str, Any]:
+    # If the gateway started without a config file, the history holds an empty text, which means the default settings.
+    loaded = load_settings(file, text="{}" if is_empty(text) else text, flags=flags)
+    if loaded.settings is None:
+        raise InvalidSettingsError.of(loaded.problems)
+    return describe_settings(loaded)
+
+
+def _compare(old: dict[str, Any], new: dict[str, Any]) -> dict[str, dict[str, Any]]:
+    absent: dict[str, Any] = {"value": None}
+    changes = {
+        path: {"from": old.get(path, absent)["value"], "to": new.get(path, absent)["value"]} for path in {**old, **new}
+    }
+    return {path: change for path, change in changes.items() if change["from"] != change["to"]}
+
+
+def _explain(compiled: Compiled, request: Request) -> dict[str, Any]:
+    # Imported lazily, because validation does not need the proxy engine.
+    from fastcore_services.gateway.explain.report import explain_active
+
+    return dataclasses.asdict(explain_active(compiled.settings({}, no_yield)[0], request))
 
 
 def main() -> None:

@@ -35,6 +35,7 @@ from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
 from fastcore_services.gateway.data.plane import PREFIX, DataPlane
+from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.reload.compiler import Compiler
 from fastcore_services.gateway.reload.file_watch import WriterCheck
@@ -179,13 +180,11 @@ class Reloader:
 
         Raises KeyError if either configuration is not in the history.
         """
-        old, new = self.describe(before), self.describe(after)
-        absent: dict[str, Any] = {"value": None}
-        changes = {
-            path: {"from": old.get(path, absent)["value"], "to": new.get(path, absent)["value"]}
-            for path in {**old, **new}
-        }
-        return {path: change for path, change in changes.items() if change["from"] != change["to"]}
+        return self._compiler.compare(*(in_thread(self._history.load_text, number) for number in (before, after)))
+
+    def explain(self, request: Request) -> dict[str, Any]:
+        """Return how the active configuration would handle `request`. Raises OSError if the helper process fails."""
+        return self._compiler.explain(self._active(), request)
 
     # --- Making changes ---
 

@@ -1,0 +1,148 @@
+"""Control plane endpoints for the traffic of the whole gateway and of each route."""
+
+import math
+from collections.abc import Iterator
+from typing import Any, Protocol
+
+import falcon
+
+from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.common.control.statistics import reject_unknown_parameters, series_schema
+from fastcore_services.common.control.time_series import SPANS, requested_span
+from fastcore_services.common.runtime.time_slice import checkpoint
+from fastcore_services.gateway.config.model import Gateway, Route
+from fastcore_services.gateway.config.route_table import route_name
+from fastcore_services.gateway.data.routing import describe_route, limits_of, upstreams_of
+from fastcore_services.gateway.statistics.counts import COLUMNS, COUNTERS, OTHER_ROUTES, UNROUTED, Counts
+from fastcore_services.gateway.statistics.history import TrafficHistory
+
+DIGITS = 6
+PAGE_SIZE, PAGE_SIZE_MAX = 50, 200
+SERIES_QUERY = {"span": SPANS, "route": "the name of a route (default: all requests)"}
+ROUTES_QUERY = {
+    "name": "only the route with this name",
+    "search": "only routes whose name, host, path, upstream or rate limit contains this text, ignoring case",
+    "sort": f"sort by this total, largest first: {', '.join(COLUMNS)} (default: the order of the config file)",
+    "offset": "the number of routes to skip",
+    "limit": f"the maximum number of routes, from 0 to {PAGE_SIZE_MAX} (default: {PAGE_SIZE})",
+}
+
+
+class StatisticsService(Protocol):
+    """The parts of the data plane that the statistics endpoints need."""
+
+    @property
+    def settings(self) -> Gateway: ...
+
+    @property
+    def history(self) -> TrafficHistory: ...
+
+
+class StatisticsViews:
+    """Handlers for /statistics and /statistics/routes."""
+
+    def __init__(self, service: StatisticsService):
+        self._service = service
+        self.endpoints = (
+            Endpoint(
+                "/statistics",
+                "Time series of equal length: rates per second of requests, 4xx responses (client_errors), 5xx "
+                "responses (errors), requests without a response, cache lookups and refusals by rate limits, and "
+                "latency percentiles (in seconds; null if there were no requests).",
+                self.series,
+                schema=series_schema(COLUMNS),
+                query=SERIES_QUERY,
+                errors={404: "no such route"},
+            ),
+            Endpoint(
+                "/statistics/routes",
+                "List one page of routes with their totals since the gateway started and their current rates.",
+                self.routes,
+                query=ROUTES_QUERY,
+                errors={404: "no such route"},
+            ),
+        )
+
+    def series(self, req: falcon.Request, resp: falcon.Response) -> None:
+        reject_unknown_parameters(req, SERIES_QUERY)
+        history = self._service.history
+        span, label = requested_span(req, history), None
+        if (name := req.get_param("route")) is not None:
+            _find_route(self._service.settings, name)
+            history.counts.read()
+            label = history.counts.id_of(name) or ""  # No step has the empty label, so the route appears idle.
+        resp.media = span.to_columns(COLUMNS, DIGITS, label)
+
+    def routes(self, req: falcon.Request, resp: falcon.Response) -> None:
+        reject_unknown_parameters(req, ROUTES_QUERY)
+        offset = req.get_param_as_int("offset", min_value=0, default=0)
+        limit = req.get_param_as_int("limit", min_value=0, max_value=PAGE_SIZE_MAX, default=PAGE_SIZE)
+        if (sort := req.get_param("sort")) not in (None, *COLUMNS):
+            raise falcon.HTTPBadRequest(description=f"the query parameter sort must be one of {', '.join(COLUMNS)}")
+        settings, history = self._service.settings, self._service.history
+        counts, latest = history.counts.read(), history.latest()
+        # A route without series has had no requests, unless the registry is full and some routes share their series.
+        is_full = counts.get(OTHER_ROUTES, history.counts.zero)[0] > 0
+
+        def totals(values: Counts | None) -> dict[str, float | None]:
+            row = dict(zip(COLUMNS, history.counts.row(values or history.counts.zero), strict=True))
+            return {key: int(value) if key in COUNTERS else _number(value) for key, value in row.items()}
+
+        def describe(index: int) -> dict[str, Any]:
+            route = settings.routes[index]
+            name = route_name(index, route)
+            route_id = history.counts.id_of(name)
+            is_known = route_id is not None or not is_full
+            rates = latest.get(route_id or "", [0] * len(COUNTERS))
+            return {
+                "route": describe_route(index, route),
+                "rate_limits": limits_of(settings, route),
+                "totals": totals(counts.get(name)) if is_known else None,
+                "rates": dict(zip(COUNTERS, map(_number, rates), strict=False)) if is_known else None,
+            }
+
+        found = list(_search(settings, req.get_param("search", default="").lower()))
+        if (wanted := req.get_param("name")) is not None:
+            found = list({_find_route(settings, wanted)}.intersection(found))
+        if sort is not None:
+            keys = {}
+            for index in found:
+                if (values := counts.get(route_name(index, settings.routes[index]))) is not None:
+                    keys[index] = totals(values)[sort] or 0
+                checkpoint()
+            found.sort(key=lambda index: -keys.get(index, 0))
+        resp.media = {
+            "configured": len(settings.routes),
+            "matching": len(found),
+            "routes": [describe(index) for index in found[offset : offset + limit]],
+            "totals": totals(history.counts.total(counts.values())),
+            "unrouted": totals(counts.get(UNROUTED)),
+            "other": totals(counts.get(OTHER_ROUTES)),
+        }
+
+
+def _number(value: float) -> float | None:
+    return None if math.isnan(value) else round(value, DIGITS)
+
+
+def _find_route(settings: Gateway, name: str) -> int:
+    """Return the index of the route `name`, or raise an HTTP 404 error."""
+    for index, route in enumerate(settings.routes):
+        if route_name(index, route) == name:
+            return index
+        checkpoint()
+    raise falcon.HTTPNotFound(description=f"the active configuration has no route named {name!r}")
+
+
+def _search(settings: Gateway, text: str) -> Iterator[int]:
+    """Yield the index of each route that matches the lower-case search `text`."""
+    for index, route in enumerate(settings.routes):
+        if not text or text in _search_text(settings, index, route):
+            yield index
+        checkpoint()
+
+
+def _search_text(settings: Gateway, index: int, route: Route) -> str:
+    paths = (route.path, route.exact, route.template, route.regex)
+    words = (route_name(index, route), route.host, *route.hosts, *paths, *upstreams_of(route))
+    return "\n".join(filter(None, (*words, *limits_of(settings, route)))).lower()

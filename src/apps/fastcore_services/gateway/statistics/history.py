@@ -1,0 +1,111 @@
+"""Records the traffic of each route for the charts.
+
+One worker, the metrics leader, takes the samples. The time series and the samples from which their next steps are
+computed are in shared memory, so the next leader continues without a gap after a reload or a crash.
+"""
+
+import time
+from array import array
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from fastcore.sharedcache import SharedCache
+from fastcore_services.common.control.time_series import Recorder, Rows, TimeSeries
+from fastcore_services.common.runtime.time_slice import checkpoint
+from fastcore_services.gateway.statistics.counts import Counts, RouteCounts
+
+Sample = dict[str, Counts]
+"""The counts of each route that has had a request, by route ID."""
+
+
+class _Step(msgspec.Struct, array_like=True):
+    at: float
+    total: bytes
+    routes: msgspec.Raw
+    """The rows of the routes that had requests, by route ID. They are decoded only on demand."""
+
+
+class SharedTimeSeries(TimeSeries):
+    """A time series whose ring buffer is in `store`. A label that is missing from a step has the row `idle`."""
+
+    def __init__(self, like: TimeSeries, store: SharedCache, idle: Sequence[float], clock: Callable[[], float]):
+        assert like.times.maxlen is not None
+        super().__init__(like.step, like.times.maxlen)
+        self._length, self._store, self._idle, self._clock = like.times.maxlen, store, _pack(idle), clock
+
+    def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
+        routes = msgspec.msgpack.encode({label: _pack(row) for label, row in labelled.items()})
+        step = _Step(at, _pack(total), msgspec.Raw(routes))
+        self._store.set(self._key(int(at // self.step)), msgspec.msgpack.encode(step))
+
+    def to_columns(self, names: Sequence[str], digits: int, label: str | None = None) -> dict[str, Any]:
+        series = TimeSeries(self.step, self._length)
+        newest = int(self._clock() // self.step)
+        for number in range(newest - self._length + 1, newest + 1):
+            if (step := self._load(number)) is not None:
+                row = step.total if label is None else msgspec.msgpack.decode(step.routes).get(label, self._idle)
+                series.append(step.at, array("f", row), {})
+            checkpoint()
+        return series.to_columns(names, digits)
+
+    def latest(self) -> dict[str, Sequence[float]]:
+        """Return the rows of the labels in the newest step, or nothing if it is more than a minute old."""
+        newest = int(self._clock() // self.step)
+        step = next(filter(None, map(self._load, range(newest, newest - 60 // self.step - 1, -1))), None)
+        return {label: array("f", row) for label, row in msgspec.msgpack.decode(step.routes).items()} if step else {}
+
+    def _key(self, number: int) -> bytes:
+        return b"step:%d:%d" % (self.step, number % self._length)
+
+    def _load(self, number: int) -> _Step | None:
+        data = self._store.get(self._key(number))
+        step = msgspec.msgpack.decode(data, type=_Step) if data else None
+        return step if step and step.at // self.step == number else None
+
+
+class TrafficHistory(Recorder[Sample]):
+    """Records the gateway's traffic, in total and by route ID, for the last 5 minutes, hour and day."""
+
+    def __init__(
+        self,
+        counts: RouteCounts,
+        store: SharedCache,
+        is_leader: Callable[[], bool],
+        clock: Callable[[], float] = time.time,
+    ):
+        super().__init__(clock)
+        self.counts, self._store, self._is_leader = counts, store, is_leader
+        idle = counts.row(counts.zero)
+        shared = {name: SharedTimeSeries(span, store, idle, clock) for name, span in self.spans.items()}
+        self.spans.update(shared)
+        self.latest = shared["5m"].latest
+        self._encoded: dict[str, bytes] = {}  # The entries of `_previous` as they were last loaded or stored.
+
+    def sample(self) -> None:
+        if not self._is_leader():
+            return
+        sample = {str(self.counts.id_of(route)): counts for route, counts in self.counts.read().items()}
+        for name in self.spans:
+            if (data := self._store.get(b"previous:" + name.encode())) and data != self._encoded.get(name):
+                self._encoded[name], self._previous[name] = data, msgspec.msgpack.decode(data)
+        self._record(self._clock(), sample)
+        for name, (at, previous) in self._previous.items():
+            if previous is sample:
+                self._encoded[name] = msgspec.msgpack.encode((at, sample))
+                self._store.set(b"previous:" + name.encode(), self._encoded[name])
+
+    def _make_rows(self, previous: Sample, current: Sample, seconds: float) -> Rows:
+        increases, rows = [], {}
+        for route, counts in current.items():
+            if counts != (before := previous.get(route, self.counts.zero)):
+                # During a change of leader, the stored sample may be slightly newer than this one.
+                increases.append([new - old if new > old else 0 for new, old in zip(counts, before, strict=True)])
+                rows[route] = self.counts.row(increases[-1], seconds)
+            checkpoint()
+        return self.counts.row(self.counts.total(increases), seconds), rows
+
+
+def _pack(row: Sequence[float]) -> bytes:
+    return array("f", row).tobytes()

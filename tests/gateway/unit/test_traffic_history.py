@@ -1,0 +1,88 @@
+"""The traffic history that the workers share."""
+
+from typing import Any
+
+import pytest
+
+from fastcore.metrics import Metrics
+from fastcore.shm import Region
+from fastcore_services.gateway.statistics.counts import COLUMNS, RouteCounts
+from fastcore_services.gateway.statistics.history import TrafficHistory
+from fastcore_services.gateway.statistics.store import open_store
+
+
+class Workers:
+    """The shared memory of a gateway, with a clock and a leader that the test controls."""
+
+    def __init__(self) -> None:
+        region = Region()
+        self.metrics, self.store = Metrics(region, slots_max=1), open_store(region)
+        self.now = 3000.0
+        self.leader = self.start()
+
+    def start(self) -> TrafficHistory:
+        history = TrafficHistory(
+            RouteCounts(self.metrics, "g"), self.store, lambda: self.leader is history, lambda: self.now
+        )
+        return history
+
+    def serve(self, route: str, count: int, code: str = "2xx", seconds: float = 0.01) -> None:
+        self.metrics.counter("g_requests", route=route, code=code).inc(count)
+        self.metrics.histogram("g_request_duration_seconds", route=route).observe(seconds, count)
+
+    def tick(self, seconds: float = 1) -> None:
+        self.now += seconds
+        self.leader.sample()
+
+
+def series(history: TrafficHistory, span: str = "5m", route: str | None = None) -> dict[str, Any]:
+    history.counts.read()
+    return history.spans[span].to_columns(COLUMNS, 6, route and history.counts.id_of(route))
+
+
+@pytest.fixture
+def workers() -> Workers:
+    workers = Workers()
+    workers.tick(0)
+    return workers
+
+
+def test_rates_and_percentiles_are_recorded_by_route_and_in_total(workers: Workers) -> None:
+    workers.serve("a", 98)
+    workers.serve("b", 2, "5xx", seconds=2)
+    workers.tick()
+    workers.serve("a", 6, "4xx")
+    workers.tick(2)
+    total, b = series(workers.leader), series(workers.leader, route="b")
+    assert (total["requests"], total["errors"], total["client_errors"]) == ([100, 3], [2, 0], [0, 3])
+    assert 0.01 <= total["median"][0] == total["p95"][0] < 0.0125 and 2 <= total["p99"][0] < 2.5
+    assert (b["requests"], b["median"]) == ([2, 0], [total["p99"][0], None])
+
+
+def test_new_leader_continues_the_history_without_losing_or_repeating_requests(workers: Workers) -> None:
+    first, follower = workers.leader, workers.start()
+    for leader in (first, workers.start(), first, workers.start()):
+        workers.leader = leader
+        workers.serve("a", 300)
+        workers.tick(75)
+        follower.sample()
+    for history in (first, follower, workers.start()):
+        assert series(history, "1h", "a")["requests"] == [4] * 4
+        assert series(history, "24h")["requests"] == [4]
+
+
+def test_old_steps_are_replaced_and_hidden(workers: Workers) -> None:
+    for _ in range(310):
+        workers.tick()
+    assert len(series(workers.leader)["at"]) == 300
+    assert len(workers.store) == 300 + 31 + 1 + 3  # The steps of the three spans, and the previous sample of each.
+    workers.now += 299
+    assert len(series(workers.leader)["at"]) == 1
+
+
+def test_store_holds_a_whole_day_in_which_all_routes_are_busy(workers: Workers) -> None:
+    routes = range(workers.metrics.series_max // 7)  # Each route has six counters and a histogram.
+    row = [1.0] * len(COLUMNS)
+    workers.leader.spans["5m"].append(workers.now, row, {str(100_000 + route): row for route in routes})
+    steps = sum(span.times.maxlen or 0 for span in workers.leader.spans.values())
+    assert steps * workers.store.stats().bytes < 0.95 * workers.store.capacity
