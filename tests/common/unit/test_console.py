@@ -104,7 +104,7 @@ def test_gateway_api_without_a_token_cannot_add_an_instance() -> None:
 def test_request_is_forwarded_with_its_encoded_path_token_and_client_address(
     instance: FakeInstance, send: Callable[..., Result]
 ) -> None:
-    headers = {**TOKEN, "Content-Type": "text/plain", "Cookie": "a=b", "X-Forwarded-For": "127.0.0.1"}
+    headers = {**TOKEN, "Content-Type": "text/plain", "Cookie": "a=b"}
     result = send("/instances/kv/keys/a%2F..%2Fb?x=%20", "POST", headers=headers, body="text", remote_addr=REMOTE)
     assert (result.status_code, result.json) == (200, {})
     [request] = instance.requests
@@ -117,6 +117,13 @@ def test_request_is_forwarded_with_its_encoded_path_token_and_client_address(
         "Host": instance.address,
         CLIENT_HEADER: REMOTE,
     }
+
+
+def test_console_does_not_hide_a_proxy_in_front_of_it(instance: FakeInstance) -> None:
+    send = console_of(f"http://{instance.address}", "control_hosts: [ops.test]")
+    send("/instances/kv/status", headers={"X-Forwarded-For": REMOTE})
+    send("/instances/kv/status", host="ops.test")
+    assert (instance.requests[0]["X-Forwarded-For"], instance.requests[1]["Forwarded"]) == (REMOTE, "for=unknown")
 
 
 @pytest.mark.parametrize(

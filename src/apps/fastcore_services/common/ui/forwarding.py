@@ -21,7 +21,7 @@ import gevent.lock
 from fastcore_services.common.config.console import Instance
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.control.client import connect
-from fastcore_services.common.control.guard import CLIENT_HEADER
+from fastcore_services.common.control.guard import CLIENT_HEADER, LOCAL_NAMES, host_name
 from fastcore_services.common.runtime.http_client import WIRE_BYTES_MAX, BoundedResponse
 from fastcore_services.common.runtime.threads import in_thread
 
@@ -32,6 +32,8 @@ CONCURRENT_MAX = 32  # The limit applies to each instance in each worker.
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE")
 REQUEST_HEADERS = ("Authorization", "Content-Type", "Idempotency-Key", "If-Match")
+# An instance may restrict a request that has passed through a proxy, so the console must not hide that it has.
+PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "X-Real-IP")
 RESPONSE_HEADERS = ("ETag", "Idempotent-Replayed", "Retry-After", "WWW-Authenticate")
 DATA_TYPES = ("application/json", "application/problem+json", "application/yaml", "text/plain")
 
@@ -96,7 +98,9 @@ class Forwarder:
         body = req.bounded_stream.read()
         if len(body) != (req.content_length or 0):
             raise falcon.HTTPBadRequest(description="the request body is shorter than its Content-Length")
-        headers = {name: value for name in REQUEST_HEADERS if (value := req.get_header(name)) is not None}
+        headers = {name: value for name in (*REQUEST_HEADERS, *PROXY_HEADERS) if (value := req.get_header(name))}
+        if host_name(req.get_header("Host", default="localhost")) not in LOCAL_NAMES:
+            headers.setdefault("Forwarded", "for=unknown")
         if not all(map(_is_header_safe, headers.values())):  # http.client's error would quote the token.
             raise falcon.HTTPBadRequest(description="header values must not contain control characters")
         headers["Host"] = "localhost" if self._address.path else str(self._address)
