@@ -157,10 +157,10 @@ def visit_every_view(browser: Browser, url: str, name: str) -> None:
 
     def follow(link: Locator) -> None:
         href = link.get_attribute("href")
-        page.evaluate("document.title = ''")  # The shell sets the title after it has drawn the view.
         link.click()
         page.wait_for_url(f"{prefix}{href}")
-        page.evaluate("dispatchEvent(new Event('changed'))")
+        # The shell sets the title after it has drawn the view.
+        page.evaluate("document.title = ''; dispatchEvent(new Event('changed'))")
         expect(page).not_to_have_title("")
         assert page.locator("h1").inner_text() not in ("Request failed", "Not found"), page.inner_text("body")
         assert page.inner_text("#alert") == "" and page.locator("main img").count() == 0
