@@ -64,6 +64,8 @@ nav:
       - index.md
       - installation.md
       - console.md
+      - Tutorial: tutorial.md
+      - up.md
       - changelog.md
   - Gateway:
       - gateway/index.md

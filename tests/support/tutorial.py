@@ -36,6 +36,7 @@ class Tutorial:
             "PYTHONUNBUFFERED": "1",
             **environment,
         }
+        self._sourced = ""
         for name, text in self._find(r"In `(\S+)`:\n\n```\w+\n(.*?)^```"):
             (directory / name).write_text(text)
 
@@ -85,9 +86,10 @@ class Tutorial:
 
     def check(self, command: str, expected: str = "") -> None:
         """Run a shell command in the tutorial's directory and check its output. A silent command must succeed."""
-        result = subprocess.run(
-            ["bash", "-c", command], cwd=self._directory, env=self._environment, capture_output=True, text=True
-        )
+        shell = ["bash", "-c", self._sourced + command]
+        result = subprocess.run(shell, cwd=self._directory, env=self._environment, capture_output=True, text=True)
+        if command.startswith("source "):  # Each command has its own shell.
+            self._sourced += f"{command}\n"
         output = result.stdout.rstrip("\n") + "\n"
         is_expected = doctest.OutputChecker().check_output(expected or "\n", output, doctest.ELLIPSIS)
         assert is_expected and (expected or result.returncode == 0), (command, output, result.stderr)

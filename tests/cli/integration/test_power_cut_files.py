@@ -125,16 +125,17 @@ def test_secrets_and_settings_of_fastcore_up_survive_a_power_cut(disk: PowerDisk
     """Only the files are written here, because the syncs of the services would commit the whole journal."""
     script = """
 import sys, pathlib
-from fastcore_services.cli.commands.up_files import Files
+from fastcore_services.cli.up.files import Files
 files = Files(pathlib.Path(sys.argv[1]))
 with files.lock():
-    files.realtime("127.0.0.1:1", "127.0.0.1:2")
+    files.create_secrets()
+    files.write_gateway("workers: 1\\n")
 """
     var = disk.path / "new/var"
     subprocess.run([sys.executable, "-c", script, var], check=True)
     secrets = {file: file.read_text() for file in var.glob("*.secret")}
     cut_power(disk)
-    run("check", "--service", "realtime", "-c", var / "realtime.yaml")
+    run("check", "-c", var / "gateway.yaml")
     subprocess.run([sys.executable, "-c", script, var], check=True)
     assert len(secrets) == 2 and {file: file.read_text() for file in secrets} == secrets
 

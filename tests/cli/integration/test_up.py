@@ -4,10 +4,8 @@ import json
 import os
 import re
 import shlex
-import signal
 import subprocess
 import sys
-import threading
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -17,66 +15,12 @@ import jwt
 import pytest
 import trustme
 
-from tests.support import node
 from tests.support.browser import Browser
 from tests.support.ports import free_ports
 from tests.support.realtime.process import Client
 from tests.support.realtime.wire_client import WireClient
-from tests.support.up_command import up_command
+from tests.support.up_command import Up
 from tests.support.waiting import SECONDS, eventually
-
-DONE = "Ctrl-C stops everything."
-
-
-class Up:
-    def __init__(self, directory: Path, **environment: str):
-        front, control = free_ports(2)
-        self.front, self.directory = f"http://127.0.0.1:{front}", directory
-        self.process = subprocess.Popen(
-            up_command(front, control),
-            cwd=directory,
-            env={
-                **os.environ,
-                "FASTCORE_DEMO_MODULES": node.environment()["NODE_PATH"],
-                **environment,
-            },
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-        )
-        self.lines: list[str] = []
-        self._reader = threading.Thread(target=self._read, daemon=True)
-        self._reader.start()
-        # Six services have to start.
-        eventually(lambda: DONE in self.lines or self.process.poll() is not None, DONE, 3 * SECONDS)
-        assert DONE in self.lines, self.lines
-
-    def _read(self) -> None:
-        assert self.process.stdout is not None
-        with self.process.stdout:
-            for line in self.process.stdout:
-                self.lines.append(line.rstrip())
-
-    def command(self, start: str) -> str:
-        """Return the printed example command that begins with `start`."""
-        [found] = [line.strip() for line in self.lines if line.strip().startswith(start)]
-        return found
-
-    def curl(self, command: str, *more: str) -> tuple[int, str]:
-        """Run a curl command in a shell, and return the status and body of the response."""
-        line = shlex.join(["-s", "-w", "\n%{http_code}", *more])
-        ran = subprocess.run(
-            ["bash", "-c", f"{command} {line}"], cwd=self.directory, capture_output=True, text=True, check=True
-        )
-        body, _, status = ran.stdout.rpartition("\n")
-        return int(status), body
-
-    def stop(self) -> int:
-        """Send SIGINT and return the exit status."""
-        self.process.send_signal(signal.SIGINT)
-        status = self.process.wait(SECONDS)
-        self._reader.join(SECONDS)
-        return status
 
 
 @pytest.fixture(scope="module")
@@ -220,3 +164,21 @@ def test_curl_examples_and_job_page_url_printed_by_fastcore_up_succeed(up: Up) -
             assert up.curl(line.strip())[0] == 200, line
     page = next(line for line in up.lines if "/#/job/" in line).split()[-1]
     assert "<title>" in up.curl(f"curl {page.partition('#')[0]}")[1]
+
+
+def test_one_console_reaches_all_services_with_one_token(up: Up) -> None:
+    assert up.command("console").split()[1:] == f"{up.console} log in with the token in var/realtime-api.secret".split()
+    for path in ("routes", "instances/tasks/queues", "instances/realtime/channels", "instances/kv/status"):
+        status, body = up.curl(f'curl -H "Authorization: Bearer $(cat var/realtime-api.secret)" {up.console}/{path}')
+        assert status == 200, body
+
+
+def test_chat_ranking_uses_all_four_services(up: Up) -> None:
+    token = json.loads(up.curl(f"curl {up.front}/people", "--json", '{"name":"Ann"}')[1])["token"]
+    with Client(f"ws{up.front[4:]}/connection/websocket", {"token": token}, origin=up.front) as client:
+        client.subscribe("chat:ranked")
+        for number, text in enumerate(["one", "two", "/top"]):
+            message = json.dumps({"id": f"message-{number}", "text": text})
+            up.curl(f"curl {up.front}/rooms/ranked/messages", "--json", message, "--oauth2-bearer", token)
+        publications = client.publications("chat:ranked")
+        assert [next(publications)["data"]["text"] for _ in range(4)][-1] == "Most messages: Ann (2)"

@@ -11,13 +11,10 @@ from pathlib import Path
 import pytest
 
 from fastcore import __version__
-from fastcore_services.cli.commands import up
-from fastcore_services.cli.commands.up_files import Files
 from fastcore_services.cli.main import main
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CommandError
-from fastcore_services.gateway.config.model import Gateway
 from tests.support.ports import free_ports
 
 GOOD = 'upstreams: {hello: {targets: ["127.0.0.1:9100"]}}\nroutes: [{path: /, upstream: hello}]\n'
@@ -119,11 +116,9 @@ def test_check_prints_the_json_schema(service: str, key: str, section: str, caps
 
 
 def test_check_detects_the_service_of_a_valid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    files, addresses = Files(tmp_path), up.ServiceAddresses()
-    for service, file in (
-        ("kv", files.kv(addresses.kv, addresses.kv_control)),
-        ("realtime", files.realtime(addresses.realtime, addresses.realtime_control)),
-    ):
+    file = str(tmp_path / "settings.yaml")
+    for service, text in (("kv", "write: memory\n"), ("realtime", "namespaces: {chat: {presence: true}}\n")):
+        Path(file).write_text(text)
         assert main(["check", "-c", file]) == 0
         output = capsys.readouterr()
         assert output.out.startswith(f"{file}: ok as a {service} config") and not output.err
@@ -153,8 +148,8 @@ def test_check_fails_and_suggests_candidates_if_it_cannot_tell_which_service_a_c
 def test_check_rejects_a_kv_config_named_by_the_fastcore_gateway_config_environment_variable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    addresses = up.ServiceAddresses()
-    monkeypatch.setenv("FASTCORE_GATEWAY_CONFIG", Files(tmp_path).kv(addresses.kv, addresses.kv_control))
+    (tmp_path / "kv.yaml").write_text("write: memory\n")
+    monkeypatch.setenv("FASTCORE_GATEWAY_CONFIG", str(tmp_path / "kv.yaml"))
     assert main(["check"]) == 78
 
 
@@ -257,73 +252,11 @@ class TestProbe:
             listeners.probe([Address("", 0, str(tmp_path / "none" / "s"))])
 
 
-def test_fastcore_up_banner_lists_example_commands() -> None:
-    text = up.greeting(Gateway(), up.ServiceAddresses(), Files(Path("var")), with_demo=True)
-    assert "curl -i http://127.0.0.1:8080/" in text
-    assert "http://127.0.0.1:8080/tasks/jobs" in text
-    assert "http://127.0.0.1:8081" in text
-    assert up.url(Address("0.0.0.0", 80)) == "http://127.0.0.1:80"
-
-
-def test_startup_banner_links_directly_to_the_task_broker_if_the_gateway_listens_publicly() -> None:
-    public = Gateway(listen=[Address("127.0.0.1", 8000), Address("0.0.0.0", 8080)])
-    assert up.is_private(Gateway()) and not up.is_private(public)
-    text = up.greeting(public, up.ServiceAddresses(), Files(Path("var")), with_demo=True)
-    assert "/tasks/jobs" not in text and "http://127.0.0.1:7420/jobs" in text
-
-
-@pytest.mark.parametrize("tasks", [None, up.ServiceAddresses().tasks_control])
-def test_gateway_config_generated_by_fastcore_up_is_valid(tmp_path: Path, tasks: Address | None) -> None:
-    addresses = up.ServiceAddresses()
-    file = Files(tmp_path / "var").gateway(addresses.demo, addresses.realtime, tasks)
-    assert main(["check", "-c", file]) == 0
-    assert ("/tasks/jobs" in Path(file).read_text()) == (tasks is not None)
-
-
-def test_fastcore_up_regenerates_the_gateway_config_only_if_the_user_has_not_edited_it(tmp_path: Path) -> None:
-    files, addresses = Files(tmp_path), up.ServiceAddresses()
-    files.gateway(addresses.demo, addresses.realtime, None)
-    file = Path(files.gateway(addresses.demo, addresses.realtime, addresses.tasks_control))
-    assert "/tasks/jobs" in file.read_text()
-    file.write_text("routes: []\n")
-    files.gateway(addresses.demo, addresses.realtime, addresses.tasks_control)
-    with pytest.raises(CommandError, match=r"gateway\.yaml is out of date, but it has been modified"):
-        files.gateway(addresses.demo, addresses.realtime, None)
-    assert file.read_text() == "routes: []\n"
-    file.unlink()
-    files.gateway(addresses.demo, addresses.realtime, None)
-    assert "upstream: demo" in file.read_text()
-
-
-def test_fastcore_up_refuses_a_config_edited_to_serve_the_task_api_on_a_public_address(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(up.listeners, "probe", lambda _: None)
-    monkeypatch.setattr(up, "raise_file_limit", lambda _: None)
-    monkeypatch.setattr(up.logstream, "install", lambda: pytest.fail("the services would start"))
-    addresses = up.ServiceAddresses()
-    file = Path(Files(tmp_path).gateway(addresses.demo, addresses.realtime, addresses.tasks_control))
-    file.write_text(file.read_text() + "listen: ['0.0.0.0:8080']\n")
-    assert main(["up", "--var", str(tmp_path)]) == 78
-    assert "has been modified" in capsys.readouterr().err
-
-
 def test_closed_standard_descriptors_are_opened_on_the_null_device() -> None:
     script = "import os, sys; from fastcore_services.cli.main import main; main(); sys.stdout.flush(); "
     script += "print(*(os.readlink(f'/proc/self/fd/{fd}') for fd in (0, 1)), file=sys.stderr)"
     command = ["sh", "-c", '"$@" <&- >&-', "sh", sys.executable, "-c", script, "check"]
     assert subprocess.run(command, capture_output=True, text=True).stderr.endswith("/dev/null /dev/null\n")
-
-
-def test_secrets_generated_by_fastcore_up_are_private_and_survive_restarts(tmp_path: Path) -> None:
-    secrets = []
-    for _ in range(2):
-        files = Files(tmp_path / "var")
-        file = files.realtime(up.ServiceAddresses().realtime, up.ServiceAddresses().realtime_control)
-        assert main(["check", "--service", "realtime", "-c", file]) == 0
-        assert files.api_key.stat().st_mode & 0o077 == 0
-        secrets.append((files.api_key.read_text(), files.token_secret.read_text()))
-    assert secrets[0] == secrets[1] and secrets[0][0] != secrets[0][1]
 
 
 def test_cli_runs_as_a_module() -> None:

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.cli.commands.up_files import Files
 from fastcore_services.cli.kv import cluster
 from fastcore_services.cli.main import main
+from fastcore_services.cli.up.files import Files
+from fastcore_services.cli.up.routes import demo_routes
 from fastcore_services.common.config.damage import END_MARKER, find_damage
 from fastcore_services.common.config.referenced_files import BYTES_MAX
 from fastcore_services.common.config.units import Address
@@ -67,8 +68,8 @@ def test_empty_secret_is_an_error(service: str, settings: str, text: str, capsys
 def test_every_truncation_of_a_generated_file_is_detected(tmp_path: Path) -> None:
     files = Files(tmp_path)
     assert main(["kv", "init", "--dir", "node"]) == 0
-    generated = [files.kv(ADDRESS, CONTROL), files.realtime(ADDRESS, CONTROL), files.gateway(ADDRESS, CONTROL, None)]
-    for file in [*generated, "node/kv.yaml", *cluster.write_settings(Path("cluster"), 1)]:
+    generated = files.write_gateway(demo_routes(ADDRESS, CONTROL, None))
+    for file in [generated, "node/kv.yaml", *cluster.write_settings(Path("cluster"), 1)]:
         text = Path(file).read_text().rstrip()
         assert find_damage(text) is None
         assert all(find_damage(text[:length]) for length in range(len(text)))
@@ -88,9 +89,10 @@ def test_fastcore_up_regenerates_a_secret_after_its_empty_file_is_deleted(tmp_pa
     files = Files(tmp_path)
     files.api_key.touch()
     with pytest.raises(CommandError, match=r"realtime-api\.secret: the file is empty; .* delete it"):
-        files.realtime(ADDRESS, CONTROL)
+        files.create_secrets()
     files.api_key.unlink()
-    assert main(["check", "--service", "realtime", "-c", files.realtime(ADDRESS, CONTROL)]) == 0
+    files.create_secrets()
+    assert files.api_key.read_text()
 
 
 def run_until_sync(command: Callable[[], object], number: int) -> bool:

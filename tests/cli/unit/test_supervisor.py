@@ -1,16 +1,20 @@
-"""The supervisor starts child processes in order, and stops them in reverse on a signal or when one exits."""
+"""The supervisor starts child processes in order, and stops them in reverse on a signal. It restarts those that crash."""
 
+import json
 import signal
 import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from fastcore_services.cli.commands.up_files import Files
-from fastcore_services.cli.supervisor import POLL_SECONDS, Child, run
+from fastcore_services.cli import supervisor as supervisor_module
+from fastcore_services.cli.child_output import LINE_BYTES_MAX, OutputRelay
+from fastcore_services.cli.supervisor import POLL_SECONDS, Child, Supervisor, passes_readyz
+from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CommandError
 
@@ -38,6 +42,14 @@ signal.pause()
 STUBBORN = "import signal, socket, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN); s = socket.socket(socket.AF_UNIX); s.bind(sys.argv[1]); s.listen(); exec('while True: signal.pause()')"
 
 
+def run(children: list[Child], *, started: Callable[[], object], **options: float) -> None:
+    with Supervisor(**options) as supervisor:
+        for child in children:
+            supervisor.start(child)
+        started()
+        supervisor.serve()
+
+
 def listener(directory: Path, name: str) -> Child:
     path = directory / name
     return Child(name, [sys.executable, "-c", LISTENER, str(path), str(directory / "log")], [Address("", 0, str(path))])
@@ -46,8 +58,7 @@ def listener(directory: Path, name: str) -> Child:
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGQUIT], ids=["term", "quit"])
 def test_signal_stops_children_in_reverse_order(tmp_path: Path, number: int) -> None:
     children = [listener(tmp_path, "first"), listener(tmp_path, "second")]
-    status = run(children, started=lambda: signal.raise_signal(number), start_seconds=20, stop_seconds=10)
-    assert status == 0
+    run(children, started=lambda: signal.raise_signal(number), start_seconds=20, stop_seconds=10)
     assert (tmp_path / "log").read_text() == "second\nfirst\n"
     assert all(child.process.returncode == 0 for child in children)
 
@@ -61,11 +72,46 @@ def test_child_exit_during_startup_raises_and_stops_the_others(tmp_path: Path) -
     assert first.process.returncode == 0
 
 
-def test_child_exit_after_startup_stops_the_others(tmp_path: Path) -> None:
-    children = [listener(tmp_path, "first"), listener(tmp_path, "second")]
-    with pytest.raises(CommandError, match=r"first ended \(signal SIGKILL\)"):
-        run(children, started=lambda: children[0].process.kill(), start_seconds=20, stop_seconds=10)
-    assert (tmp_path / "log").read_text() == "second\n"
+def test_child_that_keeps_crashing_is_restarted_with_a_growing_delay(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(supervisor_module, "RESTART_SECONDS_MIN", 0.01)
+    script = f"echo >> {tmp_path}/runs; [ $(wc -l < {tmp_path}/runs) = 4 ] || exit 3; kill $PPID; exec sleep 600"
+    run([Child("crashing", ["sh", "-c", script])], started=lambda: None, start_seconds=20, stop_seconds=10)
+    assert [message for message in caplog.messages if "restarting" in message] == [
+        f"crashing ended (exit status 3); restarting it in {delay} s" for delay in (0.01, 0.02, 0.04)
+    ]
+
+
+def test_second_stop_signal_kills_the_children_without_waiting(tmp_path: Path) -> None:
+    path = str(tmp_path / "s")
+    script = STUBBORN.replace("signal.SIG_IGN", "lambda *_: os.kill(os.getppid(), signal.SIGINT)")
+    stubborn = Child("stubborn", [sys.executable, "-c", f"import os; {script}", path], [Address("", 0, path)])
+    run([stubborn], started=lambda: signal.raise_signal(signal.SIGINT), start_seconds=20, stop_seconds=3600)
+    assert stubborn.process.returncode == -signal.SIGKILL
+
+
+def relayed(script: str, capfd: pytest.CaptureFixture[str], *, is_json: bool) -> tuple[str, str]:
+    with Supervisor(start_seconds=20, stop_seconds=10, relay=OutputRelay(is_json)) as supervisor:
+        assert supervisor.run_once(Child("app", ["sh", "-c", script]), 60) == 0
+    return capfd.readouterr()
+
+
+def test_text_output_gets_a_prefix_and_long_lines_are_split(capfd: pytest.CaptureFixture[str]) -> None:
+    script = f"echo one; printf unfinished >&2; head -c {2 * LINE_BYTES_MAX + 1} /dev/zero | tr '\\0' x"
+    out, err = relayed(script, capfd, is_json=False)
+    assert out.splitlines() == [f"app      | {text}" for text in ("one", *["x" * LINE_BYTES_MAX] * 2, "x")]
+    assert err == "app      | unfinished\n"
+
+
+def test_every_line_of_json_output_is_an_object_that_names_the_service(capfd: pytest.CaptureFixture[str]) -> None:
+    script = r"""printf '{"a": [1.10]}\n{}\n{"service":"shop"}\n{broken\n[1]\n\377\n'"""
+    assert [json.loads(line) for line in relayed(script, capfd, is_json=True)[0].splitlines()] == [
+        {"service": "app", "a": [1.1]},
+        {"service": "app"},
+        {"fastcore_service": "app", "service": "shop"},
+        *({"service": "app", "message": text} for text in ("{broken", "[1]", "\ufffd")),
+    ]
 
 
 def test_child_that_never_listens_times_out(tmp_path: Path) -> None:
@@ -88,7 +134,8 @@ def test_started_callback_is_called_only_after_readyz_stops_returning_503(tmp_pa
     path, log = tmp_path / "s", tmp_path / "log"
     log.touch()
     address = Address("", 0, str(path))
-    child = Child("slow", [sys.executable, "-c", SLOW_TO_BE_READY, str(path), str(log)], [address], readyz=address)
+    child = Child("slow", [sys.executable, "-c", SLOW_TO_BE_READY, str(path), str(log)], [address])
+    child.is_ready = lambda: passes_readyz(address)
     run([child], started=lambda: signal.raise_signal(signal.SIGTERM), start_seconds=20, stop_seconds=10)
     assert log.read_text().split() == ["503", "503", "200"]
 
@@ -113,7 +160,7 @@ def test_supervisor_keeps_running_when_an_unrelated_signal_interrupts_its_wait(t
 
 
 def test_child_keeps_an_inherited_lock_after_the_parent_closes_it(tmp_path: Path) -> None:
-    """This protects the files of services that outlive a killed `fastcore up`."""
+    """This protects the files of the services until they have ended, after `fastcore up` was killed."""
     lock = Files(tmp_path).lock()
 
     def started() -> None:

@@ -1,5 +1,6 @@
 """Runs `fastcore demo` with a real-time backend that has the same namespaces as under `fastcore up`."""
 
+import json
 import os
 import subprocess
 import sys
@@ -7,7 +8,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from fastcore_services.cli.commands.up_files import NAMESPACES
+from fastcore_services.cli.up.services import DEMO_NAMESPACES
 from tests.support.ports import free_ports
 from tests.support.realtime.process import KEY, RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
@@ -23,8 +24,9 @@ class DemoProcess:
             f"origins: ['{self.url}']\n"
             "tokens: {keys: [{alg: HS256, env: TOKEN_SECRET}]}\n"
             f"collab: {{directory: {directory / 'texts'}, clients: write}}\n"
+            f"namespaces: {json.dumps(DEMO_NAMESPACES)}\n"
         )
-        self.backend = RealtimeProcess(directory, settings + NAMESPACES, environment={"TOKEN_SECRET": SECRET})
+        self.backend = RealtimeProcess(directory, settings, environment={"TOKEN_SECRET": SECRET})
         self._log = (directory / "demo.log").open("w+")
         self._process = subprocess.Popen(
             [

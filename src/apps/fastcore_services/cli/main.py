@@ -16,6 +16,7 @@ from fastcore_services.common.runtime.exits import CONFIG, EXIT_STATUSES, FAILED
 EPILOG = f"""\
 first steps:
   fastcore up                            run all services and a demo application
+  fastcore up --app MODULE:APP           run all services and your WSGI or ASGI application
   fastcore check -c gateway.yaml         validate a config file
   fastcore gateway -c gateway.yaml       run the API gateway
   fastcore tasks --data DIR              run the task queue

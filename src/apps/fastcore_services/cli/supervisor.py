@@ -1,162 +1,282 @@
-"""Runs services as child processes: starts them in order, and stops them in reverse on a signal or when one exits.
+"""Runs services as child processes: starts them in order, restarts them after a crash, and stops them in reverse.
 
 Each child runs in its own session, so Ctrl-C reaches only the supervisor. It can then stop the services that accept
 traffic before their dependencies.
 """
 
 import contextlib
+import fcntl
+import logging
 import os
 import signal
 import socket
 import subprocess
-import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime.exits import OK, UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.exits import UNAVAILABLE, CommandError
 
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1)
 POLL_SECONDS = 0.05
-CHILD_POLL_SECONDS = 1.0  # How often the children are polled, in case a SIGCHLD is missed.
+# The delay before a restart doubles with each crash. It is reset once the child has run for the maximum delay.
+RESTART_SECONDS_MIN, RESTART_SECONDS_MAX = 0.25, 30.0
+
+log = logging.getLogger("fastcore")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Child:
     """A supervised service: its name, its command, and the addresses that it will listen on."""
 
     name: str
     command: Sequence[str]
     addresses: Sequence[Address] = ()
-    environment: Mapping[str, str] = field(default_factory=dict)
-    """Variables that are added to the supervisor's own environment."""
-    readyz: Address | None = None
-    """The HTTP address of the child's readiness probe. The child is ready once GET /readyz returns any status but 503.
-
-    Checking for an open port is not enough, because gunicorn listens before its workers have started.
-    """
+    environment: Mapping[str, str | None] = field(default_factory=dict)
+    """Changes to the supervisor's own environment. None removes a variable."""
+    is_ready: Callable[[], bool] = lambda: True
+    """The readiness probe. An open port is not enough, because gunicorn listens before its workers have started."""
     pass_fds: Sequence[int] = ()
     """File descriptors that the child inherits."""
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the child's main process, if it is running."""
+        if self.process is not None:
+            self.process.send_signal(number)
 
-def run(
-    children: Sequence[Child],
-    *,
-    started: Callable[[], None],
-    start_seconds: float,
-    stop_seconds: float,
-    replace: bool = False,
-) -> int:
-    """Start `children` in order, and stop them in reverse order when a stop signal arrives or one of them exits.
+
+@dataclass(slots=True)
+class _Run:
+    """One execution of a child."""
+
+    process: subprocess.Popen[bytes]
+    kill_pipe: tuple[int, ...]
+    started_at: float
+    restart_delay: float
+    restart_at: float | None = None
+
+    def kill(self) -> None:
+        """Kill the child's whole process group. Workers that outlive their master would keep its ports and locks."""
+        if self.kill_pipe:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+        for fd in self.kill_pipe:
+            os.close(fd)
+        self.kill_pipe = ()
+        self.process.wait()
+
+
+class _StopRequestedError(Exception):
+    """A stop signal has arrived."""
+
+
+class Supervisor:
+    """A context manager that owns child processes. A stop signal ends the `with` block, which stops the children.
 
     Args:
-        started: Called once, when all children are ready.
-        start_seconds: How long each child may take to accept connections.
+        start_seconds: How long a child may take to accept connections.
         stop_seconds: How long each child may take to exit after TERM, before it is killed.
-        replace: Restart a child that exits after start-up, instead of stopping the others.
-
-    Returns:
-        The exit status 0, after a stop signal.
-
-    Raises:
-        CommandError: A child exited or did not start in time. The other children have been stopped.
+        relay: Labels the output of the children. Without it, they write directly to this process's output.
+        reload: Called for HUP. Without it, HUP is a stop signal.
     """
-    watched = {*STOP_SIGNALS, signal.SIGCHLD, signal.SIGUSR1}
-    original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, watched)
-    try:
+
+    def __init__(
+        self,
+        *,
+        start_seconds: float,
+        stop_seconds: float,
+        relay: OutputRelay | None = None,
+        reload: Callable[[], None] | None = None,
+    ):
+        self._start_seconds, self._stop_seconds, self._relay, self._reload = start_seconds, stop_seconds, relay, reload
+        self._runs: dict[Child, _Run] = {}
+        self._is_serving = self._is_reload_pending = False
+        self._stops_on_hangup = _has_terminal() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN
+
+    def __enter__(self) -> "Supervisor":
+        self._original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> bool:
+        if kind is _StopRequestedError:
+            log.info("stopping; press Ctrl-C again to kill the remaining services")
+            # One Ctrl-C arrives twice if a wrapper such as an init process also forwards it.
+            with contextlib.suppress(_StopRequestedError):
+                self._pause()
+        try:
+            with contextlib.suppress(_StopRequestedError):
+                for child, run in reversed(self._runs.items()):
+                    self._stop(child, run)
+        finally:
+            for run in self._runs.values():
+                run.kill()
+            if self._relay is not None:
+                self._relay.close()
+            while signal.sigtimedwait(SIGNALS, 0):
+                pass
+            signal.pthread_sigmask(signal.SIG_SETMASK, self._original_mask)
+        return kind is _StopRequestedError
+
+    def start(self, *children: Child) -> None:
+        """Start `children` together, and wait until they are ready.
+
+        Raises:
+            CommandError: A child exited, or did not accept connections in time.
+        """
         for child in children:
-            _start(child, original_mask)
-            if not _wait_until_up(child, children, start_seconds):
-                return OK
-        if not all(_wait_until_ready(child, children, start_seconds) for child in children):
-            return OK
-        started()
+            self._runs[child] = self._spawn(child, RESTART_SECONDS_MIN)
+        for child in children:
+            self._wait_until_ready(child)
+
+    def run_once(self, child: Child, seconds: float) -> int | None:
+        """Run `child` to its end and return its exit status, or kill it after `seconds` and return None."""
+        run = self._spawn(child, 0)
+        try:
+            while (status := run.process.poll()) is None and time.monotonic() < run.started_at + seconds:
+                self._supervise()
+            return status
+        finally:
+            run.kill()
+
+    def serve(self) -> None:
+        """Restart each child that exits, until a stop signal arrives."""
+        self._is_serving = True
         while True:
-            received = _wait_for_signal(watched, CHILD_POLL_SECONDS)
-            if received in STOP_SIGNALS:
-                return OK
-            if received == signal.SIGUSR1:  # Forward the log rotation signal.
-                for child in children:
-                    if child.process is not None:
-                        child.process.send_signal(signal.SIGUSR1)
-            if replace:
-                for child in children:
-                    if child.process is not None and child.process.poll() is not None:
-                        _start(child, original_mask)
+            self._supervise()
+            if self._is_reload_pending and self._reload is not None:
+                self._is_reload_pending = False
+                self._reload()
+
+    def _spawn(self, child: Child, restart_delay: float) -> _Run:
+        # Only this process keeps the write end of the pipe. When that closes, even by SIGKILL, the kernel sends the
+        # read end's I/O signal to the child's process group.
+        kill_pipe = reader, _ = os.pipe()
+
+        def prepare() -> None:
+            fcntl.fcntl(reader, fcntl.F_SETOWN, -os.getpid())
+            fcntl.fcntl(reader, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
+            signal.pthread_sigmask(signal.SIG_SETMASK, self._original_mask)
+
+        output = None if self._relay is None else subprocess.PIPE
+        child.process = subprocess.Popen(
+            child.command,
+            env={name: value for name, value in {**os.environ, **child.environment}.items() if value is not None},
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+            pass_fds=[*child.pass_fds, reader],
+            preexec_fn=prepare,
+        )
+        if self._relay is not None:
+            self._relay.add(child.name, child.process)
+        return _Run(child.process, kill_pipe, time.monotonic(), restart_delay)
+
+    def _wait_until_ready(self, child: Child) -> None:
+        deadline = time.monotonic() + self._start_seconds
+        for address in child.addresses:
+            while not _accepts_connections(address):
+                self._supervise()
+                if time.monotonic() > deadline:
+                    message = f"{child.name} did not accept connections at {address} within {self._start_seconds:g} s"
+                    raise CommandError(message, UNAVAILABLE)
+        # Readiness has no deadline, because recovering a large store can take any amount of time.
+        while not child.is_ready():
+            self._supervise()
+            if time.monotonic() > deadline:
+                deadline += self._start_seconds
+                log.warning("still waiting for %s to become ready", child.name)
+
+    def _supervise(self) -> None:
+        """Wait briefly, and then handle signals and the children that have exited."""
+        self._pause()
+        now = time.monotonic()
+        for child, run in self._runs.items():
+            if run.restart_at is not None:
+                if now >= run.restart_at:
+                    self._restart(child, run)
+            elif (status := run.process.poll()) is not None:
+                run.kill()
+                ended = f"{child.name} ended ({describe_exit(status)})"
+                if not self._is_serving:
+                    message = f"{ended} during start-up; its log above has the cause"
+                    raise CommandError(message, status if status > 0 else UNAVAILABLE)
+                if now - run.started_at >= RESTART_SECONDS_MAX:
+                    run.restart_delay = RESTART_SECONDS_MIN
+                run.restart_at = now + run.restart_delay
+                log.error("%s; restarting it in %g s", ended, run.restart_delay)
+
+    def _restart(self, child: Child, previous: _Run) -> None:
+        self._runs[child] = self._spawn(child, min(2 * previous.restart_delay, RESTART_SECONDS_MAX))
+
+    def _pause(self) -> None:
+        """Relay output for a moment, and then handle the pending signals."""
+        if self._relay is None:
+            time.sleep(POLL_SECONDS)
+        else:
+            self._relay.copy(POLL_SECONDS)
+        # Poll with a zero timeout. CPython's sigtimedwait() returns an uninitialized result if a non-zero timeout
+        # expires while the call is interrupted, for example by Ctrl-Z.
+        while received := signal.sigtimedwait(SIGNALS, 0):
+            if received.si_signo == signal.SIGUSR1:  # Forward the log rotation signal.
+                for child in self._runs:
+                    child.send_signal(signal.SIGUSR1)
+            elif received.si_signo == signal.SIGHUP and self._reload is not None and not self._has_hung_up():
+                self._is_reload_pending = True
             else:
-                _raise_if_exited(children)
-    finally:
-        for child in reversed(children):
-            _stop(child, stop_seconds)
-        signal.pthread_sigmask(signal.SIG_SETMASK, original_mask)
+                raise _StopRequestedError
+
+    def _has_hung_up(self) -> bool:
+        """Return whether the terminal has been closed, which also sends HUP."""
+        return self._stops_on_hangup and not _has_terminal()
+
+    def _stop(self, child: Child, run: _Run) -> None:
+        # A closing terminal sends HUP more than once, which must not count as a second request to stop.
+        self._stops_on_hangup = False
+        run.process.terminate()
+        deadline = time.monotonic() + self._stop_seconds
+        while run.process.poll() is None:
+            if time.monotonic() > deadline:
+                log.warning("%s did not stop within %g s; killing it", child.name, self._stop_seconds)
+                break
+            self._pause()
+        run.kill()
 
 
-def _wait_for_signal(signals: Collection[int], seconds: float) -> int | None:
-    """Return the signal that arrived, or None after `seconds`."""
-    deadline = time.monotonic() + seconds
-    # Poll with a zero timeout. CPython's sigtimedwait() returns an uninitialized result if a non-zero timeout expires
-    # while the call is interrupted, for example by Ctrl-Z.
-    while (received := signal.sigtimedwait(signals, 0)) is None:
-        if time.monotonic() >= deadline:
-            return None
-        time.sleep(POLL_SECONDS)
-    return received.si_signo
+def describe_exit(status: int) -> str:
+    """Describe the return code of a process."""
+    if status >= 0:
+        return f"exit status {status}"
+    return f"signal {next((each.name for each in signal.Signals if each == -status), -status)}"
 
 
-def _start(child: Child, mask: Iterable[int]) -> None:
-    """Start `child` with the signal mask `mask`. It must not inherit the supervisor's mask, which blocks TERM."""
-    child.process = subprocess.Popen(
-        child.command,
-        env={**os.environ, **child.environment},
-        start_new_session=True,
-        pass_fds=child.pass_fds,
-        preexec_fn=lambda: signal.pthread_sigmask(signal.SIG_SETMASK, mask),
-    )
+def passes_readyz(address: Address) -> bool:
+    """Return whether GET /readyz at `address` gets any status but 503."""
+    with contextlib.suppress(OSError), _connect(address) as client, client.makefile("rb") as stream:
+        client.sendall(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        response = stream.read()
+        return response.startswith(b"HTTP/1.") and response[9:12] != b"503"
+    return False
 
 
-def _wait_until_up(child: Child, children: Sequence[Child], seconds: float) -> bool:
-    """Return True once all addresses of `child` accept connections, or False if a stop signal arrives first."""
-    deadline = time.monotonic() + seconds
-    waiting = list(child.addresses)
-    while waiting:
-        if _accepts_connections(waiting[0]):
-            waiting.pop(0)
-            continue
-        _raise_if_exited(children)
-        if time.monotonic() > deadline:
-            raise CommandError(
-                f"{child.name} did not accept connections at {waiting[0]} within {seconds:g} s", UNAVAILABLE
-            )
-        if _wait_for_signal(STOP_SIGNALS, POLL_SECONDS):
-            return False
-    _raise_if_exited(children)
-    return True
+def has_worker(address: Address) -> bool:
+    """Return whether a process takes connections from the listening socket at `address`, without sending a request."""
+    with contextlib.suppress(OSError), _connect(address) as client:
+        client.shutdown(socket.SHUT_WR)
+        client.recv(1)
+        return True
+    return False
 
 
-def _wait_until_ready(child: Child, children: Sequence[Child], warn_seconds: float) -> bool:
-    """Return True when the child is ready, or False if a stop signal arrives first.
-
-    There is no deadline, because recovering a large store can take any amount of time.
-    """
-    warn_at = time.monotonic() + warn_seconds
-    while child.readyz is not None and not _is_ready(child.readyz):
-        _raise_if_exited(children)
-        if time.monotonic() > warn_at:
-            warn_at += warn_seconds
-            print(f"still waiting for {child.name}; see /readyz at {child.readyz}", file=sys.stderr, flush=True)
-        if _wait_for_signal(STOP_SIGNALS, POLL_SECONDS):
-            return False
-    _raise_if_exited(children)
-    return True
-
-
-def _raise_if_exited(children: Sequence[Child]) -> None:
-    for child in children:
-        if child.process is not None and (status := child.process.poll()) is not None:
-            cause = f"signal {signal.Signals(-status).name}" if status < 0 else f"exit status {status}"
-            raise CommandError(f"the child process {child.name} ended ({cause})", status if status > 0 else UNAVAILABLE)
+def _has_terminal() -> bool:
+    with contextlib.suppress(OSError):
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+        return True
+    return False
 
 
 @contextlib.contextmanager
@@ -173,24 +293,3 @@ def _accepts_connections(address: Address) -> bool:
     with contextlib.suppress(OSError), _connect(address):
         return True
     return False
-
-
-def _is_ready(address: Address) -> bool:
-    with contextlib.suppress(OSError), _connect(address) as client, client.makefile("rb") as stream:
-        client.sendall(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        response = stream.read()
-        return response.startswith(b"HTTP/1.") and response[9:12] != b"503"
-    return False
-
-
-def _stop(child: Child, seconds: float) -> None:
-    process = child.process
-    if process is None or process.poll() is not None:
-        return
-    process.terminate()
-    try:
-        process.wait(seconds)
-    except subprocess.TimeoutExpired:
-        # Kill the whole process group, or the workers of a gunicorn master would survive.
-        os.killpg(process.pid, signal.SIGKILL)
-        process.wait()

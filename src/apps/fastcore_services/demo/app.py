@@ -30,7 +30,7 @@ def create_app(settings: Settings) -> "falcon.App[Any, Any]":
     app.add_error_handler(BackendError, handle_backend_error)
     app.add_route("/people", chat.People(backend))
     app.add_route("/rooms", chat.Rooms(backend))
-    app.add_route("/rooms/{room}/messages", chat.Messages(backend))
+    app.add_route("/rooms/{room}/messages", chat.Messages(backend, settings.kv))
     if importlib.util.find_spec("datasketches") is None:
         app.add_sink(_analytics_unavailable, "/views")
     else:

@@ -1,8 +1,12 @@
 """Chat demo. The application authenticates each message's sender and publishes the message to the room's channel.
 
 browser -- POST /rooms/lobby/messages --> here -- POST /api/publish --> real-time backend -- chat:lobby --> browsers
+
+The message `/top` uses all four services: a task reads the room's ranking from the key-value store and publishes it.
 """
 
+import importlib.util
+import logging
 import re
 import secrets
 import time
@@ -12,12 +16,16 @@ import falcon
 from msgspec import Meta, Struct
 
 from fastcore.limiter import RateLimiter
+from fastcore.tasks import UnavailableError
+from fastcore_services.demo import tasks
 from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.bodies import read
 
 ROOMS = "lobby", "coffee", "ideas"
 ROOM = re.compile(r"[a-z0-9-]{1,32}")
 MESSAGES = RateLimiter(2, 1.0, 10)  # Two messages per second per user, with a burst of ten.
+
+log = logging.getLogger("fastcore.demo")
 
 
 class Person(Struct):
@@ -62,8 +70,12 @@ class Rooms:
 class Messages:
     """Publishes a user's message to a room, subject to a rate limit."""
 
-    def __init__(self, backend: Backend):
-        self._backend = backend
+    def __init__(self, backend: Backend, kv_url: str):
+        self._backend, self._ranking = backend, None
+        if kv_url and importlib.util.find_spec("redis"):
+            from fastcore_services.demo.ranking import Ranking
+
+            self._ranking = Ranking(kv_url)
 
     def on_post(self, req: falcon.Request, resp: falcon.Response, room: str) -> None:
         user, name = self._backend.authenticate(req)
@@ -75,6 +87,16 @@ class Messages:
             raise falcon.HTTPTooManyRequests(
                 description="too many messages; try again shortly", retry_after=int(result.retry_after) + 1
             )
+        is_command = message.text.strip() == "/top"
+        if is_command and self._ranking is None:
+            raise falcon.HTTPConflict(description="/top needs FASTCORE_KV_URL and a package: pip install redis")
         payload = {"id": message.id, "user": user, "name": name, "text": message.text, "at": int(time.time() * 1000)}
         key = f"{user}/{message.id}"
         resp.media = self._backend.call("publish", channel=f"chat:{room}", data=payload, idempotency_key=key)
+        try:
+            if is_command:
+                tasks.announce_ranking.enqueue(room)
+            elif self._ranking is not None:
+                self._ranking.count_message(room, name)
+        except (ConnectionError, UnavailableError) as error:
+            log.warning("the message was published, but the ranking is unavailable: %s", error)

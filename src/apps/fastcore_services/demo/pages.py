@@ -27,7 +27,7 @@ class Demo(NamedTuple):
 
 
 DEMOS = {
-    "chat": Demo("Chat", "Chat rooms with presence and recovery of missed messages."),
+    "chat": Demo("Chat", "Chat rooms with presence and recovery of missed messages. Send /top for a ranking."),
     "editor": Demo("Editor", "A collaborative text editor with live cursors.", True),
     "analytics": Demo("Analytics", "Live traffic statistics for a simulated shop."),
 }

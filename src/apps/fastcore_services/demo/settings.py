@@ -20,6 +20,8 @@ class Settings:
     """The backend URL for browsers. Empty means the origin of the page."""
     modules: Path | None = None
     """Directory of npm packages to serve third-party scripts from. None: pages load them from a CDN."""
+    kv: str = ""
+    """The URL of the key-value store. Empty disables the chat's ranking."""
 
 
 def from_environment(environ: Mapping[str, str]) -> Settings:
@@ -28,4 +30,6 @@ def from_environment(environ: Mapping[str, str]) -> Settings:
     modules = environ.get("FASTCORE_DEMO_MODULES")
     if modules is None and is_current(default_directory()):
         modules = str(default_directory())
-    return Settings(url.rstrip("/"), key, secret, modules=Path(modules) if modules else None)
+    return Settings(
+        url.rstrip("/"), key, secret, modules=Path(modules) if modules else None, kv=environ.get("FASTCORE_KV_URL", "")
+    )

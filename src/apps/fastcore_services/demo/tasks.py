@@ -1,8 +1,11 @@
 """Example tasks. `fastcore up` runs a worker for them."""
 
+import os
 import time
 
 from fastcore.tasks import App, Retry, chord, current
+from fastcore_services.demo.backend import Backend
+from fastcore_services.demo.settings import from_environment
 
 app = App()  # Uses the broker at FASTCORE_TASKS_URL, or the local one.
 
@@ -16,6 +19,18 @@ def send_mail(to: str) -> str:
     if attempt < 3:
         raise Retry(in_=attempt) from ConnectionError(f"the mail server of {to} is busy")
     return f"sent to {to} at attempt {attempt}"
+
+
+@app.task(retry=3, timeout=30, track=True)
+def announce_ranking(room: str) -> str:
+    """Read a chat room's most active users from the key-value store, and publish them to the room."""
+    from fastcore_services.demo.ranking import Ranking  # The redis package is optional.
+
+    settings, job_id = from_environment(os.environ), current().id
+    text = f"Most messages: {Ranking(settings.kv).top(room, 5)}"
+    payload = {"id": job_id, "user": "worker", "name": "Task worker", "text": text, "at": int(time.time() * 1000)}
+    Backend(settings).call("publish", channel=f"chat:{room}", data=payload, idempotency_key=job_id)
+    return text
 
 
 @app.task(track=True)

@@ -23,6 +23,7 @@ environment:
   FASTCORE_REALTIME_API_KEY          the backend's api_key, used to publish
   FASTCORE_REALTIME_TOKEN_SECRET     the backend's HS256 secret, used to sign user tokens
   FASTCORE_REALTIME_URL              the backend's URL, if browsers connect to it through the same gateway as the demo
+  FASTCORE_KV_URL, FASTCORE_TASKS_URL  the key-value store and the task queue, for the chat's /top command
   FASTCORE_DEMO_MODULES              as --modules, also for `fastcore up`; an empty value selects the CDN
 
 To use the demos offline, download their npm packages once: python -m fastcore_services.demo.download"""

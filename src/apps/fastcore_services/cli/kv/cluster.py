@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 from fastcore import logstream
-from fastcore_services.cli import supervisor
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.node_directory import (
     PEERS_SECRET,
@@ -18,9 +17,9 @@ from fastcore_services.cli.kv.node_directory import (
     write_secret,
 )
 from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.cli.supervisor import Child
+from fastcore_services.cli.supervisor import Child, Supervisor
 from fastcore_services.common.runtime import listeners
-from fastcore_services.common.runtime.exits import CONFIG, CommandError
+from fastcore_services.common.runtime.exits import CONFIG, OK, CommandError
 from fastcore_services.common.runtime.helper_process import helper_command
 from fastcore_services.kv.cluster.metadata.state import REPLICAS_MAX
 from fastcore_services.kv.config import Kv, checked
@@ -70,23 +69,16 @@ def run(arguments: argparse.Namespace) -> int:
         )
     listeners.probe(address for node in nodes for address in node.addresses())
     logstream.install()
-    return supervisor.run(
-        [
-            Child(
-                f"node {node.node}",
-                helper_command("fastcore_services.cli.main", "kv", "-c", str(file)),
-                node.addresses(),
-                # This supervisor process has no metrics endpoint. Setting HELPER_VARIABLE makes the first node's
-                # metrics include the number of log lines that the supervisor has dropped.
-                {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {},
-            )
-            for node, file in zip(nodes, files, strict=True)
-        ],
-        started=lambda: print(format_banner(nodes, files), flush=True),
-        start_seconds=START_SECONDS,
-        stop_seconds=STOP_SECONDS,
-        replace=True,
-    )
+    with Supervisor(start_seconds=START_SECONDS, stop_seconds=STOP_SECONDS) as supervisor:
+        for node, file in zip(nodes, files, strict=True):
+            command_line = helper_command("fastcore_services.cli.main", "kv", "-c", str(file))
+            # This supervisor process has no metrics endpoint. Setting HELPER_VARIABLE makes the first node's metrics
+            # include the number of log lines that the supervisor has dropped.
+            environment = {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {}
+            supervisor.start(Child(f"node {node.node}", command_line, node.addresses(), environment))
+        print(format_banner(nodes, files), flush=True)
+        supervisor.serve()
+    return OK
 
 
 def write_settings(directory: Path, count: int, mode: str = "sharded") -> list[Path]:

@@ -1,53 +1,20 @@
 """The config files and secrets that `fastcore up` generates under var/."""
 
 import fcntl
-import json
 import re
 import secrets
+import shlex
+from collections.abc import Mapping
 from pathlib import Path
 from typing import BinaryIO
 
 from fastcore import durable
 from fastcore_services.common.config.damage import is_blank, with_end_marker
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 
 # Suffix of the unmodified copy of a generated config file. Comparing the two files reveals edits by the user.
 ORIGINAL_SUFFIX = ".generated"
 COMMENT_LINE = re.compile(rb"^ *#.*\n", re.MULTILINE)
-TASK_ROUTES = """\
-  # Only enqueueing and job status are exposed here. The queue's admin API has its own address.
-  - {name: enqueue, exact: /tasks/jobs, methods: [POST], upstream: tasks, rewrite: {strip_prefix: /tasks}}
-  - {name: job, template: "/tasks/jobs/{jid}", methods: [GET], upstream: tasks, rewrite: {strip_prefix: /tasks}}
-"""
-REALTIME_ROUTES = """\
-  # Real-time clients. The API that publishes (/api/) is for backends, which reach it directly.
-  - {name: connection, path: /connection/, upstream: realtime}
-  - {name: emulation, exact: /emulation, upstream: realtime}
-  - {name: collab, path: /collab/, upstream: realtime}
-"""
-NAMESPACES = """\
-namespaces:
-  # chat:lobby has presence, join and leave events, and recovery of missed messages. Only the application publishes,
-  # because it authenticates the sender.
-  chat:
-    presence: true
-    join_leave: true
-    history_size: 500
-    history_ttl: 24h
-    allow_recovery: true
-    allow_subscribe_for_client: true
-    allow_presence_for_subscriber: true
-    allow_history_for_subscriber: true
-  # stats:shop sends the latest statistics to each new subscriber.
-  stats:
-    history_size: 300
-    history_ttl: 1h
-    force_recovery: true
-    force_recovery_mode: cache
-    allow_subscribe_for_client: true
-    allow_history_for_subscriber: true
-"""
 
 
 class Files:
@@ -59,6 +26,7 @@ class Files:
     def __init__(self, directory: Path):
         self.directory = directory
         self.api_key, self.token_secret = directory / "realtime-api.secret", directory / "realtime-tokens.secret"
+        self.environment = directory / "env"
 
     def lock(self) -> BinaryIO:
         """Lock the directory until the returned file is closed here and in every process that inherited it.
@@ -89,63 +57,29 @@ class Files:
         path = self.directory / "gateway.yaml"
         return str(path) if _is_modified(path) else None
 
-    def gateway(self, demo: Address, realtime: Address, tasks: Address | None) -> str:
-        """Write the gateway's config file and return its path.
-
-        Args:
-            tasks: The HTTP address of the task queue, or None to omit the /tasks routes.
-        """
-        return self._write(
-            "gateway",
-            "upstreams:\n"
-            f'  demo: {{targets: ["{demo}"], balance: round_robin}}\n'
-            f'  realtime: {{targets: ["{realtime}"]}}\n'
-            + (f'  tasks: {{targets: ["{tasks}"]}}\n' if tasks else "")
-            + "routes:\n"
-            + (TASK_ROUTES if tasks else "")
-            + REALTIME_ROUTES
-            + "  - {name: demo, path: /, upstream: demo}\n",
-        )
-
-    def realtime(self, listen: Address, control: Address) -> str:
-        """Write the real-time service's config file and any missing secrets. Return the config file's path."""
-        for secret in (self.api_key, self.token_secret):
-            self._ensure_secret(secret)
-        return self._write(
-            "realtime",
-            f'listen: ["{listen}"]\n'
-            f'control: "{control}"\n'
-            "trusted_proxies: [127.0.0.1]\n"
-            f"api_key_file: {json.dumps(str(self.api_key))}\n"
-            f"tokens: {{keys: [{{alg: HS256, file: {json.dumps(str(self.token_secret))}}}]}}\n"
-            f"collab: {{directory: {json.dumps(str(self.directory / 'collab'))}, clients: write}}\n" + NAMESPACES,
-        )
-
-    def kv(self, listen: Address, control: Address) -> str:
-        """Write the key-value store's config file and return its path."""
-        return self._write(
-            "kv",
-            f'listen: ["{listen}"]\n'
-            f'control: "{control}"\n'
-            f"data: {json.dumps(str(self.directory / 'kv'))}\n"
-            "# Smaller segments reduce the initial disk usage from 192 MB to 48 MB.\n"
-            "limits: {request: 4MB, segment: 16MB}\n",
-        )
-
-    def _write(self, service: str, settings: str) -> str:
-        path = self.directory / f"{service}.yaml"
-        is_gateway = service == "gateway"
-        advice = "unless it has been modified" if is_gateway else f"so edit a copy and run `fastcore {service} -c COPY`"
-        text = with_end_marker(f"# Written by `fastcore up` at each start, {advice}.\n{settings}").encode()
+    def write_gateway(self, settings: str) -> str:
+        """Write the gateway's config file and return its path."""
+        path = self.directory / "gateway.yaml"
+        text = with_end_marker(f"# Written by `fastcore up` at each start, unless it has been modified.\n{settings}")
         try:
             durable.make_directory(self.directory, 0o777)
-            if is_gateway:
-                _write_unless_modified(path, text)
-            else:
-                durable.write(path, text, 0o666)
+            _write_unless_modified(path, text.encode())
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
         return str(path)
+
+    def write_environment(self, variables: Mapping[str, str]) -> None:
+        """Write a shell script that exports `variables`. Only its owner can read it, because it has secrets."""
+        text = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
+        try:
+            durable.write(self.environment, text.encode())
+        except OSError as error:
+            raise CommandError(f"{self.environment}: {error.strerror}", NO_PERMISSION) from None
+
+    def create_secrets(self) -> None:
+        """Create the real-time server's secrets, unless they exist."""
+        for secret in (self.api_key, self.token_secret):
+            self._ensure_secret(secret)
 
     def _ensure_secret(self, path: Path) -> None:
         """Write a random secret to `path` unless the file exists. Reusing it keeps tokens valid across restarts."""

@@ -1,0 +1,141 @@
+"""Imports the user's application in a separate process, and reports what `fastcore up` needs to run it.
+
+`python -m fastcore_services.cli.up.app_probe FD APP` writes an `AppInfo` as JSON to the file descriptor FD.
+"""
+
+import inspect
+import json
+import os
+import sys
+import traceback
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from gunicorn.errors import AppImportError
+
+from fastcore_services.cli.up.app_server import AppServer, django_settings
+
+DJANGO_TASKS = "fastcore.tasks.django"
+# The subdirectories of MEDIA_ROOT that Wagtail links to directly.
+WAGTAIL_PUBLIC = "images", "original_images", "avatar_images"
+
+
+@dataclass(slots=True)
+class AppInfo:
+    """What is known about an application. The keys of `static` and `media` are URL prefixes that end with a slash."""
+
+    error: str = ""
+    """Why the application could not be imported."""
+    interface: str = "wsgi"
+    is_django: bool = False
+    task_apps: list[str] = field(default_factory=list)
+    """The `MODULE:APP` of each task App that the application has imported."""
+    environment: dict[str, str] = field(default_factory=dict)
+    """The variables that the worker needs to load the same project, such as DJANGO_SETTINGS_MODULE."""
+    static: dict[str, str] = field(default_factory=dict)
+    """Directories of trusted files."""
+    media: dict[str, str | None] = field(default_factory=dict)
+    """Directories of uploaded files. None leaves the prefix to the application."""
+    private: list[str] = field(default_factory=list)
+    """URL prefixes that nobody may request."""
+    warnings: list[str] = field(default_factory=list)
+
+
+def probe() -> AppInfo:
+    """Import the application that the command line names, with the user's gunicorn settings."""
+    environment, path = dict(os.environ), list(sys.path)
+    server = AppServer("wsgi")
+    os.environ.update(server.cfg.env)
+    sys.path[:0] = [str(Path(entry).resolve()) for entry in (server.cfg.pythonpath or "").split(",") if entry]
+    app = server.load_wsgiapp()
+    info = AppInfo(interface="asgi" if _is_asgi(app) else "wsgi", task_apps=_find_task_apps())
+    if (settings := django_settings()) is not None:
+        _inspect_django(settings, info)
+    info.environment = dict(os.environ.items() - environment.items())
+    added = [entry for entry in map(str, sys.path) if entry not in path]
+    info.environment["PYTHONPATH"] = os.pathsep.join(filter(None, [*added, os.environ.get("PYTHONPATH")]))
+    return info
+
+
+def _is_asgi(app: Any) -> bool:
+    if inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(app.__call__):
+        return True
+    try:  # Middleware may be a plain function that returns a coroutine.
+        return list(inspect.signature(app.__call__ if not inspect.isroutine(app) else app).parameters)[:1] == ["scope"]
+    except ValueError:
+        return False
+
+
+def _find_task_apps() -> list[str]:
+    if "fastcore.tasks" not in sys.modules:
+        return []
+    from fastcore.tasks import App
+
+    # A module is moved to the end of `sys.modules` when its import finishes. The last module that has an App has
+    # therefore also imported the modules that add tasks to it.
+    found = {
+        id(value): f"{module_name}:{name}"
+        for module_name, module in list(sys.modules.items())
+        if module_name.partition(".")[0] != "fastcore"
+        for name, value in list(getattr(module, "__dict__", {}).items())
+        if issubclass(type(value), App)
+    }
+    return sorted(found.values())
+
+
+def _inspect_django(settings: Any, info: AppInfo) -> None:
+    from django.apps import apps
+
+    info.is_django = True
+    if apps.is_installed(DJANGO_TASKS):
+        info.task_apps = [f"{DJANGO_TASKS}:app"]
+    media_root = Path(settings.MEDIA_ROOT).resolve() if settings.MEDIA_ROOT else None
+    if _is_local_prefix(settings.STATIC_URL):
+        root = Path(settings.STATIC_ROOT).resolve() if settings.STATIC_ROOT else None
+        if root and media_root and media_root.is_relative_to(root):
+            info.warnings.append("the gateway does not serve STATIC_ROOT, because it contains MEDIA_ROOT")
+        elif root:
+            info.static[settings.STATIC_URL] = str(root)
+        if not settings.DEBUG and not (root and root.is_dir()):
+            info.warnings.append("static files are missing: set STATIC_ROOT and run `manage.py collectstatic`")
+    if media_root is None or not _is_local_prefix(prefix := settings.MEDIA_URL):
+        return
+    # Only the application knows which uploads are public, so the gateway serves none that it is not sure about.
+    info.media[prefix] = None
+    if apps.is_installed("wagtail"):
+        info.media |= {f"{prefix}{name}/": str(media_root / name) for name in WAGTAIL_PUBLIC}
+        if getattr(settings, "WAGTAILDOCS_SERVE_METHOD", None) in ("direct", "redirect"):
+            info.media[f"{prefix}documents/"] = str(media_root / "documents")
+        else:
+            # Wagtail checks permissions at /documents/, but its DEBUG view would also serve the files here.
+            info.private.append(f"{prefix}documents/")
+
+
+def _is_local_prefix(url: str | None) -> bool:
+    return url is not None and url != "/" and url.startswith("/") and not url.startswith("//")
+
+
+def _describe(error: BaseException) -> str:
+    """Return the traceback of `error` from the first frame of the user's code, or only its message if it has none."""
+    if isinstance(error, AppImportError):
+        return str(error)
+    trace = error.__traceback__
+    while trace and trace.tb_frame.f_globals.get("__name__", "").startswith(("__main__", "gunicorn.", "importlib")):
+        trace = trace.tb_next
+    return "".join(traceback.format_exception(type(error), error, trace)).rstrip()
+
+
+def main() -> None:
+    """Write the report and exit, without waiting for threads that the application has started."""
+    with os.fdopen(int(sys.argv.pop(1)), "w") as report:
+        try:
+            info = probe()
+        except (Exception, SystemExit) as error:
+            info = AppInfo(error=_describe(error))
+        json.dump(asdict(info), report)
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,86 @@
+"""The children of `fastcore up` that run application code: the user's application or the demo, and a task worker."""
+
+import argparse
+import functools
+import json
+import os
+import shlex
+import tempfile
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from fastcore_services.cli.supervisor import Child, Supervisor, describe_exit, has_worker, passes_readyz
+from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
+from fastcore_services.cli.up.services import fastcore_command
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.runtime.helper_process import helper_command
+
+IMPORT_SECONDS = 120.0
+DEMO_WORKER = "fastcore_services.demo.tasks:app --pool threads --grace 5s"
+
+
+@dataclass(frozen=True, slots=True)
+class Application:
+    """Creates the children for the command line `arguments`. They get the service URLs in `variables`."""
+
+    arguments: argparse.Namespace
+    variables: Mapping[str, str]
+
+    def probe(self, supervisor: Supervisor) -> AppInfo:
+        """Import the application in a subprocess. Raises CommandError with the traceback if that fails."""
+        # The report contains environment variables, so it is passed in an anonymous file.
+        with tempfile.TemporaryFile() as report:
+            command = helper_command("fastcore_services.cli.up.app_probe", str(report.fileno()), self.arguments.app)
+            child = Child("app", command, environment=self._environment(), pass_fds=[report.fileno()])
+            status = supervisor.run_once(child, IMPORT_SECONDS)
+            report.seek(0)
+            text = report.read()
+        if status is None:
+            error = f"The import did not finish within {IMPORT_SECONDS:g} s. The module must not start a server itself."
+        elif status or not text:
+            error = f"The process ended during the import ({describe_exit(status)})."
+        elif not (error := (info := AppInfo(**json.loads(text))).error):
+            return info
+        raise CommandError(f"cannot load the application {self.arguments.app} from {Path.cwd()}:\n{error}")
+
+    def server(self, info: AppInfo, address: Address) -> Child:
+        """Return gunicorn with the user's application."""
+        options = [f"--bind={address}", *self._reload_flag()]
+        if self.arguments.app_workers:
+            options.append(f"--workers={self.arguments.app_workers}")
+        command = helper_command("fastcore_services.cli.up.app_server", info.interface, *options, self.arguments.app)
+        # A probe request would run the application's views, and fill its error log.
+        return Child("app", command, [address], self._environment(), functools.partial(has_worker, address))
+
+    def demo(self, address: Address) -> Child:
+        """Return the demo application."""
+        command = fastcore_command("demo", "--listen", str(address))
+        return Child("demo", command, [address], self._environment(), functools.partial(has_worker, address))
+
+    def worker(self, target: str, info: AppInfo, health: Address) -> Child:
+        """Return the task worker for `target`, which is MODULE:APP with any options of `fastcore worker`."""
+        command = fastcore_command("worker", *shlex.split(target), *self._reload_flag())
+        environment = {**info.environment, **self._environment()}
+        # The user may have chosen the address of the health endpoint, for an orchestrator's probes.
+        if "FASTCORE_WORKER_HEALTH" in os.environ or "--health" in target:
+            return Child("worker", command, environment=environment)
+        is_ready = functools.partial(passes_readyz, health)
+        return Child("worker", [*command, f"--health={health}"], environment=environment, is_ready=is_ready)
+
+    def _environment(self) -> dict[str, str]:
+        # Python would buffer what the application prints, because its output is a pipe.
+        return {**self.variables, "PYTHONUNBUFFERED": "1"}
+
+    def _reload_flag(self) -> list[str]:
+        return ["--reload"] if self.arguments.reload else []
+
+
+def explain_missing_worker(info: AppInfo) -> str:
+    """Return why no task worker was found for the application, and how to get one."""
+    if info.task_apps:
+        return f"the application has several task apps ({', '.join(info.task_apps)}); choose one with --worker"
+    if info.is_django:
+        return f'add "{DJANGO_TASKS}" to INSTALLED_APPS, or pass --worker MODULE:APP or --no-worker'
+    return "the application imports no fastcore.tasks.App; pass --worker MODULE:APP or --no-worker"

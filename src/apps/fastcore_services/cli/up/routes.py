@@ -1,0 +1,79 @@
+"""The gateway's upstreams and routes under `fastcore up`."""
+
+import json
+import re
+from typing import Any
+
+from fastcore_services.cli.up.app_probe import AppInfo
+from fastcore_services.common.config.units import Address
+
+DEMO_TASK_ROUTES = """\
+  # Only enqueueing and job status are exposed here. The queue's admin API has its own address.
+  - {name: enqueue, exact: /tasks/jobs, methods: [POST], upstream: tasks, rewrite: {strip_prefix: /tasks}}
+  - {name: job, template: "/tasks/jobs/{jid}", methods: [GET], upstream: tasks, rewrite: {strip_prefix: /tasks}}
+"""
+DEMO_REALTIME_ROUTES = """\
+  # Real-time clients. The API that publishes (/api/) is for backends, which reach it directly.
+  - {name: connection, path: /connection/, upstream: realtime}
+  - {name: emulation, exact: /emulation, upstream: realtime}
+  - {name: collab, path: /collab/, upstream: realtime}
+"""
+APP_REALTIME_ROUTES = """\
+  # Real-time clients. The API that publishes (/api/) is for the application, which reaches it directly.
+  - {name: websocket, exact: /connection/websocket, upstream: realtime}
+  - {name: http_stream, exact: /connection/http_stream, upstream: realtime}
+  - {name: sse, exact: /connection/sse, upstream: realtime}
+  - {name: emulation, exact: /emulation, methods: [POST, OPTIONS], upstream: realtime}
+  - {name: collab, path: /collab/, headers: {Upgrade: websocket}, upstream: realtime}
+"""
+# An uploaded HTML or SVG file must not run scripts with the site's origin.
+UPLOAD_HEADERS = {"set": {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}}
+
+
+def demo_routes(demo: Address, realtime: Address, tasks: Address | None) -> str:
+    """Return the gateway's settings for the demos.
+
+    Args:
+        tasks: The HTTP address of the task queue, or None to omit the /tasks routes.
+    """
+    return (
+        "upstreams:\n"
+        f'  demo: {{targets: ["{demo}"], balance: round_robin}}\n'
+        f'  realtime: {{targets: ["{realtime}"]}}\n'
+        + (f'  tasks: {{targets: ["{tasks}"]}}\n' if tasks else "")
+        + "routes:\n"
+        + (DEMO_TASK_ROUTES if tasks else "")
+        + DEMO_REALTIME_ROUTES
+        + "  - {name: demo, path: /, upstream: demo}\n"
+    )
+
+
+def app_routes(app: Address, realtime: Address, info: AppInfo) -> str:
+    """Return the gateway's settings for the user's application. It also gets the requests for missing files."""
+    routes: dict[str, dict[str, Any]] = {}
+    for prefix, directory in info.static.items():
+        routes[prefix] = {"static": {"directory": directory, "precompressed": True}, "upstream": "app"}
+    for prefix, uploads in info.media.items():
+        static = {"static": {"directory": uploads, "index": False}} if uploads else {}
+        routes[prefix] = {**static, "upstream": "app", "response_headers": UPLOAD_HEADERS}
+    for prefix in info.private:
+        routes[prefix] = {"respond": {"status": 404, "body": "Not Found"}}
+    files = "".join(
+        f"  - {json.dumps({'name': _route_name(prefix, number), 'path': prefix, **route}, ensure_ascii=False)}\n"
+        for number, (prefix, route) in enumerate(routes.items())
+    )
+    return (
+        "upstreams:\n"
+        f'  app: {{targets: ["{app}"]}}\n'
+        f'  realtime: {{targets: ["{realtime}"]}}\n'
+        "routes:\n"
+        + APP_REALTIME_ROUTES
+        + "  # The application and its files.\n"
+        + files.replace("${", "$${")
+        + ("" if "/" in routes else "  - {name: app, path: /, upstream: app}\n")
+    )
+
+
+def _route_name(prefix: str, number: int) -> str:
+    name = prefix.strip("/").replace("/", ".")
+    return f"files.{name}" if re.fullmatch(r"[a-z_/-]{2,50}", prefix) else f"files-{number}"

@@ -1,0 +1,232 @@
+"""The settings of the task queue, the real-time server and the key-value store under `fastcore up`.
+
+Each service reads the user's config file and variables as if it ran alone. `fastcore up` adds variables only for the
+settings that the user has left open.
+"""
+
+import functools
+import json
+import os
+import socket
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from pydantic import SecretStr
+
+from fastcore_services.cli.supervisor import Child, passes_readyz
+from fastcore_services.cli.up.files import Files
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime.exits import CONFIG, CommandError
+from fastcore_services.common.runtime.helper_process import helper_command
+from fastcore_services.kv import config as kv_config
+from fastcore_services.realtime.config import settings as realtime_config
+from fastcore_services.tasks import config as tasks_config
+
+LOADERS: dict[str, Callable[..., Loaded[Any]]] = {
+    "tasks": tasks_config.load_settings,
+    "realtime": realtime_config.load_settings,
+    "kv": kv_config.load_settings,
+}
+# These variables of clients would make a service warn about an unknown setting.
+CLIENT_VARIABLES = "FASTCORE_TASKS_URL", "FASTCORE_KV_URL", "FASTCORE_REALTIME_URL", "FASTCORE_REALTIME_TOKEN_SECRET"
+# A default is also left out if the user has set one of its alternatives.
+ALTERNATIVES = {"data": ("store",), "api_key_file": ("api_key",), "control_token": ("control_token_file",)}
+TLS_UNSUPPORTED = (
+    "`fastcore up` connects its services in cleartext on loopback and supports TLS only on the gateway. "
+    "To use TLS on another service, start that service separately"
+)
+DEMO_NAMESPACES = {
+    # Only the application publishes to chat rooms, because it authenticates the sender.
+    "chat": {
+        "presence": True,
+        "join_leave": True,
+        "history_size": 500,
+        "history_ttl": "24h",
+        "allow_recovery": True,
+        "allow_subscribe_for_client": True,
+        "allow_presence_for_subscriber": True,
+        "allow_history_for_subscriber": True,
+    },
+    # stats:shop sends the latest statistics to each new subscriber.
+    "stats": {
+        "history_size": 300,
+        "history_ttl": "1h",
+        "force_recovery": True,
+        "force_recovery_mode": "cache",
+        "allow_subscribe_for_client": True,
+        "allow_history_for_subscriber": True,
+    },
+}
+
+
+class ServiceAddresses(NamedTuple):
+    """The listen addresses of the children other than the gateway."""
+
+    app: Address = Address("127.0.0.1", 9100)
+    tasks: Address = Address("127.0.0.1", 7419)
+    tasks_control: Address = Address("127.0.0.1", 7420)
+    realtime: Address = Address("127.0.0.1", 8000)
+    realtime_control: Address = Address("127.0.0.1", 8001)
+    kv: Address = Address("127.0.0.1", 6380)
+    kv_control: Address = Address("127.0.0.1", 6381)
+    worker_health: Address = Address("127.0.0.1", 7422)
+
+
+class Service:
+    """One service: the user's settings from `file` and the environment, and the defaults that have been added."""
+
+    def __init__(self, name: str, file: str | None):
+        self.name, self._prefix = name, f"FASTCORE_{name.upper()}_"
+        self.file = file or os.environ.get(f"{self._prefix}CONFIG")
+        self.variables: dict[str, str] = {}
+        self._user_keys = set(self._load().data)
+
+    def is_set(self, key: str) -> bool:
+        """Return whether the user has set the top-level setting `key` or an alternative to it."""
+        return not self._user_keys.isdisjoint([key, *ALTERNATIVES.get(key, ())])
+
+    def add_defaults(self, **defaults: object) -> None:
+        """Add the settings that the user has not set."""
+        for key, value in defaults.items():
+            if not self.is_set(key):
+                text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value)
+                self.variables[self._prefix + key.upper()] = text
+        vars(self).pop("settings", None)
+
+    @functools.cached_property
+    def settings(self) -> Any:
+        """The effective settings. Raises InvalidSettingsError or CommandError if they cannot be used."""
+        loaded = self._load()
+        if loaded.settings is None:
+            raise InvalidSettingsError.of(loaded.problems)
+        for key in ("tls", "control_tls"):
+            if getattr(loaded.settings, key) is not None:
+                raise CommandError(f"{self.file}: {key} must not be set: {TLS_UNSUPPORTED}", CONFIG)
+        return loaded.settings
+
+    @property
+    def address(self) -> Address:
+        """The TCP address at which local clients reach the data plane."""
+        for address in self.settings.listen:
+            if not address.path:
+                return reachable(address)
+        raise CommandError(f"`listen` of {self.name} must include a TCP address under `fastcore up`", CONFIG)
+
+    def child(self) -> Child:
+        """Return the process of the service."""
+        command = fastcore_command(self.name, *(["-c", self.file] if self.file else []))
+        environment = {**dict.fromkeys(CLIENT_VARIABLES), **self.variables}
+        control = self.settings.control
+        return Child(self.name, command, [control], environment, functools.partial(passes_readyz, control))
+
+    def _load(self) -> Loaded[Any]:
+        return LOADERS[self.name](self.file, environ={**os.environ, **self.variables})
+
+
+class Services:
+    """The three services behind the gateway.
+
+    Args:
+        config_files: The user's config file of each service, or None.
+        taken: The addresses of other children, which no service may take.
+    """
+
+    def __init__(
+        self, config_files: Mapping[str, str | None], files: Files, taken: Iterable[Address], *, with_demo: bool
+    ):
+        self._files, self._taken = files, list(taken)
+        self.warnings: list[str] = []
+        self.all = self.tasks, self.realtime, self.kv = [Service(name, config_files[name]) for name in LOADERS]
+        files.create_secrets()
+        directory = files.directory.absolute()
+        self.tasks.add_defaults(data=directory / "tasks")
+        # Smaller segments reduce the initial disk usage from 192 MB to 48 MB.
+        self.kv.add_defaults(data=directory / "kv", limits={"request": "4MB", "segment": "16MB"})
+        self.realtime.add_defaults(
+            trusted_proxies=["127.0.0.1"],
+            api_key_file=files.api_key,
+            tokens={"keys": [{"alg": "HS256", "file": str(files.token_secret)}]},
+            collab={"directory": str(directory / "collab"), "clients": "write" if with_demo else "none"},
+        )
+        if with_demo:
+            self.realtime.add_defaults(namespaces=DEMO_NAMESPACES)
+        self._assign_addresses()
+
+    def allocate(self, name: str) -> Address:
+        """Return the default of the ServiceAddresses field `name` if it is available, and otherwise a free port."""
+        preferred: Address = getattr(ServiceAddresses(), name)
+        address = preferred
+        try:
+            listeners.probe([*self._taken, preferred])
+        except CommandError:
+            with socket.socket() as probe:
+                probe.bind((preferred.host, 0))
+                address = Address(preferred.host, probe.getsockname()[1])
+            self.warnings.append(f"{preferred} is in use, so {name.replace('_', ' ')} listens on {address}")
+        self._taken.append(address)
+        return address
+
+    def client_variables(self) -> dict[str, str]:
+        """Return the environment variables with which an application reaches the services."""
+        variables = {
+            "FASTCORE_TASKS_URL": f"tcp://{_credentials(self.tasks.settings.password)}{self.tasks.address}",
+            "FASTCORE_KV_URL": f"redis://{_credentials(self.kv.settings.password)}{self.kv.address}",
+            "FASTCORE_REALTIME_URL": url(self.realtime.address),
+        }
+        if (api_key := self.realtime.settings.api_key) is not None:
+            variables["FASTCORE_REALTIME_API_KEY"] = api_key.get_secret_value()
+        if not self.realtime.is_set("tokens"):
+            variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._files.token_secret.read_text().strip()
+        return variables
+
+    def share_login(self, gateway_token: SecretStr | None) -> SecretStr | None:
+        """Make all control planes accept one bearer token, because the console passes on that of its user.
+
+        Returns the user's `control_token`, which then protects all control planes. Without one, the token is the
+        real-time server's API key, and only the services that authenticate their clients ask for it.
+        """
+        tokens = {gateway_token, *(service.settings.control_token for service in self.all)} - {None}
+        if len(tokens) > 1:
+            raise CommandError(
+                "the services have different values for control_token, but the console has one login; "
+                "set it for one service only, and `fastcore up` applies it to all",
+                CONFIG,
+            )
+        chosen = next(iter(tokens), None)
+        if (token := chosen or self.realtime.settings.api_key) is not None:
+            for service in self.all:
+                if chosen or any(getattr(service.settings, key, None) for key in ("password", "acl_file")):
+                    service.add_defaults(control_token=token.get_secret_value())
+        return chosen
+
+    def _assign_addresses(self) -> None:
+        for service in self.all:
+            self._taken += service.settings.listen if service.is_set("listen") else ()
+            self._taken += [service.settings.control] if service.is_set("control") else ()
+        listeners.probe(self._taken)
+        for service in self.all:
+            for key, name in (("listen", service.name), ("control", f"{service.name}_control")):
+                if not service.is_set(key):
+                    service.add_defaults(**{key: self.allocate(name)})
+
+
+def fastcore_command(*arguments: str) -> list[str]:
+    """Return the command line that runs `fastcore` with this Python."""
+    return helper_command("fastcore_services.cli.main", *arguments)
+
+
+def reachable(address: Address) -> Address:
+    """Return `address`, with a wildcard host replaced by loopback."""
+    return Address("127.0.0.1", address.port) if address.is_any else address
+
+
+def url(address: Address, *, tls: bool = False) -> str:
+    """Return the URL at which a local browser reaches `address`, or "" for a Unix socket."""
+    return "" if address.path else f"http{'s' if tls else ''}://{reachable(address)}"
+
+
+def _credentials(password: SecretStr | None) -> str:
+    return "" if password is None else f":{quote(password.get_secret_value(), safe='')}@"

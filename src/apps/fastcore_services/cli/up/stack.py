@@ -1,0 +1,220 @@
+"""Starts the processes of `fastcore up` in the order of their dependencies, and reloads them."""
+
+import argparse
+import functools
+import json
+import logging
+import os
+import signal
+from pathlib import Path
+
+from fastcore import logformat, logstream
+from fastcore_services.cli.child_output import OutputRelay
+from fastcore_services.cli.commands.common import flags
+from fastcore_services.cli.supervisor import Child, Supervisor, passes_readyz
+from fastcore_services.cli.up import routes
+from fastcore_services.cli.up.app_probe import AppInfo
+from fastcore_services.cli.up.application import DEMO_WORKER, Application, explain_missing_worker
+from fastcore_services.cli.up.banner import Banner, is_private
+from fastcore_services.cli.up.files import Files
+from fastcore_services.cli.up.services import LOADERS, ServiceAddresses, Services, fastcore_command, url
+from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.config.units import Address, parse_address
+from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime.exits import CONFIG, USAGE, CommandError
+from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config.model import Gateway
+
+START_SECONDS = 60.0
+STOP_SECONDS_MIN = 35.0  # By default, gunicorn waits 30 s for requests, and a task worker waits 25 s for jobs.
+APP_VARIABLE, REALTIME_VARIABLE = "FASTCORE_UP_APP_ADDRESS", "FASTCORE_UP_REALTIME_ADDRESS"
+EXPORTED_VARIABLE = "FASTCORE_UP_EXPORTED"
+"""Lists the variables that came from var/env, so that the next start does not take them for the user's settings."""
+
+log = logging.getLogger("fastcore")
+
+
+class Stack:
+    """The processes for the command line `arguments`.
+
+    Args:
+        config: The user's own config file for the gateway, or None to generate one.
+    """
+
+    def __init__(self, arguments: argparse.Namespace, config: str | None, files: Files):
+        self._arguments, self._config, self._files = arguments, config, files
+        self._with_demo = config is None and arguments.app is None
+        for name in os.environ.pop(EXPORTED_VARIABLE, "").split():
+            os.environ.pop(name, None)
+        # The addresses in these variables depend on the gateway's own, so validate its settings with the defaults.
+        defaults = ServiceAddresses()
+        self._gateway_variables = {APP_VARIABLE: str(defaults.app), REALTIME_VARIABLE: str(defaults.realtime)}
+        self._gateway = self._load_gateway()
+        self._reloadable: list[Child] = []
+
+    def run(self, lock: int) -> None:
+        """Run everything until a stop signal arrives. `lock` is the descriptor that locks the directory."""
+        gateway = self._gateway
+        front = [*(each.address for each in (*gateway.listen, *gateway.tls.listen)), gateway.control]
+        front += [chosen] if (chosen := _chosen_app_address()) else []
+        listeners.probe(front)
+        config_files = {name: getattr(self._arguments, f"{name}_config") for name in LOADERS}
+        self._services = Services(config_files, self._files, front, with_demo=self._with_demo)
+        self._app_address = chosen or self._services.allocate("app")
+        self._configure_gateway()
+        if self._with_demo:
+            self._write_demo_routes()
+        self._supervisor = Supervisor(
+            start_seconds=START_SECONDS,
+            stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),
+            relay=_capture_output(),
+            reload=self._reload,
+        )
+        for warning in self._services.warnings:
+            log.warning("%s", warning)
+        self._application = Application(self._arguments, self._export_variables())
+        with self._supervisor as supervisor:
+            # The services start first, because an application may connect to them when it is imported.
+            children = {service.child(): service.file for service in self._services.all}
+            for child in children:
+                child.pass_fds = [lock]
+            supervisor.start(*children)
+            rows = self._start_application()
+            children[self._start_gateway(lock)] = self._config
+            self._reloadable += [child for child, file in children.items() if file]
+            banner = Banner(self._gateway, self._services, self._files)
+            print(banner.format(rows, with_demo=self._with_demo), flush=True)
+            supervisor.serve()
+
+    def _load_gateway(self) -> Gateway:
+        file = self._config or self._files.find_modified_gateway()
+        loaded = load_settings(file, flags=flags(self._arguments), environ={**os.environ, **self._gateway_variables})
+        if loaded.settings is None:
+            raise InvalidSettingsError.of(loaded.problems)
+        return loaded.settings
+
+    def _configure_gateway(self) -> None:
+        variables, services = self._gateway_variables, self._services
+        variables |= {APP_VARIABLE: str(self._app_address), REALTIME_VARIABLE: str(services.realtime.address)}
+        token = services.share_login(self._gateway.control_token)
+        if token is not None and self._gateway.control_token is None:
+            variables["FASTCORE_GATEWAY_CONTROL_TOKEN"] = token.get_secret_value()
+        console = [instance.model_dump(exclude_none=True) for instance in self._gateway.console]
+        for service in services.all:
+            control = url(service.settings.control) or str(service.settings.control)
+            if all(instance["url"].rstrip("/") != control for instance in console):
+                console.append({"service": service.name, "url": control})
+        variables["FASTCORE_GATEWAY_CONSOLE"] = json.dumps(console)
+        self._gateway = self._load_gateway()
+        ports = {target.address.port for upstream in self._gateway.upstreams.values() for target in upstream.targets}
+        if self._config and self._arguments.app and self._app_address.port not in ports:
+            raise CommandError(
+                f"{self._config} has no upstream for the application, which listens on {self._app_address}; "
+                f'add `upstreams: {{app: {{targets: ["${{{APP_VARIABLE}}}"]}}}}` and a route to it',
+                CONFIG,
+            )
+
+    def _export_variables(self) -> dict[str, str]:
+        variables = self._services.client_variables()
+        supplied = [name for name, value in variables.items() if os.environ.get(name) != value]
+        for name in supplied:
+            if name in os.environ:
+                log.warning("%s is replaced with the value for the service that `fastcore up` starts", name)
+        self._files.write_environment({**variables, EXPORTED_VARIABLE: " ".join(supplied)})
+        return variables
+
+    def _write_demo_routes(self) -> None:
+        tasks = self._services.tasks.settings
+        jobs = tasks.control if is_private(self._gateway) and tasks.control_token is None else None
+        self._files.write_gateway(routes.demo_routes(self._app_address, self._services.realtime.address, jobs))
+
+    def _start_application(self) -> dict[str, str]:
+        """Start the application and its worker, and return their descriptions for the banner."""
+        application, arguments = self._application, self._arguments
+        info, target, children, rows = AppInfo(), arguments.worker, [], {}
+        if self._with_demo:
+            children.append(application.demo(self._app_address))
+            target = target or DEMO_WORKER
+        elif arguments.app:
+            info = application.probe(self._supervisor)
+            if self._config is None:
+                self._write_app_routes(info)
+            children.append(application.server(info, self._app_address))
+            rows["application"] = f"{arguments.app} ({info.interface.upper()})"
+            target = target or (info.task_apps[0] if len(info.task_apps) == 1 else None)
+        if target and not arguments.no_worker:
+            children.insert(0, application.worker(target, info, self._services.allocate("worker_health")))
+            rows["task worker"] = target.split()[0]
+        elif arguments.app and not arguments.no_worker:
+            rows["task worker"] = f"NOT RUNNING: {explain_missing_worker(info)}"
+        self._supervisor.start(*children)
+        self._reloadable += children
+        return rows
+
+    def _write_app_routes(self, info: AppInfo) -> None:
+        info.static |= dict(self._arguments.static)
+        info.media |= dict(self._arguments.media)
+        for directory in filter(None, [*info.static.values(), *info.media.values()]):
+            if self._files.directory.resolve().is_relative_to(Path(directory).resolve()):
+                message = f"the gateway must not serve {directory}, which contains the secrets in --var"
+                raise CommandError(f"{message}; choose a directory that has only public files", USAGE)
+        for warning in info.warnings:
+            log.warning("%s", warning)
+        for prefix, uploads in info.media.items():
+            if uploads is None and not any(other.startswith(prefix) and info.media[other] for other in info.media):
+                log.info("the application handles %s; if all uploads are public, pass --media %s=DIR", prefix, prefix)
+        self._files.write_gateway(routes.app_routes(self._app_address, self._services.realtime.address, info))
+
+    def _start_gateway(self, lock: int) -> Child:
+        gateway = self._gateway
+        command = fastcore_command("gateway", "-c", self._config or str(self._files.directory / "gateway.yaml"))
+        for (name,), (flag, value) in flags(self._arguments).items():
+            command += [f"{flag}={item}" for item in (value if name == "listen" else [value])]
+        # The `fastcore up` process has no metrics endpoint. Setting HELPER_VARIABLE makes the gateway's metrics include
+        # the number of log lines that this process has dropped.
+        environment = {**self._gateway_variables, logstream.HELPER_VARIABLE: "1"}
+        addresses = [*(each.address for each in gateway.listen), gateway.control]
+        child = Child("gateway", command, addresses, environment, pass_fds=[lock])
+        # Wait for /readyz only with the generated config, because a user's upstreams may not be running. The probe does
+        # not support TLS.
+        if self._config is None and gateway.control_tls is None:
+            child.is_ready = functools.partial(passes_readyz, gateway.control)
+        self._supervisor.start(child)
+        return child
+
+    def _reload(self) -> None:
+        """Reload the application's code, and the services that have a config file of the user's."""
+        if self._arguments.app:
+            try:
+                # gunicorn would exit if its new workers failed to import the application.
+                self._application.probe(self._supervisor)
+            except CommandError as error:
+                log.error("the reload is cancelled, and the previous code keeps running: %s", error)
+                return
+        log.info("reloading %s", ", ".join(child.name for child in self._reloadable) or "nothing")
+        for child in self._reloadable:
+            child.send_signal(signal.SIGHUP)
+
+
+def _chosen_app_address() -> Address | None:
+    """Return the application's address, if the user has set one."""
+    if not (text := os.environ.get(APP_VARIABLE)):
+        return None
+    try:
+        address = parse_address(text)
+    except ValueError as error:
+        raise CommandError(f"{APP_VARIABLE}: {error}", CONFIG) from None
+    if not address.is_loopback:
+        message = f"{APP_VARIABLE} must be a loopback address, not {text!r}, so that clients cannot bypass the gateway"
+        raise CommandError(message, CONFIG)
+    return address
+
+
+def _capture_output() -> OutputRelay:
+    """Return a relay for the output of the children, which also handles this process's log."""
+    logstream.install()
+    # The children write to pipes, so they cannot tell whether their output ends up on a terminal.
+    os.environ[logformat.FORMAT_VARIABLE] = logformat.resolve_format()
+    relay = OutputRelay(logformat.FORMATTER.is_json)
+    logging.root.handlers[:] = [relay]
+    return relay

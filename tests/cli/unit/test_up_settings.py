@@ -1,0 +1,144 @@
+"""What `fastcore up` decides before it starts anything: settings, routes, secrets and the banner."""
+
+import os
+from pathlib import Path
+
+import pytest
+from pydantic import SecretStr
+
+from fastcore_services.cli.commands import up
+from fastcore_services.cli.main import main
+from fastcore_services.cli.up import stack
+from fastcore_services.cli.up.app_probe import AppInfo
+from fastcore_services.cli.up.banner import Banner
+from fastcore_services.cli.up.files import Files
+from fastcore_services.cli.up.routes import app_routes, demo_routes
+from fastcore_services.cli.up.services import LOADERS, ServiceAddresses, Services
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.gateway.config import checked
+from fastcore_services.gateway.config.model import Gateway
+
+DEFAULTS = ServiceAddresses()
+
+
+@pytest.fixture(autouse=True)
+def isolated(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    for name in list(os.environ):
+        if name.startswith("FASTCORE_"):
+            monkeypatch.delenv(name)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(listeners, "probe", lambda _: None)
+    monkeypatch.setattr(up, "raise_file_limit", lambda _: None)
+    monkeypatch.setattr(stack.logstream, "install", lambda: pytest.fail("the services would start"))
+
+
+def services(with_demo: bool = False, **settings: str) -> Services:
+    for name, text in settings.items():
+        Path(f"{name}.yaml").write_text(text)
+    config_files = {name: f"{name}.yaml" if name in settings else None for name in LOADERS}
+    return Services(config_files, Files(Path("var")), [], with_demo=with_demo)
+
+
+def write_demo_routes(tasks: Address | None) -> Path:
+    return Path(Files(Path("var")).write_gateway(demo_routes(DEFAULTS.app, DEFAULTS.realtime, tasks)))
+
+
+def test_banner_lists_the_console_and_example_commands() -> None:
+    text = Banner(Gateway(), services(), Files(Path("var"))).format({}, with_demo=True)
+    assert "curl -i http://127.0.0.1:8080/" in text and "http://127.0.0.1:8080/tasks/jobs" in text
+    assert "http://127.0.0.1:8081" in text and ":6381" not in text and ":8001" not in text
+
+
+def test_banner_links_directly_to_the_task_broker_if_the_gateway_listens_publicly() -> None:
+    public = Gateway(listen=[Address("127.0.0.1", 8000), Address("0.0.0.0", 80)])
+    text = Banner(public, services(), Files(Path("var"))).format({}, with_demo=True)
+    assert "/tasks/jobs" not in text and "http://127.0.0.1:7420/jobs" in text and "http://127.0.0.1:80\n" in text
+
+
+@pytest.mark.parametrize("tasks", [None, DEFAULTS.tasks_control])
+def test_generated_gateway_config_is_valid(tasks: Address | None) -> None:
+    file = write_demo_routes(tasks)
+    assert main(["check", "-c", str(file)]) == 0
+    assert ("/tasks/jobs" in file.read_text()) == (tasks is not None)
+
+
+def test_directory_names_reach_the_gateway_unchanged() -> None:
+    directory = '/srv/${HOME} "é": #1'
+    info = AppInfo(static={"/": directory}, media={"/a.b/": directory})
+    file = Files(Path("var")).write_gateway(app_routes(DEFAULTS.app, DEFAULTS.realtime, info))
+    assert [route.static.directory for route in checked(file).settings.routes if route.static] == [directory] * 2
+
+
+def test_gateway_config_is_regenerated_only_if_the_user_has_not_edited_it() -> None:
+    write_demo_routes(None)
+    file = write_demo_routes(DEFAULTS.tasks_control)
+    assert "/tasks/jobs" in file.read_text()
+    file.write_text("routes: []\n")
+    write_demo_routes(DEFAULTS.tasks_control)
+    with pytest.raises(CommandError, match=r"gateway\.yaml is out of date, but it has been modified"):
+        write_demo_routes(None)
+    assert file.read_text() == "routes: []\n"
+    file.unlink()
+    assert "upstream: demo" in write_demo_routes(None).read_text()
+
+
+def test_config_edited_to_serve_the_task_api_on_a_public_address_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    file = write_demo_routes(DEFAULTS.tasks_control)
+    file.write_text(file.read_text() + "listen: ['0.0.0.0:8080']\n")
+    assert main(["up"]) == 78
+    assert "has been modified" in capsys.readouterr().err
+
+
+def test_generated_secrets_are_private_and_survive_restarts() -> None:
+    variables = services().client_variables()
+    assert variables == services().client_variables()
+    assert variables["FASTCORE_REALTIME_API_KEY"] != variables["FASTCORE_REALTIME_TOKEN_SECRET"]
+    Files(Path("var")).write_environment(variables)
+    assert [file.stat().st_mode & 0o077 for file in Path("var").iterdir()] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("with_demo", [True, False])
+def test_only_the_demos_let_every_client_use_rooms_and_channels(with_demo: bool) -> None:
+    settings = services(with_demo).realtime.settings
+    assert (settings.collab.clients, bool(settings.namespaces)) == (("write", True) if with_demo else ("none", False))
+
+
+def test_settings_of_the_user_override_the_defaults_and_determine_the_urls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FASTCORE_TASKS_DATA", "jobs")
+    monkeypatch.setenv("FASTCORE_REALTIME_API_KEY", "the-key-of-the-user")
+    chosen = services(kv="{listen: [':7000'], password: 'p@ss/word', limits: {request: 32MB}}")
+    variables = chosen.client_variables()
+    assert variables["FASTCORE_KV_URL"] == "redis://:p%40ss%2Fword@127.0.0.1:7000"
+    assert variables["FASTCORE_REALTIME_API_KEY"] == "the-key-of-the-user"
+    assert (chosen.tasks.settings.data, chosen.kv.settings.limits.request) == ("jobs", 32 << 20)
+    assert chosen.share_login(None) is None
+    assert chosen.kv.settings.control_token == SecretStr("the-key-of-the-user")
+
+
+def test_control_token_of_one_service_protects_all_and_different_tokens_are_refused() -> None:
+    chosen = services(tasks="control_token: the-token-of-the-user")
+    token = chosen.share_login(None)
+    assert token == SecretStr("the-token-of-the-user")
+    assert [service.settings.control_token for service in chosen.all] == [token] * 3
+    with pytest.raises(CommandError, match="different values for control_token"):
+        chosen.share_login(SecretStr("another"))
+
+
+@pytest.mark.parametrize(
+    ("flags", "status", "message"),
+    [
+        ("--reload", 2, "--reload requires --app"),
+        ("--app a:b -c own.yaml --static /s=.", 2, "add routes to own.yaml"),
+        ("--app a:b -c own.yaml", 78, "own.yaml has no upstream for the application"),
+        ("--kv-config own.yaml", 78, "own.yaml:1"),
+        ("--tasks-config missing.yaml", 66, "missing.yaml"),
+    ],
+)
+def test_options_that_cannot_take_effect_are_rejected(
+    flags: str, status: int, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path("own.yaml").write_text("routes: [{path: /, respond: hello}]\n")
+    assert main(["up", *flags.split()]) == status
+    assert message in capsys.readouterr().err
