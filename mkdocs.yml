@@ -96,6 +96,7 @@ nav:
           - gateway/redis.md
           - gateway/explain.md
           - gateway/reload.md
+          - gateway/console.md
           - gateway/admin.md
           - gateway/monitoring.md
           - gateway/tracing.md

@@ -1,25 +1,26 @@
-"""The gateway's status page, tested in a real browser."""
+"""The gateway's views of the console, tested in a real browser."""
 
 import contextlib
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 
-from tests.support.browser import Browser
+from tests.support.browser import Browser, audit
+from tests.support.gateway.config_api import put
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import eventually
 
+MARKUP = "<img/src=x/onerror=alert(1)>"
 SETTINGS = """\
 upstreams:
   good: {{targets: ["{address}"], adaptive: true}}
   dead: {{targets: ["127.0.0.1:{closed_port}"], breaker: {{failures: 1}}}}
 redis: {{url: "redis://127.0.0.1:{closed_port}/0"}}
 rate_limits:
-  few: {{rate: 1, period: 60s, by: [ip]}}
+  few: {{rate: 1, period: 1h, by: [ip]}}
   far: {{rate: 5, period: 60s, shared: true}}
   slots: {{concurrent: 5}}
 routes:
@@ -27,45 +28,152 @@ routes:
   - {{name: broken, path: /broken, upstream: dead}}
   - {{name: shared, path: /shared, split: [{{upstream: good, weight: 95}}, {{upstream: dead, weight: 5}}]}}
   - {{name: old, exact: /old, methods: [GET], redirect: "/"}}
-"""
+  - {{name: cached, path: /cached, cache: {{default_ttl: 1h}}, upstream: good}}
+  - {{regex: "^/{markup}", respond: {{status: 200, body: "{markup}"}}}}
+{filler}"""
 
 
-@pytest.fixture
-def browser(tmp_path: Path) -> Iterator[Browser]:
-    with contextlib.closing(Browser(tmp_path / "browser")) as browser:
-        yield browser
-        assert browser.errors == []
-
-
-def rows(browser: Browser, section: str) -> list[list[str]]:
-    return [row.locator("td").all_inner_texts() for row in browser.page.locator(f"#{section} tbody tr").all()]
-
-
-@pytest.fixture
-def gateway(start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]) -> Gateway:
-    upstream = make_upstream().serve(respond_ok_forever)
+@pytest.fixture(scope="module")
+def settings() -> Iterator[str]:
     (closed_port,) = free_ports(1)
-    gateway = start_gateway(SETTINGS.format(address=upstream.address, closed_port=closed_port))
-    assert [gateway.request(get(path)).status for path in ("/", "/", "/broken")] == [200, 429, 502]
+    filler = "".join(f"  - {{path: /filler{number}, upstream: good}}\n" for number in range(50))
+    with contextlib.closing(RawUpstream().serve(respond_ok_forever)) as upstream:
+        yield SETTINGS.format(address=upstream.address, closed_port=closed_port, markup=MARKUP, filler=filler)
+
+
+@pytest.fixture(scope="module")
+def gateway(start_shared_gateway: Callable[..., Gateway], settings: str) -> Gateway:
+    gateway = start_shared_gateway(settings, workers=2)
+    eventually(lambda: len(gateway.get("/status")[1]["workers"]) == 2, "both workers have started")
+    eventually(lambda: gateway.get("/statistics")[1]["at"], "the first step")
+    paths = ("/", "/", "/broken", "/cached", "/cached")
+    assert [gateway.request(get(path)).status for path in paths] == [200, 429, 502, 200, 200]
+    eventually(lambda: gateway.metrics()["request_duration_seconds_count"] == 5, "all requests are counted")
     return gateway
 
 
-def test_web_ui_overview_page_lists_upstreams_routes_and_rate_limits(gateway: Gateway, browser: Browser) -> None:
-    browser.open(f"http://127.0.0.1:{gateway.control}/")
-    eventually(lambda: browser.page.inner_text("#refused") == "0", "a rate, which needs two samples")
-    assert browser.page.inner_text("#state") == "degraded"
-    assert browser.page.inner_text("#total") == "3"
-    assert browser.page.inner_text("#redis") == "Redis is unreachable"
-    upstreams = {row[0]: row for row in rows(browser, "upstreams")}
-    assert upstreams["good"][2].startswith("concurrency limit ")
-    assert upstreams["dead"][2].startswith("breaker ")
-    routes = {row[0]: row for row in rows(browser, "routes")}
-    assert routes["all"][2:4] == ["good", "limits, compression"]
-    assert routes["shared"][2] == "good 95, dead 5"
-    assert routes["old"][1:3] == ["GET = /old", "redirect"]
-    limits = {row[0]: row[1:4] for row in rows(browser, "limits")}
-    assert limits == {
-        "few": ["1 per 1m", "ip", "local"],
+@pytest.fixture(scope="module")
+def shared_browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    with contextlib.closing(Browser(tmp_path_factory.mktemp("browser"))) as browser:
+        yield browser
+
+
+@pytest.fixture
+def browser(shared_browser: Browser) -> Iterator[Browser]:
+    yield shared_browser
+    assert shared_browser.page.locator("main img").count() == 0
+    assert shared_browser.errors == []
+
+
+def visit(browser: Browser, gateway: Gateway, view: str, text: str) -> None:
+    browser.open(f"http://127.0.0.1:{gateway.control}/#/{view}")
+    browser.wait_for(text)
+
+
+def rows(browser: Browser, within: str = "main") -> list[list[str]]:
+    cells = "(rows) => rows.map((row) => [...row.cells].map((cell) => cell.innerText.trim()))"
+    found: list[list[str]] = browser.page.locator(f"{within} tbody tr").evaluate_all(cells)
+    return found
+
+
+def tiles(browser: Browser, *names: str) -> list[str]:
+    return [browser.page.inner_text(f"#{name}") for name in names]
+
+
+def test_overview_and_route_views_show_the_numbers_of_all_workers(gateway: Gateway, browser: Browser) -> None:
+    visit(browser, gateway, "overview", "Busiest routes")
+    eventually(lambda: browser.page.inner_text("#state") == "degraded", "the Redis outage is reported")
+    assert tiles(browser, "workers", "total", "errors", "refused", "cached") == ["2", "5", "1", "1", "50%"]
+    assert browser.page.locator(".chart").count() == 5
+    audit(browser.page)
+    visit(browser, gateway, "routes", "1 to 50 of 56")
+    routes = {row[0].split("\n")[0]: row for row in rows(browser)}
+    assert routes["shared"][0].endswith("good 95, dead 5") and routes["old"][0].endswith("GET = /old → redirect")
+    assert (routes["all"][2], routes["all"][6], routes["broken"][3], routes["cached"][5]) == ("2", "1", "1", "50%")
+    assert MARKUP in routes["#5"][0]
+    browser.click("Next")
+    browser.wait_for("51 to 56 of 56")
+    browser.page.fill("input[type=search]", "FEW")
+    browser.press("Enter")
+    browser.wait_for("1 to 1 of 1")
+    browser.click("all")
+    browser.wait_for("Route all")
+    assert tiles(browser, "total", "refused") == ["2", "1"] and browser.sees("limits, compression")
+
+
+def test_upstreams_and_rate_limits_show_their_state(gateway: Gateway, browser: Browser) -> None:
+    visit(browser, gateway, "upstreams", "Upstream dead")
+    assert "concurrency limit " in browser.page.inner_text("#upstream-good h2")
+    assert "breaker " in browser.page.inner_text("#upstream-dead h2")
+    assert rows(browser, "#upstream-good")[0][1] == "up"
+    visit(browser, gateway, "limits", "Keys in use")
+    browser.wait_for("Redis is unreachable")
+    assert {row[0]: row[1:4] for row in rows(browser)} == {
+        "few": ["1 per 1h", "ip", "local"],
         "far": ["5 per 1m", "global", "Redis"],
         "slots": ["5 concurrent", "global", "local"],
     }
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("view", "text"),
+    [
+        ("routes", "1 to 50 of 56"),
+        ("routes?search=nothing", "No route matches."),
+        ("route/cached", "Route cached"),
+        ("route/%235", "Route #5"),
+        (f"route/{MARKUP.replace('/', '%2F')}", "has no route named"),
+        ("upstreams", "Upstream dead"),
+        ("limits", "Keys in use"),
+        ("cache", "Purge everything"),
+    ],
+)
+def test_view_is_accessible(gateway: Gateway, browser: Browser, view: str, text: str) -> None:
+    visit(browser, gateway, view, text)
+    audit(browser.page)
+
+
+@pytest.mark.full
+def test_explainer_shows_the_selected_route_or_the_error(gateway: Gateway, browser: Browser) -> None:
+    visit(browser, gateway, "explain", "Explain a request")
+    browser.page.fill("[name=url]", "ftp://a.test/")
+    browser.press("Enter")
+    browser.wait_for("the URL must have the form")
+    browser.page.fill("[name=url]", "http://a.test/cached/1")
+    browser.page.fill("[name=headers]", f"X-Note: {MARKUP}\n")
+    browser.click("Explain", "form")
+    browser.wait_for("Request to upstream good")
+    assert browser.sees(f"X-Note: {MARKUP}") and "a.test" not in browser.page.url
+    audit(browser.page)
+    browser.click("cached", "#explanation")
+    browser.wait_for("Route cached")
+
+
+@pytest.mark.full
+def test_purge_and_rollback_take_effect(start_gateway: Callable[..., Gateway], settings: str, browser: Browser) -> None:
+    gateway = start_gateway(settings)
+    gateway.request(get("/cached"))
+    visit(browser, gateway, "cache", "Purge by URL")
+    browser.click("Purge by URL")
+    browser.page.fill("dialog [name=url]", "http://a.test/cached")
+    audit(browser.page)
+    browser.click("Purge", "dialog")
+    browser.wait_for("Purged on this gateway.")
+    gateway.request(get("/cached"))
+    assert gateway.metrics()["cache_misses_total"] == 2
+
+    added = "  - {path: /new, request_headers: {set: {X-A: CANARY}}, upstream: good}\n"
+    assert put(gateway, settings.replace(f'body: "{MARKUP}"', 'body: "new"') + added)[0] == 200
+    visit(browser, gateway, "history", "Configuration 2")
+    audit(browser.page)
+    assert [row[0] for row in rows(browser)] == ["Configuration 2 active", "Configuration 1"]  # After a redraw.
+    browser.click("Preview rollback")
+    browser.wait_for("Changes from configuration 2 to 1")
+    assert ["routes[5].respond.body", '"new"', f'"{MARKUP}"'] in rows(browser)
+    assert browser.sees("X-A") and not browser.sees("CANARY")
+    audit(browser.page)
+    browser.click("Roll back")
+    browser.click("Roll back", "dialog")
+    browser.wait_for("rollback to 1")
+    assert "/new" not in gateway.file.read_text()

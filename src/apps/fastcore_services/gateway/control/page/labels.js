@@ -1,22 +1,17 @@
-// One-line descriptions of routes, upstreams and rate limits.
+// One-line descriptions of routes and rate limits, and small elements that several pages use.
+
+import { h } from "./dom.js";
+
+export const empty = (text) => h("p", { class: "card empty" }, text);
+export const section = (id, title, content) => h("section", { id, "data-key": id }, h("h2", { class: "title" }, title), content);
+export const routeLink = (name) => h("a", { href: `#/route/${encodeURIComponent(name)}` }, h("b", {}, name));
+
+export const upstreamsOf = (route) => [route.upstream, route.mirror?.upstream, ...(route.split?.shares ?? []).map((share) => share.upstream)];
 
 export function matches(route) {
   const hosts = route.host ? [route.host] : route.hosts || [];
   const path = route.exact !== undefined ? "= " + route.exact : route.template || (route.regex !== undefined ? "~ " + route.regex : (route.path || "") + "…");
   return [(route.methods || []).join(","), hosts.join(","), path].filter(Boolean).join(" ");
-}
-
-export function state(upstream) {
-  const words = [];
-  if (upstream.breaker && upstream.breaker !== "closed") words.push("breaker " + upstream.breaker);
-  if (upstream.adaptive) words.push(`concurrency limit ${upstream.adaptive.limit} per worker`);
-  if (upstream.waiting) words.push(upstream.waiting + " queued");
-  return words.join(", ");
-}
-
-export function health(target) {
-  if (target.ejected_for) return target.health + ", ejected";
-  return target.breaker && target.breaker !== "closed" ? `${target.health}, breaker ${target.breaker}` : target.health;
 }
 
 export function destination(route) {

@@ -1,4 +1,4 @@
-// The search form of the channel and connection lists.
+// The search form of a list.
 
 import { h } from "./dom.js";
 

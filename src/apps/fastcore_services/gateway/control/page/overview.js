@@ -1,0 +1,54 @@
+// The overview page: totals, charts of all traffic, the busiest routes and the workers.
+
+import { get } from "./api.js";
+import { badge, h } from "./dom.js";
+import { duration, number } from "./format.js";
+import { section } from "./labels.js";
+import { routeTable } from "./routes.js";
+import { spanOf, spans } from "./spans.js";
+import { table } from "./table.js";
+import { charts, tiles, totalTiles } from "./traffic.js";
+
+export async function overview({ query }) {
+  const span = spanOf(query);
+  const [status, series, busiest, upstreams] = await Promise.all([
+    get(["status"]),
+    get(["statistics"], { span: span.name }),
+    get(["statistics", "routes"], { sort: "requests", limit: 5 }),
+    get(["upstreams"]),
+  ]);
+  const targets = upstreams.flatMap((upstream) => upstream.targets);
+  const down = targets.filter((target) => target.health === "down").length;
+  const open = upstreams.filter((upstream) => (upstream.breaker ?? "closed") !== "closed").length;
+  const alert = (text) => h("a", { class: "badge bad", href: "#/upstreams" }, text);
+  return () => [
+    h(
+      "div",
+      { class: "head" },
+      h("h1", {}, "Overview"),
+      down > 0 && alert(`Targets down: ${down} of ${targets.length}`),
+      open > 0 && alert(`Open circuit breakers: ${open}`),
+      spans("#/overview", span),
+    ),
+    (status.degraded ?? []).map((problem) => h("p", { class: "bad", role: "alert" }, problem)),
+    tiles([
+      ...totalTiles(busiest.totals),
+      ["workers", "workers", status.workers.filter((worker) => !worker.draining).length],
+      ["uptime", "uptime", duration(status.uptime_seconds)],
+    ]),
+    charts(series, span),
+    busiest.configured > 0 && section("routes", "Busiest routes", routeTable(busiest.routes)),
+    section(
+      "processes",
+      "Workers",
+      table(
+        ["Process ID", "Connections", "Requests"],
+        status.workers.map(({ pid, draining, connections, requests }) => ({
+          key: pid,
+          cells: [[h("b", {}, pid), draining && badge("draining", "warn")], number(connections), number(requests)],
+        })),
+        "number",
+      ),
+    ),
+  ];
+}

@@ -1,0 +1,96 @@
+// The route list, which the server searches, sorts and pages, and the page of one route.
+
+import { get } from "./api.js";
+import { h } from "./dom.js";
+import { duration, json, number, short } from "./format.js";
+import { destination, empty, features, matches, routeLink, section, upstreamsOf } from "./labels.js";
+import { searchForm } from "./search.js";
+import { spanOf, spans } from "./spans.js";
+import { table } from "./table.js";
+import { charts, hitRatio, tiles, totalTiles } from "./traffic.js";
+import { upstreamSection } from "./upstreams.js";
+
+const PAGE_SIZE = 50;
+const ORDERS = { "": "Default", requests: "Requests", errors: "5xx", p99: "p99", rate_limited: "Limited" };
+const COMBINED = "The metrics have no space for more routes, so the requests of the remaining routes are counted together.";
+
+export async function routes({ query }) {
+  const search = query.get("search") ?? "";
+  const sort = Object.hasOwn(ORDERS, query.get("sort")) ? query.get("sort") : "";
+  const offset = Math.max(0, parseInt(query.get("offset")) || 0);
+  const page = await get(["statistics", "routes"], { search, sort, offset, limit: PAGE_SIZE });
+  const link = (changes) =>
+    "#/routes?" + new URLSearchParams(Object.entries({ search, sort, ...changes }).filter(([, value]) => value));
+  const end = offset + page.routes.length;
+  return () => [
+    h("div", { class: "head" }, h("h1", {}, "Routes")),
+    searchForm("search", search, "Name, host, path, upstream or rate limit", (text) => link({ search: text })),
+    h(
+      "nav",
+      { class: "tabs", "aria-label": "Sort by" },
+      Object.entries(ORDERS).map(([key, name]) => h("a", { href: link({ sort: key }), "aria-current": key === sort && "true" }, name)),
+    ),
+    page.routes.length ? routeTable(page.routes) : empty(page.configured ? "No route matches." : "No routes are configured."),
+    h(
+      "div",
+      { class: "buttons" },
+      h("span", { class: "soft wide" }, end > offset && `${number(offset + 1)} to ${number(end)} of ${number(page.matching)}`),
+      offset > 0 && h("a", { class: "button", href: link({ offset: Math.max(0, offset - PAGE_SIZE) }) }, "Previous"),
+      end < page.matching && h("a", { class: "button", href: link({ offset: end }) }, "Next"),
+    ),
+    h("p", { class: "soft" }, `Requests that matched no route: ${number(page.unrouted.requests)}.`),
+    page.other.requests > 0 &&
+      h("p", { class: "soft" }, `${COMBINED} Requests: ${number(page.other.requests)}; 5xx: ${number(page.other.errors)}.`),
+  ];
+}
+
+/** Renders the `routes` of a /statistics/routes response. */
+export function routeTable(items) {
+  const titles = ["Requests/s", "Requests", "5xx", "p99", "Cache hit ratio", "Rate-limited"];
+  const numbers = ({ totals, rates }) => [
+    short(rates.requests),
+    number(totals.requests),
+    h("span", { class: totals.errors > 0 && "bad" }, number(totals.errors)),
+    duration(totals.p99),
+    hitRatio(totals),
+    number(totals.rate_limited),
+  ];
+  const summary = (route) => h("small", { class: "soft" }, `${matches(route)} → ${destination(route)}`);
+  return table(
+    ["Route", ...titles],
+    items.map((item) => ({
+      key: item.route.name,
+      cells: [[routeLink(item.route.name), summary(item.route)], ...(item.totals ? numbers(item) : titles.map(() => "–"))],
+    })),
+    "number",
+  );
+}
+
+export async function route({ about, query }) {
+  if (!about) return routes({ query });
+  const span = spanOf(query);
+  const [series, page, upstreams] = await Promise.all([
+    get(["statistics"], { span: span.name, route: about }),
+    get(["statistics", "routes"], { name: about, limit: 1 }),
+    get(["upstreams"]),
+  ]);
+  const [{ route, totals, rate_limits }] = page.routes;
+  const wanted = ["traffic", "errors", "latency", route.cache && "cache", rate_limits.length && "limits"].filter(Boolean);
+  const facts = {
+    Matches: matches(route),
+    Destination: destination(route),
+    Features: features(route),
+    "Rate limits": rate_limits.join(", "),
+  };
+  return () => [
+    h("div", { class: "head" }, h("h1", {}, `Route ${about}`), spans(`#/route/${encodeURIComponent(about)}`, span)),
+    h(
+      "section",
+      { class: "card" },
+      h("dl", {}, Object.entries(facts).map(([title, value]) => value && [h("dt", {}, title), h("dd", {}, value)]).filter(Boolean)),
+    ),
+    totals ? [tiles(totalTiles(totals)), charts(series, span, wanted)] : empty(COMBINED),
+    upstreams.filter(({ name }) => upstreamsOf(route).includes(name)).map(upstreamSection),
+    section("settings", "Settings", h("section", { class: "card" }, h("pre", {}, json(route)))),
+  ];
+}

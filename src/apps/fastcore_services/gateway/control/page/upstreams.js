@@ -1,0 +1,53 @@
+// The upstreams page: the state of each target, its health checks and the circuit breakers.
+
+import { get } from "./api.js";
+import { badge, h } from "./dom.js";
+import { duration, number } from "./format.js";
+import { empty, section } from "./labels.js";
+import { searchForm } from "./search.js";
+import { table } from "./table.js";
+
+const SHOWN_MAX = 50;
+const KINDS = { up: "good", healthy: "good", closed: "good", down: "bad", unhealthy: "bad", open: "bad" };
+
+const state = (value, text = value) => (value === undefined ? "–" : badge(text.replace("_", "-"), KINDS[value] ?? "warn"));
+const count = (value) => (value === null ? "–" : number(value));
+const isFailing = ({ breaker = "closed", targets }) => breaker !== "closed" || targets.some(({ health }) => health === "down");
+
+export async function upstreams({ query }) {
+  const search = query.get("search") ?? "";
+  const all = await get(["upstreams"]);
+  const text = ({ name, targets }) => [name, ...targets.map(({ address }) => address)].join("\n").toLowerCase();
+  const found = all.filter((one) => text(one).includes(search.toLowerCase())).sort((a, b) => isFailing(b) - isFailing(a));
+  return () => [
+    h("div", { class: "head" }, h("h1", {}, "Upstreams")),
+    searchForm("search", search, "Name or target address", (search) => "#/upstreams?" + new URLSearchParams({ search })),
+    found.length ? found.slice(0, SHOWN_MAX).map(upstreamSection) : empty(all.length ? "No upstream matches." : "No upstreams are configured."),
+    found.length > SHOWN_MAX &&
+      h("p", { class: "soft" }, `The first ${SHOWN_MAX} of ${number(found.length)} upstreams are shown, failing ones first.`),
+  ];
+}
+
+/** Renders one element of the /upstreams response. */
+export function upstreamSection({ name, balance, breaker, adaptive, waiting, targets }) {
+  const title = [
+    `Upstream ${name}`,
+    badge(balance),
+    breaker && state(breaker, `breaker ${breaker}`),
+    adaptive && badge(`concurrency limit ${count(adaptive.limit)}`),
+    waiting > 0 && badge(`${number(waiting)} queued`, "warn"),
+  ];
+  const rows = targets.map((target) => ({
+    key: target.address,
+    cells: [
+      h("code", {}, target.address),
+      state(target.health, target.ejected_for ? `ejected for ${duration(target.ejected_for)}` : target.health),
+      state(target.check),
+      state(target.breaker),
+      target.weight,
+      ...[target.connections, target.in_use, target.requests, target.connect_failures].map(count),
+    ],
+  }));
+  const titles = ["Target", "Health", "Health check", "Breaker", "Weight", "Connections", "In use", "Requests", "Connect failures"];
+  return section(`upstream-${name}`, title, rows.length ? table(titles, rows, "number") : empty("No address has been resolved."));
+}
