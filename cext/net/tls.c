@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "fc/base/slice.h"
 #include "tls_internal.h"
@@ -108,6 +109,29 @@ static bool set_session_id_context(const fc_tls *tls, SSL_CTX *ctx)
     return ok;
 }
 
+/* The OpenSSL in a binary wheel has the default paths of the distribution that built it. On another distribution they
+ * do not exist, and no server would be trusted. SSL_CERT_FILE and SSL_CERT_DIR turn this fallback off. */
+static bool trust_system_certs(SSL_CTX *ctx)
+{
+    static const char *const bundles[] = {
+        "/etc/ssl/certs/ca-certificates.crt",                /* Debian, Ubuntu, Arch */
+        "/etc/pki/tls/certs/ca-bundle.crt",                  /* RHEL, Amazon Linux */
+        "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", /* Fedora */
+        "/etc/ssl/ca-bundle.pem",                            /* SUSE */
+    };
+    if (SSL_CTX_set_default_verify_paths(ctx) != 1)
+        return false;
+    if (getenv(X509_get_default_cert_file_env()) || getenv(X509_get_default_cert_dir_env()) ||
+        access(X509_get_default_cert_file(), F_OK) == 0)
+        return true;
+    for (size_t i = 0; i < sizeof bundles / sizeof *bundles; i++) {
+        if (SSL_CTX_load_verify_locations(ctx, bundles[i], NULL) == 1)
+            break;
+        ERR_clear_error();
+    }
+    return true;
+}
+
 static bool set_verify(const fc_tls *tls, SSL_CTX *ctx, char why[FC_TLS_ERROR_MAX])
 {
     fc_tls_verify verify = tls->options.verify;
@@ -120,7 +144,7 @@ static bool set_verify(const fc_tls *tls, SSL_CTX *ctx, char why[FC_TLS_ERROR_MA
     if (mode == SSL_VERIFY_NONE)
         return true;
     if (!tls->ca_certs) {
-        if (SSL_CTX_set_default_verify_paths(ctx) == 1)
+        if (trust_system_certs(ctx))
             return true;
         set_error(why, "the system's trusted certificates cannot be read from OpenSSL's default locations");
         return false;
