@@ -37,6 +37,10 @@ class MonitoringContract:
     def directory(self) -> Path:
         return SERVICES / self.service / "monitoring"
 
+    @property
+    def runbook(self) -> str:
+        return f"docs/deployment/runbooks/{self.service}.md"
+
     def rules(self) -> list[dict[str, Any]]:
         rules: list[dict[str, Any]] = YAML(typ="safe").load(self.directory / "alerts.yaml")["groups"][0]["rules"]
         return rules
@@ -68,10 +72,17 @@ class MonitoringContract:
         reported = set(re.findall(r"\w+", tested.stdout + tested.stderr))  # promtool names each alert whose test fails.
         assert reported >= {rule["alert"] for rule in rules}
 
-    def test_every_alert_has_summary_description_and_severity(self) -> None:
+    def test_every_alert_has_summary_runbook_and_severity(self) -> None:
         for rule in self.rules():
-            assert rule["annotations"].keys() == {"summary", "description"}, rule["alert"]
+            assert rule["annotations"].keys() == {"summary", "runbook_url"}, rule["alert"]
             assert rule["labels"]["severity"] in ("page", "ticket"), rule["alert"]
+
+    def test_every_alert_links_to_a_complete_runbook_entry(self) -> None:
+        entries = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## |\Z)", (ROOT / self.runbook).read_text(), re.M | re.S))
+        assert list(entries) == [rule["alert"] for rule in self.rules()]
+        for rule in self.rules():
+            assert rule["annotations"]["runbook_url"] == f"{self.runbook}#{rule['alert'].lower()}"
+            assert re.findall(r"\*\*(\w+):", entries[rule["alert"]]) == ["Meaning", "Impact", "Diagnosis", "Remedy"]
 
     def test_dashboard_queries_are_valid_promql(self, tmp_path: Path) -> None:
         rules = [{"record": f"panel:{number}", "expr": text} for number, text in enumerate(self.expressions())]
@@ -90,10 +101,12 @@ class MonitoringContract:
             assert not cells & occupied and position["x"] + position["w"] <= 24, panel["title"]
             occupied |= cells
 
-    def test_every_metric_used_by_alerts_and_dashboard_is_exported(self, exposition: str) -> None:
+    def test_every_metric_used_by_alerts_dashboard_and_runbook_is_exported(self, exposition: str) -> None:
         names = {line.partition("{")[0].partition(" ")[0] for line in exposition.splitlines() if line[:1] != "#"}
         for expression in [*(rule["expr"] for rule in self.rules()), *self.expressions()]:
             assert set(NAME.findall(expression)) <= names, expression
+        for name in re.findall(r"[` ](fastcore_\w+)", (ROOT / self.runbook).read_text()):
+            assert names & {name, f"{name}_bucket"}, name
 
     def test_metrics_pass_promtool_lint(self, exposition: str) -> None:
         checked = promtool("check", "metrics", text=exposition)

@@ -9,7 +9,7 @@ tests:
       - {eval_time: 1m, alertname: GatewayDown, exp_alerts: []}
       - {eval_time: 3m, alertname: GatewayDown, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
           summary: No gateway is up,
-          description: "Check that the process is running, and that Prometheus can reach its control address with the token."}}]}
+          runbook_url: "docs/deployment/runbooks/gateway.md#gatewaydown"}}]}
   - name: GatewayDown fires only for the failed one of two gateways
     interval: 1m
     input_series:
@@ -26,7 +26,7 @@ tests:
           - exp_labels: {job: edge, instance: g, severity: page}
             exp_annotations:
               summary: Gateway g is down
-              description: Check that the process is running, and that Prometheus can reach its control address with the token.
+              runbook_url: "docs/deployment/runbooks/gateway.md#gatewaydown"
       - {eval_time: 1h, alertname: GatewayDown, exp_alerts: *one_down}
   - name: GatewayDown does not fire while the only gateway is up
     interval: 1m

@@ -9,7 +9,7 @@ tests:
       - {eval_time: 1m, alertname: KvDown, exp_alerts: []}
       - {eval_time: 3m, alertname: KvDown, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
           summary: No key-value node is up,
-          description: "Check that the process is running, and that Prometheus can reach its control address with the token."}}]}
+          runbook_url: "docs/deployment/runbooks/kv.md#kvdown"}}]}
   - name: KvDown fires for one node while another is up
     interval: 1m
     input_series:

@@ -10,7 +10,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Real-time server {{ $labels.instance }} is down"
-          description: Check that the process is running and that Prometheus can reach its control address with a valid token.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimedown
 
       - alert: RealtimeMetricsAbsent
         expr: absent(fastcore_realtime_clients)
@@ -18,7 +18,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Prometheus has no metrics from any real-time server
-          description: Check that the servers are running and that the scrape configuration includes them.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimemetricsabsent
 
       - alert: RealtimeHighDeliveryLatency
         expr: |
@@ -27,7 +27,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: p99 delivery latency is {{ $value | humanizeDuration }}"
-          description: The usual cause is CPU saturation. Add workers or machines, or set batch in busy namespaces.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimehighdeliverylatency
 
       - alert: RealtimeConnectionsRejected
         expr: sum by (instance) (rate(fastcore_realtime_connections_rejected_total{status="503"}[5m])) > 1
@@ -35,7 +35,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} rejects {{ $value | humanize }} connections per second"
-          description: limits.connections or limits.accept_rate has been reached. A reconnect storm subsides as clients retry; otherwise raise the limit or add workers.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimeconnectionsrejected
 
       - alert: RealtimeInternalErrors
         expr: sum by (instance) (rate(fastcore_realtime_errors_total{code="100"}[5m])) > 0.1
@@ -43,7 +43,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} commands per second fail with an internal error"
-          description: See the server log for the cause. Usually a webhook or Redis is timing out.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimeinternalerrors
 
       - alert: RealtimeBackendCallsFailing
         expr: |
@@ -52,7 +52,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} calls per second of the {{ $labels.name }} {{ $labels.kind }} end as {{ $labels.outcome }}"
-          description: See the server log for the cause of failures. For overload, make the application faster, or raise webhooks.max_concurrent or limits.function_calls.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimebackendcallsfailing
 
       - alert: RealtimeBackboneDown
         expr: sum by (instance) (fastcore_realtime_backbone_workers{state="down"}) > 0
@@ -60,7 +60,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} workers cannot use Redis"
-          description: Their clients can neither publish nor receive. GET /status and the server log show the cause.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimebackbonedown
 
       - alert: RealtimeBackboneDegraded
         expr: sum by (instance) (fastcore_realtime_backbone_workers{state="degraded"}) > 0
@@ -68,7 +68,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} workers can use only a part of Redis"
-          description: A shard or all Sentinels are unreachable, so some channels or the next failover will fail. GET /status shows the cause.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimebackbonedegraded
 
       - alert: RealtimeRedisSubscriptionsLost
         expr: sum by (instance) (fastcore_realtime_redis_lost_subscriptions) > 0
@@ -76,14 +76,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has lost {{ $value }} Redis subscriptions"
-          description: Publications to these channels are not being delivered. The server log shows which Redis server is unreachable or rejecting commands.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimeredissubscriptionslost
 
       - alert: RealtimeWorkerOverrun
         expr: sum by (instance) (increase(fastcore_realtime_worker_overruns_total[15m])) > 0.5
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the ring buffer overwrote messages before a worker read them"
-          description: Clients can recover these messages only in channels with history. Raise memory.ring, or give the workers more CPU.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimeworkeroverrun
 
       - alert: RealtimeRecoveryFailures
         expr: |
@@ -93,7 +93,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of attempts to recover missed publications fail"
-          description: Raise history_size and history_ttl in the affected namespaces, and check whether memory.history is full.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimerecoveryfailures
 
       - alert: RealtimeHistoryFull
         expr: sum by (instance) (increase(fastcore_realtime_history_evictions_total[15m])) > 0.5
@@ -101,14 +101,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: publications are evicted from the history before they expire"
-          description: Raise memory.history (requires a restart), or lower history_size in high-volume namespaces.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimehistoryfull
 
       - alert: RealtimeDocumentSyncFailed
         expr: sum by (instance) (fastcore_realtime_document_sync_failures_total) > 0
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: documents are read-only because a disk sync failed"
-          description: See the server log for the error. Fix the disk of collab.directory and restart the server.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimedocumentsyncfailed
 
       - alert: RealtimeDocumentStoreUnavailable
         expr: sum by (instance) (rate(fastcore_realtime_document_store_errors_total[2m])) > 0
@@ -116,7 +116,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: documents cannot be opened or saved because PostgreSQL is unavailable"
-          description: See the server log for the error, and check the database in collab.store.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimedocumentstoreunavailable
 
       - alert: RealtimeSlowClients
         expr: |
@@ -126,11 +126,11 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} clients cannot keep up with their messages"
-          description: The Slow page of the web UI lists them. If there are many, the network is saturated or the channels carry more than clients can process.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimeslowclients
 
       - alert: RealtimeLogLinesDropped
         expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_realtime_clients
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has dropped log lines"
-          description: Its output is stalled, closed or too slow. Check the log collector, or the disk that holds the log file.
+          runbook_url: docs/deployment/runbooks/realtime.md#realtimeloglinesdropped

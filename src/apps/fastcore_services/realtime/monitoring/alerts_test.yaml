@@ -21,7 +21,7 @@ tests:
       - {eval_time: 1m, alertname: RealtimeMetricsAbsent, exp_alerts: []}
       - {eval_time: 3m, alertname: RealtimeMetricsAbsent, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
           summary: Prometheus has no metrics from any real-time server,
-          description: "Check that the servers are running and that the scrape configuration includes them."}}]}
+          runbook_url: "docs/deployment/runbooks/realtime.md#realtimemetricsabsent"}}]}
   - name: RealtimeMetricsAbsent does not fire with one server
     interval: 1m
     input_series: [{series: 'fastcore_realtime_clients{instance="b"}', values: '0x20'}]

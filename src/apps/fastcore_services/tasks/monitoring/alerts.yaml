@@ -16,14 +16,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: '{{ if $labels.instance }}Broker {{ $labels.instance }} is down{{ else }}No broker is being scraped{{ end }}'
-          description: Check that the process is running and that Prometheus can reach its control address with the token.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksdown
 
       - alert: TasksReadOnly
         expr: max by (instance) (fastcore_tasks_store_read_only) > 0
         labels: {severity: page}
         annotations:
           summary: The store of {{ $labels.instance }} is not writable, so jobs cannot be enqueued or fetched
-          description: See /readyz and the log for the cause. No acknowledged job is lost. Fix the disk and restart the broker.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksreadonly
 
       - alert: TasksBacklogOld
         expr: |
@@ -33,7 +33,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Queue {{ $labels.queue }}: jobs have waited for {{ $value | humanizeDuration }}"
-          description: Jobs arrive faster than they are processed. Add workers, or check in the web UI whether run times have increased.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksbacklogold
 
       - alert: TasksNoWorkers
         expr: |
@@ -44,14 +44,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Queue {{ $labels.queue }}: {{ $value }} jobs are ready, but no worker is fetching them"
-          description: Check that workers are running and are configured to fetch from this queue.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksnoworkers
 
       - alert: TasksDeadJobsIncreasing
         expr: max by (instance) (delta(fastcore_tasks_jobs{state="dead"}[15m])) > 0.5
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanize }} jobs moved to the dead set in the last 15 minutes"
-          description: The jobs failed permanently or crashed their workers. See their tracebacks on the Dead page, and retry them after fixing the cause.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksdeadjobsincreasing
 
       - alert: TasksFailing
         expr: |
@@ -61,14 +61,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Queue {{ $labels.queue }}: {{ $value | humanizePercentage }} of job attempts fail"
-          description: See the tracebacks of retrying jobs in the web UI. They are retried automatically.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksfailing
 
       - alert: TasksWorkersLost
         expr: sum by (instance, queue) (increase(fastcore_tasks_lost_jobs_total[15m])) > 3
         labels: {severity: ticket}
         annotations:
           summary: "Queue {{ $labels.queue }}: workers were lost while they ran {{ $value | humanize }} jobs"
-          description: Check whether workers run out of memory. Their jobs are requeued, and move to the dead set after repeated crashes.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksworkerslost
 
       - alert: TasksQueuePausedTooLong
         expr: |
@@ -78,11 +78,11 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Queue {{ $labels.queue }} has been paused for an hour, and {{ $value }} jobs wait in it"
-          description: If this is unintended, resume the queue with DELETE /queues/{{ $labels.queue }}/pause.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksqueuepausedtoolong
 
       - alert: TasksLogLinesDropped
         expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_tasks_workers
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has dropped log lines"
-          description: Its output is stalled, closed or too slow. Check the log collector, or the disk that holds the log file.
+          runbook_url: docs/deployment/runbooks/tasks.md#tasksloglinesdropped

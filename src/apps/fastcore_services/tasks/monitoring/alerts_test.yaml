@@ -9,7 +9,7 @@ tests:
       - {eval_time: 1m, alertname: TasksDown, exp_alerts: []}
       - {eval_time: 3m, alertname: TasksDown, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
           summary: No broker is being scraped,
-          description: "Check that the process is running and that Prometheus can reach its control address with the token."}}]}
+          runbook_url: "docs/deployment/runbooks/tasks.md#tasksdown"}}]}
   - name: TasksDown fires for each broker that is down while another is up
     interval: 1m
     input_series:
