@@ -218,6 +218,20 @@ nav:
           - storage/table.md
           - storage/manifest.md
           - storage/guarantees.md
+  - Deployment:
+      - deployment/index.md
+      - deployment/compose.md
+      - deployment/systemd.md
+      - deployment/kubernetes.md
+      - deployment/wheels.md
+      - deployment/checklist.md
+      - deployment/sizing.md
+      - Runbooks:
+          - deployment/runbooks/index.md
+          - deployment/runbooks/gateway.md
+          - deployment/runbooks/tasks.md
+          - deployment/runbooks/realtime.md
+          - deployment/runbooks/kv.md
   - Operations:
       - command-line.md
       - gunicorn.md

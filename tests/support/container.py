@@ -2,10 +2,11 @@
 
 import contextlib
 import os
+import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, Self
 
@@ -26,8 +27,6 @@ mount -t tmpfs -o "size=1m,$1" tmpfs /dev/shm
 for directory in / /tmp /var/tmp; do
     if mountpoint -q $directory; then mount -o remount,bind,ro $directory; fi
 done
-echo mounted
-exec cat
 """
 NEW_PID_NAMESPACE = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"]
 AS_UNKNOWN_USER = ["unshare", f"--map-user={UNKNOWN_ID}", f"--map-group={UNKNOWN_ID}"]
@@ -51,6 +50,18 @@ def kubernetes_variables() -> dict[str, str]:
     return variables
 
 
+def _mount_root(root: Path, files: Collection[Path]) -> str:
+    """Create the mount points for `files` below `root`, and return the shell commands that mount them."""
+    (root / "proc").mkdir(parents=True, exist_ok=True)
+    commands = ""
+    for file in files:
+        target = root / file.relative_to("/")
+        target.parent.mkdir(parents=True, exist_ok=True)
+        (target.mkdir if file.is_dir() else target.touch)(exist_ok=True)
+        commands += shlex.join(["mount", "--rbind", str(file), str(target)]) + "\n"
+    return commands
+
+
 class Container:
     """A read-only root, a 1 MB /dev/shm, an unknown user without a home, and the variables of Kubernetes.
 
@@ -60,9 +71,13 @@ class Container:
         directory: The only writable directory. It holds `volume`, which has a `lost+found` that cannot be read.
         has_tmp: Provide a writable directory for temporary files, and make /dev/shm read-only instead.
         has_own_network: Use a private loopback interface, on which the default ports are free.
+        image: Use `directory / "root"` as the root file system. Besides its own contents, it has only these files and
+            directories of the host, `volume`, /dev and /proc.
     """
 
-    def __init__(self, directory: Path, *, has_tmp: bool = False, has_own_network: bool = False):
+    def __init__(
+        self, directory: Path, *, has_tmp: bool = False, has_own_network: bool = False, image: Collection[Path] = ()
+    ):
         unshare = ["unshare", "--mount", *([] if IS_ROOT else ["--map-root-user"]), *(["--net"] * has_own_network)]
         probe = subprocess.run([*unshare, *NEW_PID_NAMESPACE, *AS_UNKNOWN_USER, "true"], capture_output=True, text=True)
         if probe.returncode != 0:
@@ -74,12 +89,17 @@ class Container:
             os.chown(self.volume / "lost+found", 1, 1)
         inherited = {name: value for name, value in os.environ.items() if name in ("PATH", "PYTHONPATH", "LANG")}
         self.environment = inherited | kubernetes_variables()
+        root = directory / "root"
+        mounts = MOUNTS + (_mount_root(root, [*image, self.volume, Path("/dev")]) if image else "")
+        self._isolate = [*NEW_PID_NAMESPACE, *AS_UNKNOWN_USER]
+        if image:
+            self._isolate = [*NEW_PID_NAMESPACE, f"--mount-proc={root}/proc", *AS_UNKNOWN_USER, f"--root={root}"]
         self._mounts = subprocess.Popen(
             [
                 *unshare,
                 "sh",
                 "-ec",
-                "ip link set lo up" * has_own_network + MOUNTS,
+                "ip link set lo up" * has_own_network + mounts + "echo mounted; exec cat",
                 directory,
                 "ro" if has_tmp else "rw",
             ],
@@ -106,7 +126,7 @@ class Container:
         enter = self._enter(f"--mount=/proc/{self._mounts.pid}/ns/mnt")
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(
-                [*enter, *NEW_PID_NAMESPACE, *AS_UNKNOWN_USER, *command],
+                [*enter, *self._isolate, *command],
                 env=self.environment,
                 stdout=log,
                 stderr=log,

@@ -1,0 +1,24 @@
+listen: [":8080"]
+control: ":8081"
+control_token: ${CONTROL_TOKEN}
+access_log: "-"
+workers: 2  # Without a CPU limit, the default would be one for each CPU of the Kubernetes node.
+# Behind an ingress controller or a load balancer that sends X-Forwarded-For, list its network in `trusted_proxies`.
+
+# The gateways share rate limits, purges and token revocations through the key-value store.
+redis:
+  url:
+    - redis://:${KV_PASSWORD}@kv-1.kv-nodes:6380
+    - redis://:${KV_PASSWORD}@kv-2.kv-nodes:6380
+    - redis://:${KV_PASSWORD}@kv-3.kv-nodes:6380
+  sentinel: {master: mymaster, password: "${KV_PASSWORD}"}
+
+upstreams:
+  app: {targets: ["app:8000"]}  # the Service of your application
+  realtime: {targets: ["realtime:8000"]}
+
+routes:
+  # The real-time server's /api is only for backends, so it has no route.
+  - {name: connection, path: /connection/, upstream: realtime}
+  - {name: emulation, exact: /emulation, upstream: realtime}
+  - {name: app, path: /, upstream: app}

@@ -1,0 +1,17 @@
+listen: [":8000"]
+control: ":8001"
+control_token: ${CONTROL_TOKEN}
+workers: 2  # Without a CPU limit, the default would be one for each CPU of the Kubernetes node.
+api_key: ${REALTIME_API_KEY}
+tokens: {keys: [{alg: HS256, env: REALTIME_TOKEN_SECRET}]}
+
+# The servers share channels and their history through the key-value store.
+redis:
+  url:
+    - redis://:${KV_PASSWORD}@kv-1.kv-nodes:6380
+    - redis://:${KV_PASSWORD}@kv-2.kv-nodes:6380
+    - redis://:${KV_PASSWORD}@kv-3.kv-nodes:6380
+  sentinel: {master: mymaster, password: "${KV_PASSWORD}"}
+
+# A client needs a subscription token for each channel. The history lets it recover what it missed during an update.
+channels: {allow_recovery: true, history_size: 100, history_ttl: 10m}

@@ -1,0 +1,14 @@
+listen: [":80"]
+control_token_file: control.secret
+access_log: "-"
+reload: {directory: /var/lib/fastcore-gateway/history}
+
+upstreams:
+  app: {targets: ["127.0.0.1:9100"]}  # your application
+  realtime: {targets: ["127.0.0.1:8000"]}
+
+routes:
+  # The real-time server's /api is only for backends, so it has no route.
+  - {name: connection, path: /connection/, upstream: realtime}
+  - {name: emulation, exact: /emulation, upstream: realtime}
+  - {name: app, path: /, upstream: app}
