@@ -21,9 +21,8 @@ class Collector:
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
                 message = ExportTraceServiceRequest()
-                body = self.rfile.read(int(self.headers["Content-Length"]))
-                if self.path == "/v1/traces":  # Applications also send metrics and logs.
-                    message.ParseFromString(body)
+                assert self.path == "/v1/traces"
+                message.ParseFromString(self.rfile.read(int(self.headers["Content-Length"])))
                 collector.fields.append({name.lower(): value for name, value in self.headers.items()})
                 for group in message.resource_spans:
                     resource = to_dict(group.resource.attributes)

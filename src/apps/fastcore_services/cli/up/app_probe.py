@@ -14,6 +14,7 @@ from typing import Any
 
 from gunicorn.errors import AppImportError
 
+from fastcore._internal.auto_instrumentation import SDK_MODULE
 from fastcore_services.cli.up.app_server import AppServer, django_settings
 
 DJANGO_TASKS = "fastcore.tasks.django"
@@ -29,6 +30,8 @@ class AppInfo:
     """Why the application could not be imported."""
     interface: str = "wsgi"
     is_django: bool = False
+    has_otel_sdk: bool = False
+    """Whether the application sets up OpenTelemetry itself."""
     task_apps: list[str] = field(default_factory=list)
     """The `MODULE:APP` of each task App that the application has imported."""
     environment: dict[str, str] = field(default_factory=dict)
@@ -50,6 +53,7 @@ def probe() -> AppInfo:
     sys.path[:0] = [str(Path(entry).resolve()) for entry in (server.cfg.pythonpath or "").split(",") if entry]
     app = server.load_wsgiapp()
     info = AppInfo(interface="asgi" if _is_asgi(app) else "wsgi", task_apps=_find_task_apps())
+    info.has_otel_sdk = SDK_MODULE in sys.modules
     if (settings := django_settings()) is not None:
         _inspect_django(settings, info)
     info.environment = dict(os.environ.items() - environment.items())

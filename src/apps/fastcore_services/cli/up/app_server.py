@@ -3,11 +3,15 @@
 The defaults below suit a server behind the gateway. gunicorn.conf.py and GUNICORN_CMD_ARGS override them.
 """
 
+import os
 import sys
 from collections.abc import Callable
 from typing import Any
 
 from gunicorn.app.wsgiapp import WSGIApplication
+
+from fastcore._internal.auto_instrumentation import instrument_if_requested
+from fastcore_services.cli.up.app_trace_log import TRACE_LOG_VARIABLE, with_trace_log
 
 THREADS = 8
 COMMON_DEFAULTS = {
@@ -42,7 +46,10 @@ class AppServer(WSGIApplication):  # type: ignore[misc]
             self.cfg.set("threads", 1)
 
     def load(self) -> Any:
+        instrument_if_requested()
         app = _with_development_static_files(super().load(), self._interface)
+        if TRACE_LOG_VARIABLE in os.environ:
+            app = with_trace_log(app, self._interface)
         return _asgi_with_client_address(app) if self._interface == "asgi" else _wsgi_with_client_address(app)
 
 

@@ -10,7 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from fastcore._internal import auto_instrumentation
 from fastcore_services.cli.supervisor import Child, Supervisor, describe_exit, has_worker, passes_readyz
+from fastcore_services.cli.up import tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.services import fastcore_command
 from fastcore_services.common.config.units import Address
@@ -51,8 +53,14 @@ class Application:
         if self.arguments.app_workers:
             options.append(f"--workers={self.arguments.app_workers}")
         command = helper_command("fastcore_services.cli.up.app_server", info.interface, *options, self.arguments.app)
+        environment = self._environment()
+        if info.has_otel_sdk:
+            environment[auto_instrumentation.VARIABLE] = "false"
+        elif environment.get(auto_instrumentation.VARIABLE, "").lower() == "true":
+            # Django's instrumentation reads the settings before the application's module has chosen them.
+            environment = {**info.environment, **environment}
         # A probe request would run the application's views, and fill its error log.
-        return Child("app", command, [address], self._environment(), functools.partial(has_worker, address))
+        return Child("app", command, [address], environment, functools.partial(has_worker, address))
 
     def demo(self, address: Address) -> Child:
         """Return the demo application."""
@@ -62,16 +70,17 @@ class Application:
     def worker(self, target: str, info: AppInfo, health: Address) -> Child:
         """Return the task worker for `target`, which is MODULE:APP with any options of `fastcore worker`."""
         command = fastcore_command("worker", *shlex.split(target), *self._reload_flag())
-        environment = {**info.environment, **self._environment()}
+        environment = {**info.environment, **self._environment("-worker")}
         # The user may have chosen the address of the health endpoint, for an orchestrator's probes.
         if "FASTCORE_WORKER_HEALTH" in os.environ or "--health" in target:
             return Child("worker", command, environment=environment)
         is_ready = functools.partial(passes_readyz, health)
         return Child("worker", [*command, f"--health={health}"], environment=environment, is_ready=is_ready)
 
-    def _environment(self) -> dict[str, str]:
+    def _environment(self, service_suffix: str = "") -> dict[str, str]:
+        traced = tracing.application_variables(self.arguments.app or self.arguments.worker or "demo", service_suffix)
         # Python would buffer what the application prints, because its output is a pipe.
-        return {**self.variables, "PYTHONUNBUFFERED": "1"}
+        return {**self.variables, **traced, "PYTHONUNBUFFERED": "1"}
 
     def _reload_flag(self) -> list[str]:
         return ["--reload"] if self.arguments.reload else []

@@ -118,7 +118,12 @@ class Service:
     def child(self) -> Child:
         """Return the process of the service."""
         command = fastcore_command(self.name, *(["-c", self.file] if self.file else []))
-        environment = {**dict.fromkeys(CLIENT_VARIABLES), **self.variables}
+        # The user's OTEL_SERVICE_NAME names the application.
+        environment = {
+            **dict.fromkeys(CLIENT_VARIABLES),
+            **self.variables,
+            "OTEL_SERVICE_NAME": f"fastcore-{self.name}",
+        }
         control = self.settings.control
         return Child(self.name, command, [control], environment, functools.partial(passes_readyz, control))
 

@@ -12,7 +12,7 @@ from fastcore import logformat, logstream
 from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.supervisor import Child, Supervisor, passes_readyz
-from fastcore_services.cli.up import routes
+from fastcore_services.cli.up import routes, tracing
 from fastcore_services.cli.up.app_probe import AppInfo
 from fastcore_services.cli.up.application import DEMO_WORKER, Application, explain_missing_worker
 from fastcore_services.cli.up.banner import Banner, is_private
@@ -105,6 +105,9 @@ class Stack:
             if all(instance["url"].rstrip("/") != control for instance in console):
                 console.append({"service": service.name, "url": control})
         variables["FASTCORE_GATEWAY_CONSOLE"] = json.dumps(console)
+        variables["OTEL_SERVICE_NAME"] = "fastcore-gateway"
+        if self._gateway.tracing is not None and "access_log" not in self._gateway.model_fields_set:
+            variables["FASTCORE_GATEWAY_ACCESS_LOG"] = "-"  # Only the access log has the gateway's trace IDs.
         self._gateway = self._load_gateway()
         ports = {target.address.port for upstream in self._gateway.upstreams.values() for target in upstream.targets}
         if self._config and self._arguments.app and self._app_address.port not in ports:
@@ -137,6 +140,8 @@ class Stack:
             target = target or DEMO_WORKER
         elif arguments.app:
             info = application.probe(self._supervisor)
+            if tracing.is_enabled() and not (info.has_otel_sdk or tracing.can_instrument()):
+                log.warning("the application is not traced; install opentelemetry-distro and the instrumentations")
             if self._config is None:
                 self._write_app_routes(info)
             children.append(application.server(info, self._app_address))
