@@ -16,8 +16,6 @@ from fastcore_services.common.runtime import background
 
 SPANS = "5m (1-second steps), 1h (10-second steps) or 24h (5-minute steps)"
 LABELS_MAX = 100  # Maximum number of labels, such as queue names, that get their own series. Each uses about 100 KB.
-# Maximum fraction of wall time spent on sampling. If sampling is slow, the interval grows to stay within this limit.
-TIME_FRACTION_MAX = 0.02
 
 Sample = TypeVar("Sample")
 Rows = tuple[Sequence[float], Mapping[str, Sequence[float]]]
@@ -74,6 +72,9 @@ class Recorder(ABC, Generic[Sample]):
     It keeps three time series, which cover the last 5 minutes, hour and day. `clock` returns the Unix time.
     """
 
+    time_fraction_max = 0.02
+    """The maximum fraction of wall time spent on sampling. If sampling is slow, the interval grows accordingly."""
+
     def __init__(self, clock: Callable[[], float]):
         self._clock = clock
         self.spans = {"5m": TimeSeries(1, 300), "1h": TimeSeries(10, 360), "24h": TimeSeries(300, 288)}
@@ -101,7 +102,7 @@ class Recorder(ABC, Generic[Sample]):
         while True:
             started = time.monotonic()
             self.sample()
-            gevent.sleep(max(1 - self._clock() % 1, (time.monotonic() - started) / TIME_FRACTION_MAX))
+            gevent.sleep(max(1 - self._clock() % 1, (time.monotonic() - started) / self.time_fraction_max))
 
     def _record(self, at: float, sample: Sample) -> None:
         for name, span in self.spans.items():

@@ -68,6 +68,10 @@ class SharedTimeSeries(TimeSeries):
 class TrafficHistory(Recorder[Sample]):
     """Records the gateway's traffic, in total and by route ID, for the last 5 minutes, hour and day."""
 
+    # A sample does a bounded amount of work and yields to requests, so it takes long only if the gateway is busy. That
+    # is when the charts matter most.
+    time_fraction_max = 0.5
+
     def __init__(
         self,
         counts: RouteCounts,
