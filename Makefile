@@ -40,7 +40,7 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --o
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full test-jitter lint format docs check-c asan tsan refs fuzz bench annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-jitter lint format docs check-c asan tsan refs fuzz bench flame annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -129,6 +129,9 @@ fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new
 bench: dev $(VENV)/.installed-bench ## run the benchmarks against the peers (BENCH="cache kv" selects some)
 	@tools/system-packages bench
 	$(PY) -m perf.run $(BENCH)
+
+flame: dev ## draw a flame graph of a service under load (SERVICE=gateway, tasks, realtime or kv)
+	$(PY) -m perf.flame $(or $(SERVICE),gateway)
 
 annotate: build ## Cython's annotated HTML beside each .pyx: yellow lines enter Python
 	FASTCORE_ANNOTATE=1 FASTCORE_MODULES=$(MODULES) $(COMPILE)

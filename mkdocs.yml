@@ -249,4 +249,5 @@ nav:
       - shared-memory.md
       - testing.md
       - benchmarks.md
+      - profiling.md
       - dependencies.md

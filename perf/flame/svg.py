@@ -1,21 +1,28 @@
-"""Renders folded stacks as a self-contained SVG flame graph, with tooltips and click to zoom."""
+"""Renders a profile as a self-contained SVG flame graph, with tooltips and click to zoom.
+
+The root is at the top (an icicle graph), so the first screen shows the widest frames however deep any stack is.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from html import escape
 
+from perf.flame.stacks import Frame, Kind, Profile
+
 WIDTH = 1200
 ROW = 17
-TOP = 40
-LETTER = 6.7  # width of a character at the font size used
-NARROWEST = 0.3  # pixels; narrower frames would only make the file larger
+TOP = 56
+LETTER = 6.7  # The width of a character at the font size used.
+NARROWEST = 0.3  # In pixels. Narrower frames would only make the file larger.
+DEPTH_MAX = 100
+HUES: dict[Kind, int] = {"Python": 115, "Cython": 48, "C": 12, "kernel": 205, "unknown": 290}
 
 STYLE = """\
 text { font: 11px monospace; pointer-events: none; fill: #1a1a1a; }
 .title { font: 15px sans-serif; }
-rect { stroke: #fff; stroke-width: .5; }
-rect:hover { stroke: #000; stroke-width: 1; }"""
+.f rect { stroke: #fff; stroke-width: .5; cursor: pointer; }
+.f rect:hover { stroke: #000; stroke-width: 1; }"""
 
 # A click zooms in so that the frame fills the width. Frames outside it are hidden.
 SCRIPT = """\
@@ -32,75 +39,77 @@ function show(from, share) {
     text.textContent = letters < 3 ? '' : name.length > letters ? name.slice(0, letters - 1) + '…' : name;
   }
 }
-for (const g of frames) g.addEventListener('click', () => show(+g.dataset.x, +g.dataset.w));
-show(0, 1);"""
+for (const g of frames) g.addEventListener('click', () => show(+g.dataset.x, +g.dataset.w));"""
 
 
 @dataclass
-class Frame:
+class Node:
     """A node of the call tree. `samples` includes those of its children."""
 
-    name: str
+    frame: Frame
     samples: int = 0
-    children: dict[str, "Frame"] = field(default_factory=dict)
-
-    def child(self, name: str) -> "Frame":
-        return self.children.setdefault(name, Frame(name))
+    children: dict[Frame, "Node"] = field(default_factory=dict)
 
 
-def call_tree(folded: Counter[tuple[str, ...]]) -> Frame:
-    """Build the call tree from the count of each stack. A stack lists its outermost function first."""
-    root = Frame("all")
-    for stack, samples in folded.items():
-        frame = root
-        frame.samples += samples
-        for name in stack:
-            frame = frame.child(name)
-            frame.samples += samples
+def call_tree(profile: Profile) -> Node:
+    """Build the call tree. A stack of more than DEPTH_MAX frames keeps its outermost and innermost ones."""
+    root = Node(Frame("all"), profile.total())
+    for stack, samples in profile.items():
+        node, half = root, DEPTH_MAX // 2
+        for frame in stack if len(stack) <= DEPTH_MAX else (*stack[:half], Frame("[frames omitted]"), *stack[-half:]):
+            node = node.children.setdefault(frame, Node(frame))
+            node.samples += samples
     return root
 
 
-def lay_out(frame: Frame, total: int, x: float = 0.0, depth: int = 0) -> Iterator[tuple[Frame, float, float, int]]:
-    """Yield each frame, its left edge and width as fractions of the total, and its depth. Siblings are sorted by
-    name.
-    """
-    width = frame.samples / total
-    yield frame, x, width, depth
-    for _, child in sorted(frame.children.items()):
+def lay_out(node: Node, total: int, x: float = 0.0, depth: int = 0) -> Iterator[tuple[Node, float, float, int]]:
+    """Yield each node, its left edge and width as fractions of the total, and its depth. Siblings are sorted."""
+    yield node, x, node.samples / total, depth
+    for _, child in sorted(node.children.items()):
         if child.samples / total * WIDTH >= NARROWEST:
             yield from lay_out(child, total, x, depth + 1)
         x += child.samples / total
 
 
-def colour(name: str) -> str:
-    """Return a stable colour for a function: blue for the kernel, green for Python, and otherwise yellow to red."""
-    shade = sum(name.encode()) % 30
-    if name.endswith("_[k]"):
-        return f"hsl({205 + shade // 2}, 65%, 72%)"
-    if ".py" in name:
-        return f"hsl({105 + shade}, 50%, 68%)"
-    return f"hsl({15 + shade}, 85%, {62 + shade % 10}%)"
+def colour(kind: Kind, name: str = "") -> str:
+    """Return the colour of a kind of frame, in a shade that is stable for each name."""
+    return f"hsl({HUES[kind]}, 70%, {68 + sum(name.encode()) % 12}%)"
 
 
-def render(folded: Counter[tuple[str, ...]], title: str) -> str:
-    """Return the SVG text. Raises ValueError if there are no samples."""
-    root = call_tree(folded)
-    if not root.samples:
-        raise ValueError("no samples: was the process busy?")
-    frames = list(lay_out(root, root.samples))
-    height = TOP + ROW * (max(depth for *_, depth in frames) + 2)
+def legend(profile: Profile) -> Iterator[str]:
+    """Yield an entry for each kind of frame in the profile, with the share of the samples that end in that kind."""
+    own: Counter[Kind] = Counter()
+    for stack, samples in profile.items():
+        own[stack[-1].kind] += samples
+    present = {frame.kind for stack in profile for frame in stack}
+    for index, kind in enumerate(kind for kind in HUES if kind in present):
+        x = 10 + 170 * index
+        yield f'<rect x="{x}" y="34" width="12" height="12" fill="{colour(kind)}"/>'
+        yield f'<text x="{x + 17}" y="44">{kind}: {own[kind] / profile.total():.0%} self</text>'
+    yield f'<text x="{WIDTH - 10}" y="44" text-anchor="end">Click a frame to zoom, and "all" to reset.</text>'
+
+
+def render(profile: Profile, title: str) -> str:
+    """Return the SVG text of a profile that has at least one sample."""
+    root = call_tree(profile)
+    nodes = list(lay_out(root, root.samples))
+    height = TOP + ROW * (max(depth for *_, depth in nodes) + 2)
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" height="{height}">',
         f'<style>{STYLE}</style><rect width="100%" height="100%" fill="#fcfaf5"/>',
         f'<text class="title" x="10" y="22">{escape(title)}: {root.samples} samples</text>',
+        *legend(profile),
     ]
-    for frame, x, width, depth in frames:
-        y = height - ROW * (depth + 1.5)
-        share = f"{escape(frame.name)}: {frame.samples} samples, {100 * width:.2f} %"
+    for node, x, width, depth in nodes:
+        name, y, letters = node.frame.label, TOP + ROW * depth, int(width * WIDTH / LETTER) - 1
+        # The labels are also written here, because a browser runs no script in an embedded image.
+        shown = "" if letters < 3 else name if len(name) <= letters else f"{name[: letters - 1]}…"
+        kind, fill = (node.frame.kind, colour(node.frame.kind, name)) if depth else ("", "#ddd")
         parts.append(
-            f'<g class="f" data-x="{x:.6f}" data-w="{width:.6f}" data-n="{escape(frame.name)}"><title>{share}</title>'
-            f'<rect x="{x * WIDTH:.2f}" y="{y}" width="{width * WIDTH:.2f}" height="{ROW - 1}"'
-            f' fill="{colour(frame.name)}"/><text x="{x * WIDTH + 3:.2f}" y="{y + 12}"></text></g>'
+            f'<g class="f" data-x="{x:.6f}" data-w="{width:.6f}" data-n="{escape(name)}" data-kind="{kind}">'
+            f"<title>{escape(name)}: {node.samples} samples, {width:.2%}</title>"
+            f'<rect x="{x * WIDTH:.2f}" y="{y}" width="{width * WIDTH:.2f}" height="{ROW - 1}" fill="{fill}"/>'
+            f'<text x="{x * WIDTH + 3:.2f}" y="{y + 12}">{escape(shown)}</text></g>'
         )
     script = SCRIPT.replace("WIDTH", str(WIDTH)).replace("LETTER", str(LETTER))
     return "\n".join([*parts, f"<script>//<![CDATA[\n{script}\n//]]></script>", "</svg>", ""])

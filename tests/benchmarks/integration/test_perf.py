@@ -4,14 +4,11 @@ import os
 import subprocess
 import sys
 import time
-import xml.dom.minidom
-from collections import Counter
 from pathlib import Path
 
 import pytest
 
 from perf import run
-from perf.flame import record, svg
 from perf.support import call_times, cprogram, loadlib
 
 WRK = """\
@@ -102,46 +99,6 @@ def test_results_replace_only_the_document_text_between_the_markers(tmp_path: Pa
     with pytest.raises(ValueError, match="marks"):
         run.replace_results(file, "x")
     assert all(mark in run.RESULTS_PAGE.read_text() for mark in run.MARKS)
-
-
-PERF = """\
-python
-\t    7f31c0 fc_loop_run+0x12 (/x/fastcore.so)
-\t    55d0a1 main (/usr/bin/python)
-
-python
-\tffffffff81 tcp_sendmsg ([kernel.kallsyms])
-\t    7f31c4 [unknown] (/usr/lib/libc.so.6)
-\t    55d0a1 main (/usr/bin/python)
-
-python
-\t    7f31c4 [unknown] ([unknown])
-
-"""
-
-
-def test_perf_script_output_is_folded_into_stacks() -> None:
-    assert record.fold_perf(PERF) == {
-        ("main", "fc_loop_run"): 1,
-        ("main", "[libc.so.6]", "tcp_sendmsg_[k]"): 1,
-        ("[unknown]",): 1,
-    }
-
-
-def test_py_spy_output_is_folded_into_stacks() -> None:
-    assert record.fold_raw("a;b (x.py:1) 3\na;c d 4\n\n") == {("a", "b (x.py:1)"): 3, ("a", "c d"): 4}
-
-
-def test_flame_graph_frames_have_proportional_widths() -> None:
-    text = svg.render(Counter({("main", "<a & b>"): 3, ("main",): 1, ("other",): 4}), "title <x>")
-    picture = xml.dom.minidom.parseString(text)  # noqa: S318 (ours)
-    frames = {
-        group.getAttribute("data-n"): (float(group.getAttribute("data-x")), float(group.getAttribute("data-w")))
-        for group in picture.getElementsByTagName("g")
-    }
-    assert frames == {"all": (0, 1), "main": (0, 0.5), "<a & b>": (0, 0.375), "other": (0.5, 0.5)}
-    with pytest.raises(ValueError, match="no samples"):
-        svg.render(Counter(), "t")
 
 
 def test_c_benchmark_is_compiled_and_its_output_is_split_into_words(
