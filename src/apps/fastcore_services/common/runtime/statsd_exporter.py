@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+import falcon
 import gevent
 import gevent.event
 
@@ -91,7 +92,8 @@ class StatsdExporter:
             try:
                 self._refresh()
             except Exception as error:  # An unavailable store must neither stop the other metrics nor fail /readyz.
-                problem = f"cannot update the metrics, so some values are stale: {error!r}"
+                reason = error.description if isinstance(error, falcon.HTTPError) else repr(error)
+                problem = f"cannot update the metrics, so some values are stale: {reason}"
             self._flusher.send(in_thread(self._flusher.take))
         except OSError as error:
             problem = f"cannot send metrics to {self._settings.address}: {error.strerror or error}"
