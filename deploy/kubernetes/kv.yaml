@@ -72,6 +72,7 @@ spec:
   selector: {app.kubernetes.io/name: kv}
   ports:
     - {name: redis, port: 6380, targetPort: redis}
+    - {name: control, port: 6381, targetPort: control}
     - {name: raft, port: 6382, targetPort: raft}
     - {name: gossip, port: 6382, targetPort: gossip, protocol: UDP}
 ---

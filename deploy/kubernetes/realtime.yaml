@@ -48,6 +48,16 @@ spec:
   ports:
     - {name: http, port: 8000, targetPort: http}
 ---
+# The gateway's console uses this Service. It stays with one pod, because each pod has its own charts.
+apiVersion: v1
+kind: Service
+metadata: {name: realtime-control}
+spec:
+  sessionAffinity: ClientIP
+  selector: {app.kubernetes.io/name: realtime}
+  ports:
+    - {name: control, port: 8001, targetPort: control}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: realtime}

@@ -47,6 +47,16 @@ spec:
   ports:
     - {name: faktory, port: 7419, targetPort: faktory}
 ---
+# The gateway's console uses this Service. It stays with one pod, because each pod has its own charts.
+apiVersion: v1
+kind: Service
+metadata: {name: tasks-control}
+spec:
+  sessionAffinity: ClientIP
+  selector: {app.kubernetes.io/name: tasks}
+  ports:
+    - {name: control, port: 7420, targetPort: control}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: tasks}

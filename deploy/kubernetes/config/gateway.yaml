@@ -13,6 +13,13 @@ redis:
     - redis://:${KV_PASSWORD}@kv-3.kv-nodes:6380
   sentinel: {master: mymaster, password: "${KV_PASSWORD}"}
 
+console:
+  - {service: tasks, url: "http://tasks-control:7420"}
+  - {service: realtime, url: "http://realtime-control:8001"}
+  - {service: kv, url: "http://kv-1.kv-nodes:6381"}
+  - {service: kv, url: "http://kv-2.kv-nodes:6381"}
+  - {service: kv, url: "http://kv-3.kv-nodes:6381"}
+
 upstreams:
   app: {targets: ["app:8000"]}  # the Service of your application
   realtime: {targets: ["realtime:8000"]}

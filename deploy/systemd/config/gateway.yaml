@@ -3,6 +3,11 @@ control_token_file: control.secret
 access_log: "-"
 reload: {directory: /var/lib/fastcore-gateway/history}
 
+console:
+  - {service: tasks, url: "http://127.0.0.1:7420"}
+  - {service: realtime, url: "http://127.0.0.1:8001"}
+  - {service: kv, url: "http://127.0.0.1:6381"}
+
 upstreams:
   app: {targets: ["127.0.0.1:9100"]}  # your application
   realtime: {targets: ["127.0.0.1:8000"]}

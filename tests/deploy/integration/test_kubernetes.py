@@ -1,6 +1,7 @@
 """The manifests match the schemas of Kubernetes, each other, and the settings that they contain."""
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -54,6 +55,16 @@ def test_each_service_and_disruption_budget_selects_exactly_one_workload() -> No
     for service in manifests.objects("Service").values():
         for port in service["spec"]["ports"]:
             assert manifests.port_number(select(service["spec"]["selector"]), port["targetPort"]) == port["port"]
+
+
+@pytest.mark.parametrize("name", ["gateway", "realtime", "worker"])
+def test_urls_name_a_port_of_a_service(name: str, tmp_path: Path) -> None:
+    process = manifests.prepare(name, tmp_path)
+    text = " ".join([*process.environment.values(), *(file.read_text() for file in tmp_path.glob("config/*"))])
+    addresses = re.findall(r"(?:@|http://)(?:kv-\d\.)?([a-z-]+):(\d+)", text)
+    assert addresses
+    for service, number in addresses:
+        assert int(number) in [port["port"] for port in manifests.objects("Service")[service]["spec"]["ports"]]
 
 
 def test_kv_pods_start_and_find_each_other_before_they_are_ready(tmp_path: Path) -> None:

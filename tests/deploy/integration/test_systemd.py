@@ -77,4 +77,5 @@ def test_second_installation_keeps_settings_and_secrets_which_other_users_cannot
     before = {file: file.read_text() for file in tmp_path.glob("etc/fastcore/*/*")}
     install(tmp_path)
     assert before == {file: file.read_text() for file in before}
+    assert len({text for file, text in before.items() if file.name == "control.secret"}) == 1  # for the console
     assert not [file for file in before if file.stat().st_mode & 0o027]
