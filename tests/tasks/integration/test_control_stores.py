@@ -274,3 +274,21 @@ def test_invalid_rss_in_heartbeat_does_not_break_worker_list(broker: BrokerProce
     with broker.connect("odd") as peer:
         assert peer.call("BEAT", {"wid": "odd", "rss_kb": True}) == "OK"
         assert "odd" in [worker["wid"] for worker in broker.get("/workers")]
+
+
+def test_status_queues_metrics_and_info_agree_about_rate_limited_jobs(broker: BrokerProcess) -> None:
+    with broker.connect("limited") as peer:
+        assert peer.call("FLUSH") == "OK"
+        limit = {"limit": {"key": "hourly", "rate": 1, "per": 3600}}
+        broker.post("/jobs", [{"jobtype": "t", "args": [], "queue": "q", "custom": limit}] * 51)
+        [job] = json.loads(peer.call("FETCHB", {"queues": ["q"], "n": 5}))
+        assert peer.call("ACK", {"jid": job["jid"]}) == "OK"
+        queue, info = broker.get("/queues/q"), json.loads(peer.call("INFO"))["faktory"]
+    assert broker.counts() == {"held_back": 50} and len(broker.get("/jobs?state=held_back")) == 50
+    assert (queue["ready"], queue["delayed"], queue["held_back"]) == (0, 0, 50)
+    assert (info["queues"]["q"], info["total_enqueued"], info["total_held_back"]) == (0, 0, 50)
+    metrics = broker.get("/metrics")
+    assert 'fastcore_tasks_jobs{state="held_back"} 50' in metrics
+    assert 'fastcore_tasks_queue_jobs{queue="q",state="held_back"} 50' in metrics
+    broker.request("DELETE", "/queues/q")
+    assert broker.counts() == {} and len(broker.get("/history?outcome=discarded")) == 50

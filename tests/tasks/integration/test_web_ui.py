@@ -1,6 +1,7 @@
 """Browser tests of the task queue's web UI, including its resistance to script injection."""
 
 import json
+import re
 import urllib.parse
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.browser import Browser
+from tests.support.browser import Browser, audit
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import eventually
 
@@ -284,6 +285,92 @@ def test_ui_escapes_html_in_job_data(browser: Browser, broker: BrokerProcess) ->
             assert browser.run("document.querySelectorAll('main img, main script, [onerror]').length") == 0, page
             assert browser.run("[...document.links].every((link) => /^https?:$/.test(link.protocol))"), page
     broker.request("DELETE", f"/schedules/{quoted}")
+
+
+def create_jobs_in_every_state(broker: BrokerProcess, name: str) -> None:
+    """Create jobs whose every text is `name`. Of the six jobs that share a rate limit, one can run."""
+    members = {"jobtype": name, "args": [name, 2.0], "queue": "mail"}
+    create_dead_job(broker, "dead", jobtype=name, args=[name])
+    with broker.connect("w") as peer:
+        failure = {"errtype": name, "message": name, "backtrace": [name] * 40, "retry_in": 0}
+        peer.push("done", **members, custom={"track": 600, "kwargs": {name: name}})
+        assert peer.fetch("mail") and peer.call("REPORT", {"failed": [{"jid": "done", **failure}]}) == b"{}"
+        assert peer.fetch("mail")
+        assert peer.call("REPORT", {"done": [{"jid": "done", "result": name, "ran": 2.0}]}) == b"{}"
+        peer.push("retrying", **members)
+        assert peer.fetch("mail")
+        assert peer.call("REPORT", {"failed": [{"jid": "retrying", **failure, "retry_in": 3600}]}) == b"{}"
+        peer.push("large", **members | {"args": [name * 1000]})
+        broker.post("/jobs/large/cancel", {})
+        for number in range(6):
+            peer.push(f"j{number}", **members, custom={"limit": {"key": name, "rate": 1, "per": 3600}})
+        for number in range(2):
+            peer.push(f"later{number}", **members, at="2100-01-01T00:00:00Z")
+        peer.push("ready", jobtype=name)
+
+
+def test_ui_shows_finished_jobs_and_the_same_counts_in_every_view(browser: Browser, broker: BrokerProcess) -> None:
+    create_jobs_in_every_state(broker, HOSTILE)
+    with broker.connect("holder") as peer:
+        assert peer.fetch("mail")
+        expected = {"ready": 0, "held back": 5, "scheduled": 2, "retrying": 1, "running": 1}
+
+        def numbers(selector: str) -> dict[str, int]:
+            """Read the elements whose text is a label and a number, in either order."""
+            texts = browser.run(
+                f"[...document.querySelectorAll('{selector}')].map((one) => (one.dataset.title || '') + one.textContent)"
+            )
+            found = [(re.sub(r"\d", "", text).strip().lower(), re.sub(r"\D", "", text)) for text in texts]
+            return {label: int(number) for label, number in found if label in expected and number}
+
+        eventually(lambda: numbers("tr[data-key=mail] td") == expected, "the queue's row")
+        navigate(browser, "jobs/held_back?queue=mail")
+        eventually(lambda: numbers("main .tabs a") == expected, "the tabs")
+        assert browser.page.locator("tbody tr").count() == 5
+        assert browser.page.locator("a[href$='jobs/ready'] .count").inner_text() == "10"
+        navigate(browser, "queue/mail")
+        eventually(lambda: numbers(".tile") == numbers(".chart:first-child li") == expected, "the tiles and the chart")
+    browser.click("Finished jobs")
+    browser.wait_for("cancelled")
+    browser.page.click("tr[data-key=done] a")
+    browser.wait_for("Keyword arguments")
+    details = browser.page.inner_text("dl").split("\n")
+    assert [details[details.index(name) + 1] for name in ("Attempts", "Run time", "Worker")] == ["2", "2 s", "w"]
+    assert browser.page.inner_text("h1") == HOSTILE
+    assert json.loads(browser.page.inner_text("section:has(h2:text-is('Result')) pre")) == HOSTILE
+    assert browser.page.locator("main img, main script, [onerror]").count() == 0
+    audit(browser.page)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "views",
+    [
+        {"queues": "Held back", "queue/mail": "oldest job age", "workers": "Last seen", "schedules": "nightly"},
+        {"jobs/held_back": "j5", "jobs/retries": "Next retry", "jobs/leased": "holder", "jobs/dead": "Died"},
+        {"job/j0": "Lease expires", "job/retrying": "Last failed", "job/large": "(truncated)", "job/x": "job history"},
+        {"finished": "Outcome", "finished/expired": "No matching", "workflows": HOSTILE, "workflow/flow": "Blocked"},
+    ],
+    ids=lambda views: next(iter(views)),
+)
+def test_views_pass_the_audit_and_escape_markup(browser: Browser, broker: BrokerProcess, views: dict[str, str]) -> None:
+    steps = [step("split"), step(HOSTILE, after=0), step("right", after=0), {"join": [1, 2]}, step("merge", after=3)]
+    broker.post("/workflows", {"id": "flow", "custom": {"name": HOSTILE}, "steps": steps})
+    run_steps(broker, 2)
+    run_steps(broker, 1, HOSTILE)
+    create_jobs_in_every_state(broker, HOSTILE)
+    broker.request("PUT", "/schedules/nightly", {"cron": "@yearly", "job": {"jobtype": HOSTILE, "args": [HOSTILE]}})
+    try:
+        with broker.connect("holder", hostname=HOSTILE) as peer:
+            assert peer.fetch("mail") and peer.call("TRACK SET", {"jid": "j0", "percent": 40, "desc": HOSTILE}) == "OK"
+            for view, text in views.items():
+                peer.call("BEAT", {"wid": "holder"})
+                navigate(browser, view)
+                browser.wait_for(text)
+                assert browser.page.locator("main img, main script, [onerror]").count() == 0, view
+                audit(browser.page)
+    finally:
+        broker.request("DELETE", "/schedules/nightly")
 
 
 @pytest.mark.full

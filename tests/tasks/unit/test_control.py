@@ -238,7 +238,8 @@ def test_queue_can_be_inspected_paused_limited_and_deleted(api: ControlPlane) ->
     assert api.request("DELETE", f"{path}/limit").status_code == 204
     assert "limit" not in api.get(path)
     assert api.request("DELETE", path).status_code == 204
-    assert api.get("/status")["jobs"] == {"ready": 0, "scheduled": 0, "retries": 0, "leased": 1, "dead": 0}
+    empty = dict.fromkeys(("ready", "held_back", "scheduled", "retries", "dead"), 0)
+    assert api.get("/status")["jobs"] == {**empty, "leased": 1}
     api.done("a")
     assert api.get("/queues") == [] and api.request("GET", path).status_code == 404
     assert api.request("DELETE", path).status_code == 404

@@ -230,8 +230,11 @@ class StoreMachine(RuleBasedStateMachine):
         waiting = self._in("waiting")
         due = [job for job in waiting if job["run_at"] <= self.now]
         retries = [job for job in waiting if job["run_at"] > self.now and job["failures"]]
-        assert self.store.counts(self.now) == {
-            "ready": len(due),
+        counts = self.store.counts(self.now)
+        assert 0 <= counts["held_back"] <= sum(job["limited"] for job in due)
+        assert counts == {
+            "ready": len(due) - counts["held_back"],
+            "held_back": counts["held_back"],
             "scheduled": len(waiting) - len(due) - len(retries),
             "retries": len(retries),
             "leased": len(self._in("leased")),

@@ -66,6 +66,9 @@ class Limits(Section):
     """A job is moved to the dead set after its worker has crashed or disconnected this many times while running it."""
     dead_days: Annotated[float, Field(gt=0, le=36_500)] = 180.0
     """Number of days after which dead jobs are deleted."""
+    history: Annotated[int, Field(ge=0, le=10_000), Whole] = 1000
+    """Number of most recently finished jobs that the job history keeps, with their arguments, for up to 24 hours. 0
+    disables the history."""
 
 
 class Tasks(ProcessSettings):

@@ -60,6 +60,7 @@ class TaskService:
             receipts_max=limits.receipts,
             crashes_max=limits.crashes,
             dead_days=limits.dead_days,
+            history_max=limits.history,
             worker_timeout=settings.timeouts.worker,
         )
         with worker.interruptible():

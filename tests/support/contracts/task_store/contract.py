@@ -17,6 +17,7 @@ from tests.support.contracts.task_store.declared_schedules import DeclaredSchedu
 from tests.support.contracts.task_store.duplicates import Duplicates
 from tests.support.contracts.task_store.fairness import FairnessKeys, QueueRotation, SharedLimits
 from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore, S, StoreHarness
+from tests.support.contracts.task_store.history import History, JobCounts
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
 from tests.support.contracts.task_store.pending_steps import PendingSteps
@@ -446,6 +447,8 @@ class StoreContract(
     PendingSteps,
     Limits,
     Admin,
+    History,
+    JobCounts,
     Duplicates,
     DeclaredSchedules,
     FairnessKeys,

@@ -140,8 +140,11 @@ def observe(harness: StoreHarness) -> list[Any]:
     """Return what clients see of a filled store, and then while its jobs run."""
     store, queues = harness.store, ("default", "setup", "paused", "slow", "rated", "tenants")
     ids = ["z", "retrying", "dead", "done", "running", "cancelled", "next", "callback", "w", "w1", "w2", "old"]
-    seen: list[Any] = [harness.counts(), store.schedules(), store.group("batch"), store.workflow("w", harness.now)]
+    counts = harness.counts()
+    counts["ready"] += counts.pop("held_back", 0)  # In PostgreSQL, jobs are ready until a fetch finds their limit.
+    seen: list[Any] = [counts, store.schedules(), store.group("batch"), store.workflow("w", harness.now)]
     seen += [msgspec.json.decode(msgspec.json.encode(store.track(id, harness.now))) for id in ids]
+    seen += [store.finished(store.track(id, harness.now), harness.now) for id in (*ids, "slow1")]
     seen += [store.beat(harness.worker, harness.now), store.swap_idempotency_record("key", None, b"", 0, harness.now)]
     repeats = (
         {"jid": "done", "custom": {"dedupe_for": 1}},

@@ -16,6 +16,7 @@ from fastcore_services.tasks.control.backup import BackupViews
 from fastcore_services.tasks.control.batches import BatchViews
 from fastcore_services.tasks.control.idempotency import Idempotency
 from fastcore_services.tasks.control.job_actions import JobActionViews
+from fastcore_services.tasks.control.job_history import JobHistoryViews
 from fastcore_services.tasks.control.jobs import JobViews
 from fastcore_services.tasks.control.queues import QueueViews
 from fastcore_services.tasks.control.schedules import ScheduleViews
@@ -37,6 +38,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         *QueueViews(access).endpoints,
         *JobViews(access).endpoints,
         *JobActionViews(access).endpoints,
+        *JobHistoryViews(access).endpoints,
         *WorkflowViews(access).endpoints,
         *WorkerViews(access).endpoints,
         *ScheduleViews(access).endpoints,

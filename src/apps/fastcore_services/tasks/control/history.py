@@ -17,8 +17,9 @@ class Columns(Struct):
     """The columns of a time series row, in storage order."""
 
     ready: Any
+    held_back: Any
     delayed: Any
-    """Number of jobs that are not due yet, or that a rate or concurrency limit is holding back."""
+    retries: Any
     leased: Any
     pushed: Any
     done: Any
@@ -33,7 +34,7 @@ class Columns(Struct):
 
 # Number of leading `Columns` fields that are summed when all queues are combined into one chart. For the remaining
 # fields, the chart shows the maximum across queues.
-SUMMED_COLUMNS = 6
+SUMMED_COLUMNS = 8
 
 
 class QueueSample(Struct, gc=False):
@@ -62,7 +63,9 @@ def _row(before: QueueSample | None, sample: QueueSample, now: int, seconds: flo
     runs = sample.runs if before is None else sample.runs.since(before.runs)
     columns = Columns(
         ready=new.ready,
-        delayed=new.delayed + new.held_back,
+        held_back=new.held_back,
+        delayed=new.delayed,
+        retries=new.retries,
         leased=new.leased,
         pushed=(new.pushed - old.pushed) / seconds,
         done=(new.done - old.done) / seconds,

@@ -34,7 +34,7 @@ class NewState(Struct):
 class BulkRequest(Struct, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """The request body of a bulk action. It selects the jobs that match all of the given fields."""
 
-    state: Literal["ready", "scheduled", "retries", "dead"]
+    state: Literal["ready", "held_back", "scheduled", "retries", "dead"]
     jids: list[str] | None = None
     queue: str | None = None
     jobtype: str | None = None

@@ -7,6 +7,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from fastcore.tasks._internal.masking import MASKED
 from fastcore.tasks.job import WORKFLOW_JOBTYPE
+from fastcore_services.tasks.core.finished import TRACK_STATES, FinishedJob, Outcome
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Track
@@ -110,7 +111,7 @@ class JobDetails(Struct, kw_only=True):
 
     jid: str
     state: str
-    """One of ready, scheduled, retries, leased, dead, success, cancelled or pending.
+    """One of ready, held_back, scheduled, retries, leased, dead, success, cancelled or pending.
 
     A pending job is not in a queue yet: it waits for an earlier workflow step, or it was enqueued through SQL and the
     broker has yet to import it.
@@ -146,6 +147,18 @@ class JobDetails(Struct, kw_only=True):
     desc: str | UnsetType = UNSET
     updated_at: str | UnsetType = UNSET
     result: Raw | UnsetType = UNSET
+    attempts: int | UnsetType = UNSET
+    """Number of attempts, including a running one. Retrying a dead job resets it."""
+    run_seconds: float | UnsetType = UNSET
+    """Run time of the last attempt that has ended."""
+    outcome: Outcome | UnsetType = UNSET
+    finished_at: str | UnsetType = UNSET
+    """How and when a finished job has ended."""
+    truncated: dict[str, str] | UnsetType = UNSET
+    """The beginning of a finished job's `args` or `custom`, as text, if they were too large to keep."""
+
+
+_INTERPRETED_FIELDS = ("jid", "jobtype", "queue", "priority", "retry", "reserve_for", "at")
 
 
 def decode_fields(job: Job) -> dict[str, Raw]:
@@ -186,6 +199,19 @@ def describe_deferral(track: Track) -> str:
     return "the job's transaction has committed, and it is about to be enqueued"
 
 
+def add_summary(details: JobDetails, job: FinishedJob) -> None:
+    """Add what is known about a finished job, except for the data that its producer and worker supplied."""
+    details.state, details.outcome = TRACK_STATES[job.outcome], job.outcome
+    details.jobtype, details.queue, details.attempts = job.jobtype, job.queue, job.attempts
+    details.created_at, details.finished_at = format_time(job.created), format_time(job.finished)
+    details.started_at = format_time(job.started) if job.started else UNSET
+    details.run_seconds = run_seconds(job.run_ms)
+
+
+def run_seconds(run_ms: float | None) -> float | UnsetType:
+    return UNSET if run_ms is None else round(run_ms / 1000, 6)
+
+
 def job_details(job: Job | None, track: Track, explanation: dict[str, Any] | None) -> JobDetails:
     """Build the API response for a job from its stored data, its status and the reasons why it is not running.
 
@@ -198,14 +224,15 @@ def job_details(job: Job | None, track: Track, explanation: dict[str, Any] | Non
         return details
     members = decode_fields(job)
     details.args = members.pop("args")
-    details.extra_fields = {
-        name: value for name, value in members.items() if name not in (*details.__struct_fields__, "at")
-    }
+    details.extra_fields = {name: value for name, value in members.items() if name not in _INTERPRETED_FIELDS}
     details.custom = Raw(b"{%b}" % job.custom)
     details.reasons = explanation["reasons"] if explanation else []
     for name in ("jobtype", "queue", "priority", "retry", "failures", "crashes"):
         setattr(details, name, getattr(job, name))
-    details.reserve_for = job.reserve
+    details.reserve_for, details.attempts = job.reserve, job.failures + job.crashes + (track.state == "working")
+    details.run_seconds = run_seconds(job.failure.run_ms if job.failure else None)
+    if explanation and explanation.get("held_back"):
+        details.state = "held_back"
     times = {"created_at": job.created, "enqueued_at": job.enqueued, "run_at": job.run_at}
     for name, ms in (times | {"expires_at": job.expires, "died_at": job.died}).items():
         if ms:

@@ -14,6 +14,7 @@ from fastcore_services.tasks.control.job_schemas import (
     JobDetails,
     JobRequest,
     JobSummary,
+    add_summary,
     check_job_request,
     describe_deferral,
     job_details,
@@ -79,7 +80,13 @@ class JobViews:
                 body=JobRequest | list[JobRequest],
                 body_bytes=BODY_BYTES_MAX,
             ),
-            Endpoint("/jobs/{jid}", "Get the details of a job.", self.show, schema=JobDetails, errors=not_found),
+            Endpoint(
+                "/jobs/{jid}",
+                "Get the details of a job. Of a finished job, only the status and a summary are returned.",
+                self.show,
+                schema=JobDetails,
+                errors=not_found,
+            ),
             Endpoint(
                 "/why",
                 "Explain why a job is not running.",
@@ -124,7 +131,16 @@ class JobViews:
         return found, after
 
     def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
-        resp.media = job_details(*self._access.read(lambda store, now: _inspect(store, now, jid)))
+        # Applications expose this route to clients that poll for a result. It must not reveal the arguments of a
+        # finished job, or an untracked one at all. `/history/{jid}` does that.
+        def read(store: JobStore, now: int) -> JobDetails:
+            job, track, explanation = _inspect(store, now, jid)
+            details = job_details(job, track, explanation)
+            if job is None and (finished := store.finished(track, now, in_history=False)) is not None:
+                add_summary(details, finished)
+            return details
+
+        resp.media = self._access.read(read)
 
     def why(self, req: falcon.Request, resp: falcon.Response) -> None:
         jid = req.get_param("jid", required=True)

@@ -12,10 +12,10 @@ from fastcore_services.tasks.data.faktory_commands import QueueLimit
 from fastcore_services.tasks.metrics import workers_per_queue
 from fastcore_services.tasks.store.interface import Filter, JobStore, State
 
-# Number of jobs per state (ready or scheduled) to delete in one step when a queue is deleted. It is small because each
+# Number of jobs per state to delete in one step when a queue is deleted. It is small because each
 # step locks the store.
 CHUNK_SIZE = 50
-WAITING_STATES: tuple[State, ...] = ("ready", "scheduled")
+WAITING_STATES: tuple[State, ...] = ("ready", "held_back", "scheduled", "retries")
 
 
 class Queue(Struct, kw_only=True):
@@ -25,8 +25,11 @@ class Queue(Struct, kw_only=True):
     ready: int
     """Number of jobs that are due and waiting for a worker."""
     delayed: int
+    """Number of jobs that are not due yet."""
+    retries: int
+    """Number of delayed jobs that wait for a retry. The others are scheduled."""
     held_back: int
-    """Number of jobs that cannot start because their own rate or concurrency limit is exhausted."""
+    """Number of due jobs that cannot start because their own rate or concurrency limit is exhausted."""
     leased: int
     workers: int
     """Number of workers that fetch from the queue."""
@@ -147,6 +150,7 @@ def list_queues(store: JobStore, now: int) -> list[Queue]:
             name=queue.name,
             ready=queue.ready,
             delayed=queue.delayed,
+            retries=queue.retries,
             held_back=queue.held_back,
             leased=queue.leased,
             workers=workers[queue.name],

@@ -17,7 +17,9 @@ class Statistics(Struct, kw_only=True):
 
     at: list[str]
     ready: list[float]
+    held_back: list[float]
     delayed: list[float]
+    retries: list[float]
     leased: list[float]
     pushed: list[float]
     done: list[float]

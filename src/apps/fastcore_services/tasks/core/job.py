@@ -107,6 +107,8 @@ class Failure(Struct, array_like=True):
     backtrace: list[str] = []
     isolate: bool = False
     """Whether the job may have killed its process, so that its next attempt must not share one."""
+    run_ms: float | None = None
+    """The run time of the failed attempt, if it is known."""
 
     @classmethod
     def truncated(cls, at: int, errtype: str, message: str, backtrace: list[str] | None = None) -> "Failure":

@@ -69,15 +69,15 @@ class Report(Struct):
 NextState = Literal["waiting", "dead", "gone"]
 
 
-def fail(job: Job, report: Failed, now: int, random: Random, crashes_max: int) -> NextState:
+def fail(job: Job, report: Failed, now: int, random: Random, crashes_max: int, claimed: int) -> NextState:
     """Record a failure on `job`, schedule its retry if one is allowed, and return the job's next state.
 
-    A job that has crashed its worker `crashes_max` times is not retried again.
+    A job that has crashed its worker `crashes_max` times is not retried again. `claimed` is when it was leased.
     """
     backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
     was_isolated = job.failure is not None and job.failure.isolate
     job.failure = Failure.truncated(now, report.errtype or "unknown", report.message, backtrace)
-    job.failure.isolate = report.isolate
+    job.failure.isolate, job.failure.run_ms = report.isolate, run_time_ms(report, claimed, now)
     if report.crash:
         # A shared crash is not counted, unless the worker was told to isolate the job and has not done so.
         job.crashes += was_isolated or not report.shared

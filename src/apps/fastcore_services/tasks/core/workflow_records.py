@@ -12,6 +12,7 @@ from typing import Literal, Protocol
 
 from msgspec import Struct
 
+from fastcore_services.tasks.core.finished import FinishedJob
 from fastcore_services.tasks.core.timestamps import TIME_MAX
 
 WorkflowState = Literal["running", "success", "failed", "cancelled"]
@@ -126,6 +127,8 @@ class Step(Struct, array_like=True):
     """For a blocked step, the failed or cancelled step that blocks it."""
     output_bytes: int = 0
     """The size of the output, which is the JSON of the step's result or failure."""
+    finished: FinishedJob | None = None
+    """Describes the step's job after it has been deleted."""
 
 
 class WorkflowReader(Protocol):

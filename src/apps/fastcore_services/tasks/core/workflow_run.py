@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore.tasks.job import WORKFLOW_BYTES_MAX
+from fastcore_services.tasks.core.finished import Ending, FinishedJob
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job, to_json
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
 from fastcore_services.tasks.core.timestamps import format_time
@@ -28,11 +29,14 @@ class StepEvent(Struct):
     job: Job
     state: Literal["active", "success", "failed", "cancelled"]
     result: bytes = b""
+    finished: FinishedJob | None = None
 
     @classmethod
-    def of_deleted(cls, job: Job, state: str, result: bytes) -> "StepEvent":
-        """Return the event for a job that is deleted with the final `state` "success", "dead" or "cancelled"."""
-        return cls(job, "success" if state == "success" else "failed" if state == "dead" else "cancelled", result)
+    def of_deleted(cls, ending: Ending, result: bytes, finished: FinishedJob | None) -> "StepEvent":
+        """Return the event for a job that is deleted. `finished` is the description to keep with the step."""
+        if ending.outcome == "success":
+            return cls(ending.job, "success", result, finished)
+        return cls(ending.job, "failed" if ending.outcome == "failed" else "cancelled", result, finished)
 
 
 class StepJobs(Protocol):
@@ -98,6 +102,7 @@ class WorkflowRun:
             elif step.state == "active":
                 output = event.result if event.state == "success" else self._describe_failure(event)
                 self._end(number, event.state, output)
+                step.finished = event.finished
 
     def cancel(self) -> None:
         """Cancel the pending steps, and put the steps that have jobs into the backlog, which cancels those."""
@@ -260,6 +265,7 @@ class WorkflowRun:
             workflow.failed += change * (counted == "failed" and step.is_required)
             workflow.removed += change * (counted == "cancelled" and step.is_required)
         step.state, step.updated, step.cause, step.output_bytes = state, self._now, None, 0
+        step.finished = None
         self.changed_steps[number] = step
         if step.jid and state not in ("pending", "active"):
             self.ended.append(step.jid)

@@ -25,6 +25,7 @@ from fastcore_services.tasks.store.interface import (
     State,
     StoreUnavailableError,
     all_jobs,
+    count_states,
 )
 
 if TYPE_CHECKING:
@@ -194,9 +195,10 @@ def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
 
 def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle INFO: reply with statistics in Faktory's format."""
-    counts, queues = context.store.counts(now), context.store.queues(now)
+    queues, counters = context.store.queues(now), context.store.counters
+    counts = count_states(queues, context.store.counts(now)["dead"])
     sizes: dict[str, State] = {"Scheduled": "scheduled", "Retries": "retries", "Dead": "dead", "Working": "leased"}
-    done, failed = sum(queue.done for queue in queues), sum(queue.failed for queue in queues)
+    done, failed = counters.done.total(), counters.failed.total()
     stats = {
         "now": format_time(now),
         "server_utc_time": time.strftime("%H:%M:%S UTC", time.gmtime(now / 1000)),
@@ -208,6 +210,7 @@ def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
             "total_queues": len(queues),
             "tasks": {name: {"size": counts[state]} for name, state in sizes.items()},
             "sets": {name.lower(): counts[state] for name, state in sizes.items()},
+            "total_held_back": counts["held_back"],
         },
         "server": {
             "description": "fastcore tasks",

@@ -13,6 +13,7 @@ from fastcore_services.tasks.rpc.values import invalid, to_duration, to_timestam
 
 STATES = {
     pb.JOB_STATE_READY: "ready",
+    pb.JOB_STATE_HELD_BACK: "held_back",
     pb.JOB_STATE_SCHEDULED: "scheduled",
     pb.JOB_STATE_RETRYING: "retries",
     pb.JOB_STATE_RUNNING: "leased",

@@ -18,6 +18,7 @@ from fastcore.tasks._internal.masking import mask_secrets
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError as StoreUnavailableError
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
+from fastcore_services.tasks.core.finished import FinishedJob, Outcome
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.limits import Limit
@@ -26,9 +27,11 @@ from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.core.workflow_records import WorkflowState
 from fastcore_services.tasks.store.counters import QueueCounters
 
-State = Literal["ready", "scheduled", "retries", "leased", "dead"]
-STATES: tuple[State, ...] = ("ready", "scheduled", "retries", "leased", "dead")
-"""A `ready` job is due, a `scheduled` job has a future start time, and a job in `retries` is backing off."""
+State = Literal["ready", "held_back", "scheduled", "retries", "leased", "dead"]
+STATES: tuple[State, ...] = ("ready", "held_back", "scheduled", "retries", "leased", "dead")
+"""Each job is in exactly one state. A due job is `held_back` if its `custom.limit` blocks it, and otherwise `ready`. A
+`scheduled` job has a future start time, and a job in `retries` is backing off.
+"""
 
 CLAIM_BYTES_MAX = 1 << 20
 """Approximate maximum total size, in bytes, of the jobs returned by one fetch."""
@@ -74,6 +77,8 @@ class StoreRules(Struct, frozen=True, kw_only=True):
     """Maximum size of a job that is enqueued through SQL. None keeps the limit that the database has."""
     crashes_max: int = 5
     dead_days: float = 180.0
+    history_max: int = 1000
+    """Number of finished jobs in the job history."""
     worker_timeout: int = 60_000
     """Default heartbeat timeout of workers, in milliseconds."""
 
@@ -84,8 +89,11 @@ class QueueStats(Struct, kw_only=True):
     name: str
     ready: int = 0
     delayed: int = 0
+    """Number of jobs that are not due yet."""
+    retries: int = 0
+    """Number of delayed jobs that wait for a retry. The others are scheduled."""
     held_back: int = 0
-    """Number of jobs that cannot start because their own rate or concurrency limit is exhausted."""
+    """Number of due jobs that cannot start because their own rate or concurrency limit is exhausted."""
     leased: int = 0
     paused: bool = False
     oldest: int | None = None
@@ -96,6 +104,18 @@ class QueueStats(Struct, kw_only=True):
     failed: int = 0
     service_seconds: float = 0.0
     """Moving average of job run time."""
+
+
+def count_states(queues: Collection[QueueStats], dead: int) -> dict[State, int]:
+    """Return the number of jobs in each state, as the sums over `queues`."""
+    return {
+        "ready": sum(queue.ready for queue in queues),
+        "held_back": sum(queue.held_back for queue in queues),
+        "scheduled": sum(queue.delayed - queue.retries for queue in queues),
+        "retries": sum(queue.retries for queue in queues),
+        "leased": sum(queue.leased for queue in queues),
+        "dead": dead,
+    }
 
 
 class Filter(Struct, kw_only=True, frozen=True):
@@ -113,11 +133,18 @@ class Filter(Struct, kw_only=True, frozen=True):
         """Return whether the filter selects `job`. Secrets in the job are masked first, so searches cannot reveal
         them.
         """
+        return self._matches(job, lambda: job.to_wire(0).decode())
+
+    def matches_finished(self, job: FinishedJob) -> bool:
+        error = "" if job.failure is None else f"{job.failure.errtype} {job.failure.message}"
+        return self._matches(job, lambda: f"{job.members},{job.custom},{error}")
+
+    def _matches(self, job: Job | FinishedJob, text: Callable[[], str]) -> bool:
         return (
             (self.jids is None or job.jid in self.jids)
             and (self.jobtype is None or job.jobtype == self.jobtype)
             and (self.queue is None or job.queue == self.queue)
-            and (not self.text or fnmatch.fnmatchcase(mask_secrets(job.to_wire(0).decode()), self.text))
+            and (not self.text or fnmatch.fnmatchcase(mask_secrets(text()), self.text))
         )
 
 
@@ -125,6 +152,14 @@ class Page(Struct):
     """One page of a job listing."""
 
     jobs: list[Job]
+    after: str | None
+    """Cursor of the next page, or None after the last page."""
+
+
+class HistoryPage(Struct):
+    """One page of the job history."""
+
+    jobs: list[FinishedJob]
     after: str | None
     """Cursor of the next page, or None after the last page."""
 
@@ -456,6 +491,20 @@ class JobStore(Protocol):
 
     def job(self, jid: str) -> Job | None:
         """Return the waiting, leased or dead job with this id, or None."""
+
+    def history(
+        self, job_filter: Filter, outcome: Outcome | None, now: int, after: str | None = None, limit: int = 100
+    ) -> HistoryPage:
+        """Return a page of recently finished jobs, newest first. As with `jobs`, a short page need not be the last.
+
+        Raises ValueError if `after` is malformed.
+        """
+
+    def finished(self, track: Track, now: int, in_history: bool = True) -> FinishedJob | None:
+        """Describe a job that is no longer stored, given its current status. Return None if nothing is known.
+
+        Without `in_history`, only tracked jobs and workflow steps are found.
+        """
 
     def requeue(self, jid: str, now: int) -> bool:
         """Make a waiting or dead job due now, resetting a dead job's failure counts. Return whether it was found."""

@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from fastcore_services.tasks.core.finished import FinishedJob
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
 from fastcore_services.tasks.core.workflow_plan import read_plan
@@ -111,6 +112,10 @@ class WorkflowMixin:
             if len(found) == limit or scanned == scan:
                 return WorkflowPage(found, f"{workflow.created}:{workflow.id}")
         return WorkflowPage(found, None)
+
+    def _finished_step(self, jid: str) -> FinishedJob | None:
+        found = self._read_workflows(lambda reader: reader.find_steps([jid]))
+        return found[jid][2].finished if found else None
 
     def _track_in_workflows(self, known: Track) -> Track:
         """Return the status of the workflow or step with the id `known.jid`, for which no job is stored.

@@ -4,6 +4,8 @@ import random
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.job import Job
@@ -32,6 +34,8 @@ class MemoryStore(EmbeddedStore):
         # A fixed seed makes test runs reproducible.
         rng = random.Random(0).random  # noqa: S311
         self._disk = SimDisk()
+        # Nothing reads the job history here, and its timer would advance the simulated clock.
+        rules = msgspec.structs.replace(rules, history_max=0)
         super().__init__(self._disk, rules, now, rng=rng, segment_bytes=SMALL_SEGMENT_BYTES, **ENGINE_OPTIONS)
         self._db.write = self._write_or_resize  # type: ignore[method-assign]
         add = self._memory.waiting.add

@@ -2,11 +2,13 @@
 
 import { exact } from "./api.js";
 import { badge, h } from "./dom.js";
-import { json, moment } from "./format.js";
-import { actions } from "./jobs.js";
+import { OUTCOMES } from "./finished.js";
+import { duration, json, moment } from "./format.js";
+import { STATES, actions } from "./jobs.js";
 
 const STATE_BADGES = {
   ready: ["ready", ""],
+  held_back: ["held back", "warn"],
   scheduled: ["scheduled", ""],
   retries: ["retrying", "warn"],
   leased: ["running", "good"],
@@ -15,17 +17,19 @@ const STATE_BADGES = {
   success: ["done", "good"],
   cancelled: ["cancelled", "warn"],
 };
+const NO_RESULT = "No result is stored. Results are kept only for jobs with the track option, and for workflow steps.";
 
 export async function job({ about }) {
-  const job = await exact(["jobs", about]);
-  const [label, kind] = STATE_BADGES[job.state] || [job.state, ""];
-  const isStored = job.jobtype !== undefined;
+  const job = await exact(["history", about]);
+  const [label, kind] = OUTCOMES[job.outcome] || STATE_BADGES[job.state] || [job.state, ""];
+  const isStored = job.jobtype !== undefined && !job.outcome && job.state in STATES;
+  const { kwargs, ...custom } = job.custom || {};
   return () => [
     h(
       "div",
       { class: "head" },
-      h("h1", {}, job.jobtype || (job.workflow ? (job.workflow === job.jid ? "Workflow" : "Workflow step") : "Finished job")),
-      badge(label, kind),
+      h("h1", {}, job.jobtype || (job.workflow ? (job.workflow === job.jid ? "Workflow" : "Workflow step") : "Job")),
+      badge(label.toLowerCase(), kind),
       isStored && actions(job.jid, job.state),
     ),
     job.reasons?.length > 0 &&
@@ -39,15 +43,20 @@ export async function job({ about }) {
         ),
       ),
     job.percent !== undefined &&
+      !job.outcome &&
       card(
         "Progress",
-        h("progress", { max: 100, value: job.percent }),
+        h("progress", { max: 100, value: job.percent, "aria-label": "Progress" }),
         ` ${job.percent} % `,
         h("span", { class: "soft" }, job.desc || ""),
       ),
-    job.failure && failure(job.failure),
-    isStored && card("Arguments", h("pre", {}, json(job.args))),
-    job.result !== undefined && card("Result", h("pre", {}, json(job.result))),
+    job.failure && job.outcome !== "success" && failure(job.failure),
+    job.args !== undefined && card("Arguments", code(json(job.args))),
+    job.truncated?.args && card("Arguments (truncated)", code(job.truncated.args + "…")),
+    kwargs !== undefined && card("Keyword arguments", code(json(kwargs))),
+    job.result !== undefined
+      ? card("Result", code(json(job.result)))
+      : job.outcome === "success" && card("Result", h("p", { class: "soft" }, NO_RESULT)),
     card(
       "Details",
       h(
@@ -56,13 +65,19 @@ export async function job({ about }) {
         detailRows(job).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
       ),
     ),
-    hasEntries(job.custom) && h("details", { class: "card" }, h("summary", {}, "Custom"), h("pre", {}, json(job.custom))),
-    hasEntries(job.extra_fields) &&
-      h("details", { class: "card" }, h("summary", {}, "Other fields"), h("pre", {}, json(job.extra_fields))),
+    job.failure && job.outcome === "success" && failure(job.failure),
+    hasEntries(custom) && folded("Custom", json(custom)),
+    job.truncated?.custom && folded("Custom (truncated)", job.truncated.custom + "…"),
+    hasEntries(job.extra_fields) && folded("Other fields", json(job.extra_fields)),
   ];
 }
 
 const card = (title, ...content) => h("section", { class: "card" }, h("h2", {}, title), content);
+
+// Long text scrolls, so it must be reachable by keyboard.
+const code = (text) => h("pre", { tabindex: 0 }, text);
+
+const folded = (title, text) => h("details", { class: "card" }, h("summary", {}, title), code(text));
 
 const hasEntries = (object) => object && Object.keys(object).length > 0;
 
@@ -75,17 +90,24 @@ function detailRows(job) {
     ["Priority", job.priority],
     ["Created", job.created_at && moment(job.created_at)],
     [
-      job.state === "scheduled" || job.state === "retries" ? "Starts" : "Ready since",
+      { scheduled: "Starts", retries: "Next retry", held_back: "Due" }[job.state] || "Ready since",
       job.run_at && !job.died_at && moment(job.run_at),
     ],
+    [job.outcome ? "Started" : "Running since", job.started_at && moment(job.started_at)],
+    ["Finished", job.finished_at && moment(job.finished_at)],
     ["Died", job.died_at && moment(job.died_at)],
     ["Expires", job.expires_at && moment(job.expires_at)],
+    ["Attempts", job.attempts],
+    // `exact` preserves the text of numbers such as 2.0, which must be converted before they can be formatted.
+    [
+      job.outcome ? "Run time" : "Last run time",
+      job.run_seconds !== undefined && duration(Number(json(job.run_seconds))),
+    ],
     ["Failures", job.failures !== undefined && `${job.failures}; ${job.retry < 0 ? 0 : job.retry} retries at most`],
     ["Worker crashes", job.crashes || undefined],
     ["Worker", job.wid],
-    ["Running since", job.started_at && moment(job.started_at)],
     ["Lease expires", job.reserve_until && moment(job.reserve_until)],
-    ["Last updated", job.updated_at && moment(job.updated_at)],
+    ["Last updated", !job.outcome && job.updated_at && moment(job.updated_at)],
   ].filter(([, value]) => value !== undefined && value !== false);
 }
 
@@ -96,5 +118,5 @@ const failure = (error) =>
     h("h2", {}, error.errtype),
     h("p", {}, error.message),
     h("p", { class: "soft" }, "Last failed: ", moment(error.failed_at), "."),
-    error.backtrace && h("pre", {}, error.backtrace.join("\n")),
+    error.backtrace && code(error.backtrace.join("\n")),
   );

@@ -6,32 +6,66 @@ import { h } from "./dom.js";
 import { moment, number } from "./format.js";
 import { table } from "./table.js";
 
-const STATES = { ready: "Ready", scheduled: "Scheduled", retries: "Retrying", leased: "Running", dead: "Dead" };
-const TIME_HEADINGS = { ready: "Ready since", scheduled: "Starts", retries: "Next retry", leased: "Worker", dead: "Died" };
+export const STATES = {
+  ready: "Ready",
+  held_back: "Held back",
+  scheduled: "Scheduled",
+  retries: "Retrying",
+  leased: "Running",
+  dead: "Dead",
+};
+const TIME_HEADINGS = {
+  ready: "Ready since",
+  held_back: "Due",
+  scheduled: "Starts",
+  retries: "Next retry",
+  leased: "Worker",
+  dead: "Died",
+};
 const EMPTY_MESSAGES = {
   ready: "No ready jobs.",
+  held_back: "No jobs are held back by their own rate or concurrency limit.",
   scheduled: "No scheduled jobs.",
   retries: "No jobs are waiting for a retry.",
   leased: "No running jobs.",
   dead: "No dead jobs. Jobs that exhaust their retries or repeatedly crash workers appear here.",
 };
 
+/** Returns the number of jobs in each state of an entry of /queues. Dead jobs are not counted by queue. */
+export const queueCounts = ({ ready = 0, held_back = 0, delayed = 0, retries = 0, leased = 0 } = {}) => ({
+  ready,
+  held_back,
+  scheduled: delayed - retries,
+  retries,
+  leased,
+});
+
+export const readFilter = (query) =>
+  Object.fromEntries(["queue", "jobtype", "text"].map((name) => [name, query.get(name) || undefined]));
+
+export const withQuery = (base, query) =>
+  base + "?" + new URLSearchParams(Object.entries(query).filter(([, value]) => value));
+
+export const refreshButton = () => h("button", { onclick: () => dispatchEvent(new Event("changed")) }, "Refresh");
+
 export async function jobs({ about, query }) {
-  const state = STATES[about] ? about : "ready";
-  const filter = Object.fromEntries(["queue", "jobtype", "text"].map((name) => [name, query.get(name) || undefined]));
-  const [{ found, after }, counts, queues] = await Promise.all([
+  const state = Object.hasOwn(STATES, about) ? about : "ready";
+  const filter = readFilter(query);
+  const [{ found, after }, totals, queues] = await Promise.all([
     page(["jobs"], { state, ...filter, order: state === "dead" && "newest", limit: "50", after: query.get("after") }),
     get(["status"]).then((status) => status.jobs),
     get(["queues"]),
   ]);
-  const link = (to, others) =>
-    "#/jobs/" + to + "?" + new URLSearchParams(Object.entries({ ...filter, ...others }).filter(([, value]) => value));
+  // A tab shows a number only if it is the length of its list. Search results are not counted.
+  const inQueue = filter.queue && queueCounts(queues.find(({ name }) => name === filter.queue));
+  const counts = filter.jobtype || filter.text ? {} : inQueue || totals;
+  const link = (to, others) => withQuery("#/jobs/" + to, { ...filter, ...others });
   return () => [
     h(
       "div",
       { class: "head" },
       h("h1", {}, state === "dead" ? "Dead jobs" : "Jobs"),
-      h("button", { onclick: push }, "Push a job…"),
+      h("div", { class: "buttons" }, refreshButton(), h("button", { onclick: push }, "Push a job…")),
     ),
     h(
       "nav",
@@ -41,12 +75,11 @@ export async function jobs({ about, query }) {
           "a",
           { href: link(to), "aria-current": to === state && "true" },
           name,
-          " ",
-          h("span", { class: "soft" }, number(counts[to])),
+          to in counts && [" ", h("span", { class: "soft" }, number(counts[to]))],
         ),
       ),
     ),
-    search(state, filter, queues),
+    search("#/jobs/" + state, filter, queues),
     found.length === 0
       ? h(
           "p",
@@ -72,12 +105,24 @@ export async function jobs({ about, query }) {
       "div",
       { class: "buttons" },
       found.length > 0 && state !== "leased" && bulkButtons(state, filter),
-      h("span", { class: "wide" }),
-      query.get("after") && h("a", { class: "button", href: link(state) }, "First page"),
-      after && h("a", { class: "button", href: link(state, { after }) }, found.length ? "Next page" : "Keep searching"),
+      pager((others) => link(state, others), query, found, after),
     ),
   ];
 }
+
+/** Returns the links to the first and the next page. `link` adds query parameters to the list's address. */
+export const pager = (link, query, found, after) => [
+  h("span", { class: "wide" }),
+  query.get("after") && h("a", { class: "button", href: link() }, "First page"),
+  after && h("a", { class: "button", href: link({ after }) }, found.length ? "Next page" : "Keep searching"),
+];
+
+/** Returns the cells with which every list of jobs begins: the job, its arguments and its queue. */
+export const jobCells = (job) => [
+  h("a", { href: "#/job/" + encodeURIComponent(job.jid) }, h("b", {}, job.jobtype), h("small", { class: "soft" }, job.jid)),
+  h("code", {}, job.arguments),
+  h("a", { class: "plain", href: "#/queue/" + encodeURIComponent(job.queue) }, job.queue),
+];
 
 function row(job, state) {
   const when = { dead: () => moment(job.died_at), leased: () => job.wid || "–" }[state] || (() => moment(job.run_at));
@@ -85,17 +130,10 @@ function row(job, state) {
   return {
     key: job.jid,
     cells: [
-      h(
-        "a",
-        { href: "#/job/" + encodeURIComponent(job.jid) },
-        h("b", {}, job.jobtype),
-        h("small", { class: "soft" }, job.jid),
-      ),
-      h("code", {}, job.arguments),
-      h("a", { class: "plain", href: "#/queue/" + encodeURIComponent(job.queue) }, job.queue),
+      ...jobCells(job),
       when(),
       failed && job.failure
-        ? [h("b", {}, job.failure.errtype), " ", h("span", { class: "soft" }, job.failure.message)]
+        ? h("span", { class: "clamp" }, h("b", {}, job.failure.errtype), " ", job.failure.message)
         : number(job.failures + job.crashes),
       actions(job.jid, state),
     ],
@@ -125,7 +163,7 @@ export function actions(jid, state) {
   const discard = dangerButton("Discard…", {
     title: "Discard this job?",
     action: "Discard",
-    text: "The job and its failure details will be permanently deleted.",
+    text: "The job will be permanently deleted, and cannot be retried.",
     run: async () => {
       await remove(["jobs", jid]);
       return "Job deleted.";
@@ -134,20 +172,20 @@ export function actions(jid, state) {
   return h(
     "div",
     { class: "buttons" },
-    { ready: [cancel], scheduled: [retry, cancel], retries: [retry, cancel], leased: [cancel], dead: [retry, discard] }[
-      state
-    ],
+    { scheduled: [retry, cancel], retries: [retry, cancel], dead: [retry, discard] }[state] || cancel,
   );
 }
 
-function search(state, filter, queues) {
+/** Returns the search form of the list at the address `base`. Searching for a job's ID opens that job. */
+export function search(base, filter, queues) {
+  const names = new Set([...queues.map(({ name }) => name), filter.queue].filter(Boolean));
   const go = async (event) => {
     event.preventDefault();
     const form = new FormData(event.currentTarget.form || event.currentTarget),
       text = form.get("text").trim();
-    if (text && !text.includes(" ") && (await get(["jobs", text]).catch(() => null)))
+    if (text && !text.includes(" ") && (await get(["history", text]).catch(() => null)))
       location.hash = "#/job/" + encodeURIComponent(text);
-    else location.hash = `#/jobs/${state}?` + new URLSearchParams([...form].filter(([, value]) => value));
+    else location.hash = withQuery(base, Object.fromEntries(form));
   };
   return h(
     "form",
@@ -164,7 +202,7 @@ function search(state, filter, queues) {
       "select",
       { name: "queue", "aria-label": "Queue", onchange: go },
       h("option", { value: "" }, "all queues"),
-      queues.map(({ name }) => h("option", { value: name, selected: name === filter.queue }, name)),
+      [...names].map((name) => h("option", { value: name, selected: name === filter.queue }, name)),
     ),
     h("button", {}, "Find"),
   );
@@ -195,7 +233,9 @@ function bulkButtons(state, filter) {
       `${name} all…`,
     );
   return [
-    state !== "ready" && button("retry", "Retry", "requeued", "They will run as soon as workers are available."),
+    state !== "ready" &&
+      state !== "held_back" &&
+      button("retry", "Retry", "requeued", "They will run as soon as workers are available."),
     state !== "dead" && button("kill", "Kill", "killed", "They will move to the dead set and can be retried."),
     button("discard", "Discard", "discarded", "They will be permanently deleted.", true),
   ];
@@ -230,7 +270,7 @@ function push() {
         ["jobs"],
         `{"jobtype":${JSON.stringify(jobtype)},"queue":${JSON.stringify(queue)},"args":${args || "[]"}${at}}`,
       );
-      location.hash = "#/job/" + response.jids[0];
+      location.hash = "#/job/" + encodeURIComponent(response.jids[0]);
     },
   });
 }

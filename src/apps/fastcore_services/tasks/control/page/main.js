@@ -1,5 +1,6 @@
 // Entry point of the task queue's web UI: routes and navigation.
 
+import { finished } from "./finished.js";
 import { job } from "./job.js";
 import { jobs } from "./jobs.js";
 import { queue, queues } from "./queues.js";
@@ -12,6 +13,7 @@ const PAGES = {
   queues: { load: queues },
   queue: { load: queue },
   jobs: { load: jobs, manualRefresh: true },
+  finished: { load: finished, manualRefresh: true },
   job: { load: job },
   workflows: { load: workflows },
   workflow: { load: workflow },
@@ -21,11 +23,12 @@ const PAGES = {
 
 start("fastcore tasks", PAGES, ({ jobs: counts }, at) => {
   const isDead = at.name === "jobs" && at.about === "dead";
-  const alive = counts.ready + counts.scheduled + counts.retries + counts.leased;
+  const alive = counts.ready + counts.held_back + counts.scheduled + counts.retries + counts.leased;
   return [
     { to: "queues", name: "Queues", here: at.name.startsWith("queue") },
     { to: "jobs/ready", name: "Jobs", here: at.name.startsWith("job") && !isDead, count: alive },
     { to: "jobs/dead", name: "Dead", here: isDead, count: counts.dead, bad: true },
+    { to: "finished", name: "Finished", here: at.name === "finished" },
     { to: "workflows", name: "Workflows", here: at.name.startsWith("workflow") },
     { to: "workers", name: "Workers", here: at.name === "workers" },
     { to: "schedules", name: "Schedules", here: at.name === "schedules" },

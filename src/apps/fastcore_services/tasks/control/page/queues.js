@@ -5,6 +5,7 @@ import { chart, logarithmic, spark } from "./chart.js";
 import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { duration, number, short } from "./format.js";
+import { STATES, queueCounts } from "./jobs.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
 
@@ -21,15 +22,14 @@ export async function queues({ query }) {
     found.length === 0
       ? empty()
       : table(
-          ["Queue", "Ready", "", "Running", "Scheduled", "Oldest", "Run time", "Workers", ""],
+          ["Queue", "Ready", "", "Held back", "Scheduled", "Retrying", "Running", "Oldest", "Run time", "Workers", ""],
           found.map((queue) => ({
             key: queue.name,
             cells: [
-              [h("a", { href: "#/queue/" + encodeURIComponent(queue.name) }, queue.name), badges(queue)],
+              [h("a", { href: "#/queue/" + encodeURIComponent(queue.name) }, h("b", {}, queue.name)), badges(queue)],
               h("b", {}, number(queue.ready)),
               spark(depths.ready[queue.name] || [], 60),
-              number(queue.leased),
-              number(queue.delayed + queue.held_back),
+              ...["held_back", "scheduled", "retries", "leased"].map((state) => number(queueCounts(queue)[state])),
               queue.oldest_seconds ? duration(queue.oldest_seconds) : "–",
               queue.service_seconds ? duration(queue.service_seconds) : "–",
               number(queue.workers),
@@ -68,10 +68,9 @@ export async function queue({ about, query }) {
     h(
       "div",
       { class: "tiles" },
-      tile(number(found.ready), "ready", jobs("ready")),
-      tile(number(found.leased), "running", jobs("leased")),
-      tile(number(found.delayed), "scheduled", jobs("scheduled")),
-      found.held_back > 0 && tile(number(found.held_back), "held back by job limits"),
+      Object.entries(queueCounts(found)).map(([state, count]) =>
+        tile(number(count), STATES[state].toLowerCase(), jobs(state)),
+      ),
       tile(found.oldest_seconds ? duration(found.oldest_seconds) : "–", "oldest job age"),
       tile(found.service_seconds ? duration(found.service_seconds) : "–", "average run time"),
       tile(number(found.workers), "workers", "#/workers"),
@@ -80,11 +79,10 @@ export async function queue({ about, query }) {
       ? charts(series, span)
       : h("p", { class: "soft" }, "History is recorded only for the first 100 queues."),
     h(
-      "p",
-      {},
-      h("a", { href: jobs("retries") }, "Retrying jobs"),
-      " · ",
-      h("a", { href: jobs("dead") }, "Dead jobs"),
+      "div",
+      { class: "buttons" },
+      h("a", { class: "button", href: jobs("dead") }, "Dead jobs"),
+      h("a", { class: "button", href: "#/finished?queue=" + encodeURIComponent(about) }, "Finished jobs"),
     ),
   ];
 }
@@ -102,6 +100,9 @@ function charts(series, { seconds: span }) {
       lines: [
         { name: "ready", values: series.ready, area: true },
         { name: "running", values: series.leased },
+        { name: "held back", values: series.held_back },
+        { name: "scheduled", values: series.delayed.map((delayed, i) => delayed && delayed - series.retries[i]) },
+        { name: "retrying", values: series.retries },
       ],
     }),
     chart({

@@ -7,6 +7,7 @@ export async function summary(get, { jobs }) {
   return {
     numbers: [
       [number(jobs.ready), "ready"],
+      ...(jobs.held_back ? [[number(jobs.held_back), "held back"]] : []),
       [number(jobs.leased), "running"],
       [number(jobs.retries), "retrying"],
       [number(jobs.dead), "dead"],

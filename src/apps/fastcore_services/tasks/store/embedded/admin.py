@@ -27,18 +27,18 @@ from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, SINGL
 from fastcore_services.tasks.store.embedded.state import MemoryState
 from fastcore_services.tasks.store.embedded.transaction import Transaction, too_many_queues
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
+from fastcore_services.tasks.store.history import HistoryMixin
 from fastcore_services.tasks.store.interface import (
-    STATES,
     Filter,
     Page,
     QueueStats,
     RejectedError,
     State,
     Track,
+    count_states,
     too_many_jobs,
 )
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
-from fastcore_services.tasks.store.workflows import WorkflowMixin
 
 SCAN_MAX = 200  # Maximum number of jobs scanned per page. The scan blocks the broker for about 4 ms.
 CHUNK_SIZE = 1000  # Number of jobs deleted per transaction.
@@ -46,12 +46,12 @@ CHUNK_SIZE = 1000  # Number of jobs deleted per transaction.
 T = TypeVar("T")
 
 
-class AdminMixin(WorkflowMixin):
+class AdminMixin(HistoryMixin):
     """Implements the administrative methods of `JobStore` for `EmbeddedStore`."""
 
     def __init__(self, db: Database, memory: MemoryState, now: int, rng: Random):
         self._db, self._memory, self._now, self._rng = db, memory, now, rng
-        self.counters = memory.counters
+        self.counters, self._history = memory.counters, memory.history
 
     def _begin(self, now: int) -> Transaction:
         self._now = now
@@ -60,38 +60,24 @@ class AdminMixin(WorkflowMixin):
     # --- statistics ---
 
     def counts(self, now: int) -> dict[State, int]:
-        waiting = self._memory.waiting
-        retries = waiting.retries.depth(SINGLE_QUEUE, now).delayed
-        delayed = sum(index.depth(queue, now).delayed for index, queue in self._sources())
-        counts = (len(waiting) - delayed, delayed - retries, retries, len(self._memory.leases), self._memory.dead)
-        return dict(zip(STATES, counts, strict=True))
+        return count_states(self.queues(now), self._memory.dead)
 
     def queues(self, now: int) -> list[QueueStats]:
         memory = self._memory
+        memory.waiting.wake(now)  # Otherwise, jobs would count as held back until the next fetch.
         leased = Counter(lease.queue for lease in memory.leases.values())
-        held_back = +memory.waiting.held_back
-        names = {*memory.waiting.ready.unkeyed.queues(), *memory.queues, *leased, *held_back}
-        return [self._queue_stats(name, leased[name], held_back[name], now) for name in sorted(names)]
+        names = {*memory.waiting.ready.unkeyed.queues(), *memory.queues, *leased, *+memory.waiting.held_back}
+        return [self._queue_stats(name, leased[name], now) for name in sorted(names)]
 
-    def _queue_stats(self, name: str, leased: int, held_back: int, now: int) -> QueueStats:
+    def _queue_stats(self, name: str, leased: int, now: int) -> QueueStats:
         memory, counters = self._memory, self.counters
-        depth = memory.waiting.ready.depth(name, now)
+        stats = memory.waiting.count(name, now)
         settings = memory.queues.get(name, QueueSettings())
-        oldest = memory.waiting.ready.next_run_at(name)
-        return QueueStats(
-            name=name,
-            ready=depth.ready,
-            delayed=depth.delayed,
-            held_back=held_back,
-            leased=leased,
-            paused=settings.paused,
-            oldest=oldest if depth.ready else None,
-            limit=settings.limit,
-            pushed=counters.pushed[name],
-            done=counters.done[name],
-            failed=counters.failed[name],
-            service_seconds=counters.service_seconds.get(name, 0.0),
-        )
+        stats.leased, stats.paused, stats.limit = leased, settings.paused, settings.limit
+        stats.oldest = memory.waiting.ready.next_run_at(name) if stats.ready else None
+        stats.pushed, stats.done, stats.failed = counters.pushed[name], counters.done[name], counters.failed[name]
+        stats.service_seconds = counters.service_seconds.get(name, 0.0)
+        return stats
 
     # --- jobs ---
 
@@ -99,6 +85,7 @@ class AdminMixin(WorkflowMixin):
         return self._memory.find(jid)
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
+        self._memory.waiting.wake(now)
         found: list[Job] = []
         for scanned, (jid, cursor) in enumerate(self._in_state(state, job_filter, now, after or ""), 1):
             job = self._memory.find(jid)
@@ -111,7 +98,9 @@ class AdminMixin(WorkflowMixin):
     def _has_state(self, job: Job, state: State, now: int) -> bool:
         if job.died or job.jid in self._memory.leases:
             return state == ("dead" if job.died else "leased")
-        return state == ("ready" if job.run_at <= now else "retries" if job.failures else "scheduled")
+        if job.run_at <= now:
+            return state == ("held_back" if job.jid in self._memory.waiting.throttled else "ready")
+        return state == ("retries" if job.failures else "scheduled")
 
     def _in_state(self, state: State, job_filter: Filter, now: int, after: str) -> Iterator[tuple[str, str]]:
         """Yield (job id, pagination cursor) for candidate jobs after the cursor `after`.
@@ -131,14 +120,14 @@ class AdminMixin(WorkflowMixin):
         elif state == "retries":
             yield from self._scan([(self._memory.waiting.retries, SINGLE_QUEUE)], after)
         else:
-            sources = self._sources(job_filter.queue)
-            yield from self._scan(sources, after, **{"due" if state == "ready" else "not_due": now})
+            sources = self._sources(state, job_filter.queue)
+            yield from self._scan(sources, after, **{"not_due" if state == "scheduled" else "due": now})
 
-    def _sources(self, queue: str | None = None) -> list[tuple[JobIndex, str]]:
-        """Return the (job index, queue name) pairs that may hold waiting jobs of `queue`, or of any queue."""
+    def _sources(self, state: State, queue: str | None) -> list[tuple[JobIndex, str]]:
+        """Return the (job index, queue name) pairs that may hold jobs in `state` of `queue`, or of any queue."""
         waiting = self._memory.waiting
         ready = [source for source in waiting.ready.sources() if queue in (None, source[1])]
-        return ready + waiting.throttled.sources()
+        return ([] if state == "held_back" else ready) + ([] if state == "ready" else waiting.throttled.sources())
 
     def _scan(self, sources: list[tuple[JobIndex, str]], after: str, **when: int) -> Iterator[tuple[str, str]]:
         """Yield (job id, pagination cursor) for the jobs in each (job index, queue name) pair of `sources`.
@@ -163,7 +152,7 @@ class AdminMixin(WorkflowMixin):
         return self._change_job(jid, now, lambda txn, job: None if job.died else txn.kill(job))
 
     def discard(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, lambda txn, job: txn.purge(job) if job.died else txn.drop(job, "cancelled"))
+        return self._change_job(jid, now, Transaction.discard)
 
     def _change_job(self, jid: str, now: int, change: Any) -> bool:
         job = None if jid in self._memory.leases else self._memory.find(jid)
@@ -201,7 +190,7 @@ class AdminMixin(WorkflowMixin):
             while chunk := list(islice(remaining, CHUNK_SIZE)):
                 txn = self._begin(self._now)
                 for jid in chunk:
-                    txn.drop(self._memory.job(jid), "cancelled")
+                    txn.drop(self._memory.job(jid), "discarded")
                 txn.commit()
         for name in names:
             self._db.delete(self._db.queues, name.encode())
@@ -254,6 +243,10 @@ class AdminMixin(WorkflowMixin):
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
         return (self.track(jid, now) for jid in jids)
 
+    def _tracked_details(self, jid: str, now: int) -> bytes:
+        packed = self._db.tracks.get(jid.encode())
+        return b"" if packed is None else decode_tracked(packed).details
+
     def _track_job(self, jid: str, job: Job | None, now: int) -> Track:
         packed = self._db.tracks.get(jid.encode())
         status = Track(jid, "unknown")
@@ -290,6 +283,9 @@ class AdminMixin(WorkflowMixin):
         if (lease := self._memory.leases.get(jid)) is not None:
             reason = job_status.describe_lease(lease.worker, format_time(lease.until), lease.cancelled)
             return info | {"state": "leased", "reasons": [reason]}
+        self._memory.waiting.wake(now)
+        if self._has_state(job, "held_back", now):
+            info["held_back"] = True
         reasons = list(self._blocking_reasons(job, now))
         if not any(job.queue in worker.queues and not worker.quiet for worker in self._memory.workers.by_wid.values()):
             reasons.append("no live worker fetches from the queue")

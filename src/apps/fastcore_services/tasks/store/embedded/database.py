@@ -9,6 +9,7 @@
 | receipts | jid | Receipt |
 | idempotency | Idempotency-Key | its record |
 | tracks | jid | Tracked |
+| history | jid | its position, 8 bytes; FinishedJob |
 | steps | jid of a workflow step that is not enqueued yet | JOB_PARENT and a jid, or BATCH_PARENT and a bid |
 | groups | bid | Group |
 | results | bid, 0, the member's position, 4 bytes | its result |
@@ -27,7 +28,8 @@
 | meta | "restored" | |
 | meta | "moved" | Moved |
 
-Records are msgpack, except for schedules, results and outputs, which are JSON. Temporary records use the engine's TTLs.
+Records are msgpack, except for schedules, results, outputs and the history, which are JSON. Temporary records use the
+engine's TTLs.
 """
 
 from collections.abc import Callable, Iterator
@@ -85,6 +87,8 @@ class Tracked(Struct, array_like=True):
     result: bytes = b""
     """The job's result, as JSON."""
     failure: bytes = b""
+    details: bytes = b""
+    """The `FinishedJob`, as JSON."""
 
 
 class QueueSettings(Struct, array_like=True):
@@ -133,7 +137,7 @@ class Database:
         self.jobs, self.leases, self.dead, self.unique = space("jobs"), space("leases"), space("dead"), space("unique")
         self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")
         self.receipts, self.idempotency = space("receipts"), space("idempotency")
-        self.steps = space("steps")
+        self.steps, self.history = space("steps"), space("history")
         self.workflows, self.workflow_order = space("workflows"), space("workflow_order")
         self.workflow_timers, self.step_ids = space("workflow_timers"), space("step_ids")
         self.step_states, self.step_definitions = space("step_states"), space("step_definitions")

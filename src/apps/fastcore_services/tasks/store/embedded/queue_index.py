@@ -19,7 +19,9 @@ from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core import limits
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts, Usage
+from fastcore_services.tasks.store.embedded.fair_index import QUEUES_MAX as INDEX_QUEUES_MAX
 from fastcore_services.tasks.store.embedded.fair_index import FairIndex, short_name
+from fastcore_services.tasks.store.interface import QueueStats
 
 QUEUES_MAX = 65_536
 """Maximum number of distinct queues that producers can push to between two restarts of the broker."""
@@ -72,9 +74,12 @@ class QueueIndex:
         self.ready = FairIndex()
         self.throttled = FairIndex()
         self.held_back: Counter[str] = Counter()
-        """Number of throttled jobs by queue."""
+        """Number of throttled jobs by queue, including those that are not due."""
         self.retries = JobIndex()
         """A secondary index of the jobs that await a retry, ordered by time."""
+        self._retries_by_queue = JobIndex(max_queues=INDEX_QUEUES_MAX)
+        self._delayed_throttled = JobIndex(max_queues=INDEX_QUEUES_MAX)
+        """The throttled jobs that were not due when they were added. Like `_retries_by_queue`, it serves counting."""
         self.key_limits: dict[str, LimitState] = {}
         self._wakes = JobIndex()
         """The names of the `LimitedQueue`s, ordered by when each must be rechecked for jobs to unblock."""
@@ -98,9 +103,23 @@ class QueueIndex:
             limited.has_fairness_keys |= bool(job.fairness_key)
             self.throttled.add(job.jid, limited.name, job.priority, job.run_at, job.fairness_key, now)
             self.held_back[job.queue] += 1
+            if job.run_at > now:
+                self._delayed_throttled.add(job.jid, job.queue, 0, job.run_at)
             self._admit(limited, now)
         if job.failures and job.run_at > now:
             self.retries.add(job.jid, SINGLE_QUEUE, 0, job.run_at)
+            self._retries_by_queue.add(job.jid, job.queue, 0, job.run_at)
+
+    def count(self, queue: str, now: int) -> QueueStats:
+        """Return statistics in which only the numbers of waiting jobs are set."""
+        depth, delayed = self.ready.depth(queue, now), self._delayed_throttled.depth(queue, now).delayed
+        return QueueStats(
+            name=queue,
+            ready=depth.ready,
+            delayed=depth.delayed + delayed,
+            retries=self._retries_by_queue.depth(queue, now).delayed,
+            held_back=self.held_back[queue] - delayed,
+        )
 
     def _limit_state(self, limit: Limit) -> LimitState:
         if limit.key not in self.key_limits:
@@ -124,7 +143,8 @@ class QueueIndex:
 
     def discard(self, job: Job, now: int) -> None:
         """Remove a job from the index, if it is there."""
-        self.retries.discard(job.jid)
+        for index in (self.retries, self._retries_by_queue, self._delayed_throttled):
+            index.discard(job.jid)
         if not self.ready.discard(job.jid):
             was_throttled = self.throttled.discard(job.jid)
             self.held_back[job.queue] -= was_throttled
@@ -134,7 +154,14 @@ class QueueIndex:
             self._admit(limited, now)
 
     def clear(self) -> None:
-        for index in (self.ready, self.throttled, self.retries, self._wakes):
+        for index in (
+            self.ready,
+            self.throttled,
+            self.retries,
+            self._retries_by_queue,
+            self._delayed_throttled,
+            self._wakes,
+        ):
             index.clear()
         self.held_back.clear()
         self.key_limits.clear()
@@ -170,6 +197,7 @@ class QueueIndex:
         """
         if self.retries:
             self.retries.discard(job.jid)
+            self._retries_by_queue.discard(job.jid)
         key = ""
         if job.linked and (limit := job.options.limit) is not None:
             key, limit_state = limit.key, self.key_limits[limit.key]
@@ -276,6 +304,7 @@ class QueueIndex:
                 if limited.has_fairness_keys and not job.fairness_key:
                     self.ready.add_unkeyed_turn(job.queue, job.priority, now)
                 self.held_back[job.queue] -= 1
+                self._delayed_throttled.discard(job.jid)
                 limited.admitted += 1
                 free -= 1
         self._wakes.discard(name)

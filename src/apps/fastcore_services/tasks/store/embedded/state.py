@@ -25,7 +25,9 @@ from fastcore_services.tasks.store.embedded.database import (
     encode,
 )
 from fastcore_services.tasks.store.embedded.expiry_counter import ExpiryCounter
+from fastcore_services.tasks.store.embedded.history import HistoryKeyspace
 from fastcore_services.tasks.store.embedded.queue_index import SINGLE_QUEUE, QueueIndex
+from fastcore_services.tasks.store.history import JobHistory
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 
 TOKEN_BLOCK = 100_000  # Number of fencing tokens reserved per disk write.
@@ -48,6 +50,9 @@ class MemoryState:
         self.workers = WorkerRegistry()
         self.waiting = QueueIndex(self.job, self._save_limit)
         self.leases: dict[str, Lease] = {}
+        self.leased_jobs: dict[str, Job] = {}
+        """Some of the leased jobs, `trimmed` for the job history."""
+        self.history = JobHistory(HistoryKeyspace(db, rules.history_max, now), rules.history_max)
         self.lease_expiries = JobIndex()
         """Leases by expiry time. Unlike a heap, the index can remove leases that end early."""
         self.schedules: dict[str, Schedule] = {}
@@ -197,6 +202,7 @@ class MemoryState:
     def remove_lease(self, lease: Lease, now: int) -> None:
         """Remove a lease from all indexes and release its concurrency permits."""
         del self.leases[lease.jid]
+        self.leased_jobs.pop(lease.jid, None)
         self.lease_expiries.remove(lease.jid)
         if (worker := self.workers.by_wid.get(lease.worker)) is not None:
             worker.jobs.discard(lease.jid)
@@ -223,6 +229,8 @@ class MemoryState:
         self.queues.clear()
         self.waiting.clear()
         self.leases.clear()
+        self.leased_jobs.clear()
+        self.history.clear_buffer()
         self.lease_expiries.clear()
         self.receipts = ExpiryCounter()
         self.dead = 0

@@ -18,6 +18,7 @@ from typing import Any
 from fastcore.disk import Disk
 from fastcore.jobindex import Job as IndexEntry
 from fastcore_services.tasks.core.cron import ScheduleTable, earliest_run
+from fastcore_services.tasks.core.finished import trimmed
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.reports import (
@@ -41,6 +42,7 @@ from fastcore_services.tasks.store.embedded.snapshot import Snapshot
 from fastcore_services.tasks.store.embedded.state import CLOSED, MemoryState
 from fastcore_services.tasks.store.embedded.transaction import Transaction
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
+from fastcore_services.tasks.store.history import LEASED_JOBS_MAX
 from fastcore_services.tasks.store.interface import (
     CLAIM_BYTES_MAX,
     RejectedError,
@@ -280,7 +282,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             job = memory.job(str(entry.id))
             if job.expires is not None and job.expires <= now:
                 not_started.append(entry)
-                txn.drop(job, "cancelled")
+                txn.drop(job, "expired")
                 continue
             limit = waiting.start(job, now)
             if limit is None:
@@ -302,6 +304,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise
         for lease, job, worker in leases:
             memory.add_lease(lease)
+            if not lease.linked and len(memory.leased_jobs) < LEASED_JOBS_MAX:
+                memory.leased_jobs[lease.jid] = trimmed(job)
             if worker is not ANONYMOUS:
                 worker.jobs.add(lease.jid)
             self.counters.started(lease.queue, max(0, now - job.run_at))
@@ -328,9 +332,10 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                     txn.failed(lease, rejection)
                     counters.failed[lease.queue] += 1
                     continue
-                txn.done(lease, b"" if done.result is None else bytes(done.result))
+                run_ms = run_time_ms(done, lease.claimed, now)
+                txn.done(lease, b"" if done.result is None else bytes(done.result), run_ms)
                 counters.done[lease.queue] += 1
-                counters.served(lease.queue, run_time_ms(done, lease.claimed, now))
+                counters.served(lease.queue, run_ms)
         for failed in report.failed:
             if (lease := self._lease_of(failed, worker, txn, refused)) is not None:
                 txn.failed(lease, failed)
@@ -411,10 +416,12 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._next_tick,
             self._purge_at,
             self._memory.workflows_at,
+            self._history.flush_at,
         )
         return min(time for time in times if time is not None)
 
     def tick(self, now: int) -> None:
+        self._history.flush_if_due(now)
         while dead := self.workers.dead(now):
             for worker in dead:
                 self._remove_worker(worker, now)
@@ -532,6 +539,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return self._db.group_commit()
 
     def close(self) -> None:
+        self._history.flush(self._now)
         with contextlib.suppress(RejectedError, StoreUnavailableError):
             self._db.put(self._db.meta, CLOSED, b"")
         self._db.store.close()

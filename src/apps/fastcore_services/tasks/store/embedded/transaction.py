@@ -8,6 +8,7 @@ import msgspec
 from fastcore_services.tasks.core import chains, limits, reports
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.dead_letters import notice_for
+from fastcore_services.tasks.core.finished import TRACK_STATES, Ending, Outcome, trimmed
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Custom, Job, build_job, to_json
 from fastcore_services.tasks.core.reports import Failed
@@ -30,6 +31,7 @@ from fastcore_services.tasks.store.embedded.database import (
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, LimitState
 from fastcore_services.tasks.store.embedded.state import MemoryState
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords, decode_workflow
+from fastcore_services.tasks.store.history import DetailsBudget
 from fastcore_services.tasks.store.interface import RejectedError, too_many_jobs
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
@@ -60,6 +62,8 @@ class Transaction:
         self._ticked: dict[str, Schedule] = {}
         self._dead = 0
         self._ended: list[str] = []
+        self._endings: list[Ending] = []
+        self._details = DetailsBudget()
         self._pushed: list[str] = []
         self._cancelled_leases: list[Lease] = []
         self.step_events: list[StepEvent] = []
@@ -172,16 +176,19 @@ class Transaction:
 
     # --- state changes ---
 
-    def done(self, lease: Lease, result: bytes) -> None:
+    def done(self, lease: Lease, result: bytes, run_ms: float) -> None:
         """Complete a leased job and enqueue the next step of its chain. `result` is JSON, or empty."""
         key = lease.jid.encode()
         if lease.cancelled:  # A task that returns after it was cancelled may have skipped part of its work.
             self.released(lease, 0)
             return
-        if lease.linked:
+        if not lease.linked:
+            job = self._memory.leased_jobs.get(lease.jid) or trimmed(self._memory.job(lease.jid))
+            self._endings.append(Ending(job, "success", self._now, lease.claimed, lease.worker, run_ms))
+        else:
             job = self._memory.job(lease.jid)
             options = job.options
-            self._unlink(job, options, "success", result)
+            self._unlink(job, options, self._record_end(job, "success", lease, run_ms), result)
             # Enqueue the chain's next job last, because it may need the uniqueness lock that was released above.
             if options.then:
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self._now)
@@ -194,11 +201,11 @@ class Transaction:
     def failed(self, lease: Lease, report: Failed) -> None:
         """End a lease with a failure, and retry, dead-letter or drop the job."""
         job = self._memory.job(lease.jid)
-        next_state = reports.fail(job, report, self._now, self._rng, self._memory.rules.crashes_max)
+        next_state = reports.fail(job, report, self._now, self._rng, self._memory.rules.crashes_max, lease.claimed)
         self._batch.delete(lease.jid.encode(), keyspace=self._db.leases)
         self._ended_leases[lease.jid] = lease
         if lease.cancelled:
-            self._remove(job, "cancelled")
+            self._remove(job, "cancelled", lease)
         elif next_state == "waiting":
             self._save_waiting(job)
         elif next_state == "dead":
@@ -206,7 +213,7 @@ class Transaction:
             if (notice := notice_for(job, lease.worker, self._now)) is not None:
                 self.admit(notice, forced=True)
         else:
-            self._remove(job, "dead")
+            self._remove(job, "failed", lease)
 
     def released(self, lease: Lease, seconds: float) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or remove it if it was cancelled."""
@@ -214,7 +221,7 @@ class Transaction:
         self._batch.delete(lease.jid.encode(), keyspace=self._db.leases)
         self._ended_leases[lease.jid] = lease
         if lease.cancelled:
-            self._remove(job, "cancelled")
+            self._remove(job, "cancelled", lease, max(0, self._now - lease.claimed))
         else:
             job.run_at = time_after(self._now, seconds)
             self._save_waiting(job)
@@ -238,10 +245,18 @@ class Transaction:
             if options.track_seconds:
                 self._ended.append(job.jid)
 
-    def drop(self, job: Job, state: str) -> None:
-        """Delete a waiting job. If the job has status tracking enabled, `state` is kept as its final status."""
+    def drop(self, job: Job, outcome: Outcome) -> None:
+        """Delete a waiting job."""
         self._removed.append(job)
-        self._remove(job, state)
+        self._remove(job, outcome)
+
+    def discard(self, job: Job) -> None:
+        """Delete a waiting or dead job for an operator."""
+        if job.died:
+            self.purge(job)
+            self._record_end(job, "discarded")
+        else:
+            self.drop(job, "discarded")
 
     def kill(self, job: Job) -> None:
         """Move a waiting job to the dead set."""
@@ -283,10 +298,18 @@ class Transaction:
         self._added[job.jid] = job
         self._requeued.add(job.jid)
 
-    def _remove(self, job: Job, state: str) -> None:
+    def _remove(self, job: Job, outcome: Outcome, lease: Lease | None = None, run_ms: float | None = None) -> None:
         self._batch.delete(job.jid.encode(), keyspace=self._db.jobs)
+        ending = self._record_end(job, outcome, lease, run_ms)
         if job.linked:
-            self._unlink(job, job.options, state, b"")
+            self._unlink(job, job.options, ending, b"")
+
+    def _record_end(
+        self, job: Job, outcome: Outcome, lease: Lease | None = None, run_ms: float | None = None
+    ) -> Ending:
+        started, wid = (0, "") if lease is None else (lease.claimed, lease.worker)
+        self._endings.append(Ending(trimmed(job), outcome, self._now, started, wid, run_ms))
+        return self._endings[-1]
 
     # --- leases ---
 
@@ -309,13 +332,14 @@ class Transaction:
 
     # --- unique keys, results and batches ---
 
-    def _unlink(self, job: Job, options: Custom, state: str, result: bytes) -> None:
+    def _unlink(self, job: Job, options: Custom, ending: Ending, result: bytes) -> None:
+        state = TRACK_STATES[ending.outcome]
         self._release_unique_key(job, options)
         self._unindex_steps(job, options)
         abandoned = [] if state == "success" else options.later_steps
         self._ended += abandoned
         if job.workflow:
-            self.step_events.append(StepEvent.of_deleted(job, state, result))
+            self.step_events.append(StepEvent.of_deleted(ending, result, self._details.for_step(ending)))
         if (receipt := duplicates.make_receipt(options, state == "success", self._now)) is not None:
             seconds = (receipt.until - self._now) / 1000
             self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._db.receipts)
@@ -329,8 +353,10 @@ class Transaction:
             self._ended.append(job.jid)
             failure = b"" if job.failure is None or state == "success" else to_json(job.failure_info())
             record = Tracked(self._now, state, 100 if state == "success" else None, None, result, failure)
+            record.details = self._details.encode(ending.describe())
             for jid in (job.jid, *abandoned):
                 self._batch.put(jid.encode(), encode(record), ttl=options.track_seconds, keyspace=self._db.tracks)
+                record.details = b""  # The abandoned steps have never been jobs.
 
     def _save_result(self, job: Job, options: Custom, result: bytes) -> None:
         if options.bid and result and (group := self._group(options.bid)) is not None and group.collects_results:
@@ -482,6 +508,8 @@ class Transaction:
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
         memory.schedules.update(self._ticked)
+        if self._endings:
+            memory.history.add(self._endings, now)
         memory.dead += self._dead
         memory.ended.update(self._ended)
         for queue in self._pushed:

@@ -14,8 +14,8 @@ from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.core.workflow_records import WorkflowReader
 from fastcore_services.tasks.store import job_status
 from fastcore_services.tasks.store.counters import QueueCounters
+from fastcore_services.tasks.store.history import HistoryMixin
 from fastcore_services.tasks.store.interface import (
-    STATES,
     Filter,
     Page,
     QueueStats,
@@ -23,6 +23,7 @@ from fastcore_services.tasks.store.interface import (
     State,
     StoreRules,
     Track,
+    count_states,
     too_many_jobs,
 )
 from fastcore_services.tasks.store.postgres.committer import GROUP_COLUMNS, Committer, decode_group
@@ -30,7 +31,7 @@ from fastcore_services.tasks.store.postgres.job_counts import JobCounts, LaneCou
 from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pagination import COLUMN_COUNT, page
+from fastcore_services.tasks.store.postgres.pagination import COLUMN_COUNT, PARKED, UNPARKED_EARLY, page
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import (
     CANCELLED,
@@ -38,6 +39,7 @@ from fastcore_services.tasks.store.postgres.rows import (
     DEAD,
     JobLookup,
     JobRow,
+    decode_details,
     decode_job,
     decode_row,
     limit_name,
@@ -46,7 +48,6 @@ from fastcore_services.tasks.store.postgres.sessions import Sessions
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.postgres.workflows import WorkflowRecords
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
-from fastcore_services.tasks.store.workflows import WorkflowMixin
 
 # Number of jobs deleted per transaction. It is small to bound memory use, because a job can be a megabyte.
 CHUNK_SIZE = 200
@@ -79,7 +80,7 @@ TRACK_MANY = (
 )
 
 
-class AdminMixin(WorkflowMixin):
+class AdminMixin(HistoryMixin):
     """Implements the administrative methods of `JobStore` for `PostgresStore`."""
 
     def __init__(
@@ -97,7 +98,7 @@ class AdminMixin(WorkflowMixin):
         self._limits = Limits(db, self._lanes)
         self._job_counts = JobCounts(db, timer)
         self._committer = Committer(db, self._lanes, self._limits, self._job_counts, rules, rng, notify)
-        self._lookup = JobLookup(db)
+        self._lookup, self._history = JobLookup(db), self._committer.history
         self._sessions = Sessions(db, membership)
         self.counters = QueueCounters()
         self._removed: set[str] = set()
@@ -110,20 +111,14 @@ class AdminMixin(WorkflowMixin):
 
     def counts(self, now: int) -> dict[State, int]:
         counts = self._job_counts.get(now)
+        return count_states(self._all_stats(counts), counts.get(("d", 0), EMPTY_COUNT).due)
 
-        def total(state: str) -> LaneCount:
-            matching = [count for (row_state, _), count in counts.items() if row_state == state]
-            return LaneCount(sum(count.due for count in matching), sum(count.delayed for count in matching), None)
-
-        waiting, parked, retries = total("w"), total("p"), total("r").delayed
-        delayed = waiting.delayed + parked.delayed - retries
-        return dict(
-            zip(STATES, (waiting.due + parked.due, delayed, retries, total("l").due, total("d").due), strict=True)
-        )
+    def _all_stats(self, counts: dict[tuple[str, int], LaneCount]) -> list[QueueStats]:
+        self._lanes.refresh()
+        return [self._queue_stats(name, counts) for name in self._lanes.names()]
 
     def queues(self, now: int) -> list[QueueStats]:
-        self._lanes.refresh()
-        found = [self._queue_stats(name, self._job_counts.get(now)) for name in self._lanes.names()]
+        found = self._all_stats(self._job_counts.get(now))
         self._removed -= {queue.name for queue in found if _is_used(queue)}
         return [queue for queue in found if queue.name not in self._removed]
 
@@ -142,8 +137,10 @@ class AdminMixin(WorkflowMixin):
             waiting = counts.get(("w", lane.id), EMPTY_COUNT)
             parked = counts.get(("p", lane.id), EMPTY_COUNT)
             stats.ready += waiting.due
-            stats.delayed += waiting.delayed
-            stats.held_back += parked.due + parked.delayed
+            unparked = counts.get(("u", lane.id), EMPTY_COUNT).delayed
+            stats.delayed += waiting.delayed - unparked + parked.delayed
+            stats.retries += counts.get(("r", lane.id), EMPTY_COUNT).delayed
+            stats.held_back += parked.due + unparked
             stats.leased += counts.get(("l", lane.id), EMPTY_COUNT).due
             if waiting.due and waiting.oldest is not None:
                 stats.oldest = waiting.oldest if stats.oldest is None else min(stats.oldest, waiting.oldest)
@@ -182,7 +179,7 @@ class AdminMixin(WorkflowMixin):
         return self._change_job(jid, now, lambda txn, row: None if row.job.died else txn.dead_letter(row))
 
     def discard(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, lambda txn, row: txn.drop(row, "cancelled"))
+        return self._change_job(jid, now, lambda txn, row: txn.drop(row, "discarded"))
 
     def _change_job(self, jid: str, now: int, change: Callable[[Transaction, JobRow], None]) -> bool:
         """Apply `change` to a waiting or dead job, retrying on conflict. Return False if it is missing or leased."""
@@ -231,7 +228,7 @@ class AdminMixin(WorkflowMixin):
         while rows := self._db.run("SELECT " + COLUMNS + " FROM fastcore.waiting_in(%s, %s)", (lanes, CHUNK_SIZE)):  # noqa: S608
             txn = self._committer.begin(self._clock())
             for row in map(decode_row, rows):
-                txn.drop(row, "cancelled")
+                txn.drop(row, "discarded")
             self._committer.try_commit(txn)
         self._delete_queue_settings(names)
 
@@ -243,7 +240,8 @@ class AdminMixin(WorkflowMixin):
 
     def flush(self) -> None:
         self._db.run("SELECT fastcore.flush(), fastcore.flush_workflows()")
-        self._db.run("DELETE FROM fastcore.workflow_steps")
+        self._history.clear_buffer()
+        self._db.run("WITH cleared AS (DELETE FROM fastcore.history) DELETE FROM fastcore.workflow_steps")
         self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
         self._delete_queue_settings(self._resolve_queues(["*"]))
 
@@ -283,6 +281,10 @@ class AdminMixin(WorkflowMixin):
                 yield self._track_from_row(jid, row, now)
             jids = jids[len(rows) :]
 
+    def _tracked_details(self, jid: str, now: int) -> bytes:
+        rows = self._db.run("SELECT told FROM fastcore.tracks WHERE jid = %s AND until > %s", (jid, now))
+        return decode_details(rows[0][0]) if rows else b""
+
     def _track_from_row(self, jid: str, found: tuple[Any, ...], now: int) -> Track:
         text, ended, until, in_inbox, in_workflow, parent_job, *columns = found
         job_columns, group_columns = tuple(columns[:COLUMN_COUNT]), tuple(columns[COLUMN_COUNT:])
@@ -309,13 +311,17 @@ class AdminMixin(WorkflowMixin):
         if row is None:
             return None
         job = row.job
-        info = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}
+        info: dict[str, Any] = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}
         if row.state == DEAD:
             return info | {"state": "dead", "reasons": [job_status.describe_death(job)]}
         if row.is_leased:
             until = self.track(jid, now).reserve_until or format_time(row.reserved_until)
             reason = job_status.describe_lease(row.worker, until, row.state == CANCELLED)
             return info | {"state": "leased", "reasons": [reason]}
+        query = "SELECT 1 FROM fastcore.jobs WHERE jid = %(jid)s AND (" + PARKED + " OR " + UNPARKED_EARLY + ")"  # noqa: S608
+        if job.linked and self._db.run(query, {"jid": jid, "now": now}):
+            info["held_back"] = True
+            job.run_at = min(job.run_at, now)  # A later time is the limit's, and not the job's own start time.
         reasons = list(self._blocking_reasons(job, now))
         if not any(job.queue in worker.queues and not worker.quiet for worker in self.list_workers(now)):
             reasons.append("no live worker fetches from the queue")

@@ -39,7 +39,7 @@ class Admission:
             txn, started, full = self._committer.begin(now), set[str](), set[str]()
             for row in rows:
                 if _is_expired(row.job, now):
-                    txn.drop(row, "cancelled")
+                    txn.drop(row, "expired")
                 elif row.state != TAKEN or _try_start(row, limit_states, txn, full):
                     started.add(row.job.jid)
                     if _is_unique_until_start(row.job):

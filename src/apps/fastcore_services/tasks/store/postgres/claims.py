@@ -8,6 +8,9 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from fastcore_services.tasks.core.finished import trimmed
+from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.store.history import LEASED_JOBS_MAX
 from fastcore_services.tasks.store.interface import CLAIM_BYTES_MAX, StoreUnavailableError
 from fastcore_services.tasks.store.postgres.admission import Admission
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
@@ -50,7 +53,8 @@ class ClaimRequest(Struct):
 class Lease(Struct):
     """A cached record of a worker's lease on a job, used to complete the job without first reading its database row."""
 
-    queue: str
+    job: Job
+    """The job, `trimmed` for the job history."""
     wid: str
     token: int
     claimed: int
@@ -114,8 +118,8 @@ class Claims:
             self._mark_uncertain({row.token for rows in claimed for row in rows})
         for row in chain.from_iterable(claimed):
             job = row.job
-            if not job.linked:
-                self.recent[job.jid] = Lease(job.queue, row.worker, row.token, now)
+            if not job.linked and len(self.recent) < LEASED_JOBS_MAX:
+                self.recent[job.jid] = Lease(trimmed(job), row.worker, row.token, now)
         self._raise_floors()
         results = iter(claimed)
         return [list(islice(results, len(fetch))) for fetch in fetches]

@@ -13,8 +13,10 @@ from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import build_job
 from fastcore_services.tasks.core.retry_backoff import Random
+from fastcore_services.tasks.store.history import JobHistory
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.postgres.changes import ChangeWriter, Outcome
+from fastcore_services.tasks.store.postgres.history import HistoryTable
 from fastcore_services.tasks.store.postgres.ids import JobIds
 from fastcore_services.tasks.store.postgres.job_counts import JobCounts
 from fastcore_services.tasks.store.postgres.lanes import Lanes
@@ -66,6 +68,7 @@ class Committer:
         self._rules, self._rng, self._notify = rules, rng, notify
         self._changes = ChangeWriter(db)
         self.ids = JobIds(db)
+        self.history = JobHistory(HistoryTable(db, rules.history_max), rules.history_max)
         self._workflow_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
         """Serializes this broker's changes to each workflow, so that they conflict only with those of other brokers."""
         self.ended: set[str] = set()
@@ -121,6 +124,7 @@ class Committer:
         refused = sum(push.jid in outcome.refused for push in txn.change.pushes) if outcome.refused else 0
         self._job_counts.total += len(txn.change.pushes) - refused - len(txn.change.ends)
         self.ended.update(txn.ended)
+        self.history.add(txn.endings, txn.now)
         self._lanes.expect(txn.awaited)
         if txn.awaited or txn.ended:
             self._notify(txn.awaited, txn.ended)

@@ -29,12 +29,13 @@ class JobCounts:
         self._db, self._clock = db, clock
         self._counts: dict[tuple[str, int], LaneCount] = {}
         self._duration = self._next = 0.0
+        self._is_slow = False
         self.total = 0
         """Estimated number of waiting and leased jobs: the last count plus this broker's changes since then."""
 
     def get(self, now: int) -> dict[tuple[str, int], LaneCount]:
         """Return the job counts by (state, lane id), where a lane is a queue and priority. They may be cached."""
-        if self._duration > FAST_COUNT_SECONDS:
+        if self._is_slow:
             self.refresh(now)
         else:
             self._recount(now)
@@ -50,10 +51,12 @@ class JobCounts:
 
     def _recount(self, now: int) -> None:
         started = self._clock()
-        rows = self._db.run("SELECT * FROM fastcore.census(%s)", (now,))
+        rows = self._db.run("SELECT * FROM fastcore.count_jobs(%s)", (now,))
         self._counts = {(state, lane): LaneCount(due, delayed, oldest) for state, lane, due, delayed, oldest in rows}
         self.total = sum(count.due + count.delayed for (state, _), count in self._counts.items() if state in "wpl")
-        self._duration = self._clock() - started
+        previous, self._duration = self._duration, self._clock() - started
+        # One slow query, such as the first on a new connection, must not make the counts stale for many seconds.
+        self._is_slow = min(previous, self._duration) > FAST_COUNT_SECONDS
         self._next = started + self._duration / TIME_FRACTION_MAX
 
     def has_capacity(self, jobs: int, maximum: int, now: int) -> bool:

@@ -4,6 +4,7 @@ from functools import partial
 
 from fastcore_services.tasks.store.interface import StoreRules
 from fastcore_services.tasks.store.postgres.committer import Committer
+from fastcore_services.tasks.store.postgres.history import HistoryTable
 from fastcore_services.tasks.store.postgres.inbox import Inbox
 from fastcore_services.tasks.store.postgres.leases import AUDIT_MS, Leases
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -114,6 +115,7 @@ class Maintenance:
 
     def _purge(self, now: int) -> bool:
         """Delete expired records and old dead jobs. Return whether more may remain."""
+        HistoryTable(self._db, self._rules.history_max).write([], now)
         self._db.run("SELECT fastcore.forget(%s)", (now,))
         self._db.run("DELETE FROM fastcore.workflow_steps WHERE until <= %s", (now,))
         rows = self._db.run(
@@ -122,7 +124,7 @@ class Maintenance:
         )
         txn = self._committer.begin(now)
         for row in map(decode_row, rows):
-            txn.drop(row, "dead")
+            txn.purge(row)
         # The commit fails if one of these dead jobs was requeued meanwhile. The next purge then deletes the others.
         self._committer.try_commit(txn)
         return len(rows) == CHUNK_SIZE

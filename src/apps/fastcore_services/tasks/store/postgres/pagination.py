@@ -28,7 +28,11 @@ class IndexScan(Struct):
     backwards: bool = False
 
 
-DUE: dict[State, LiteralString] = {"ready": "run_at <= %(now)s", "scheduled": "run_at > %(now)s AND NOT failed"}
+PARKED = "state = 'p' AND run_at <= %(now)s"
+UNPARKED_EARLY = "limited IS NOT NULL AND state = 'w' AND run_at > %(now)s AND run_at = unparked_at"
+"""The two kinds of held-back jobs. The second is back in its queue, and due when its rate limit lets it start."""
+DELAYED = "run_at > %(now)s AND (state = 'p' OR run_at IS DISTINCT FROM unparked_at)"
+SCHEDULED = DELAYED + " AND NOT failed"
 
 
 def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan]:
@@ -39,13 +43,14 @@ def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan
         case "leased":
             return [IndexScan("state IN ('t', 'l', 'c')", "token, id")]
         case "retries":
-            return [IndexScan("failed AND state IN ('w', 'p') AND run_at > %(now)s", "run_at, id")]
+            return [IndexScan("failed AND state IN ('w', 'p') AND " + DELAYED, "run_at, id")]
+        case "held_back":
+            return [IndexScan(UNPARKED_EARLY, "run_at, id"), IndexScan(PARKED, "limited, lane, run_at, id")]
     queues = lanes.names() if job_filter.queue is None else [job_filter.queue]
     lane_ids = [lane.id for queue in queues for lane in lanes.of_queue(queue)]
-    return [
-        *(IndexScan("state = 'w' AND lane = %(lane)s AND " + DUE[state], "run_at, id", lane) for lane in lane_ids),
-        IndexScan("state = 'p' AND " + DUE[state], "limited, lane, run_at, id"),
-    ]
+    when = "run_at <= %(now)s" if state == "ready" else SCHEDULED
+    scans = [IndexScan("state = 'w' AND lane = %(lane)s AND " + when, "run_at, id", lane) for lane in lane_ids]
+    return scans if state == "ready" else [*scans, IndexScan("state = 'p' AND " + when, "limited, lane, run_at, id")]
 
 
 def page(

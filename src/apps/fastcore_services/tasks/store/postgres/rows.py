@@ -3,7 +3,8 @@
 import msgspec
 from msgspec import Struct
 
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.job import Job, to_json
+from fastcore_services.tasks.store.interface import Track
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
@@ -50,6 +51,20 @@ def decode_row(row: Row) -> JobRow:
     """Decode a result row that has the columns in COLUMNS."""
     _, state, token, worker, lane, run_at, id, packed, claimed = row
     return JobRow(state, token, worker or "", lane, run_at, id, decode_job(packed, run_at), claimed or 0)
+
+
+def encode_status(status: Track, details: bytes) -> str:
+    """Return the `told` column of the `tracks` table. `details` is the encoded `FinishedJob`, or empty.
+
+    The details are an extra member of the status, which brokers ignore when they decode a `Track`.
+    """
+    text = to_json(status)
+    return (b'%b,"details":%b}' % (text[:-1], details) if details else text).decode()
+
+
+def decode_details(told: str) -> bytes:
+    """Return the `details` that `encode_status` was given."""
+    return bytes(msgspec.json.decode(told, type=dict[str, msgspec.Raw]).get("details", b""))
 
 
 def storable(text: str) -> str:

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from fastcore_services.tasks.core.cron import ScheduleTable
+from fastcore_services.tasks.core.finished import Ending
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, reject_result, run_time_ms
@@ -297,9 +298,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             rows = self._lookup([jid for jid in by_jid if jid not in cached])
             settled: list[tuple[JobReport, str, int]] = []
             for jid, item in by_jid.items():
-                if (lease := cached.get(jid)) is not None:
-                    txn.done_unlinked(jid, lease.queue, lease.token)
-                    settled.append((item, lease.queue, lease.claimed))
+                if (lease := cached.get(jid)) is not None and isinstance(item, Done):
+                    run_ms = run_time_ms(item, lease.claimed, now)
+                    txn.done_unlinked(Ending(lease.job, "success", now, lease.claimed, lease.wid, run_ms), lease.token)
+                    settled.append((item, lease.job.queue, lease.claimed))
                 elif (row := rows.get(jid)) is None or row.state == DEAD:
                     # The job has already ended, so ignore this outcome. Workers resend outcomes when an acknowledgement
                     # is lost.
@@ -341,6 +343,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             self._membership.next_beat,
             self._poll_at if self._awaited or self._watched else None,
             self._maintenance.next_at(),
+            self._history.flush_at,
         )
         return max(self._not_before, min(time for time in times if time is not None))
 
@@ -357,6 +360,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             if self._membership.brokers > 1:
                 self._job_counts.refresh(now)
         self._maintenance.run(now)
+        self._history.flush_if_due(now)
         self._not_before = 0
 
     def next_due(self, queues: Iterable[str], now: int) -> int | None:
@@ -470,6 +474,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         # If deregistering fails, this broker's registration still expires once its heartbeats stop.
         with contextlib.suppress(StoreUnavailableError):
             self._sessions.flush()
+            self._history.flush(self._clock())
             self._membership.leave()
         self._db.close()
 
@@ -484,7 +489,7 @@ def _stale(row: JobRow, report: JobReport, worker: Worker | None) -> RejectedErr
 
 def _apply_report(txn: Transaction, row: JobRow, report: JobReport) -> None:
     if isinstance(report, Done):
-        txn.done(row, b"" if report.result is None else bytes(report.result))
+        txn.done(row, b"" if report.result is None else bytes(report.result), run_time_ms(report, row.claimed, txn.now))
     elif isinstance(report, Failed):
         txn.failed(row, report)
     else:

@@ -6,6 +6,7 @@ import msgspec
 
 from fastcore_services.tasks.core import chains, limits, reports
 from fastcore_services.tasks.core.dead_letters import notice_for
+from fastcore_services.tasks.core.finished import TRACK_STATES, Ending, Outcome, trimmed
 from fastcore_services.tasks.core.job import DEFAULT_PRIORITY, Custom, Failure, Job, build_job
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry_backoff import Random
@@ -14,6 +15,7 @@ from fastcore_services.tasks.core.workers import cancellation_topic
 from fastcore_services.tasks.core.workflow_plan import Plan, read_plan
 from fastcore_services.tasks.core.workflow_run import StepEvent
 from fastcore_services.tasks.store import duplicates
+from fastcore_services.tasks.store.history import DetailsBudget
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, Track
 from fastcore_services.tasks.store.postgres.changes import Change, End, Move, Push
 from fastcore_services.tasks.store.postgres.ids import JobIds
@@ -27,6 +29,7 @@ from fastcore_services.tasks.store.postgres.rows import (
     WAITING,
     JobRow,
     encode_job,
+    encode_status,
     limit_name,
     storable,
 )
@@ -54,6 +57,9 @@ class Transaction:
         """Names of the rate and concurrency limits whose blocked jobs may be able to start after the commit."""
         self.awaited: list[tuple[int, int]] = []
         """(lane id, due time) for each enqueued job, used to wake workers. A lane is one queue and priority."""
+        self.endings: list[Ending] = []
+        """The jobs to add to the job history after the commit."""
+        self._details = DetailsBudget()
         self.now = now
         self._lanes, self._rules, self._rng = lanes, rules, rng
         self._holder, self._ids = holder, ids
@@ -68,7 +74,7 @@ class Transaction:
         """Return a copy that can be extended without affecting this transaction."""
         clone = Transaction(self._lanes, self._rules, self.now, self._rng, self._holder, self._ids)
         clone.change.add(self.change)
-        clone._steps = {**self._steps}
+        clone._steps, clone.endings = {**self._steps}, [*self.endings]
         clone.ended, clone.reopened, clone.awaited = [*self.ended], {*self.reopened}, [*self.awaited]
         clone._unique_keys, clone.step_events = {**self._unique_keys}, [*self.step_events]
         clone.scheduled_workflows, clone.committed_workflows = [*self.scheduled_workflows], [*self.committed_workflows]
@@ -181,7 +187,7 @@ class Transaction:
 
     # --- state changes ---
 
-    def done(self, row: JobRow, result: bytes) -> None:
+    def done(self, row: JobRow, result: bytes, run_ms: float) -> None:
         """Record that a running job has succeeded, and enqueue its follow-up job (the `then` option), if any.
 
         `result` is the job's return value as JSON, or empty if there is none.
@@ -189,9 +195,10 @@ class Transaction:
         if row.state == CANCELLED:  # A task that returns after it was cancelled may have skipped part of its work.
             self.released(row, 0)
             return
+        ending = self._record_end(row, "success", run_ms)
         if row.job.linked:
             options = row.job.options
-            self._unlink(row, "success", result)
+            self._unlink(row, ending, result)
             # Enqueue the chain's next job last, because it may need the uniqueness lock that was released above.
             if options.then:
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self.now)
@@ -206,7 +213,7 @@ class Transaction:
         deleted.
         """
         job = row.job
-        next_state = reports.fail(job, report, self.now, self._rng, self._rules.crashes_max)
+        next_state = reports.fail(job, report, self.now, self._rng, self._rules.crashes_max, row.claimed)
         if row.state == CANCELLED:
             self.drop(row, "cancelled")
         elif next_state == "waiting":
@@ -217,12 +224,12 @@ class Transaction:
             if (notice := notice_for(job, row.worker, self.now)) is not None:
                 self.admit_or_dead_letter(notice)
         else:
-            self.drop(row, "dead")
+            self.drop(row, "failed")
 
     def released(self, row: JobRow, seconds: float) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or remove it if it was cancelled."""
         if row.state == CANCELLED:
-            self.drop(row, "cancelled")
+            self.drop(row, "cancelled", max(0, self.now - row.claimed))
         else:
             self._release_limits(row.job)
             self._move(row, WAITING, time_after(self.now, seconds))
@@ -239,13 +246,26 @@ class Transaction:
             if row.job.workflow:
                 self.step_events.append(StepEvent(row.job, "failed"))
 
-    def drop(self, row: JobRow, state: str) -> None:
-        """Delete a job. If the job has status tracking enabled, `state` is kept as its final status."""
-        if row.job.linked and not row.job.died:
-            self._unlink(row, state, b"")
-        elif row.job.linked:
+    def drop(self, row: JobRow, outcome: Outcome, run_ms: float | None = None) -> None:
+        """Delete a job that has not succeeded. For `run_ms`, see `Ending`."""
+        ending = self._record_end(row, outcome, run_ms)
+        if row.job.died:
+            self.purge(row)
+            return
+        if row.job.linked:
+            self._unlink(row, ending, b"")
+        self._end(row)
+
+    def purge(self, row: JobRow) -> None:
+        """Delete a dead job without adding it to the job history."""
+        if row.job.linked:
             self.change.removed_steps += _steps_of(row.job, row.job.options)
         self._end(row)
+
+    def _record_end(self, row: JobRow, outcome: Outcome, run_ms: float | None) -> Ending:
+        started, wid = (row.claimed, row.worker) if row.is_leased and outcome != "expired" else (0, "")
+        self.endings.append(Ending(trimmed(row.job), outcome, self.now, started, wid, run_ms))
+        return self.endings[-1]
 
     def requeue(self, row: JobRow) -> None:
         """Make a waiting or permanently failed job ready to run immediately."""
@@ -266,15 +286,17 @@ class Transaction:
         if name := limit_name(job):
             self.reopened.add(name)
 
-    def done_unlinked(self, jid: str, queue: str, token: int) -> None:
+    def done_unlinked(self, ending: Ending, token: int) -> None:
         """Delete a job that has succeeded, without first reading its row. `token` is its lease's fencing token.
 
         Use `done` instead if the job needs more work when it ends, such as enqueuing a follow-up job or releasing a
         uniqueness lock.
         """
-        if queue in self._lanes.limits:
-            self.reopened.add(f"queue:{queue}")
-        self.change.ends.append(End(jid, LEASED, token))
+        job = ending.job
+        if job.queue in self._lanes.limits:
+            self.reopened.add(f"queue:{job.queue}")
+        self.change.ends.append(End(job.jid, LEASED, token))
+        self.endings.append(ending)
 
     def _end(self, row: JobRow) -> None:
         self._release_limits(row.job)
@@ -337,19 +359,21 @@ class Transaction:
                 continue
             if row.is_leased:
                 self.cancel(row)
+            elif row.job.died:
+                self.purge(row)
             else:
                 self.drop(row, "cancelled")
 
     # --- unique keys, results and batches ---
 
-    def _unlink(self, row: JobRow, state: str, result: bytes) -> None:
-        job, options = row.job, row.job.options
+    def _unlink(self, row: JobRow, ending: Ending, result: bytes) -> None:
+        job, options, state = row.job, row.job.options, TRACK_STATES[ending.outcome]
         self._release_unique_key_at_end(job, options)
         self.change.removed_steps += _steps_of(job, options)
         abandoned = [] if state == "success" else options.later_steps
         self.ended += abandoned
         if job.workflow:
-            self.step_events.append(StepEvent.of_deleted(job, state, result))
+            self.step_events.append(StepEvent.of_deleted(ending, result, self._details.for_step(ending)))
         if (receipt := duplicates.make_receipt(options, state == "success", self.now)) is not None:
             self.change.receipts.append({"jid": job.jid, **msgspec.structs.asdict(receipt)})
         # If the job belongs to a batch, update the batch's count of ended jobs. A chain of jobs (`then`) counts as one
@@ -364,10 +388,11 @@ class Transaction:
                 status.result = msgspec.Raw(result) if result else None
             elif job.failure is not None:
                 status.failure = job.failure_info()
-            until = self.now + seconds * 1000
+            until, details = self.now + seconds * 1000, self._details.encode(ending.describe())
             for jid in (job.jid, *abandoned):
                 status.jid = jid
-                self.change.tracks.append({"jid": jid, "until": until, "told": _json(status).decode()})
+                self.change.tracks.append({"jid": jid, "until": until, "told": encode_status(status, details)})
+                details = b""  # The abandoned steps have never been jobs.
 
     def release_unique_key(self, job: Job) -> None:
         """Release the job's uniqueness lock, so that another job with the same unique key can be enqueued."""

@@ -13,11 +13,20 @@ from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.embedded import database
 from fastcore_services.tasks.store.embedded.changed_limits import ChangedLimits
 from fastcore_services.tasks.store.embedded.database import BATCH_PARENT, Database, Lease, encode
+from fastcore_services.tasks.store.embedded.history import split_record
 from fastcore_services.tasks.store.embedded.workflows import decode_step, decode_workflow
 from fastcore_services.tasks.store.interface import Track
 from fastcore_services.tasks.store.postgres.lanes import KEYED
 from fastcore_services.tasks.store.postgres.pool import Row
-from fastcore_services.tasks.store.postgres.rows import CANCELLED, DEAD, LEASED, WAITING, limit_name, storable
+from fastcore_services.tasks.store.postgres.rows import (
+    CANCELLED,
+    DEAD,
+    LEASED,
+    WAITING,
+    encode_status,
+    limit_name,
+    storable,
+)
 from fastcore_services.tasks.store.postgres.sessions import Info
 
 
@@ -90,7 +99,10 @@ class Source:
             status.updated_at = format_time(known.updated)
             status.result = msgspec.Raw(known.result) if known.result else None
             status.failure = msgspec.json.decode(known.failure) if known.failure else None
-            yield jid, record.until, bool(known.state), to_json(status).decode()
+            yield jid, record.until, bool(known.state), encode_status(status, known.details)
+
+    def history(self) -> Iterator[Row]:
+        return ((jid.decode(), *split_record(value)) for jid, value in self._db.history.scan(fill_cache=False))
 
     # --- deduplication ---
 
@@ -197,6 +209,7 @@ TABLES = (
     Table(Source.cancelled, "jid"),
     Table(Source.sessions, "wid, broker, seen, timeout, expires, info"),
     Table(Source.tracks, "jid, until, ended, told", ("tracks",)),
+    Table(Source.history, "jid, ordinal, record", ("history",)),
     Table(Source.unique_keys, "key, jid, until", ("unique",)),
     Table(Source.receipts, "jid, token, blocks_until, until", ("receipts",)),
     Table(Source.idempotency_keys, "key, until, record", ("idempotency",)),

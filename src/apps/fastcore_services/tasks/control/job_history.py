@@ -1,0 +1,171 @@
+"""HTTP endpoints that list and inspect finished jobs.
+
+They are not below `/jobs`, because applications expose parts of that path to clients that must not see old arguments.
+"""
+
+import re
+from typing import Any, get_args
+
+import falcon
+import msgspec
+from msgspec import UNSET, Raw, Struct, UnsetType
+
+from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.tasks.control.job_schemas import (
+    ARGS_PREVIEW_CHARS,
+    JobDetails,
+    add_summary,
+    job_details,
+    run_seconds,
+)
+from fastcore_services.tasks.control.jobs import FILTERS, JOBS_MAX, build_filter
+from fastcore_services.tasks.control.store_access import (
+    INVALID_CURSOR,
+    StoreAccess,
+    check_parameters,
+    link_next_page,
+    time_slices,
+)
+from fastcore_services.tasks.core.finished import FinishedJob, Outcome
+from fastcore_services.tasks.core.timestamps import format_time, parse_time
+from fastcore_services.tasks.store.interface import JobStore, Track
+
+OUTCOMES = get_args(Outcome)
+NOT_KEPT = "no such job: it was never enqueued, or it has finished and is no longer in the job history (limits.history)"
+
+_BEFORE_ARGS = re.compile(r'(?:^|,)\s*"args"\s*:\s*')
+
+
+class FinishedSummary(Struct):
+    """A job in the job history."""
+
+    jid: str
+    jobtype: str
+    queue: str
+    outcome: Outcome
+    arguments: str
+    """The job's `args` as JSON, truncated."""
+    attempts: int
+    created_at: str
+    finished_at: str
+    run_seconds: float | UnsetType = UNSET
+    failure: dict[str, Any] | UnsetType = UNSET
+    """The most recent failure, without its backtrace."""
+    workflow: str | UnsetType = UNSET
+
+
+class JobHistoryViews:
+    """Handlers for `/history`."""
+
+    def __init__(self, access: StoreAccess):
+        self._access = access
+        self._parameters = {
+            "outcome": f"filter by outcome: {', '.join(OUTCOMES)}",
+            **FILTERS,
+            "limit": f"page size (default 100, maximum {JOBS_MAX})",
+            "after": "cursor from the Link header of the previous response",
+        }
+        self.endpoints = (
+            Endpoint(
+                "/history",
+                "List recently finished jobs, newest first. The Link header points to the next page.",
+                self.list_all,
+                schema=list[FinishedSummary],
+                query=self._parameters,
+            ),
+            Endpoint(
+                "/history/{jid}",
+                "Get the details of a job in any state, including the arguments and last failure of a finished one.",
+                self.show,
+                schema=JobDetails,
+                errors={404: "no such job"},
+            ),
+        )
+
+    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
+        check_parameters(req, self._parameters)
+        limit = req.get_param_as_int("limit", min_value=1, max_value=JOBS_MAX, default=100)
+        outcome: Any = req.get_param("outcome") or None
+        if outcome not in (None, *OUTCOMES):
+            raise falcon.HTTPBadRequest(description=f"outcome must be one of {', '.join(OUTCOMES)}, not {outcome!r}")
+        job_filter = build_filter(req.get_param("queue"), req.get_param("jobtype"), req.get_param("text"))
+        found: list[FinishedSummary] = []
+        after = req.get_param("after")
+        for _ in time_slices():
+            try:
+                page = self._access.read(
+                    lambda store, now: store.history(job_filter, outcome, now, after, limit - len(found))  # noqa: B023
+                )
+            except ValueError:
+                raise falcon.HTTPBadRequest(description=INVALID_CURSOR) from None
+            found += map(_summarize, page.jobs)
+            if (after := page.after) is None or len(found) >= limit:
+                break
+        resp.media = found
+        if after is not None:
+            link_next_page(req, resp, after=after)
+
+    def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
+        resp.media = self._access.read(lambda store, now: _inspect(store, now, jid))
+
+
+def _inspect(store: JobStore, now: int, jid: str) -> JobDetails:
+    job, track = store.job(jid), store.track(jid, now)
+    # With PostgreSQL, the job can be enqueued or finish between these reads.
+    if not track.is_final or (job is not None and job.died and track.state == "dead"):
+        return job_details(job or store.job(jid), track, store.explain(jid, now))
+    if (finished := store.finished(track, now)) is not None:
+        return _finished_details(finished, track)
+    if track.state == "unknown":
+        raise falcon.HTTPNotFound(description=NOT_KEPT)
+    return job_details(None, track, None)
+
+
+def _finished_details(job: FinishedJob, track: Track) -> JobDetails:
+    if not track.updated_at or parse_time(track.updated_at) < job.finished:
+        track = Track(job.jid, "unknown")  # Any status is that of an earlier job with the same id.
+    details = job_details(None, track, None)
+    add_summary(details, job)
+    details.wid, details.workflow = job.wid or UNSET, job.workflow or UNSET
+    details.failure = details.failure or _describe_failure(job, with_backtrace=True)
+    truncated = {}
+    if job.members_truncated:
+        truncated["args"] = _arguments(job)
+    else:
+        details.args = Raw(_arguments(job))
+    if job.custom_truncated:
+        truncated["custom"] = "{" + job.custom
+    else:
+        details.custom = Raw("{" + job.custom + "}")
+    details.truncated = truncated or UNSET
+    return details
+
+
+def _summarize(job: FinishedJob) -> FinishedSummary:
+    return FinishedSummary(
+        job.jid,
+        job.jobtype,
+        job.queue,
+        job.outcome,
+        _arguments(job)[:ARGS_PREVIEW_CHARS],
+        job.attempts,
+        format_time(job.created),
+        format_time(job.finished),
+        run_seconds(job.run_ms),
+        _describe_failure(job, with_backtrace=False),
+        job.workflow or UNSET,
+    )
+
+
+def _arguments(job: FinishedJob) -> str:
+    """Return the JSON of the job's `args` or, if the job is truncated, as much of it as was kept."""
+    if job.members_truncated:
+        return _BEFORE_ARGS.split(job.members, maxsplit=1)[-1]
+    return bytes(msgspec.json.decode("{" + job.members + "}", type=dict[str, Raw])["args"]).decode()
+
+
+def _describe_failure(job: FinishedJob, with_backtrace: bool) -> dict[str, Any] | UnsetType:
+    if (failure := job.failure) is None:
+        return UNSET
+    fields = {"failed_at": format_time(failure.at), "errtype": failure.errtype, "message": failure.message}
+    return {**fields, "backtrace": failure.backtrace} if with_backtrace and failure.backtrace else fields

@@ -1,0 +1,102 @@
+"""The description of a job that remains after the job itself has been deleted. Times are Unix milliseconds."""
+
+from typing import Literal
+
+import msgspec
+from msgspec import Struct
+
+from fastcore.tasks._internal.masking import mask_secrets
+from fastcore_services.tasks.core.job import Failure, Job
+
+Outcome = Literal["success", "failed", "cancelled", "expired", "discarded"]
+"""A `failed` job has `retry: 0`, so it does not enter the dead set. A `discarded` job was deleted by an operator."""
+
+TRACK_STATES: dict[Outcome, str] = {
+    "success": "success",
+    "failed": "dead",
+    "cancelled": "cancelled",
+    "expired": "cancelled",
+    "discarded": "cancelled",
+}
+"""The state that clients see for each outcome."""
+
+TEXT_BYTES_MAX = 8192
+"""Number of bytes that are kept of a job's fields, and of its `custom` object."""
+STEP_TEXT_BYTES_MAX = 1024
+"""The same for the record of a workflow step. It is smaller, because all steps of a workflow may be read at once."""
+
+
+class FinishedJob(Struct, array_like=True):
+    """A finished job, without its result and its secrets.
+
+    Fields are serialized by position, so new fields must come last and have defaults.
+    """
+
+    jid: str
+    jobtype: str
+    queue: str
+    outcome: Outcome
+    created: int
+    started: int
+    """When the attempt that ended the job began, or 0 if the job was not running when it ended."""
+    finished: int
+    attempts: int
+    run_ms: float | None
+    """The run time of the last attempt."""
+    wid: str
+    failure: Failure | None
+    workflow: str
+    members: str
+    custom: str
+    """As in `Job`, but not valid JSON if they are truncated."""
+    members_truncated: bool
+    custom_truncated: bool
+
+
+class Ending(Struct, gc=False):
+    """The end of a job. It is cheap to create, because most are never described when jobs end at a high rate."""
+
+    job: Job
+    outcome: Outcome
+    at: int
+    started: int = 0
+    wid: str = ""
+    run_ms: float | None = None
+    """The run time of the attempt that ended the job. It is None if there was none, or if `job.failure` records it."""
+
+    def describe(self, text_bytes: int = TEXT_BYTES_MAX) -> FinishedJob:
+        job = self.job
+        return FinishedJob(
+            job.jid,
+            job.jobtype,
+            job.queue,
+            self.outcome,
+            job.created,
+            self.started,
+            self.at,
+            job.failures + job.crashes + (self.run_ms is not None),
+            job.failure.run_ms if self.run_ms is None and job.failure else self.run_ms,
+            self.wid,
+            job.failure,
+            job.workflow,
+            mask_secrets(job.members[:text_bytes].decode(errors="ignore")),
+            mask_secrets(job.custom[:text_bytes].decode(errors="ignore")),
+            len(job.members) > text_bytes,
+            len(job.custom) > text_bytes,
+        )
+
+    def describe_step(self) -> FinishedJob:
+        """Return the shorter description that is kept in the record of a workflow step."""
+        finished = self.describe(STEP_TEXT_BYTES_MAX)
+        if finished.failure is not None:
+            finished.failure = msgspec.structs.replace(finished.failure, backtrace=[])
+        return finished
+
+
+def trimmed(job: Job) -> Job:
+    """Return `job`, or a smaller copy that is good only for an `Ending`."""
+    if len(job.members) <= TEXT_BYTES_MAX and len(job.custom) <= TEXT_BYTES_MAX:
+        return job
+    # The extra byte lets `describe` detect the truncation.
+    size = TEXT_BYTES_MAX + 1
+    return msgspec.structs.replace(job, members=job.members[:size], custom=job.custom[:size])

@@ -1,0 +1,46 @@
+"""The job history's records in the embedded store."""
+
+import contextlib
+from itertools import islice
+
+from fastcore_services.tasks.store.embedded.database import Database
+from fastcore_services.tasks.store.history import RETENTION_MS, Key
+from fastcore_services.tasks.store.interface import RejectedError
+
+
+def split_record(value: bytes) -> tuple[int, bytes]:
+    """Return the position and the encoded `FinishedJob` of a value in the `history` keyspace."""
+    return int.from_bytes(value[:8], "big"), value[8:]
+
+
+class HistoryKeyspace:
+    """Implements `HistoryRecords`, with an index in memory."""
+
+    def __init__(self, db: Database, size: int, now: int):
+        self._db, self._size = db, size
+        keys = sorted((split_record(value)[0], key.decode()) for key, value in db.history.scan(fill_cache=False))
+        self._positions = {jid: position for position, jid in keys}
+        """The position of each record, oldest first. Records that have expired may still be listed."""
+        if len(keys) > size:  # The limit was lowered.
+            with contextlib.suppress(RejectedError):
+                self.write([], now)
+
+    def write(self, records: list[tuple[Key, bytes]], now: int) -> None:
+        batch, positions = self._db.history.write_batch(), self._positions
+        for (position, jid), text in records:
+            positions.pop(jid, None)
+            positions[jid] = position
+            batch.put(jid.encode(), position.to_bytes(8, "big") + text, ttl=RETENTION_MS / 1000)
+        for jid in list(islice(positions, max(0, len(positions) - self._size))):
+            del positions[jid]
+            batch.delete(jid.encode())
+        self._db.write(batch)
+
+    def get(self, jid: str) -> bytes | None:
+        value = self._db.history.get(jid.encode())
+        return None if value is None else split_record(value)[1]
+
+    def page(self, before: Key | None, limit: int) -> list[tuple[Key, bytes]]:
+        keys = sorted(((position, jid) for jid, position in self._positions.items()), reverse=True)
+        texts = ((key, self.get(key[1])) for key in keys if before is None or key < before)
+        return list(islice(((key, text) for key, text in texts if text is not None), limit))

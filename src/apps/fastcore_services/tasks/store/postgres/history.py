@@ -1,0 +1,30 @@
+"""The job history's records in the PostgreSQL store."""
+
+from fastcore_services.tasks.store.history import RETENTION_MS, Key
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+
+
+class HistoryTable:
+    """Implements `HistoryRecords`. All brokers share the table and its size limit."""
+
+    def __init__(self, db: ConnectionPool, size: int):
+        self._db, self._size = db, size
+
+    def write(self, records: list[tuple[Key, bytes]], now: int) -> None:
+        positions, jids = [key[0] for key, _ in records], [key[1] for key, _ in records]
+        self._db.run(
+            "SELECT fastcore.write_history(%s::bigint[], %s::text[], %s::bytea[], %s::integer, %s::bigint)",
+            (positions, jids, [text for _, text in records], self._size, (now - RETENTION_MS) * 1000),
+        )
+
+    def get(self, jid: str) -> bytes | None:
+        rows = [] if "\0" in jid else self._db.run("SELECT record FROM fastcore.history WHERE jid = %s", (jid,))
+        return rows[0][0] if rows else None
+
+    def page(self, before: Key | None, limit: int) -> list[tuple[Key, bytes]]:
+        rows = self._db.run(
+            "SELECT ordinal, jid, record FROM fastcore.history WHERE (ordinal, jid) < (%s::bigint, %s)"
+            " ORDER BY ordinal DESC, jid DESC LIMIT %s",
+            (*(before or ((1 << 63) - 1, "")), limit),
+        )
+        return [((position, jid), text) for position, jid, text in rows]
