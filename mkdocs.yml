@@ -165,6 +165,7 @@ nav:
           - kv/leaderless.md
           - kv/memory.md
           - kv/monitoring.md
+          - kv/key-browser.md
           - kv/operations.md
           - kv/migrate.md
           - kv/backup.md

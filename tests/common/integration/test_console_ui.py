@@ -145,6 +145,21 @@ def test_every_view_in_the_navigation_works_under_the_prefix(browser: Browser, s
     visit_every_view(browser, stack.url, name)
 
 
+@pytest.mark.full
+def test_keys_under_the_prefix_require_a_user_of_the_store(browser: Browser, stack: Stack) -> None:
+    with stack.kv.client() as client:
+        client.execute_command("ACL", "SETUSER", "reader", "on", ">pw", "~*", "+@read")
+    browser.click("kv", "#instances")
+    browser.click("Keys", "#nav")
+    browser.click("Sign in to the store…")
+    browser.page.fill("dialog [name=username]", "reader")
+    browser.page.fill("dialog [name=password]", "pw")
+    browser.press("Enter")
+    browser.click("plain")
+    browser.wait_for("Change TTL…")
+    expect(browser.page.locator("main pre")).to_have_text("value")
+
+
 def visit_every_view(browser: Browser, url: str, name: str) -> None:
     """Open each view in the navigation of the instance `name`, and the first detail view that its table links to."""
     page, prefix = browser.page, f"{url}/instances/{name}/"

@@ -116,6 +116,7 @@ def test_request_is_forwarded_with_its_encoded_path_token_and_client_address(
         "Accept-Encoding": "identity",
         "Host": instance.address,
         CLIENT_HEADER: REMOTE,
+        "Forwarded": "for=unknown",
     }
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import jwt
 import pytest
 
-from tests.support.browser import Browser
+from tests.support.browser import Browser, audit
 from tests.support.ports import free_ports
 from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.waiting import eventually
@@ -101,22 +101,22 @@ def test_html_from_clients_is_escaped(browser: Browser, server: RealtimeProcess)
 
 
 @pytest.mark.full
-def test_pages_do_not_overflow_a_phone_screen(browser: Browser, server: RealtimeProcess) -> None:
-    browser.resize(360, 740)
-    try:
+def test_views_pass_the_audit(browser: Browser, server: RealtimeProcess) -> None:
+    for page, text in {
+        "overview": "Latency",
+        "connections": "ddd",
+        "connection/{client}": "Connection info",
+        "connections?slow=true": "No slow connections.",
+        "channels": "ccc",
+        f"channel/{'c' * 255}": str(2**53 + 1),
+    }.items():
+        # This client does not answer pings, so it might not last for all views.
         with server.connect(token=token("d" * 200)) as client:
             client.subscribe("c" * 255)
-            client.command("publish", channel="c" * 255, data="x" * 300)
-            for page, text in {
-                "overview": "Latency", "connections": "ddd", f"connection/{client.connect_result['client']}": "Connection info",
-                "channels": "ccc", f"channel/{'c' * 255}": "xxx",
-            }.items():  # fmt: skip
-                navigate(browser, page)
-                browser.wait_for(text)
-                wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
-                assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
-    finally:
-        browser.resize()
+            client.command("publish", channel="c" * 255, data={"id": 2**53 + 1, "text": "x" * 300})
+            navigate(browser, page.format(client=client.connect_result["client"]))
+            browser.wait_for(text)
+            audit(browser.page)
 
 
 @pytest.mark.full

@@ -8,7 +8,7 @@ import pytest
 import redis
 from redis.exceptions import ClusterDownError, MovedError, TryAgainError
 
-from tests.support.browser import Browser
+from tests.support.browser import Browser, audit
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
@@ -64,7 +64,73 @@ def run_slow_script(client: redis.Redis) -> None:
     eventually(is_logged, "the script to appear in the slow log", 60)
 
 
+def run_in_console(browser: Browser, text: str, expected: str) -> None:
+    browser.page.fill("[name=command]", text)
+    browser.press("Enter")
+    browser.wait_for(expected)
+
+
+def test_key_written_in_the_console_can_be_found_changed_and_deleted(browser: Browser, cluster: KvCluster) -> None:
+    cluster.wait_until_balanced()
+    name = f"../{HOSTILE}?#%"
+    quoted = json.dumps(name)
+    navigate(browser, "commands")
+    run_in_console(browser, f"HINCRBY {quoted} {json.dumps(HOSTILE)} 9007199254740993", "(integer) 9007199254740993")
+    run_in_console(browser, f"HKEYS {quoted}\nMULTI\nDEL {quoted}", "The remaining line was not run.")
+    assert browser.sees(f"1) {json.dumps(HOSTILE)}") and browser.sees("does not support MULTI")
+    for _ in range(3):
+        browser.press("ArrowUp")
+    assert browser.page.input_value("[name=command]") == f"HKEYS {quoted}"
+    navigate(browser, "keys")
+    browser.page.fill("[name=pattern]", "../*")
+    browser.press("Enter")
+    browser.page.wait_for_url("**/*pattern=*")
+    browser.wait_for("1 field")
+    browser.page.get_by_role("link", name=name).click()
+    browser.click("Change TTL…")
+    browser.page.fill("[name=seconds]", "36000")
+    browser.press("Enter")
+    browser.wait_for("10 h")
+    assert browser.sees("9007199254740993")
+    assert browser.run("window.owned") is None
+    browser.click("Delete…")
+    browser.click("Delete", "dialog")
+    browser.wait_for("No keys match.")
+
+
+@pytest.mark.full
+def test_views_pass_the_audit(browser: Browser, cluster: KvCluster) -> None:
+    cluster.wait_until_balanced()
+    navigate(browser, "commands")
+    run_in_console(browser, f"ECHO {'e' * 300}\nINFO\nNOSUCH", "unknown command")
+    audit(browser.page)
+    navigate(browser, "overview")
+    for number, node in cluster.nodes.items():
+        cells = browser.page.locator(f"tr[data-key='{number}'] [data-title='Groups led']")
+        eventually(
+            lambda cells=cells, node=node: cells.inner_text() == str(node.get("/status")["led_groups"]), "a count"
+        )
+    cluster.retry("RPUSH", "k" * 300, "", b"\xff\x00", "x" * 3000, *range(100))
+    cluster.retry("SET", "", HOSTILE * 1000, "EX", 1000)
+    with cluster.nodes[1].client(client_name="c" * 100) as client:
+        run_slow_script(client)
+        for page, text in {
+            "overview": "Fsync latency",
+            "groups": "cluster metadata",
+            "slow": "for i = 1",
+            "clients": "Disconnect…",
+            "keys": "(empty name)",
+            "key": "Value, from byte 0",
+            f"key?name={'k' * 300}": "952 more bytes",
+            "key?name=missing": "the key does not exist",
+        }.items():
+            navigate(browser, page)
+            browser.wait_for(text)
+            audit(browser.page)
+
+
 def test_node_can_be_drained_and_resumed_from_the_ui(browser: Browser, cluster: KvCluster) -> None:
+    navigate(browser, "overview")
     browser.wait_for("No replica moves are pending.")
     press(browser, "Drain…", "tr[data-key='3']")
     browser.wait_for("It serves until then")
@@ -106,26 +172,6 @@ def test_ui_escapes_client_input_and_can_disconnect_a_client(browser: Browser, c
 
 
 @pytest.mark.full
-def test_pages_do_not_overflow_a_phone_screen(browser: Browser, cluster: KvCluster) -> None:
-    with cluster.nodes[1].client() as client:
-        run_slow_script(client)
-    browser.resize(360, 740)
-    wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
-    try:
-        for page, text in {
-            "overview": "Clients",
-            "groups": "slots",
-            "slow": "for i = 1",
-            "clients": "No clients",
-        }.items():
-            navigate(browser, page)
-            browser.wait_for(text)
-            assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
-    finally:
-        browser.resize()
-
-
-@pytest.mark.full
 def test_down_node_can_be_marked_as_failed_from_the_ui(browser: Browser, cluster: KvCluster) -> None:
     navigate(browser, "overview")
     cluster.nodes[3].kill()
@@ -153,6 +199,23 @@ def test_standalone_ui_requires_login_and_hides_the_groups_page(tmp_path: Path) 
             navigate(browser, "overview")
             browser.wait_for("Fsync latency")
             browser.wait_for("1\nkeys")
+            audit(browser.page)
+            client.execute_command("ACL", "SETUSER", "ann", "on", ">pw", "+@read")
+            navigate(browser, "commands")
+            run_in_console(browser, "SELECT 2\nSET in-two 2\nACL SETUSER bob >hush\nECHO done", '"done"')
+            assert "hush" not in browser.run("JSON.stringify(sessionStorage)")
+            navigate(browser, "keys")
+            browser.page.select_option("[name=db]", "2")
+            browser.click("Scan")
+            browser.click("in-two")
+            browser.wait_for("1 byte")
+            browser.click("← Keys")
+            browser.click("Switch user…")
+            browser.page.fill("dialog [name=username]", "ann")
+            browser.page.fill("dialog [name=password]", "pw")
+            browser.press("Enter")
+            browser.wait_for("NOPERM")
+            audit(browser.page)
         assert browser.errors == []
     finally:
         browser.close()
@@ -168,6 +231,7 @@ def test_replicated_ui_shows_roles_and_removes_a_node_that_is_down(tmp_path: Pat
         for role in "leader", "follower":
             browser.wait_for(role)
         assert not browser.sees("Groups") and not browser.sees("replicas of each key")
+        audit(browser.page)
         cluster.nodes[3].kill()
         for action in "Mark as failed", "Drain", "Remove":
             eventually(lambda: all(group["leader"] for group in cluster.nodes[1].get("/cluster")["groups"]), "leaders")

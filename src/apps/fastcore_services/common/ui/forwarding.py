@@ -99,7 +99,8 @@ class Forwarder:
         if len(body) != (req.content_length or 0):
             raise falcon.HTTPBadRequest(description="the request body is shorter than its Content-Length")
         headers = {name: value for name in (*REQUEST_HEADERS, *PROXY_HEADERS) if (value := req.get_header(name))}
-        if host_name(req.get_header("Host", default="localhost")) not in LOCAL_NAMES:
+        # A console with a token may be exposed through a tunnel, which no header reveals.
+        if self._has_token or host_name(req.get_header("Host", default="localhost")) not in LOCAL_NAMES:
             headers.setdefault("Forwarded", "for=unknown")
         if not all(map(_is_header_safe, headers.values())):  # http.client's error would quote the token.
             raise falcon.HTTPBadRequest(description="header values must not contain control characters")

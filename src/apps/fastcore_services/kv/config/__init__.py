@@ -11,9 +11,10 @@ from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
-from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
+from fastcore_services.common.config.tls import Tls, check_client_tls, check_control_tls, check_tls
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX, REPLICAS_MAX
+from fastcore_services.kv.config.data_api import DataApi
 from fastcore_services.kv.config.leaderless import PREFIXES_MAX, Leaderless, check_prefixes
 from fastcore_services.kv.config.peer_tls import PeerTls, check_peer_tls
 from fastcore_services.kv.config.peers import PeerAddress
@@ -257,6 +258,12 @@ class Kv(ProcessSettings):
     checksum_interval: Duration = 600_000
     """In a cluster: the time between comparisons of each group's replicas by checksum. 0 disables the background check;
     `fastcore kv verify` still works."""
+    audit_log: Annotated[str, Field(min_length=1)] = "-"
+    """Where to record changes made through the control plane, as JSON lines: `-` for the server log, `off`, or the path
+    of a file to append to.
+    """
+    data_api: DataApi = DataApi()
+    """The [key browser and the command console](key-browser.md) of the web UI."""
     timeouts: Timeouts = Timeouts()
     """Timeouts for clients, the disk and elections."""
     limits: Limits = Limits()
@@ -300,6 +307,10 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
     yield from _check_secret_lengths(settings)
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)
+    if settings.data_api.tls is not None:
+        yield from check_client_tls(settings.data_api.tls, ("data_api", "tls"))
+        if settings.tls is None or not settings.is_clustered:
+            yield ("data_api", "tls"), "has no effect unless the node is in a cluster and `tls` is set; remove it"
     if settings.peer_tls is not None:
         yield from check_peer_tls(settings.peer_tls)
     if settings.peers or settings.join or settings.node:

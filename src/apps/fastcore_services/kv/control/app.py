@@ -5,11 +5,13 @@ from typing import Any
 import falcon
 
 from fastcore_services.common.control.app import create_control_app
+from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import DataPlaneAuth, data_plane_auth
 from fastcore_services.common.control.statistics import statistics
 from fastcore_services.common.ui import pages
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.control.cluster import ClusterViews
+from fastcore_services.kv.control.data_api.endpoints import READ_PATHS, DataViews
 from fastcore_services.kv.control.node import NodeViews
 from fastcore_services.kv.control.state import ServiceState
 from fastcore_services.kv.metrics import CHARTED
@@ -33,10 +35,12 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         [
             *(ClusterViews(service).endpoints if service.settings.is_clustered else []),
             *NodeViews(service).endpoints,
+            *DataViews(service).endpoints,
             statistics(CHARTED, STATISTICS, lambda: service.history),
             *pages.endpoints("kv"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
+        outer=[AuditTrail(service.settings.audit_log, exclude=READ_PATHS)],
         data_plane=_data_plane_auth(service),
     )
 
@@ -88,6 +92,7 @@ class Plane:
             return {}
         stats = node.stats()
         shown = ["clients", "blocked", "subscribers", "keys", "expires", "bytes", "log_bytes", "commands"]
+        shown += ["leaderless_keys"] if self.settings.leaderless else []
         if self._service.settings.is_clustered:
             shown += ["groups", "led_groups", "groups_without_leader", "connected"]
         mode = self.settings.mode if self.settings.is_clustered else "standalone"

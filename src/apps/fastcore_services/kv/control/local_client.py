@@ -1,4 +1,7 @@
-"""A RESP client with which the control plane runs administrative commands on its own node."""
+"""A RESP client with which the control plane runs administrative commands on its own node.
+
+It bypasses ACLs, so it must never run a command that a caller has chosen; `data_api.session` does that.
+"""
 
 from typing import Any
 
@@ -18,11 +21,11 @@ class LocalCommandError(Exception):
     """The local node did not respond, or returned an error."""
 
 
-def execute(service: ServiceState, *command: str | int) -> Any:
+def execute(service: ServiceState, *command: str | bytes | int) -> Any:
     """Run a command on a new connection and return the reply, with strings decoded. Raises LocalCommandError."""
     if service.node is None or service.draining:
         raise LocalCommandError("cannot run the command while the node is starting or shutting down")
-    commands: list[tuple[str | int, ...]] = [("CLIENT", "SETNAME", NAME)]
+    commands: list[tuple[str | bytes | int, ...]] = [("CLIENT", "SETNAME", NAME)]
     reader = Reader(encoding="utf-8", errors="replace")
     reply: Any = False
     try:

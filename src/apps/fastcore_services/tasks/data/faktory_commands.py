@@ -1,7 +1,5 @@
 """Handlers for the standard Faktory commands."""
 
-import glob
-import re
 import resource
 import time
 from typing import TYPE_CHECKING, Annotated, Any, Literal
@@ -9,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from fastcore import __version__
+from fastcore_services.common.redis_glob import to_fnmatch
 from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, to_json
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done, Failed, Report
@@ -252,17 +251,12 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     job_filter = Filter(
         jids=None if criteria.jids is None else frozenset(criteria.jids),
         jobtype=criteria.jobtype,
-        text=_to_fnmatch(criteria.regexp or ""),
+        text=to_fnmatch(criteria.regexp or ""),
     )
     jids = [job.jid for job in all_jobs(store, target, job_filter, now)]
     for jid in jids:
         command(jid, now)
     return OK
-
-
-def _to_fnmatch(pattern: str) -> str:
-    """Translate the backslash escapes and negated sets of a Redis glob pattern, which Faktory uses, for `fnmatch`."""
-    return re.sub(r"\\(.)|\[\^", lambda match: "[!" if match[1] is None else glob.escape(match[1]), pattern)
 
 
 def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:

@@ -3,11 +3,15 @@
 import { get, remove } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { duration, short } from "./format.js";
+import { duration, size } from "./format.js";
 import { table } from "./table.js";
 
+const LISTED_MAX = 100;
+
 export async function clients() {
-  const [found, status] = await Promise.all([get(["clients"]), get(["status"])]);
+  // Listing the clients opens a connection, which a concurrent request for the status would count.
+  const status = await get(["status"]);
+  const found = await get(["clients"]);
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Clients")),
     found.length === 0
@@ -21,16 +25,17 @@ export async function clients() {
                 h("b", {}, client.name || client.address),
                 h("small", { class: "soft" }, details(client)),
               ],
-              h("code", {}, client.command),
+              client.command === "NULL" ? "–" : h("code", {}, client.command),
               duration(client.idle),
               duration(client.age),
-              client.output_bytes ? badge(`${short(client.output_bytes)}B`, "warn") : "–",
+              client.output_bytes ? badge(size(client.output_bytes), "warn") : "–",
               h("button", { class: "danger", onclick: () => close(client) }, "Disconnect…"),
             ],
           })),
           "number",
         ),
-    status.clients > found.length &&
+    found.length === LISTED_MAX &&
+      status.clients > found.length &&
       h("p", { class: "soft" }, `Showing ${found.length} of ${status.clients}. CLIENT LIST shows all.`),
   ];
 }

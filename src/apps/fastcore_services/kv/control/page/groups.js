@@ -73,7 +73,7 @@ export async function groups({ query }) {
               name(group),
               group.leader ? `node ${group.leader}` : badge("none", "bad"),
               [...group.voters, ...group.learners].map((node, i) => [i > 0 && ", ", replica(group, node)]),
-              number(group.keys),
+              group.slots ? number(group.keys) : "–",
             ],
           })),
         ),

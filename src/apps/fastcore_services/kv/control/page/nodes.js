@@ -3,14 +3,14 @@
 import { post } from "./api.js";
 import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { number, short } from "./format.js";
+import { number, size } from "./format.js";
 import { table } from "./table.js";
 
 const KINDS = { up: "good", down: "bad", failed: "bad", draining: "warn", drained: "warn" };
 
 export const nodes = (cluster) =>
   table(
-    ["Node", "Zone", ...(cluster.replicated ? ["Role"] : ["Groups led", "Replicas"]), "Keys", "Memory", "Lag", "Load", ""],
+    ["Node", "Zone", ...(cluster.replicated ? ["Role"] : ["Groups led", "Group replicas"]), "Keys stored", "Memory", "Lag (entries)", "CPU", ""],
     cluster.nodes.map((node) => ({
       key: String(node.id),
       cells: [
@@ -21,9 +21,9 @@ export const nodes = (cluster) =>
           h("small", { class: "soft" }, node.clients || node.address),
         ],
         node.zone || "–",
-        ...(cluster.replicated ? [role(cluster, node)] : [number(node.led_groups), replicas(node)]),
+        ...(cluster.replicated ? [role(cluster, node)] : groupCounts(cluster, node)),
         number(node.keys),
-        `${short(node.bytes)}B`,
+        size(node.bytes),
         number(node.lag),
         `${node.load} %`,
         buttons(node, cluster.replicated),
@@ -32,11 +32,17 @@ export const nodes = (cluster) =>
     "number",
   );
 
-const replicas = (node) => [
-  number(node.replicas),
-  node.incoming_replicas > 0 && ` +${node.incoming_replicas}`,
-  node.outgoing_replicas > 0 && ` −${node.outgoing_replicas}`,
-];
+/** Renders the numbers of groups led and of replicas. As in /status and the metrics, the metadata group is left out. */
+function groupCounts({ groups }, { id }) {
+  const count = (test) => groups.filter((group) => group.slots && test(group)).length;
+  const holds = ({ voters, learners }) => voters.includes(id) || learners.includes(id);
+  const incoming = count((group) => group.goal.includes(id) && !group.voters.includes(id));
+  const outgoing = count((group) => holds(group) && !group.goal.includes(id));
+  return [
+    number(count((group) => group.leader === id)),
+    [number(count(holds)), incoming > 0 && ` +${incoming}`, outgoing > 0 && ` −${outgoing}`],
+  ];
+}
 
 function role({ groups }, { id }) {
   const { leader, voters, goal } = groups.find((group) => group.slots);

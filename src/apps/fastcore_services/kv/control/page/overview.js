@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { duration, number, short } from "./format.js";
+import { duration, number, short, size } from "./format.js";
 import { moving } from "./groups.js";
 import { nodes, replicasButton } from "./nodes.js";
 import { spanOf, spans } from "./spans.js";
@@ -40,9 +40,10 @@ const tiles = (status) =>
     "div",
     { class: "tiles" },
     [
-      [number(status.keys), "keys"],
-      [`${short(status.bytes)}B`, "memory used"],
-      [`${short(status.log_bytes)}B`, "log since last snapshot"],
+      [number(status.keys), status.mode === "sharded" ? "keys on this node" : "keys"],
+      ...(status.leaderless_keys ? [[number(status.leaderless_keys), "leaderless keys and tombstones"]] : []),
+      [size(status.bytes), "memory used"],
+      [size(status.log_bytes), "log since last snapshot"],
       [number(status.blocked), "blocked clients"],
       [number(status.subscribers), "subscribers"],
     ].map(([value, text]) => h("div", { class: "tile card" }, h("b", {}, value), text)),
@@ -62,11 +63,11 @@ function charts(history, span) {
       { name: "p99", values: history.p99, area: true },
       { name: "median", values: history.median },
     ]),
-    draw("Bytes per second", (n) => `${short(n)}B`, [
+    draw("Network traffic per second", size, [
       { name: "sent", values: history.sent_bytes, area: true },
       { name: "received", values: history.received_bytes },
     ]),
-    draw("Memory used", (n) => `${short(n)}B`, [{ name: "keys and values", values: history.key_bytes, area: true }]),
+    draw("Memory used", size, [{ name: "keys and values", values: history.key_bytes, area: true }]),
     draw("Clients", number, [{ name: "connected", values: history.clients, area: true }]),
     draw("Log entries per second", short, [{ name: "entries", values: history.log_entries, area: true }]),
   );

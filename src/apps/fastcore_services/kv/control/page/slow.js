@@ -6,11 +6,11 @@ import { duration, moment } from "./format.js";
 import { table } from "./table.js";
 
 export async function slow() {
-  const [entries, config] = await Promise.all([get(["slowlog"]), get(["config"])]);
+  const entries = await get(["slowlog"]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Slow commands")),
+    h("div", { class: "head" }, h("h1", {}, "Slow log")),
     entries.length === 0
-      ? h("p", { class: "card empty" }, `No command has taken longer than ${config["slowlog.threshold"].value}.`)
+      ? h("p", { class: "card empty" }, "The slow log is empty. It records commands that take longer than slowlog.threshold.")
       : table(
           ["Command", "Duration", "Time", "Client"],
           entries.map((entry) => ({

@@ -6,7 +6,7 @@ export async function summary(get, status) {
   const [series, diagnostics] = await Promise.all([get(["statistics"]), get(["diagnostics"])]);
   return {
     numbers: [
-      [number(status.keys), "keys"],
+      [number(status.keys), status.mode === "sharded" ? "keys on this node" : "keys"],
       [size(status.bytes), "memory used"],
       [number(status.clients), "clients"],
       "groups" in status

@@ -1,14 +1,16 @@
 // The channel list and channel detail pages.
 
-import { get, page, post } from "./api.js";
+import { exact, page, post } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { json, number, short } from "./format.js";
 import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
-const ORDERS = { clients: "Most clients", rate: "Most messages", name: "By name" };
+const ORDERS = { clients: "Most subscribers", rate: "Most publications", name: "By name" };
 const NO_HISTORY = "History is disabled for this channel. Set history_size in its namespace to enable it.";
+// `exact` keeps the source text of numbers such as 0.0, so that large integers in publications are not rounded.
+const readNumber = (value) => Number(JSON.stringify(value));
 const link = (name) => `#/channel/${encodeURIComponent(name)}`;
 
 export async function channels({ query }) {
@@ -30,7 +32,7 @@ export async function channels({ query }) {
     found.length === 0
       ? h("p", { class: "card empty" }, text ? "No matching channels." : "No active channels.")
       : table(
-          ["Channel", "Clients", "Messages per second"],
+          ["Channel", "Subscribers", "Publications per second"],
           found.map((one) => ({
             key: one.channel,
             cells: [h("a", { href: link(one.channel) }, one.channel), number(one.clients), short(one.rate)],
@@ -42,7 +44,7 @@ export async function channels({ query }) {
 }
 
 export async function channel({ about }) {
-  const one = await get(["channels", about]);
+  const one = await exact(["channels", about]);
   const tile = (value, text) => h("div", { class: "tile card" }, h("b", {}, value), text);
   const hasHistory = one.settings.history_size;
   return () => [
@@ -55,14 +57,14 @@ export async function channel({ about }) {
     h(
       "div",
       { class: "tiles" },
-      tile(number(one.clients), "clients"),
-      tile(short(one.rate), "messages per second"),
+      tile(number(one.clients), "subscribers"),
+      tile(short(readNumber(one.rate)), "publications per second"),
       one.settings.presence && tile(number(one.presence_count), "clients in presence"),
       hasHistory && tile(number(one.offset), `latest offset (epoch: ${one.epoch || "none"})`),
     ),
     hasHistory && one.publications.length > 0
       ? table(
-          ["Message", "From", "Offset"],
+          ["Data", "Publisher", "Offset"],
           one.publications.map((pub) => ({
             key: String(pub.offset),
             cells: [h("code", {}, JSON.stringify(pub.data)), pub.info?.user || "–", number(pub.offset)],

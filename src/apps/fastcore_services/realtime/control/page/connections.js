@@ -3,11 +3,10 @@
 import { get, page, remove } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { moment, number } from "./format.js";
+import { moment, number, size } from "./format.js";
 import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
-const size = (n) => (n >= 1 << 20 ? `${(n / (1 << 20)).toFixed(1)} MB` : `${Math.ceil(n / 1024)} KB`);
 const transport = (one) => `${one.transport ?? "websocket"}, ${one.protocol ?? "json"}`;
 const anonymous = () => h("span", { class: "soft" }, "anonymous");
 
@@ -28,7 +27,7 @@ export async function connections({ query }) {
     found.length === 0
       ? h("p", { class: "card empty" }, emptyMessage(filters))
       : table(
-          ["Client", "User", "Address", "Transport", "Connected", "Channels", "Lag", "Worker", ""],
+          ["Client ID", "User", "Address", "Transport", "Connected", "Subscriptions", "Lag", "Worker", ""],
           found.map((one) => ({
             key: one.client,
             cells: [
@@ -83,7 +82,7 @@ export async function connection({ about }) {
       h(
         "dl",
         {},
-        h("dt", {}, "Client"),
+        h("dt", {}, "Client ID"),
         h("dd", {}, h("code", {}, one.client)),
         h("dt", {}, "Address"),
         h("dd", {}, one.address || "–"),
@@ -101,7 +100,7 @@ export async function connection({ about }) {
     one.subscriptions.length === 0
       ? h("p", { class: "card empty" }, "No subscriptions.")
       : table(
-          ["Channel", "Type", "Expires"],
+          ["Channel", "Delivery", "Expires"],
           one.subscriptions.map((sub) => ({
             key: sub.channel,
             cells: [

@@ -24,7 +24,7 @@ start("fastcore realtime", PAGES, ({ workers }, at) => {
       here: at.name.startsWith("connection") && !isSlow,
       count: sum("num_clients"),
     },
-    { to: "connections?slow=true", name: "Slow", here: isSlow, count: sum("lagging"), bad: true },
+    { to: "connections?slow=true", name: "Slow connections", here: isSlow, count: sum("lagging"), bad: true },
     { to: "channels", name: "Channels", here: at.name.startsWith("channel") },
   ];
 });

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { bytes, duration, number, short } from "./format.js";
+import { duration, number, short, size } from "./format.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
 
@@ -13,9 +13,11 @@ export async function overview({ query }) {
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Overview"), badge(backbone, `Backbone ${backbone}`), spans("#/overview", span)),
     ...degraded.map((problem) => h("p", { class: "bad", role: "alert" }, problem)),
+    h("div", { class: "head" }, h("h2", {}, "Activity on this node")),
     charts(series, span.seconds),
+    h("div", { class: "head" }, h("h2", {}, "Workers of all nodes")),
     table(
-      ["Worker", "Backbone", "Clients", "Users", "Channels", "Subscriptions", "Slow", "Memory", "CPU time", "Uptime"],
+      ["Worker", "Backbone", "Connections", "Users", "Channels", "Subscriptions", "Slow connections", "Memory", "CPU time", "Uptime"],
       workers.map((worker) => ({
         key: worker.uid,
         cells: [
@@ -26,7 +28,7 @@ export async function overview({ query }) {
           number(worker.num_channels),
           number(worker.num_subs),
           number(worker.lagging),
-          bytes(worker.process.rss / 1024),
+          size(worker.process.rss),
           duration(worker.process.cpu),
           duration(worker.uptime),
         ],
@@ -46,7 +48,7 @@ function charts(series, span) {
   return h(
     "div",
     { class: "charts" },
-    draw("Clients", number, [
+    draw("Connections", number, [
       { name: "connected", values: series.clients, area: true },
       { name: "slow", values: series.lagging_clients },
     ]),
@@ -66,6 +68,6 @@ function charts(series, span) {
       { name: "commands", values: series.commands, area: true },
       { name: "errors", values: series.errors },
     ]),
-    draw("Bytes per second", (n) => `${short(n)}B`, [{ name: "sent", values: series.sent_bytes, area: true }]),
+    draw("Network traffic per second", size, [{ name: "sent", values: series.sent_bytes, area: true }]),
   );
 }

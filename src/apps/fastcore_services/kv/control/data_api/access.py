@@ -1,0 +1,59 @@
+"""Decides who may log in to the store through the control plane.
+
+Passing the control plane's guard grants no access to data, because monitoring systems hold the `control_token` too. A
+request also logs in as an ACL user, whose permissions the store enforces. This module covers the protections that a
+login does not: client certificates, and the fact that only local clients can reach a user without a password.
+"""
+
+import hmac
+
+import falcon
+from msgspec import Struct
+
+from fastcore_services.common.control.guard import is_local_peer
+from fastcore_services.kv.config import Kv
+
+
+class Login(Struct, frozen=True, forbid_unknown_fields=True):
+    """The credentials of an ACL user."""
+
+    username: str = "default"
+    password: str = ""
+
+
+def check_enabled(settings: Kv) -> None:
+    """Raise HTTP 404 if the settings allow nobody to use the key browser and the command console."""
+    if settings.data_api.access == "disabled":
+        raise falcon.HTTPNotFound(description="the key browser and the command console are disabled by data_api.access")
+    if settings.data_api.access == "login" and settings.tls and settings.tls.requires_client_certificate():
+        raise falcon.HTTPNotFound(
+            description="the key browser and the command console are disabled because they would bypass the store's "
+            "client certificates; to allow that, set data_api.access to trusted"
+        )
+
+
+def bearer_login(settings: Kv, req: falcon.Request) -> Login | None:
+    """Return the default user's credentials if the request's bearer token is the store's `password`."""
+    password = settings.password.get_secret_value() if settings.password else ""
+    token = (req.auth or "").partition(" ")[2].encode("latin-1")
+    return Login(password=password) if password and hmac.compare_digest(token, password.encode()) else None
+
+
+def may_omit_password(settings: Kv, req: falcon.Request) -> bool:
+    """Return whether the request may use an ACL user that has no password.
+
+    By default, that requires a caller that could as well connect to the store directly. A token or an additional host
+    name suggests that the control plane is reachable from elsewhere, perhaps through a proxy on this machine.
+    """
+    if settings.data_api.access == "trusted":
+        return True
+    has_port = any(not address.path for address in settings.listen)  # File permissions protect a Unix socket.
+    return has_port and not settings.control_token and not settings.control_hosts and _is_local_caller(req)
+
+
+def _is_local_caller(req: falcon.Request) -> bool:
+    """Return whether the request comes from this machine, and no proxy says that it has forwarded it from elsewhere."""
+    callers = [req.env.get("REMOTE_ADDR", "")]
+    for header in ("X-Forwarded-For", "X-Real-IP"):
+        callers += (req.get_header(header) or "").split(",")
+    return not req.get_header("Forwarded") and all(is_local_peer(caller.strip()) for caller in callers)

@@ -1,0 +1,174 @@
+"""The HTTP endpoints of the key browser and the command console.
+
+All of them use POST, which keeps passwords and key names out of URLs, and makes a browser ask for a CORS preflight.
+"""
+
+from collections.abc import Callable
+from typing import Annotated, Any, Literal, TypeVar
+
+import falcon
+import gevent
+import gevent.lock
+import msgspec
+from msgspec import Meta, Struct
+
+from fastcore_services.common.control import audit
+from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.kv.control.data_api import access, commands
+from fastcore_services.kv.control.data_api.quoting import split_command, unescape, unescape_pattern
+from fastcore_services.kv.control.data_api.scan import KeyPage, Scan
+from fastcore_services.kv.control.data_api.session import LOCAL, Session, checked
+from fastcore_services.kv.control.data_api.values import ValuePage, read_value
+from fastcore_services.kv.control.node import send_json
+from fastcore_services.kv.control.state import ServiceState
+
+READ_PATHS = ("/login", "/keys/scan", "/keys/value")
+"""The endpoints that change nothing, and are therefore not in the audit log."""
+DATABASES = 16
+TIMEOUT = 15.0
+CONCURRENT_MAX = 16
+BODY_BYTES = 1 << 20
+LOGGED_KEYS, LOGGED_KEY_LENGTH = 4, 64
+ERRORS = {
+    400: "the request is invalid",
+    403: "the login has failed, or the user lacks a permission",
+    404: "the endpoint is disabled, or the key does not exist",
+    409: "the store has rejected the operation",
+    503: "a node is unavailable",
+}
+
+
+class Request(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    login: access.Login | None = None
+    db: Annotated[int, Meta(ge=0, lt=DATABASES)] = 0
+
+
+class ScanRequest(Request, frozen=True):
+    pattern: Annotated[str, Meta(max_length=1024)] = "*"
+    type: Literal["", "string", "list", "set", "zset", "hash", "stream"] = ""
+    cursor: str = ""
+
+
+class KeyRequest(Request, frozen=True):
+    key: str
+
+
+class ValueRequest(KeyRequest, frozen=True):
+    cursor: str = ""
+
+
+class ExpireRequest(KeyRequest, frozen=True):
+    seconds: Annotated[int, Meta(ge=1)] | None
+    """The new TTL, or null to remove it."""
+
+
+class CommandRequest(Request, frozen=True):
+    command: Annotated[str, Meta(max_length=65_536)]
+
+
+class Identity(Struct, frozen=True):
+    user: str
+    databases: int
+    """The number of databases."""
+
+
+R = TypeVar("R", bound=Request)
+AuditFields = dict[str, Any]
+
+
+class DataViews:
+    """The endpoints that read and change keys."""
+
+    def __init__(self, service: ServiceState):
+        self._service = service
+        self._permits = gevent.lock.Semaphore(CONCURRENT_MAX)
+        self.endpoints = [
+            self._endpoint("/login", "Check the credentials of an ACL user.", Request, _identify, Identity),
+            self._endpoint("/keys/scan", "List a page of the whole store's keys.", ScanRequest, _scan, KeyPage),
+            self._endpoint("/keys/value", "Get a page of a key's value.", ValueRequest, _read, ValuePage),
+            self._endpoint("/keys/delete", "Delete a key.", KeyRequest, _delete, dict),
+            self._endpoint("/keys/expire", "Set or remove a key's TTL.", ExpireRequest, _expire, dict),
+            self._endpoint("/commands", "Run a redis-cli command line.", CommandRequest, _run, commands.CommandResult),
+        ]
+
+    def _endpoint(
+        self, path: str, summary: str, kind: type[R], action: Callable[[Session, R, AuditFields], Any], result: type
+    ) -> Endpoint:
+        def handle(req: falcon.Request, resp: falcon.Response) -> None:
+            settings = self._service.settings
+            access.check_enabled(settings)
+            try:
+                body = msgspec.json.decode(req.bounded_stream.read(), type=kind, strict=False)
+            except (msgspec.DecodeError, UnicodeDecodeError) as error:
+                raise falcon.HTTPBadRequest(description=f"the request body is invalid: {error}") from None
+            if self._permits.locked():
+                raise falcon.HTTPServiceUnavailable(
+                    description=f"{CONCURRENT_MAX} requests for keys are already in progress; try again later"
+                )
+            timeout = falcon.HTTPServiceUnavailable(
+                description=f"the store did not reply within {TIMEOUT:g} s; a change may still take effect"
+            )
+            session = Session(self._service, body.login or access.bearer_login(settings, req), body.db)
+            with self._permits, session, gevent.Timeout(TIMEOUT, timeout):
+                session.log_in(access.may_omit_password(settings, req))
+                # The name is logged only now, because that of a failed login could be a misplaced password.
+                audit.details(req).update(user=session.username, db=body.db)
+                send_json(resp, action(session, body, audit.details(req)))
+
+        return Endpoint(
+            path, summary, handle, schema=result, errors=ERRORS, method="POST", body=kind, body_bytes=BODY_BYTES
+        )
+
+
+def _identify(session: Session, body: Request, logged: AuditFields) -> Identity:
+    # Without credentials there is no AUTH, so only a command reveals that the store requires one.
+    [reply] = session.pipeline(LOCAL, [("PING",)])
+    if str(reply).startswith("NOAUTH"):
+        checked(reply)
+    return Identity(session.username, 1 if session.sharded_cluster else DATABASES)
+
+
+def _scan(session: Session, body: ScanRequest, logged: AuditFields) -> KeyPage:
+    return Scan(session, unescape_pattern(body.pattern or "*"), body.type).read_page(body.cursor)
+
+
+def _read(session: Session, body: ValueRequest, logged: AuditFields) -> ValuePage:
+    return read_value(session, unescape(body.key), body.cursor)
+
+
+def _delete(session: Session, body: KeyRequest, logged: AuditFields) -> dict[str, Any]:
+    logged.update(command="DEL", keys=_shorten([body.key]))
+    return _require_key(session.execute("DEL", unescape(body.key)))
+
+
+def _expire(session: Session, body: ExpireRequest, logged: AuditFields) -> dict[str, Any]:
+    key = unescape(body.key)
+    logged.update(command="EXPIRE" if body.seconds else "PERSIST", keys=_shorten([body.key]))
+    if body.seconds:
+        return _require_key(session.execute("EXPIRE", key, str(body.seconds)))
+    return _require_key(session.execute("PERSIST", key) or session.execute("EXISTS", key))
+
+
+def _require_key(count: int) -> dict[str, Any]:
+    if not count:
+        raise falcon.HTTPNotFound(description="the key does not exist; it may have expired or been deleted")
+    return {}
+
+
+def _run(session: Session, body: CommandRequest, logged: AuditFields) -> commands.CommandResult:
+    try:
+        arguments = split_command(body.command.encode())
+    except ValueError as error:
+        raise falcon.HTTPBadRequest(description=str(error)) from None
+    if not arguments:
+        raise falcon.HTTPBadRequest(description="the command must not be empty")
+    logged["command"] = commands.command_name(arguments) or "unknown"
+    logged["keys"] = _shorten(commands.command_keys(session, arguments))
+    result = commands.run_command(session, arguments)
+    logged["failed"] = result.is_error  # The text of an error may quote the arguments.
+    return result
+
+
+def _shorten(keys: list[str]) -> list[str]:
+    shown = [key if len(key) <= LOGGED_KEY_LENGTH else f"{key[:LOGGED_KEY_LENGTH]}..." for key in keys[:LOGGED_KEYS]]
+    return shown + ([f"({len(keys) - LOGGED_KEYS} more)"] if len(keys) > LOGGED_KEYS else [])

@@ -1,0 +1,59 @@
+"""Conversions between the bytes of keys, values and commands, and the text that a person reads or types."""
+
+import re
+
+_HEX = rb"\\x([0-9a-fA-F]{2})"
+_CONTROLS = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+_QUOTED = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127}
+_QUOTED |= {value[0]: f"\\{name.decode()}" for name, value in _CONTROLS.items()} | {ord("\\"): "\\\\", ord('"'): '\\"'}
+_ESCAPED = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {ord("\\"): "\\\\"}
+_ARGUMENT = re.compile(rb"""([^ \t\r\n"']*+)(?:"((?:\\.|[^\\"])*+)"|'((?:\\'|[^'])*+)')?(?:\s+|\Z)""", re.DOTALL)
+
+
+def split_command(line: bytes) -> list[bytes]:
+    """Split a command line into arguments by the rules of redis-cli. Raises ValueError if the quoting is invalid."""
+    line, position, arguments = line.lstrip(), 0, list[bytes]()
+    while position < len(line):
+        if not (match := _ARGUMENT.match(line, position)):
+            raise ValueError(
+                f"Invalid argument(s): each quote in argument {len(arguments) + 1} must be closed, and a closing quote "
+                "must be followed by a space"
+            )
+        bare, double, single = match.groups(b"")
+        arguments.append(bare + re.sub(_HEX + rb"|\\([\s\S])", _decode_escape, double) + single.replace(b"\\'", b"'"))
+        position = match.end()
+    return arguments
+
+
+def _decode_escape(match: re.Match[bytes]) -> bytes:
+    return bytes([int(match[1], 16)]) if match[1] else _CONTROLS.get(match[2], match[2])
+
+
+def quote(data: bytes) -> str:
+    """Return `data` in double quotes, escaped as redis-cli prints a string."""
+    return f'"{data.decode("latin-1").translate(_QUOTED)}"'
+
+
+def as_text(data: bytes, allowed: str = "") -> str | None:
+    """Decode `data` as UTF-8. Return None if that fails, or if it has unprintable characters besides `allowed`."""
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return None
+    return text if text.translate(dict.fromkeys(map(ord, allowed))).isprintable() else None
+
+
+def escape(data: bytes) -> str:
+    r"""Return printable text from which `unescape` restores `data`. It writes a backslash as \\, and bytes as \xNN."""
+    text = as_text(data)
+    return data.decode("latin-1").translate(_ESCAPED) if text is None else text.replace("\\", "\\\\")
+
+
+def unescape(text: str) -> bytes:
+    """Reverse `escape`."""
+    return re.sub(_HEX + rb"|\\(\\)", _decode_escape, text.encode())
+
+
+def unescape_pattern(text: str) -> bytes:
+    r"""Return the glob pattern `text`, with each \xNN replaced by that byte as a literal character."""
+    return re.sub(_HEX + rb"|\\.", lambda m: b"\\" + _decode_escape(m) if m[1] else m[0], text.encode())

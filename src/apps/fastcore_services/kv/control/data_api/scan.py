@@ -1,0 +1,141 @@
+"""Lists the keys of the whole store, one page at a time.
+
+The keys come from a sequence of sources: the node's own keyspace or, in a sharded cluster, each Raft group, and then
+each partition of each leaderless prefix. A cursor is `source:node:position`. It names the node because a position in
+one replica's hash table means nothing in another's.
+"""
+
+import fnmatch
+import functools
+import re
+from collections.abc import Callable
+
+import falcon
+from msgspec import Struct
+
+from fastcore.resp import ReplyError
+from fastcore_services.common.redis_glob import to_fnmatch
+from fastcore_services.kv.backup.leaderless import PARTITIONS
+from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX
+from fastcore_services.kv.cluster.view import GroupView
+from fastcore_services.kv.config.leaderless import Leaderless
+from fastcore_services.kv.control.data_api.session import LOCAL, Command, Session, UnreachableError, checked
+from fastcore_services.kv.control.data_api.values import KeyInfo, describe_keys
+
+PAGE_KEYS = 100
+"""A page ends with the step that reaches this many keys."""
+STEPS_MAX = 256
+"""Limits the work of one request if few keys match."""
+SPARSE_COUNT = 1000
+"""The COUNT of SCAN once many steps have found nothing."""
+SPARSE_STEPS = 10
+
+
+class KeyPage(Struct, frozen=True):
+    keys: list[KeyInfo]
+    cursor: str | None
+    """Continues the scan, or is null at its end. A page may be empty before the end."""
+    warnings: list[str]
+    """Why some keys are missing."""
+
+
+class Scan:
+    """One request's part of a scan for the keys that match a glob `pattern` and, unless it is empty, a type."""
+
+    def __init__(self, session: Session, pattern: bytes, kind: str):
+        self._session, self._pattern, self._kind = session, pattern, kind
+        self._found: dict[bytes, int] = {}
+        self._warnings: dict[str, None] = {}
+        self._node, self._position = LOCAL, b""
+        self._empty_steps = 0
+        self._may_list_leaderless = True
+
+    def read_page(self, cursor: str) -> KeyPage:
+        """Return the page at `cursor`, which is empty for the first page."""
+        sources = self._list_sources()
+        match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,20}):((?:[0-9a-f]{2})*)", cursor or "0:0:")
+        if not match or int(match[1]) >= len(sources):
+            raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same scan")
+        index, self._node, self._position = int(match[1]), int(match[2]), bytes.fromhex(match[3])
+        for _ in range(STEPS_MAX):
+            before = len(self._found)
+            sources[index]()
+            self._empty_steps = self._empty_steps + 1 if len(self._found) == before else 0
+            index += not self._position
+            if index == len(sources) or len(self._found) >= PAGE_KEYS:
+                break
+        following = f"{index}:{self._node}:{self._position.hex()}" if index < len(sources) else None
+        return KeyPage(describe_keys(self._session, self._found), following, list(self._warnings))
+
+    def _list_sources(self) -> list[Callable[[], None]]:
+        """Return a function for each source. It takes one step, and clears the position at the end of the source."""
+        sources: list[Callable[[], None]] = [self._scan_keyspace]
+        if cluster := self._session.sharded_cluster:
+            if not cluster.data_groups:
+                raise falcon.HTTPServiceUnavailable(description="this node has not joined a cluster yet")
+            groups = sorted(cluster.data_groups, key=lambda group: group.number)
+            sources = [functools.partial(self._scan_group, group) for group in groups]
+        literal = re.split(rb"[*?[\\]", self._pattern)[0]
+        for space in self._session.service.settings.leaderless if self._session.db == 0 else ():
+            prefix, kind = space.prefix.encode(), "set" if space.kind == "set" else "string"
+            if self._kind in ("", kind) and (literal.startswith(prefix) or prefix.startswith(literal)):
+                sources += [functools.partial(self._scan_partition, space, number) for number in range(PARTITIONS)]
+        return sources
+
+    def _scan_command(self, cursor: bytes | int) -> Command:
+        count = SPARSE_COUNT if self._empty_steps >= SPARSE_STEPS else PAGE_KEYS
+        return ["SCAN", cursor, "MATCH", self._pattern, "COUNT", count, *(["TYPE", self._kind] if self._kind else [])]
+
+    def _scan_keyspace(self) -> None:
+        cursor, keys = self._session.execute(*self._scan_command(self._position or 0))
+        self._found |= dict.fromkeys(keys, LOCAL)
+        self._position = b"" if cursor == b"0" else cursor
+
+    def _scan_group(self, group: GroupView) -> None:
+        if not self._position or self._node not in (group.leader, *group.healthy):
+            self._node, self._position = group.leader, b""
+        if not group.leader:
+            self._skip(f"Group {group.number} has no leader, so its keys are missing.")
+            return
+        # A node's cursor modulo GROUPS_MAX is the group. Without READONLY, a node that has just lost the leadership
+        # would silently skip the group.
+        commands = [("READONLY",), self._scan_command(self._position or group.number), ("READWRITE",)]
+        try:
+            cursor, keys = checked(self._session.pipeline(self._node, commands)[1])
+        except UnreachableError as error:
+            self._skip(f"Some keys are missing: {error.description}.")
+            return
+        self._found |= dict.fromkeys(keys, self._node)
+        self._position = cursor if int(cursor) % GROUPS_MAX == group.number else b""
+
+    def _scan_partition(self, space: Leaderless, number: int) -> None:
+        """List leaderless keys, which SCAN ignores, on as many replicas as a read needs."""
+        cluster, cursors = self._session.cluster, []
+        others = [node.id for node in cluster.nodes if node.state not in ("down", "failed")] if cluster else []
+        nodes = [LOCAL, *(node for node in others if cluster and node != cluster.node)]
+        for node in nodes if self._may_list_leaderless else ():
+            try:
+                [reply] = self._session.pipeline(node, [("BACKUP", "KEYS", space.prefix, number, self._position)])
+            except UnreachableError:
+                continue
+            if isinstance(reply, ReplyError) and str(reply).startswith("NOPERM"):
+                self._may_list_leaderless = False
+                break
+            if checked(reply) is None:  # The node has no replica of the partition.
+                continue
+            quorum, cursor, *keys = reply
+            self._found |= dict.fromkeys(filter(self._matches, keys), LOCAL)
+            cursors.append(cursor)
+            if len(cursors) >= quorum:
+                self._position = next(filter(None, cursors), b"")
+                return
+        if self._may_list_leaderless:
+            self._skip(f"Some keys with the prefix {space.prefix} are missing, because too few replicas responded.")
+        else:
+            self._skip("Leaderless keys are missing. Listing them requires +backup and read access to all keys.")
+
+    def _matches(self, key: bytes) -> bool:
+        return fnmatch.fnmatchcase(key.decode("latin-1"), to_fnmatch(self._pattern.decode("latin-1")))
+
+    def _skip(self, warning: str) -> None:
+        self._warnings[warning], self._position = None, b""

@@ -1,0 +1,208 @@
+"""The store connections of one HTTP request, which all have the permissions of the request's ACL user."""
+
+import contextlib
+import functools
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import falcon
+from gevent import socket
+
+from fastcore.resp import ReplyError, pack_many
+from fastcore_services.common.config.tls import ClientTls
+from fastcore_services.common.runtime.threads import in_thread
+from fastcore_services.kv.cluster.view import ClusterView
+from fastcore_services.kv.control import local_client
+from fastcore_services.kv.control.data_api.access import Login
+from fastcore_services.kv.control.data_api.replies import ReplyLimits, ReplyParser
+from fastcore_services.kv.control.state import ServiceState
+
+if TYPE_CHECKING:
+    import ssl
+
+Command = Sequence[str | bytes | int]
+
+LOCAL = 0
+"""Stands for this node where a node ID is expected."""
+CONNECT_SECONDS = 3.0
+KEY_BYTES = 65_536
+BROWSING = ReplyLimits(string_bytes=KEY_BYTES, total_bytes=32 << 20, elements=1_000_000)
+DENIED = ("NOAUTH", "NOPERM", "WRONGPASS", "DENIED")
+TEMPORARY = ("BUSY", "LOADING", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "UNKNOWN", "MISCONF")
+
+
+class UnreachableError(falcon.HTTPServiceUnavailable):
+    """No connection to a node could be opened, so it has received no command."""
+
+
+def checked(reply: Any) -> Any:
+    """Return `reply`, or raise the HTTP error that corresponds to it if it is an error reply."""
+    if not isinstance(reply, ReplyError):
+        return reply
+    text = str(reply)
+    status = 403 if text.startswith(DENIED) else 503 if text.startswith(TEMPORARY) else 409
+    raise falcon.HTTPError(status, description=text)
+
+
+class Session(contextlib.ExitStack):
+    """Runs commands as one user in one database. Its methods raise HTTP errors. Leaving it closes its connections."""
+
+    def __init__(self, service: ServiceState, login: Login | None, db: int):
+        super().__init__()
+        self.service, self.db, self._login = service, db, login
+        self.username = (login or Login()).username
+        self.was_truncated = False
+        """Whether a reply has exceeded its limits."""
+        self._connections: dict[int, tuple[socket.socket, Any]] = {}
+        self._failures: dict[int, UnreachableError] = {}
+
+    @functools.cached_property
+    def cluster(self) -> ClusterView | None:
+        return self.service.cluster.view() if self.service.cluster else None
+
+    @property
+    def sharded_cluster(self) -> ClusterView | None:
+        return None if self.service.settings.is_replicated else self.cluster
+
+    def log_in(self, may_omit_password: bool) -> None:
+        """Authenticate on this node, which must precede all other calls."""
+        if not may_omit_password:
+            if self._login is None:
+                raise falcon.HTTPForbidden(
+                    description="access to keys requires the name and password of a user of the store; if the store "
+                    "has no password, set one, or set data_api.access to trusted"
+                )
+            self._require_password()
+        self._connect(LOCAL)
+        if not may_omit_password:
+            self._require_password()  # A follower may have learned of a change while it checked the password.
+
+    def _require_password(self) -> None:
+        """Reject a user without a password, for which AUTH accepts any password."""
+        try:
+            rules = local_client.execute(self.service, "ACL", "GETUSER", self.username)
+        except local_client.LocalCommandError as error:
+            raise falcon.HTTPServiceUnavailable(description=str(error)) from None
+        if rules and "nopass" in rules[rules.index("flags") + 1]:
+            raise falcon.HTTPForbidden(
+                description=f"the user {self.username} has no password, so only direct clients may use it; sign in as "
+                "a user with a password, or set data_api.access to trusted"
+            )
+
+    def execute(self, *command: str | bytes | int) -> Any:
+        """Run a command on the node that serves its keys, and return its reply unless that is an error."""
+        return checked(self.route([command])[0][1])
+
+    def route(
+        self, commands: Sequence[Command], node: int = LOCAL, limits: ReplyLimits = BROWSING
+    ) -> list[tuple[int, Any]]:
+        """Send `commands` to `node` and follow redirects. Return the final node and the reply for each command."""
+        results: dict[int, tuple[int, Any]] = {}
+        pending = {node: list(range(len(commands)))}
+        for _ in range(3):
+            redirected = defaultdict[int, list[int]](list)
+            for target, indexes in pending.items():
+                replies = self.pipeline(target, [commands[index] for index in indexes], limits)
+                for index, reply in zip(indexes, replies, strict=True):
+                    results[index] = target, reply
+                    if (leader := self._redirect_target(reply)) not in (None, self._normalize(target)):
+                        redirected[leader or LOCAL].append(index)
+            pending = redirected
+        return [results[index] for index in range(len(commands))]
+
+    def _redirect_target(self, reply: Any) -> int | None:
+        if not (isinstance(reply, ReplyError) and str(reply).startswith("MOVED ") and self.sharded_cluster):
+            return None
+        # A script can forge a redirect, so the credentials go only to members of the cluster.
+        address = _split_address(str(reply).rpartition(" ")[2])
+        members = (node.id for node in self.sharded_cluster.nodes if _split_address(node.clients) == address)
+        return next(map(self._normalize, members), None)
+
+    def _normalize(self, node: int) -> int:
+        return LOCAL if self.cluster and node == self.cluster.node else node
+
+    def pipeline(self, node: int, commands: Sequence[Command], limits: ReplyLimits = BROWSING) -> list[Any]:
+        """Send `commands` to `node` and return the replies, including errors.
+
+        With limits other than BROWSING, there must be one command, whose reply may be incomplete (`was_truncated`).
+        """
+        node = self._normalize(node)
+        if node not in self._connections:
+            self._connect(node)
+        try:
+            return self._exchange(node, commands, limits)
+        except OSError as error:
+            raise falcon.HTTPServiceUnavailable(
+                description=f"no reply arrived, so the command may or may not have been executed: {error}"
+            ) from None
+
+    def _exchange(self, node: int, commands: Sequence[Command], limits: ReplyLimits = BROWSING) -> list[Any]:
+        connection, stream = self._connections[node]
+        connection.sendall(pack_many(map(tuple, commands)))
+        parser, replies = ReplyParser(stream, limits), []
+        for _ in commands:
+            replies.append(parser.read())
+            if parser.is_exhausted:
+                del self._connections[node]
+                self.was_truncated = True
+                if limits is BROWSING:
+                    raise falcon.HTTPConflict(description="the store's reply is too large; use a Redis client instead")
+        return replies
+
+    def _connect(self, node: int) -> None:
+        if node in self._failures:
+            raise self._failures[node]
+        # The local connection starts with all permissions. RESET turns it into that of an ordinary new client.
+        setup: list[Command] = [("RESET",)] if node == LOCAL else []
+        setup += [("AUTH", self._login.username, self._login.password)] if self._login else []
+        setup += [("SELECT", self.db)] if self.db else []
+        try:
+            connection = self._open_local() if node == LOCAL else self._open_remote(node)
+            self._connections[node] = connection, self.enter_context(connection.makefile("rb"))
+            for command in setup:
+                checked(self._exchange(node, [command])[0])
+        except OSError as error:
+            self._connections.pop(node, None)
+            advice = "; check data_api.tls" if node != LOCAL and self.service.settings.tls else ""
+            name = f"node {node}" if node != LOCAL else "this node"
+            self._failures[node] = UnreachableError(description=f"cannot connect to {name}: {error}{advice}")
+            raise self._failures[node] from None
+        except falcon.HTTPError:
+            self._connections.pop(node, None)
+            raise
+
+    def _open_local(self) -> socket.socket:
+        if self.service.node is None or self.service.draining:
+            raise ConnectionRefusedError("it is starting or shutting down")
+        connection, server_side = socket.socketpair()
+        self.enter_context(connection)
+        with server_side:
+            self.service.node.add_client(server_side)
+        return connection
+
+    def _open_remote(self, node: int) -> socket.socket:
+        address = next((one.clients for one in self.cluster.nodes if one.id == node), "") if self.cluster else ""
+        if not address:
+            raise ConnectionRefusedError("it is not a member of the cluster")
+        host, port = _split_address(address)
+        connection: Any = self.enter_context(socket.create_connection((host, int(port)), CONNECT_SECONDS))
+        if self.service.settings.tls:
+            name = self._tls.server_name or host
+            connection = self.enter_context(self._tls_context.wrap_socket(connection, server_hostname=name))
+        connection.settimeout(None)  # The request as a whole has a deadline.
+        opened: socket.socket = connection
+        return opened
+
+    @property
+    def _tls(self) -> ClientTls:
+        return self.service.settings.data_api.tls or ClientTls()
+
+    @functools.cached_property
+    def _tls_context(self) -> "ssl.SSLContext":
+        return in_thread(self._tls.ssl_context)
+
+
+def _split_address(address: str) -> tuple[str, str]:
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), port

@@ -1,0 +1,181 @@
+"""Reads the type, TTL and size of keys, and their values one page at a time."""
+
+import codecs
+import re
+from collections import defaultdict
+from collections.abc import Mapping
+
+import falcon
+import gevent
+from msgspec import Struct
+
+from fastcore.resp import ReplyError
+from fastcore_services.kv.control.data_api.quoting import as_text, escape
+from fastcore_services.kv.control.data_api.replies import Truncated
+from fastcore_services.kv.control.data_api.session import KEY_BYTES, LOCAL, Command, Session
+
+PAGE_ROWS = 100
+PAGE_BYTES = 1 << 20
+"""A page has fewer rows if the average element is so large that it would exceed this size."""
+STRING_PAGE_BYTES = 16_384
+CELL_BYTES = 2048
+STREAM_FIELDS_MAX = 50
+LENGTH_COMMANDS = {
+    "string": "STRLEN",
+    "list": "LLEN",
+    "set": "SCARD",
+    "zset": "ZCARD",
+    "hash": "HLEN",
+    "stream": "XLEN",
+}
+
+
+class KeyInfo(Struct):
+    key: str
+    r"""The name, with a backslash written as \\ and unprintable bytes as \xNN."""
+    type: str | None = None
+    ttl_ms: str | None = None
+    """The remaining time as a decimal string, because it may exceed 2^53. Null if the key does not expire."""
+    memory_bytes: int | None = None
+    length: int | None = None
+    """The number of elements, or of bytes in a string."""
+    leaderless: str | None = None
+    """The CRDT type of a leaderless key."""
+    error: str | None = None
+    """Why the key cannot be inspected."""
+
+
+class Cell(Struct, frozen=True):
+    text: str
+    is_escaped: bool = False
+    """Whether the data is binary, so that `text` is escaped like a key's name."""
+    omitted_bytes: int = 0
+
+
+class ValuePage(Struct, frozen=True):
+    info: KeyInfo
+    columns: list[str]
+    rows: list[list[Cell]]
+    cursor: str | None
+    """The position of the next page, or null if this is the last one."""
+
+
+Rows = tuple[list[str], list[list[Cell]], str | None]
+
+
+def describe_keys(session: Session, keys: Mapping[bytes, int]) -> list[KeyInfo]:
+    """Describe the keys that still exist, ordered by name. `keys` maps each one to the node that probably serves it."""
+    found: dict[bytes, KeyInfo] = {}
+    by_node = defaultdict[int, list[bytes]](list)
+    for key, node in keys.items():
+        if isinstance(key, Truncated):
+            found[key] = KeyInfo(escape(key[:CELL_BYTES]), error=f"the name is longer than {KEY_BYTES} bytes")
+        else:
+            by_node[node].append(key)
+    for node, names in by_node.items():
+        found |= _describe_on_node(session, names, node)
+    return [found[key] for key in sorted(found)]
+
+
+def _describe_on_node(session: Session, keys: list[bytes], node: int) -> dict[bytes, KeyInfo]:
+    found: dict[bytes, KeyInfo] = {}
+    queries: list[tuple[KeyInfo, str, Command]] = []
+    spaces = session.service.settings.leaderless if session.db == 0 else ()
+    for key, (_, kind) in zip(keys, session.route([("TYPE", key) for key in keys], node), strict=True):
+        if len(key) > CELL_BYTES:
+            gevent.sleep(0)  # Escaping many long names would delay the node's clients.
+        if isinstance(kind, ReplyError):
+            found[key] = KeyInfo(escape(key), error=str(kind))
+        elif kind != b"none":
+            crdt = next((space.kind for space in spaces if key.startswith(space.prefix.encode())), None)
+            info = found[key] = KeyInfo(escape(key), kind.decode(), leaderless=crdt)
+            queries.append((info, "ttl_ms", ("PTTL", key)))
+            if crdt is None:
+                queries.append((info, "memory_bytes", ("MEMORY", "USAGE", key)))
+            if crdt in (None, "set"):
+                queries.append((info, "length", (LENGTH_COMMANDS[kind.decode()], key)))
+    replies = session.route([command for _, _, command in queries], node)
+    for (info, field, _), (_, reply) in zip(queries, replies, strict=True):
+        if isinstance(reply, int) and reply >= 0:
+            setattr(info, field, str(reply) if field == "ttl_ms" else reply)
+        elif isinstance(reply, ReplyError) and field == "ttl_ms":  # Otherwise the key would seem not to expire.
+            info.error = str(reply)
+    return found
+
+
+def read_value(session: Session, key: bytes, cursor: str) -> ValuePage:
+    """Return the page of the key's value at `cursor`, which is empty for the first page."""
+    session.execute("TYPE", key)  # Unlike `describe_keys`, this raises an error if the key is forbidden or unavailable.
+    info = next(iter(describe_keys(session, {key: LOCAL})), None)
+    if info is None or info.type is None:
+        raise falcon.HTTPNotFound(description="the key does not exist; it may have expired or been deleted")
+    if not re.fullmatch(r"([0-9]{1,20}(-[0-9]{1,20})?)?" if info.type == "stream" else "[0-9]{0,20}", cursor):
+        raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same value")
+    count = max(1, min(PAGE_ROWS, PAGE_BYTES * (info.length or 1) // (info.memory_bytes or 1)))
+    if info.type == "stream":
+        return ValuePage(info, *_read_stream(session, key, cursor, count))
+    start = int(cursor or 0)
+    if info.leaderless:
+        return ValuePage(info, *_read_leaderless(session, key, info.leaderless, start))
+    if info.type == "string":
+        return ValuePage(info, *_read_string(session, key, start))
+    if info.type in ("list", "zset"):
+        return ValuePage(info, *_read_range(session, key, info, start, count))
+    columns = ["Field", "Value"] if info.type == "hash" else ["Member"]
+    following, items = session.execute("HSCAN" if info.type == "hash" else "SSCAN", key, start, "COUNT", count)
+    rows = [list(map(_cell, row)) for row in sorted(_group(items, len(columns)))]
+    return ValuePage(info, columns, rows, None if following == b"0" else following.decode())
+
+
+def _read_string(session: Session, key: bytes, start: int) -> Rows:
+    data = session.execute("GETRANGE", key, start, start + STRING_PAGE_BYTES)
+    cell = _cell(data, STRING_PAGE_BYTES)
+    following = str(start + len(data) - cell.omitted_bytes) if cell.omitted_bytes else None
+    return ["Value"], [[Cell(cell.text, cell.is_escaped)]], following
+
+
+def _read_range(session: Session, key: bytes, info: KeyInfo, start: int, count: int) -> Rows:
+    last = start + count - 1
+    if info.type == "list":
+        columns, items = ["Index", "Element"], session.execute("LRANGE", key, start, last)
+        rows = [[Cell(str(index)), _cell(item)] for index, item in enumerate(items, start)]
+    else:
+        columns, items = ["Member", "Score"], session.execute("ZRANGE", key, start, last, "WITHSCORES")
+        rows = [list(map(_cell, row)) for row in _group(items, 2)]
+    return columns, rows, str(last + 1) if len(rows) == count and last + 1 != info.length else None
+
+
+def _read_stream(session: Session, key: bytes, cursor: str, count: int) -> Rows:
+    entries = session.execute("XRANGE", key, cursor or "-", "+", "COUNT", count + 1)
+    rows = []
+    for entry_id, items in entries[:count]:
+        fields = _group(items, 2)
+        rows += [[_cell(entry_id), *map(_cell, field)] for field in fields[:STREAM_FIELDS_MAX]]
+        if len(fields) > STREAM_FIELDS_MAX:
+            rows.append([_cell(entry_id), Cell("…"), Cell(f"({len(fields) - STREAM_FIELDS_MAX} more fields)")])
+    return ["Entry ID", "Field", "Value"], rows, entries[count][0].decode() if len(entries) > count else None
+
+
+def _read_leaderless(session: Session, key: bytes, kind: str, start: int) -> Rows:
+    """Read a leaderless value. No command returns a part of one, so it is divided into pages here."""
+    if kind in ("register", "counter"):
+        return ["Value"], [[_cell(session.execute("GET", key) or b"", KEY_BYTES)]], None
+    if kind == "set":
+        column, items = "Member", sorted(session.execute("SMEMBERS", key))
+    else:
+        column, items = "Sibling", (session.execute("SIBLINGS", key) or [])[1:]
+    end = start + PAGE_ROWS
+    return [column], [[_cell(item)] for item in items[start:end]], str(end) if end < len(items) else None
+
+
+def _group(items: list[bytes], size: int) -> list[list[bytes]]:
+    return [items[start : start + size] for start in range(0, len(items), size)]
+
+
+def _cell(data: bytes, limit: int = CELL_BYTES) -> Cell:
+    size, shown = data.size if isinstance(data, Truncated) else len(data), data[:limit]
+    # Cutting a multibyte character in half would make text look binary.
+    whole = shown[: codecs.utf_8_decode(shown, "ignore", False)[1]] if size > limit else shown
+    if (text := as_text(whole, allowed="\t\r\n")) is not None:
+        return Cell(text, False, size - len(whole))
+    return Cell(escape(shown), True, size - len(shown))

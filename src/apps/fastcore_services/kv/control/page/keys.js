@@ -1,0 +1,166 @@
+// The key browser: the list of keys, and the value of one key.
+
+import { dangerButton, openDialog } from "./dialog.js";
+import { badge, h } from "./dom.js";
+import { duration, number, size } from "./format.js";
+import { send, userButtons } from "./store.js";
+import { table } from "./table.js";
+
+const TYPES = ["string", "list", "set", "zset", "hash", "stream"];
+const NAME_SHOWN = 200; // The number of characters of a key's name in a list or a title.
+
+// The name is a query parameter, because it may be empty or consist of dots.
+const link = (page, parameters) =>
+  `#/${page}?${new URLSearchParams(Object.entries(parameters).filter(([, value]) => value))}`;
+const shorten = (key) => (key === "" ? "(empty name)" : key.length > NAME_SHOWN ? `${key.slice(0, NAME_SHOWN)}…` : key);
+const ttl = ({ ttl_ms: ms, error }) => (error ? "–" : ms === null ? "no expiry" : duration(Number(ms) / 1000));
+const type = (info) => [info.type ?? "–", info.leaderless && badge(`leaderless ${info.leaderless}`)];
+const memory = (info) => (info.memory_bytes === null ? "–" : size(info.memory_bytes));
+const refresh = () => dispatchEvent(new Event("changed"));
+
+function length({ type, length }) {
+  if (length === null) return "–";
+  const [one, many] = { string: ["byte"], hash: ["field"], list: ["element"], stream: ["entry", "entries"] }[type] ?? ["member"];
+  return `${number(length)} ${length === 1 ? one : (many ?? `${one}s`)}`;
+}
+
+export async function keys({ query }, session) {
+  const filter = { pattern: query.get("pattern") ?? "", type: query.get("type") ?? "", db: query.get("db") ?? "0" };
+  const cursor = query.get("cursor") ?? "";
+  const page = await send(["keys", "scan"], { ...filter, cursor });
+  const empty = page.cursor ? "No keys match so far." : cursor ? "No more keys match." : "No keys match.";
+  return () => [
+    h("div", { class: "head" }, h("h1", {}, "Keys"), h("div", { class: "buttons" }, userButtons(session.user))),
+    filterForm(filter, session.databases),
+    page.warnings.map((warning) => h("p", { class: "bad", role: "alert" }, warning)),
+    page.keys.length === 0
+      ? h("p", { class: "card empty" }, empty)
+      : table(
+          ["Key", "Type", "TTL", "Length", "Memory"],
+          page.keys.map((info) => ({ cells: [keyLink(info, filter), type(info), ttl(info), length(info), memory(info)] })),
+          "number",
+        ),
+    pager("keys", filter, cursor, page.cursor, page.keys.length ? "Next page" : "Continue scanning"),
+  ];
+}
+
+function keyLink({ key, type, error }, filter) {
+  const name = h("span", { class: "data" }, shorten(key));
+  return [
+    type ? h("a", { href: link("key", { name: key, ...filter }), "aria-label": !key.trim() && "blank name" }, name) : name,
+    error && h("small", { class: "soft" }, error),
+  ];
+}
+
+function filterForm(filter, databases) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    const target = link("keys", Object.fromEntries(new FormData(event.target)));
+    if (target === location.hash) refresh();
+    else location.hash = target;
+  };
+  const select = (name, label, options) =>
+    h(
+      "select",
+      { name, "aria-label": label },
+      options.map(([value, text]) => h("option", { value, selected: value === filter[name] }, text)),
+    );
+  const label = "Pattern, such as user:*";
+  return h(
+    "form",
+    { class: "search", role: "search", onsubmit, "data-key": JSON.stringify(filter) },
+    h("input", { type: "search", name: "pattern", value: filter.pattern, placeholder: label, "aria-label": label, autocomplete: "off" }),
+    select("type", "Type", [["", "All types"], ...TYPES.map((name) => [name, name])]),
+    databases > 1 && select("db", "Database", Array.from({ length: databases }, (_, db) => [String(db), `Database ${db}`])),
+    h("button", {}, "Scan"),
+  );
+}
+
+const pager = (page, parameters, cursor, next, label = "Next page") =>
+  h(
+    "div",
+    { class: "buttons" },
+    cursor && h("a", { class: "button", href: link(page, parameters) }, "First page"),
+    next && h("a", { class: "button", href: link(page, { ...parameters, cursor: next }) }, label),
+  );
+
+export async function key({ query }) {
+  const filter = { pattern: query.get("pattern"), type: query.get("type"), db: query.get("db") ?? "0" };
+  const target = { key: query.get("name") ?? "", db: filter.db };
+  const cursor = query.get("cursor") ?? "";
+  const { info, columns, rows, cursor: next } = await send(["keys", "value"], { ...target, cursor });
+  const facts = () => ({ Type: type(info), Database: target.db, TTL: ttl(info), Length: length(info), Memory: memory(info) });
+  return () => [
+    h("p", {}, h("a", { href: link("keys", filter) }, "← Keys")),
+    h(
+      "div",
+      { class: "head" },
+      h("h1", { class: "data" }, shorten(info.key)),
+      h(
+        "div",
+        { class: "buttons" },
+        h("button", { onclick: refresh }, "Refresh"),
+        (!info.leaderless || info.leaderless === "register") &&
+          h("button", { onclick: () => changeTtl(target, info) }, "Change TTL…"),
+        deleteButton(target, link("keys", filter)),
+      ),
+    ),
+    h(
+      "section",
+      { class: "card" },
+      h("dl", {}, Object.entries(facts()).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
+    ),
+    info.key.length > NAME_SHOWN &&
+      h("details", { class: "card" }, h("summary", {}, "Full name"), h("pre", { tabindex: 0 }, info.key)),
+    columns[0] === "Value"
+      ? h(
+          "section",
+          { class: "card" },
+          h("h2", {}, cursor || next ? `Value, from byte ${number(Number(cursor))}` : "Value"),
+          h("pre", { tabindex: 0 }, cell(rows[0][0])),
+        )
+      : rows.length === 0
+        ? h("p", { class: "card empty" }, next || cursor ? "This page has no elements." : "The value has no elements.")
+        : table(columns, rows.map((row) => ({ cells: row.map(cell) }))),
+    pager("key", { name: target.key, ...filter }, cursor, next),
+  ];
+}
+
+const cell = ({ text, is_escaped: isEscaped, omitted_bytes: omitted }) => [
+  text === "" ? badge("empty") : h("span", { class: "data" }, text),
+  isEscaped && badge("binary"),
+  omitted > 0 && badge(`${number(omitted)} more bytes`, "warn"),
+];
+
+function changeTtl(target, info) {
+  openDialog({
+    title: `Change the TTL of ${shorten(info.key)}`,
+    fields: [
+      {
+        name: "seconds",
+        label: "TTL in seconds",
+        value: info.ttl_ms === null ? "" : String((BigInt(info.ttl_ms) + 999n) / 1000n),
+        inputmode: "numeric",
+        pattern: "[1-9][0-9]*",
+        hint: "A positive whole number. Leave it empty to keep the key until it is deleted.",
+      },
+    ],
+    action: "Apply",
+    run: async ({ seconds }) => {
+      await send(["keys", "expire"], { ...target, seconds: seconds || null });
+      return seconds ? "The TTL has been set." : "The key no longer expires.";
+    },
+  });
+}
+
+const deleteButton = (target, list) =>
+  dangerButton("Delete…", {
+    title: `Delete ${shorten(target.key)}?`,
+    text: "The key and its value are deleted permanently.",
+    action: "Delete",
+    run: async () => {
+      await send(["keys", "delete"], target);
+      location.hash = list;
+      return "The key has been deleted.";
+    },
+  });

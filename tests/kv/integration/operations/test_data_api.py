@@ -1,0 +1,288 @@
+"""The endpoints of the key browser and the command console: data, access control and clusters."""
+
+import json
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+import trustme
+
+from tests.support.kv.cluster import SMALL_LOG, KvCluster
+from tests.support.kv.data_api import call, read_pages, read_rows, run, scan
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import SECONDS, eventually
+
+LEADERLESS = (
+    "leaderless: [{prefix: 'tags:', kind: set, n: 2, r: 1, w: 2}, {prefix: 'cart:', kind: siblings, n: 2, r: 2, w: 1},"
+    " {prefix: 'views:', kind: counter, n: 1}]\n"
+)
+REQUESTS = {
+    "/login": {},
+    "/keys/scan": {},
+    "/keys/value": {"key": "k"},
+    "/keys/delete": {"key": "k"},
+    "/keys/expire": {"key": "k", "seconds": 1},
+    "/commands": {"command": "GET k"},
+}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
+    process = KvProcess(tmp_path_factory.mktemp("kv"), SMALL_LOG + LEADERLESS)
+    yield process
+    process.stop()
+
+
+@pytest.fixture
+def client(node: KvProcess) -> Iterator[redis.Redis]:
+    with node.client() as connection:
+        connection.flushall()
+        yield connection
+
+
+def statuses(node: KvProcess, headers: dict[str, str] | None = None, **body: object) -> set[int]:
+    return {call(node, path, headers, **fields, **body)[0] for path, fields in REQUESTS.items()}
+
+
+def test_scan_pages_through_the_keys_of_a_pattern_type_and_database(node: KvProcess, client: redis.Redis) -> None:
+    names = sorted(f"user:{number}" for number in range(350))
+    client.mset(dict.fromkeys(names, "x"))
+    client.hset("user:hash", "a", "b")
+    run(node, "SET user:elsewhere 1", db=3)
+    assert len(read_pages(node, "/keys/scan", pattern="user:*")) > 1
+    assert scan(node, pattern="user:*", type="string") == names
+    assert scan(node, type="hash") == ["user:hash"]
+    assert scan(node, db=3) == ["user:elsewhere"]
+    for invalid in {"db": 16}, {"type": "tree"}, {"cursor": "9999:0:"}, {"cursor": "x"}, {"count": 1}:
+        assert call(node, "/keys/scan", **invalid)[0] == 400
+
+
+def test_any_key_name_can_be_listed_read_and_deleted(node: KvProcess, client: redis.Redis) -> None:
+    names = [b"", b".", b"..", b"a/b?c#d", b"\xff\x00\n", rb"\xff\x00", b"<b>", "né\u202e".encode(), b"k" * 60_000]
+    client.mset({name: number for number, name in enumerate(names)})
+    listed = scan(node, type="string")
+    assert sorted(int(read_rows(node, key)[0][0]) for key in listed) == list(range(len(names)))
+    assert scan(node, pattern=r"\xff*") == [r"\xff\x00\x0a"]
+    assert [call(node, "/keys/delete", key=key)[0] for key in listed] == [200] * len(names)
+    assert client.dbsize() == 0
+    assert call(node, "/keys/delete", key="")[0] == call(node, "/keys/value", key="")[0] == 404
+    client.set("k" * 100_000, 1)
+    assert "longer than" in call(node, "/keys/scan", pattern="k*")[1]["keys"][0]["error"]
+
+
+def test_values_of_every_type_are_paged_completely(node: KvProcess, client: redis.Redis) -> None:
+    items = [f"{number:03}" for number in range(300)]
+    client.set("string", "a" + "é" * 20_000)
+    client.rpush("list", *items)
+    client.sadd("set", *items)
+    client.hset("hash", mapping=dict.fromkeys(items, "v"))
+    client.zadd("zset", {item: int(item) for item in items})
+    with client.pipeline() as pipe:
+        for item in items:
+            pipe.xadd("stream", {"f": item}, f"{2**64 - 1}-{int(item)}")
+        pipe.execute()
+    assert "".join(text for [text] in read_rows(node, "string")) == "a" + "é" * 20_000
+    assert read_rows(node, "list") == [[str(int(item)), item] for item in items]
+    assert sorted(read_rows(node, "set")) == [[item] for item in items]
+    assert sorted(read_rows(node, "hash")) == [[item, "v"] for item in items]
+    assert read_rows(node, "zset") == [[item, str(int(item))] for item in items]
+    assert read_rows(node, "stream") == [[f"{2**64 - 1}-{int(item)}", "f", item] for item in items]
+    client.rpush("large", b"\xff" * 1_000_000)
+    [[_, cell]] = call(node, "/keys/value", key="large")[1]["rows"]
+    assert cell == {"text": r"\xff" * 2048, "is_escaped": True, "omitted_bytes": 1_000_000 - 2048}
+
+
+def test_ttl_can_be_set_and_removed(node: KvProcess, client: redis.Redis) -> None:
+    client.set("k", "value")
+    assert call(node, "/keys/expire", key="k", seconds="1000")[0] == 200
+    info = call(node, "/keys/value", key="k")[1]["info"]
+    assert client.pttl("k") <= int(info["ttl_ms"]) <= 1_000_000
+    assert (info["type"], info["length"], info["memory_bytes"]) == ("string", 5, client.memory_usage("k"))
+    assert [call(node, "/keys/expire", key="k", seconds=bad)[0] for bad in (0, -1, "x", 2**63 - 1)] == [400] * 3 + [409]
+    assert [call(node, "/keys/expire", key="k", seconds=None)[0] for _ in range(2)] == [200, 200]
+    assert client.ttl("k") == -1
+    assert call(node, "/keys/expire", key="missing", seconds=None)[0] == 404
+
+
+def test_console_parses_and_prints_like_redis_cli(node: KvProcess, client: redis.Redis) -> None:
+    lines = [
+        r'''SET "a b" "\x00\xFF\xzz\n\a\q\"\\é"''',
+        "  GET\t'a b'  ",
+        r"""RPUSH l '' "" 'it\'s\n' a"b c" a\b 5 6 7 8 9""",
+        "LRANGE l 0 -1",
+        "LRANGE nothing 0 -1",
+        "GET nothing",
+        "GET l",
+        "INCRBY n 9223372036854775807",
+        "EVAL \"return {1, {2, {}, {'x', false}}, {ok='fine'}, {err='ERR bad'}}\" 0",
+        "NOSUCH x",
+    ]
+    invalid = ['ECHO "a', "ECHO 'a", 'ECHO "a"b', "ECHO 'a''b'", r'ECHO "a\"', r"ECHO 'a\'"]
+    ours = [run(node, line) for line in lines]
+    assert {call(node, "/commands", command=line)[0] for line in [*invalid, " "]} == {400}
+    client.flushall()
+    command, text = ["redis-cli", "--no-raw", "-p", str(node.port)], "\n".join(lines + invalid)
+    theirs = subprocess.run(command, input=text, capture_output=True, text=True, check=True, timeout=SECONDS).stdout
+    printed = [line for line in theirs.splitlines() if not line.endswith("s)") or not line[1].isdigit()]  # No timings.
+    assert printed == "\n".join(ours).splitlines() + ["Invalid argument(s)"] * len(invalid)
+    assert run(node, "INFO server").startswith("# Server\n")
+
+
+def test_console_bounds_replies(node: KvProcess, client: redis.Redis) -> None:
+    client.set("string", "x" * 1_000_000)
+    client.rpush("list", *range(20_000))
+    assert run(node, "GET string").endswith('x" (934,464 more bytes)')
+    for command in "LRANGE list 0 -1", "MGET" + " string" * 20:
+        result = call(node, "/commands", command=command)[1]
+        assert len(result["output"]) < 400_000 and "only its beginning" in result["notes"][0]
+
+
+def test_console_selects_databases_and_rejects_commands_that_need_a_connection(node: KvProcess) -> None:
+    assert [call(node, "/commands", command=f"SELECT {db}", db=1)[1]["db"] for db in (2, 99)] == [2, 1]
+    for command in [
+        "multi",
+        "EXEC",
+        "WATCH k",
+        "AUTH x",
+        "HELLO 3",
+        "RESET",
+        "QUIT",
+        "MONITOR",
+        "SUBSCRIBE c",
+        "BLPOP k 0",
+        "WAIT 1 0",
+        "READONLY",
+        "client reply off",
+        "CLIENT SETNAME x",
+        "CONSISTENCY READ any",
+        "XREAD COUNT 1 block 0 STREAMS s $",
+    ]:
+        status, problem = call(node, "/commands", command=command)
+        assert status == 422 and command.split()[0].upper() in problem["detail"]
+    assert run(node, "XREAD STREAMS block 0") == "(nil)"
+    assert "NOGROUP" in run(node, "XREADGROUP GROUP block block STREAMS s >")
+
+
+def test_changes_are_logged_without_values_or_secrets(node: KvProcess) -> None:
+    for command in "SET logged hush1", "ACL SETUSER ann >hush2", "hush3", "CONFIG hush4", "AUTH hush5", 'SET k "hush6':
+        call(node, "/commands", command=command)
+    call(node, "/commands", command="PING", login={"username": "hush7", "password": "hush8"})
+    call(node, "/keys/delete", key="logged")
+    node.wait_for_line('"command": "DEL", "keys": ."logged"')
+    assert '"user": "default", "db": 0, "command": "SET", "keys": ["logged"], "failed": false' in node.log_text()
+    assert '"command": "ACL SETUSER"' in node.log_text()
+    assert "hush" not in node.log_text()
+
+
+def test_store_without_a_password_is_closed_to_web_pages_and_proxied_callers(node: KvProcess) -> None:
+    assert statuses(node, {"Content-Type": "text/plain"}) == {415}
+    assert statuses(node, {"Host": "evil.example"}) == {421}
+    for name, value in {
+        "Sec-Fetch-Site": "cross-site",
+        "X-Forwarded-For": "192.0.2.1, 127.0.0.1",
+        "Forwarded": "for=192.0.2.1",
+        "Fastcore-Console-Client": "192.0.2.1",
+    }.items():
+        assert statuses(node, {name: value}) == {403}, name
+
+
+def test_control_token_grants_only_the_permissions_of_a_user_with_a_password(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, f"{SMALL_LOG}{LEADERLESS}control_token: the-token-of-prometheus\n")
+    node.token = "the-token-of-prometheus"
+    try:
+        with node.client() as client:
+            client.mset({"k": "secret", "open:1": "public"})
+            client.execute_command("ACL", "SETUSER", "ann", "on", ">pw", "%R~open:*", "+@read")
+            client.execute_command("ACL", "SETUSER", "guest", "on", "nopass", "~*", "+@all")
+            ann = {"username": "ann", "password": "pw"}
+            for login in None, {"password": "any"}, {"username": "guest"}, ann | {"password": "wrong"}:
+                assert statuses(node, login=login) == {403}, login
+            assert statuses(node, {"Authorization": ""}, login=ann) == {401}
+            assert read_rows(node, "open:1", login=ann) == [["public"]]
+            assert "NOPERM" in run(node, "GET k", login=ann)
+            assert call(node, "/keys/value", key="k", login=ann)[0] == 403
+            assert call(node, "/keys/delete", key="open:1", login=ann)[0] == 403
+            page = call(node, "/keys/scan", login=ann)[1]
+            assert [(info["key"], info["length"]) for info in page["keys"]] == [("k", None), ("open:1", 6)]
+            assert "+backup" in page["warnings"][0]
+            client.execute_command("ACL", "SETUSER", "ann", "off")
+            assert statuses(node, login=ann) == {403}
+    finally:
+        node.stop()
+
+
+@pytest.mark.full
+def test_password_as_bearer_token_has_the_permissions_of_the_default_user(tmp_path: Path) -> None:
+    (tmp_path / "users").write_text("user default on ~open:* +@all -@admin\n")
+    node = KvProcess(tmp_path, f"{SMALL_LOG}password: pw\nacl_file: {tmp_path}/users\n")
+    try:
+        assert statuses(node) == {401}
+        node.token = "pw"
+        assert run(node, "SET open:1 x") == "OK"
+        assert "NOPERM" in run(node, "GET k") and "NOPERM" in run(node, "ACL SETUSER default ~*")
+    finally:
+        node.stop()
+
+
+def write_certificates(directory: Path) -> str:
+    """Write a CA and a certificate, and return a `tls` setting that requires client certificates."""
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(directory / "ca.pem")
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(directory / "node.pem")
+    return f"tls: {{certificate: {directory}/node.pem, key: {directory}/node.pem, ca_file: {directory}/ca.pem}}\n"
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("has_certificates", [True, False])
+def test_endpoints_are_disabled_by_client_certificates_or_the_setting(tmp_path: Path, has_certificates: bool) -> None:
+    setting = write_certificates(tmp_path) if has_certificates else "data_api: {access: disabled}\n"
+    node = KvProcess(tmp_path, f"{SMALL_LOG}password: pw\n{setting}")
+    node.token = "pw"
+    try:
+        assert statuses(node, login={"password": "pw"}) == {404}
+    finally:
+        node.stop()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("mode", ["sharded", "replicated"])
+def test_every_node_of_a_cluster_serves_all_keys(tmp_path: Path, mode: str) -> None:
+    settings = write_certificates(tmp_path) + LEADERLESS + "password: pw\n" + "replicas: 2\n" * (mode == "sharded")
+    certificate = {"file": f"{tmp_path}/node.pem", "key": f"{tmp_path}/node.pem"}
+    tls = {"ca_file": f"{tmp_path}/ca.pem", "certificate": certificate}
+    settings += f"data_api: {json.dumps({'access': 'trusted', 'tls': tls})}\n"
+    cluster = KvCluster(tmp_path, 3, settings, groups=5, replicated=mode == "replicated")
+    try:
+        nodes = list(cluster.nodes.values())
+        for node in nodes:
+            node.token = "pw"
+        if mode == "sharded":
+            cluster.wait_until_balanced()
+        names = [f"{{{tag}}}{number}" for tag in range(10) for number in range(150)]
+        for start in range(0, len(names), 150):
+            assert run(nodes[0], "MSET " + " ".join(f"{name} v" for name in names[start : start + 150])) == "OK"
+        leaderless = [f"{prefix}:{number}" for prefix in ("tags", "views") for number in range(6)]
+        for name in leaderless:
+            command = f"SADD {name} a" if name.startswith("tags") else f"INCR {name}"
+            eventually(lambda command=command: run(nodes[1], command) == "(integer) 1", command)
+        assert [run(nodes[2], f"SET cart:1 {value}") for value in "ab"] == ["OK", "OK"]
+        for node in nodes:
+            eventually(lambda node=node: scan(node) == sorted([*names, *leaderless, "cart:1"]), "all keys")
+            assert scan(node, pattern="*s:[1]") == ["tags:1", "views:1"]
+            assert [read_rows(node, name) for name in names[::150]] == [[["v"]]] * 10
+            assert sorted(read_rows(node, "cart:1")) == [["a"], ["b"]]
+            assert (read_rows(node, "tags:1"), read_rows(node, "views:1")) == ([["a"]], [["1"]])
+            assert run(node, "DBSIZE") == "(integer) 1500"
+        assert {call(nodes[2], "/keys/delete", key=name)[0] for name in [*names[::150], "tags:1"]} == {200}
+        forged = run(nodes[0], "EVAL \"return redis.error_reply('MOVED 1 127.0.0.1:1')\" 1 k")
+        assert forged == "(error) MOVED 1 127.0.0.1:1"
+        assert run(nodes[1], "FLUSHALL") == "OK"
+        assert scan(nodes[0], pattern="{*") == []
+        if mode == "sharded":
+            assert call(nodes[0], "/keys/scan", db=1)[0] == 409
+            nodes[2].kill()
+            eventually(lambda: any(page["warnings"] for page in read_pages(nodes[0], "/keys/scan")), "a warning")
+    finally:
+        cluster.kill()
