@@ -226,6 +226,21 @@ def test_password_as_bearer_token_has_the_permissions_of_the_default_user(tmp_pa
         node.stop()
 
 
+@pytest.mark.full
+def test_trusted_access_still_applies_the_rules_of_the_default_user(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, f"{SMALL_LOG}control_token: the-operators-token\ndata_api: {{access: trusted}}\n")
+    node.token = "the-operators-token"
+    try:
+        assert run(node, "ACL SETUSER default resetkeys ~open:*") == "OK"
+        assert "NOPERM" in run(node, "GET k")
+        assert run(node, "CONFIG SET requirepass pw") == "OK"
+        assert "NOAUTH" in run(node, "GET open:1")
+        assert call(node, "/login")[0] == call(node, "/keys/scan")[0] == 403
+        assert run(node, "GET open:1", login={"password": "pw"}) == "(nil)"
+    finally:
+        node.stop()
+
+
 def write_certificates(directory: Path) -> str:
     """Write a CA and a certificate, and return a `tls` setting that requires client certificates."""
     authority = trustme.CA()
