@@ -1,15 +1,16 @@
-"""A TCP relay that can simulate silent packet loss."""
+"""A TCP relay that can simulate latency and silent packet loss."""
 
 import contextlib
 import socket
 import threading
+import time
 
 
 class Relay:
-    """Forwards connections to a local port."""
+    """Forwards connections to a local port, and delays the data by `latency` seconds in each direction."""
 
-    def __init__(self, port: int):
-        self._to = port
+    def __init__(self, port: int, latency: float = 0):
+        self._to, self._latency = port, latency
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         self._open: list[tuple[socket.socket, socket.socket]] = []
@@ -41,6 +42,8 @@ class Relay:
     def _forward(self, source: socket.socket, destination: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
+                if self._latency:
+                    time.sleep(self._latency)
                 if source not in self._blackholed:
                     destination.sendall(data)
         if source not in self._blackholed:

@@ -4,8 +4,8 @@
 
 /* When a query parameter or cookie is part of a rate limit key, its decoded value is truncated to this many bytes. */
 #define DECODED_MAX 4096
-/* Maximum Redis round trips per request. Several may be needed, because other requests can use up the quota leased from
- * Redis first. */
+/* Maximum Redis round trips per request. Several are needed only at the limit, when Redis grants fewer units than the
+ * waiting requests need. */
 #define ROUNDS_MAX 3
 
 struct fc_limit_state {
@@ -250,6 +250,9 @@ static void reject(fc_exchange *ex, struct fc_limit_state *state)
 
 /* --- waiting for Redis -------------------------------------------------------------------------------------------- */
 
+/* A waiter has one quota request for each limit for which this is true, in the order of the limits. */
+static bool needs_quota(const fc_limit_use *use) { return use->limit->allowances && !use->charged && !use->decided; }
+
 static bool add_quota_request(fc_quota_wait *wait, const fc_exchange *ex, const fc_limit_use *use)
 {
     const fc_limit *limit = use->limit;
@@ -281,7 +284,7 @@ static void wait_for_quota(fc_exchange *ex, struct fc_limit_state *state)
     fc_quota_wait *wait = fc_quota_wait_new(proxy_of(req)->quotas, ex, on_complete);
     bool ok = wait != NULL;
     for (uint32_t i = state->first; ok && i < state->n; i++)
-        if (state->uses[i].limit->allowances && !state->uses[i].charged && !state->uses[i].decided)
+        if (needs_quota(&state->uses[i]))
             ok = add_quota_request(wait, ex, &state->uses[i]);
     if (!ok) {
         if (wait)
@@ -330,10 +333,24 @@ static bool decide(fc_exchange *ex, struct fc_limit_state *state)
     return true;
 }
 
+/* Mark a limit as charged with units that Redis granted to this request. They bypass the allowance, where they could
+ * expire, or be taken by another request, before this one resumes. */
+static void accept_grant(fc_limit_use *use, uint64_t now_ns)
+{
+    uint64_t left, until_ns;
+    fc_allowance_take(use->limit->allowances, use->fingerprint, now_ns, 0, &left, &until_ns);
+    use->charged = use->allowance = use->decided = true;
+    fill_distributed_result(use, now_ns, true, left, now_ns);
+}
+
 static void on_complete(fc_quota_wait *wait)
 {
     fc_exchange *ex = wait->owner;
     struct fc_limit_state *state = state_of(ex);
+    const fc_quota_request *request = wait->requests;
+    for (uint32_t i = state->first; i < state->n; i++)
+        if (needs_quota(&state->uses[i]) && request++->granted)
+            accept_grant(&state->uses[i], exchange_loop(ex)->now_ns);
     state->wait = NULL;
     ex->state = EX_ROUTE;
     if (!decide(ex, state))

@@ -45,7 +45,7 @@ cdef extern from "fc/proxy/quota_queue.h" nogil:
         uint64_t fingerprint
         uint64_t cost, lease_ns
         fc_gcra quota
-        bint reject_when_full
+        bint reject_when_full, granted
         uint32_t name_at, name_len, text_at, text_len
     ctypedef struct fc_quota_wait:
         fc_quota_wait *next
@@ -134,6 +134,7 @@ cdef class QuotaRequest:
     cdef readonly bytes name, key
     cdef readonly uint64_t cost, interval, span, burst, lease, debt
     cdef public uint64_t waiting
+    cdef uint64_t admitted     # The number of waiting HTTP requests for which Redis has granted quota.
 
     cdef void record_debt(self, uint64_t now, uint64_t debt) noexcept
 

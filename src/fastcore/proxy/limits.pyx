@@ -228,6 +228,8 @@ cdef class QuotaRequest:
     def grant(self, uint64_t units, uint64_t until, uint64_t debt):
         """Record that Redis granted this machine `units` of quota for the rate limit key `self.key`.
 
+        The waiting requests get their units first. Later requests can use the remainder.
+
         Args:
             until: The `time.monotonic_ns` value at which unused units expire.
             debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
@@ -237,6 +239,8 @@ cdef class QuotaRequest:
         """
         cdef uint64_t now = fc_monotonic_ns()
         self.record_debt(now, debt)
+        self.admitted = min(units // self.cost, self.waiting)
+        units -= self.admitted * self.cost
         return fc_allowance_grant(&self.queue.held.allowances, self.fingerprint, now, units, until)
 
     def refuse(self, uint64_t until, uint64_t debt):
@@ -271,6 +275,7 @@ cdef class Batch:
 
     cdef fc_quota_wait *waits
     cdef readonly list requests
+    cdef dict by_key  # Maps (fingerprint, cost) to an element of `requests`.
     # The queue that these requests came from. This reference keeps it from being freed before they resume.
     cdef QuotaQueue queue
 
@@ -281,8 +286,15 @@ cdef class Batch:
         """Resume this batch's HTTP requests, which were waiting for quota from Redis. Each checks its limits again."""
         cdef fc_quota_wait *wait = self.waits
         cdef fc_quota_wait *after
+        cdef QuotaRequest request
+        cdef uint32_t i
         self.waits = NULL
         while wait is not NULL:
+            for i in range(wait.n if wait.owner is not NULL else 0):
+                request = self.by_key.get((wait.requests[i].fingerprint, wait.requests[i].cost))
+                if request is not None and request.admitted:
+                    request.admitted -= 1
+                    wait.requests[i].granted = True
             after = wait.next
             fc_quota_complete(wait)
             wait = after
@@ -341,7 +353,7 @@ cdef class QuotaQueue:
         cdef QuotaRequest request
         cdef dict found = {}
         cdef uint32_t i
-        batch.queue, batch.waits = self, wait
+        batch.queue, batch.waits, batch.by_key = self, wait, found
         while wait is not NULL:
             for i in range(wait.n if wait.owner is not NULL else 0):
                 at = (wait.requests[i].fingerprint, wait.requests[i].cost)

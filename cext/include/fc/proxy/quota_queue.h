@@ -2,8 +2,9 @@
  *
  * Each request spends units of a limit's quota. A machine leases units from Redis in batches and stores them locally
  * (fc/shm/allowance.h). A request that finds none left is enqueued with the keys that it needs. The Redis client drains
- * the queue (fc_quota_dequeue_all), stores the units it obtains, and resumes the requests (fc_quota_complete), which
- * then check again. While Redis is unreachable, nothing is enqueued and each limit applies its fallback policy.
+ * the queue (fc_quota_dequeue_all), gives the units it obtains to the waiting requests, stores the rest, and resumes
+ * the requests (fc_quota_complete). Those that got none check again. While Redis is unreachable, nothing is enqueued
+ * and each limit applies its fallback policy.
  *
  * Reachability is tracked by an epoch counter in shared memory, which is odd while Redis is unreachable. Replies to
  * requests from an earlier epoch are discarded, so that a machine never spends leased units and its local fallback
@@ -33,6 +34,7 @@ typedef struct fc_quota_request {
     uint64_t fingerprint, cost, lease_ns;
     fc_gcra quota;
     bool reject_when_full;
+    bool granted;               /* Set by the Redis client if Redis has charged `cost` for this request. */
     uint32_t name_at, name_len; /* Span of the limit's Redis name in fc_quota_wait.text. */
     /* Offset and length in fc_quota_wait.text of the request values that the limit is keyed by, such as the client
      * address. Each value has a 4-byte length prefix. */

@@ -15,6 +15,7 @@ from tests.support.gateway.process import Gateway
 from tests.support.gateway.rate_limits import check_bound, count, parsed, post_control, statuses
 from tests.support.http1 import get
 from tests.support.redis_server import RedisServer
+from tests.support.relay import Relay
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import eventually
 
@@ -43,11 +44,17 @@ def gateways(
     started: list[Gateway] = []
 
     def start(
-        limits: str, names: str = "k", route: str = "", more: str = "", timeout: str = "5s", **options: int
+        limits: str,
+        names: str = "k",
+        route: str = "",
+        more: str = "",
+        timeout: str = "5s",
+        url: str = "",
+        **options: int,
     ) -> Gateway:
         text = (
             f'upstreams: {{u: {{targets: ["{serving.address}"]}}}}\n'
-            f"redis: {{url: '{redis_server.url}', retry_interval: 50ms, timeout: {timeout}}}\n"
+            f"redis: {{url: '{url or redis_server.url}', retry_interval: 50ms, timeout: {timeout}}}\n"
             f"rate_limits: {{{limits}}}\nroutes: [{{path: /, upstream: u, rate_limits: [{names}]{route}}}]\n{more}\n"
         )
         started.append(Gateway(tmp_path_factory.mktemp("gateway"), text, **options))  # type: ignore[arg-type]
@@ -91,6 +98,18 @@ def test_quota_reserved_in_advance_admits_many_requests_per_redis_query(gateways
     gateway = gateways("k: {rate: 100000, shared: true, lease: 1s}")
     assert set(statuses(gateway, *[get("/")] * 1000)) == {200}
     assert gateway.metrics()["limit_redis_requests_total"] < 100
+
+
+def test_requests_within_the_limit_are_admitted_if_redis_replies_after_the_lease_has_ended(
+    gateways: Callable[..., Gateway], redis_server: RedisServer
+) -> None:
+    with contextlib.closing(Relay(redis_server.port, latency=0.01)) as slow:
+        limits = (
+            "k: {rate: 1000, shared: true, lease: 10ms}, trial: {rate: 1000, shared: true, lease: 10ms, dry_run: true}"
+        )
+        gateway = gateways(limits, "k, trial", url=f"redis://127.0.0.1:{slow.port}")
+        assert statuses(gateway, *[get("/")] * 5) == [200] * 5
+        assert gateway.metrics()["limit_redis_requests_total"] == 10, "each request must need only one round trip"
 
 
 def test_burst_in_the_ratelimit_policy_header_excludes_quota_prefetched_from_redis(

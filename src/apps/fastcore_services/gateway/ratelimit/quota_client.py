@@ -168,7 +168,7 @@ class QuotaClient:
 def apply_reply(request: QuotaRequest, reply: list[int], started: int, timeout: int) -> None:
     """Grant or refuse a request for rate limit quota according to Redis's reply. All times are in nanoseconds.
 
-    Granted quota expires `request.lease` (or `timeout`, if that is 0) after `started`, the time at which the call to
+    Unused quota expires `request.lease` (or `timeout`, if that is 0) after `started`, the time at which the call to
     Redis began. Counting from the start of the call ensures that a slow reply cannot extend the quota's validity.
     """
     units, debt_s, debt_n, wait_s, wait_n = reply
