@@ -40,7 +40,7 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --o
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full test-jitter lint format docs check-c asan tsan refs fuzz bench flame annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-jitter chaos lint format docs check-c asan tsan refs fuzz bench flame annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -77,6 +77,10 @@ test-full: test check-c docs ## test plus check-c, docs, chaos, leaks, all brows
 	$(PY) -m pytest -m full tests/packaging >build/packaging.log 2>&1 & \
 	$(PYTEST_PARALLEL) -m full --ignore-glob '*/chaos/*' --ignore tests/packaging && $(PY) -m pytest tests/*/chaos; \
 	status=$$?; wait $$! || status=1; cat build/packaging.log; exit $$status
+
+chaos: dev ## run the fault tests of all services, and print the operations that were acknowledged, lost and duplicated
+	@tools/system-packages test
+	$(PY) -m pytest --verbosity=1 tests/*/chaos
 
 # The fuzz test starts a sanitized server, which does not allow another preloaded library.
 test-jitter: dev ## run the integration tests (or TESTS=path) with random pauses, to expose races

@@ -19,6 +19,8 @@ from tests.support.fork_server import FORK_SERVERS
 # Test classes inherit from the contracts, whose failed assertions should show their values too.
 pytest.register_assert_rewrite("tests.support.contracts")
 
+pytest_plugins = ["tests.support.chaos_report"]
+
 settings.register_profile(
     "fastcore",
     derandomize="FASTCORE_SEED" not in os.environ,

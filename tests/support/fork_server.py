@@ -1,6 +1,6 @@
 """Starts `fastcore` commands by forking a process that has already imported them.
 
-Imports are most of the CPU time that a service needs to start, and the tests start more than a thousand services. A
+Imports are most of the CPU time that a service needs to start, and the tests start many services. A
 fork server imports exactly what one subcommand imports, and then forks a child that calls `main()` for each request.
 The children of one server share Python's hash seed, and /proc shows the server's command line and environment for them.
 """

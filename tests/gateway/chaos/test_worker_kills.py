@@ -6,6 +6,7 @@ clients' counts. FASTCORE_SOAK_SECONDS sets the duration (default 3; a full soak
 
 import collections
 import contextlib
+import functools
 import gzip
 import hashlib
 import os
@@ -15,6 +16,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.support.chaos_report import FaultCounts, Report
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.gateway.http2_frames import Client as Http2Client
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
@@ -58,12 +60,14 @@ routes:
 """
 
 
-def origin(wire: Wire) -> None:
-    """Echo the request body, or the path if there is no body."""
+def origin(received: list[str], wire: Wire) -> None:
+    """Echo the request body, or the path if there is no body. Record the path of each POST to /echo in `received`."""
     while True:
         request = wire.read_request()
         path = request.start.split()[1]
         wire.discard_read()
+        if path.startswith("/echo"):
+            received.append(path)
         if path == "/tunnel":
             wire.send(b"HTTP/1.1 101 Go on\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n")
             wire.send(wire.read(4))
@@ -98,6 +102,8 @@ class Client(threading.Thread):
         """Number of responses by route and status class."""
         self.lost: collections.Counter[str] = collections.Counter()
         """Number of requests by route whose response was missing or truncated."""
+        self.posted: set[str] = set()
+        """The unique paths of the POST requests that got a response."""
         self.error: BaseException | None = None
 
     def run(self) -> None:
@@ -150,9 +156,11 @@ class Client(threading.Thread):
 
     def echo(self, wire: Wire) -> int:
         body = self.rng.randbytes(self.rng.randrange(1, 20000))
-        wire.send(chunked("/echo", body))
+        path = f"/echo/{self.rng.randbytes(8).hex()}"
+        wire.send(chunked(path, body))
         response = wire.read_response()
         assert (response.status, response.body) == (200, body), response.start
+        self.posted.add(path)
         return response.status
 
     def large(self, wire: Wire) -> int:
@@ -231,9 +239,10 @@ def kill_until(gateway: Gateway, seconds: float) -> int:
 
 
 def test_worker_kills_under_mixed_load_fail_only_in_flight_requests_and_leak_nothing(
-    start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]
+    start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], report: Report
 ) -> None:
-    upstream = make_upstream().serve(origin)
+    received: list[str] = []
+    upstream = make_upstream().serve(functools.partial(origin, received))
     digest = hashlib.sha256(KEY.encode()).hexdigest()
     text = SETTINGS.format(address=upstream.address, digest=digest, directory=HOOKS_DIRECTORY)
     gateway = start_gateway(text, workers=WORKERS)
@@ -256,6 +265,10 @@ def test_worker_kills_under_mixed_load_fail_only_in_flight_requests_and_leak_not
     seen: collections.Counter[tuple[str, str]] = sum((client.seen for client in clients), collections.Counter())
     lost: collections.Counter[str] = sum((client.lost for client in clients), collections.Counter())
     print(f"{kills} kills, {seen.total()} responses, {lost.total()} lost: {dict(seen)}")
+    posted = set().union(*(client.posted for client in clients))
+    unsent, repeated = len(posted - set(received)), len(received) - len(set(received))
+    report(FaultCounts("gateway", "workers killed", kills, len(posted), unsent, repeated))
+    assert (unsent, repeated) == (0, 0), "the upstream must receive each POST request once"
     assert lost.total() <= CLIENTS * kills, "a kill must fail only in-flight requests"
     gateway.wait_idle()
     metrics = gateway.metrics()

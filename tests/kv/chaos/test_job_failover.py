@@ -6,9 +6,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pytest
 
 from perf.load.kv.job_failover import LIBRARIES, Result, run_trial
+from tests.support.chaos_report import FaultCounts, Report
 from tests.support.namespaces import require_namespaces
 
-JOBS = 400
+JOBS, FAULTS = 400, 2
 
 
 @pytest.fixture(scope="module")
@@ -17,7 +18,7 @@ def trials(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, "Futu
     require_namespaces()
     with ThreadPoolExecutor(len(LIBRARIES)) as pool:
         yield {
-            name: pool.submit(run_trial, tmp_path_factory.mktemp(name), "fastcore", name, JOBS, faults=2, settle=10)
+            name: pool.submit(run_trial, tmp_path_factory.mktemp(name), "fastcore", name, JOBS, FAULTS, settle=10)
             for name in LIBRARIES
         }
 
@@ -25,8 +26,13 @@ def trials(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, "Futu
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_no_acknowledged_job_is_lost_while_the_leader_is_killed_and_partitioned(
-    library: str, trials: dict[str, "Future[Result]"]
+    library: str, trials: dict[str, "Future[Result]"], report: Report
 ) -> None:
     result = trials[library].result()
     print(result)
+    report(
+        FaultCounts(
+            "kv", f"{library} jobs, leader killed and isolated", FAULTS, result.accepted, result.lost, result.repeated
+        )
+    )
     assert (result.accepted, result.lost) == (JOBS, 0)

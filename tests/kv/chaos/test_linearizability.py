@@ -13,6 +13,7 @@ from random import Random
 
 import pytest
 
+from tests.support.chaos_report import FaultCounts, Report
 from tests.support.endurance import repeatable, seeds
 from tests.support.kv.chaos import CLOCK_JUMP, FAULTS, WIPE, ChaosResult, run
 from tests.support.namespaces import require_namespaces
@@ -57,11 +58,16 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 @pytest.mark.parametrize("mode", ["sharded", "replicated"])
 @pytest.mark.parametrize("seed", seeds(DEFAULT_RUNS))
 def test_client_operations_are_linearizable_under_randomly_injected_faults(
-    seed: int, mode: str, runs: dict[str, Run], request: pytest.FixtureRequest
+    seed: int, mode: str, runs: dict[str, Run], request: pytest.FixtureRequest, report: Report
 ) -> None:
     directory, future = runs[request.node.name]
     with repeatable(seed, directory / "history"):
         result = future.result()
+        faults = sum(len(each.split("+")) for each in rounds_of(seed))
+        # A linearizable history has no lost or repeated write. The checker does not classify violations.
+        anomalies = None if result.problems else 0
+        acknowledged = result.operations - result.unknown
+        report(FaultCounts("kv", f"{mode}, mixed faults, seed {seed}", faults, acknowledged, anomalies, anomalies))
         assert result.problems == []
         assert result.operations > 100
         assert result.lease_reads > 10

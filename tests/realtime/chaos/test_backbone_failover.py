@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.chaos_report import FaultCounts, Report
 from tests.support.contracts.realtime_engine import closed_with, publish_with_retry
 from tests.support.realtime import backbones
 from tests.support.realtime.delivery_checker import Publisher
@@ -30,7 +31,7 @@ def api(server: RealtimeProcess, method: str, **request: Any) -> Any:
 
 
 @pytest.mark.parametrize(("kind", "fault"), SCENARIOS)
-def test_service_heals_after_a_failover(tmp_path: Path, kind: str, fault: str) -> None:
+def test_service_heals_after_a_failover(tmp_path: Path, kind: str, fault: str, report: Report) -> None:
     with backbones.start(kind, tmp_path) as backbone, contextlib.ExitStack() as stack:
 
         def launch(redis: str = backbone.yaml) -> RealtimeProcess:
@@ -74,7 +75,9 @@ def test_service_heals_after_a_failover(tmp_path: Path, kind: str, fault: str) -
             if fault == "freeze":
                 backbone.thaw()
                 publisher.wait_for_rounds(10)
-        logs = clients.check_delivery(publisher.sent)
+        logs = clients.check_delivery(
+            publisher.sent, lambda *counts: report(FaultCounts("realtime", f"{kind} backbone, {fault}", 1, *counts))
+        )
         assert not backbone.keeps_history or all(len(log["runs"]) == 1 for log in logs)
 
         assert publish_with_retry(fresh, "keyed", 1) == before

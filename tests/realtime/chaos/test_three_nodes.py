@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.chaos_report import FaultCounts, Report
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer, binary
 from tests.support.realtime import backbones
@@ -72,7 +73,9 @@ def converged_texts(clients: RecordingClients) -> dict[str, str] | None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("kind", backbones.KINDS if backbones.ALL else ["sentinel"])
-def test_no_message_or_edit_is_lost_silently_in_a_node_kill_and_a_backbone_failover(tmp_path: Path, kind: str) -> None:
+def test_no_message_or_edit_is_lost_silently_in_a_node_kill_and_a_backbone_failover(
+    tmp_path: Path, kind: str, report: Report
+) -> None:
     with backbones.start(kind, tmp_path) as backbone, contextlib.ExitStack() as stack:
         database = stack.enter_context(contextlib.closing(PostgresServer()))
         collab = f"collab: {{store: 'postgresql://tester@127.0.0.1:{database.port}/postgres', anonymous: write}}\n"
@@ -104,7 +107,10 @@ def test_no_message_or_edit_is_lost_silently_in_a_node_kill_and_a_backbone_failo
             publisher.wait_for_rounds(2)
         clients.do("stopTyping")
 
-        logs = clients.check_delivery(publisher.sent)
+        scenario = f"{kind} backbone, node and primary killed"
+        logs = clients.check_delivery(
+            publisher.sent, lambda *counts: report(FaultCounts("realtime", scenario, 2, *counts))
+        )
         assert not backbone.keeps_history or all(len(log["runs"]) == 1 for log in logs)
         texts = eventually(lambda: converged_texts(clients), "the documents have converged", 2 * SECONDS)
         for node in nodes:

@@ -91,6 +91,7 @@ class CheckResult(Struct):
     problems: list[str]
     """Descriptions of the violated guarantees."""
     acknowledged: int = 0
+    lost: int = 0
     runs: int = 0
     recovered: int = 0
     """Jobs that completed after a worker had failed to report them in time."""
@@ -155,6 +156,7 @@ class Checker:
         summary = CheckResult([])
         for job in self.jobs.values():
             summary.acknowledged += self._must_run(job)
+            summary.lost += any(self._check_lost(job))
             summary.runs += len(job.starts)
             summary.duplicated += len({step.token for step in job.done}) > 1
             summary.recovered += bool(job.done) and job.was_redelivered

@@ -1,6 +1,6 @@
 // Many unmodified centrifuge subscribers and y-websocket editors in one process, which record what they receive.
 //
-//   node recording_clients.js HOST:PORT
+//   node recording_clients.js HOST:PORT [CONNECTION_TOKEN]
 //
 // Each line of standard input is {"do":NAME,"with":[...]}; see `calls`. Its result is written as one line.
 
@@ -10,7 +10,7 @@ const { WebsocketProvider } = require("y-websocket");
 const Y = require("yjs");
 
 const LIBRARIES = { json: "centrifuge", protobuf: "centrifuge/build/protobuf" };
-const [address] = process.argv.slice(2);
+const [address, token] = process.argv.slice(2);
 const subscribers = [];
 const editors = [];
 process.setMaxListeners(0); // Each provider listens for the exit of the process.
@@ -20,6 +20,7 @@ function createClient(kind) {
   const { Centrifuge } = require(LIBRARIES[encoding]);
   const endpoint = `${transport === "websocket" ? "ws" : "http"}://${address}/connection/${transport}`;
   return new Centrifuge([{ transport, endpoint }], {
+    token,
     websocket: WebSocket,
     eventsource: transport === "sse" ? require("eventsource").EventSource : null,
     emulationEndpoint: `http://${address}/emulation`,

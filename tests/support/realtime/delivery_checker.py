@@ -168,9 +168,21 @@ def check_subscriber(log: dict[str, Any], sent: dict[int, float]) -> None:
     """
     for run in log["runs"]:
         assert run == sorted(set(run)) and sent.keys() >= set(run), f"duplicated or out of order: {log}"
-    last = log["runs"][-1]
-    required = [number for number, at in sent.items() if at > log["failed_at"] or (last and number >= last[0])]
+    last, required = log["runs"][-1], _required(log, sent)
     assert last == required, f"missed {sorted(set(required) - set(last))} without being told: {log}"
+
+
+def _required(log: dict[str, Any], sent: dict[int, float]) -> list[int]:
+    """Return the numbers that a subscriber must have received since its last failed recovery."""
+    last = log["runs"][-1]
+    return [number for number, at in sent.items() if at > log["failed_at"] or (last and number >= last[0])]
+
+
+def count_deliveries(logs: list[dict[str, Any]], sent: dict[str, dict[int, float]]) -> tuple[int, int, int]:
+    """Return the number of publications, of deliveries that were missed without notice, and of repeated deliveries."""
+    missed = sum(len(set(_required(log, sent[log["channel"]])) - set(log["runs"][-1])) for log in logs)
+    repeated = sum(len(run) - len(set(run)) for log in logs for run in log["runs"])
+    return sum(map(len, sent.values())), missed, repeated
 
 
 def check(listeners: list[Listener], sent: dict[str, list[int]]) -> None:

@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from tests.support.chaos_report import FaultCounts, Report
 from tests.support.endurance import repeatable, seeds
 from tests.support.models.tasks_history import CheckResult
 from tests.support.namespaces import require_namespaces
@@ -49,11 +50,13 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.parametrize("store", FAULTS)
 def test_acknowledged_jobs_survive_process_disk_and_network_faults(
-    store: str, seed: int, runs: dict[str, Run], request: pytest.FixtureRequest
+    store: str, seed: int, runs: dict[str, Run], request: pytest.FixtureRequest, report: Report
 ) -> None:
     directory, result = runs[request.node.name]
     with repeatable(seed, directory / "histories"):
         summary = result.result()
+        counts = len(faults_of(seed, store)), summary.acknowledged, summary.lost, summary.duplicated
+        report(FaultCounts("tasks", f"{store}, mixed faults, seed {seed}", *counts))
         assert summary.problems == []
         assert summary.acknowledged > 50
     print(f"{store}, seed {seed}: {', '.join(faults_of(seed, store))}: {summary}")

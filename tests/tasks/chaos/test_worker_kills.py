@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from fastcore.tasks.client import Client
+from tests.support.chaos_report import FaultCounts, Report
 from tests.support.tasks import worker_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, wait_until_empty
@@ -63,9 +64,12 @@ class Chaos:
         self.broker.kill()
         self.broker.start()
 
+    def pause(self) -> None:
+        time.sleep(1)
+
     def inject_random_fault(self) -> None:
         weights = {self.signal_child: 6, self.kill_worker: 2, self.stop_worker: 1, self.reload_children: 1}
-        weights |= {self.kill_broker: 1, lambda: time.sleep(1): 6}  # type: ignore[dict-item]
+        weights |= {self.kill_broker: 1, self.pause: 6}
         (fault,) = self._rng.choices(list(weights), list(weights.values()))
         self.done[fault.__name__] += 1
         fault()
@@ -73,7 +77,7 @@ class Chaos:
 
 @pytest.mark.timeout(int(SECONDS) + 120)
 @pytest.mark.parametrize("seed", [1])
-def test_no_job_is_lost_when_workers_and_broker_are_killed(seed: int, tmp_path: Path) -> None:
+def test_no_job_is_lost_when_workers_and_broker_are_killed(seed: int, tmp_path: Path, report: Report) -> None:
     rng = random.Random(seed)
     chaos = Chaos(tmp_path, rng)
     sent = 0
@@ -90,4 +94,7 @@ def test_no_job_is_lost_when_workers_and_broker_are_killed(seed: int, tmp_path: 
     chaos.worker.end()
     chaos.broker.stop()
     print(f"{sent} jobs, {dict(Counter(lines.values()))} by how often they ran; {dict(chaos.done)}")
-    assert set(lines) == {f"quick {n}" for n in range(sent)}
+    expected = {f"quick {n}" for n in range(sent)}
+    faults, repeated = chaos.done.total() - chaos.done["pause"], sum(count > 1 for count in lines.values())
+    report(FaultCounts("tasks", "workers and broker killed", faults, sent, len(expected - set(lines)), repeated))
+    assert set(lines) == expected
