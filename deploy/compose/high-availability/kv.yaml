@@ -1,0 +1,11 @@
+# All nodes use this file. compose.yaml gives each its ID in FASTCORE_KV_NODE.
+mode: replicated
+peers: ["1=kv-1:6382", "2=kv-2:6382", "3=kv-3:6382"]
+peer_listen: ":6382"
+peer_secret: ${KV_PEER_SECRET}
+listen: [":6380"]
+password: ${KV_PASSWORD}
+control: ":6381"
+control_token: ${CONTROL_TOKEN}
+data: /var/lib/fastcore/kv
+limits: {memory: 1GB}  # Above this, writes are rejected. For a cache, also set `eviction.policy`.

@@ -1,0 +1,99 @@
+# All four services on one machine, with embedded stores. See docs/deployment/compose.md.
+name: fastcore
+
+x-fastcore: &fastcore
+  image: fastcore  # Build it with `docker build -t fastcore .` in the repository.
+  pull_policy: never  # No registry has this image, so a download could only fetch somebody else's.
+  restart: unless-stopped
+  stop_grace_period: 40s  # The services drain for up to 30 seconds.
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  ulimits: {nofile: 65536}
+  logging: {driver: local}  # Unlike the default driver, this one rotates the logs.
+
+x-ready: &ready
+  test: [CMD, python, -c, "import os, urllib.request; urllib.request.urlopen(os.environ['READY_URL'])"]
+  interval: 10s
+  timeout: 5s
+  start_period: 5m
+
+x-token: &token
+  CONTROL_TOKEN: ${CONTROL_TOKEN:?run ../create-secrets first}
+
+# Replace the image, volume and commands of `app` and `worker` with those of your application.
+x-application: &application
+  <<: *fastcore
+  volumes: ["../example:/srv/app:ro"]
+  working_dir: /srv/app
+  depends_on: [kv, tasks, realtime]  # Compose also stops the application before these.
+  environment:
+    FASTCORE_KV_URL: redis://:${KV_PASSWORD:?}@kv:6380
+    FASTCORE_TASKS_URL: tcp://:${TASKS_PASSWORD:?}@tasks:7419
+    FASTCORE_REALTIME_URL: http://realtime:8000
+    FASTCORE_REALTIME_API_KEY: ${REALTIME_API_KEY:?}
+    FASTCORE_REALTIME_TOKEN_SECRET: ${REALTIME_TOKEN_SECRET:?}
+    READY_URL: http://127.0.0.1:7430/readyz
+
+services:
+  gateway:
+    <<: *fastcore
+    command: [gateway, -c, /etc/fastcore/gateway.yaml]
+    volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro"]
+    environment: {<<: *token, READY_URL: "http://127.0.0.1:8081/readyz"}
+    healthcheck: *ready
+    depends_on: [app, realtime]
+    networks: {default: {ipv4_address: 172.29.1.10}}  # realtime.yaml trusts this address.
+    ports:
+      - "${BIND_ADDRESS:-127.0.0.1}:8080:8080"
+      - "127.0.0.1:8081:8081"  # the console
+
+  app:
+    <<: *application
+    entrypoint: [gunicorn]
+    command: [-k, gevent, -w, "2", -b, ":9100", --no-control-socket, "orders:application"]
+
+  worker:
+    <<: *application
+    command: [worker, "orders:jobs", --pool, threads, --concurrency, "16", --health, "127.0.0.1:7430"]
+    healthcheck: *ready
+
+  tasks:
+    <<: *fastcore
+    command: [tasks, -c, /etc/fastcore/tasks.yaml]
+    volumes: ["./tasks.yaml:/etc/fastcore/tasks.yaml:ro", "tasks:/var/lib/fastcore"]
+    environment:
+      <<: *token
+      TASKS_PASSWORD: ${TASKS_PASSWORD:?}
+      READY_URL: http://127.0.0.1:7420/readyz
+    healthcheck: *ready
+
+  realtime:
+    <<: *fastcore
+    command: [realtime, -c, /etc/fastcore/realtime.yaml]
+    volumes: ["./realtime.yaml:/etc/fastcore/realtime.yaml:ro"]
+    environment:
+      <<: *token
+      REALTIME_API_KEY: ${REALTIME_API_KEY:?}
+      REALTIME_TOKEN_SECRET: ${REALTIME_TOKEN_SECRET:?}
+      READY_URL: http://127.0.0.1:8001/readyz
+    healthcheck: *ready
+
+  kv:
+    <<: *fastcore
+    command: [kv, -c, /etc/fastcore/kv.yaml]
+    volumes: ["./kv.yaml:/etc/fastcore/kv.yaml:ro", "kv:/var/lib/fastcore"]
+    environment:
+      <<: *token
+      KV_PASSWORD: ${KV_PASSWORD:?}
+      READY_URL: http://127.0.0.1:6381/readyz
+    healthcheck: *ready
+
+networks:
+  default:
+    ipam: {config: [{subnet: 172.29.1.0/24, ip_range: 172.29.1.128/25}]}
+
+volumes:
+  tasks:
+  kv:

@@ -1,0 +1,6 @@
+listen: [":6380"]
+password: ${KV_PASSWORD}
+control: ":6381"
+control_token: ${CONTROL_TOKEN}
+data: /var/lib/fastcore/kv
+limits: {memory: 1GB}  # Above this, writes are rejected. For a cache, also set `eviction.policy`.

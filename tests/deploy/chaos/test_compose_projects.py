@@ -1,0 +1,36 @@
+"""The Compose projects lose no acknowledged order when they run as local processes, under load and faults.
+
+FASTCORE_SOAK_SECONDS=1800 runs the high-availability project for 30 minutes, and checks it for leaks as well.
+"""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.support.chaos_report import FaultCounts, Report
+from tests.support.compose import project, scenarios
+from tests.support.namespaces import require_namespaces
+from tests.support.seeds import SEED
+
+SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "0"))
+MEGABYTES_GROWTH_MAX, DESCRIPTOR_GROWTH_MAX = 4, 10
+
+
+@pytest.mark.timeout(SECONDS + 600)
+@pytest.mark.parametrize("name", project.PROJECTS)
+def test_no_acknowledged_order_is_lost_in_kills_and_restarts(name: str, tmp_path: Path, report: Report) -> None:
+    require_namespaces()
+    result = scenarios.run(name, tmp_path, SEED, SECONDS)
+    orders = result.orders
+    print(orders, *(f"{name}: {quarters}" for name, quarters in result.usage.items()), sep="\n")
+    lost = len(orders.missing) + len(orders.unshipped) + orders.missed_deliveries
+    duplicated = orders.repeated_jobs + orders.repeated_deliveries
+    report(FaultCounts("all", f"Compose, {name}", len(result.faults), orders.acknowledged, lost, duplicated))
+    assert (orders.missing, orders.unshipped, result.problems) == ([], [], [])
+    assert (orders.missed_deliveries, orders.repeated_deliveries, orders.failed_recoveries) == (0, 0, 0)
+    assert orders.is_order_consistent and orders.acknowledged > 10
+    assert result.usage or name == "single" or SECONDS < 1800
+    for service, (_, early, _, late) in result.usage.items():  # Caches and buffers fill during the first quarter.
+        assert late.megabytes - early.megabytes <= MEGABYTES_GROWTH_MAX, service
+        assert late.descriptors - early.descriptors <= DESCRIPTOR_GROWTH_MAX, service
