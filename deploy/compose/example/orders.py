@@ -65,6 +65,11 @@ class Token:
         resp.media = {"token": jwt.encode(claims, os.environ["FASTCORE_REALTIME_TOKEN_SECRET"], "HS256")}
 
 
+class Health:
+    def on_get(self, req: falcon.Request, resp: falcon.Response) -> None:
+        resp.status = falcon.HTTP_204
+
+
 def unavailable(req: falcon.Request, resp: falcon.Response, error: Exception, params: object) -> None:
     log.warning("%s %s failed: %s", req.method, req.path, error)
     raise falcon.HTTPServiceUnavailable(retry_after=1)
@@ -73,4 +78,5 @@ def unavailable(req: falcon.Request, resp: falcon.Response, error: Exception, pa
 application = falcon.App()
 application.add_route("/orders/{number:int}", Order())
 application.add_route("/token", Token())
+application.add_route("/healthz", Health())
 application.add_error_handler((redis.RedisError, UnavailableError), unavailable)

@@ -57,7 +57,7 @@ x-app: &app
   command: [-k, gevent, -w, "2", -b, ":9100", --no-control-socket, "orders:application"]
   healthcheck:
     <<: *ready
-    test: [CMD, python, -c, "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9100/token')"]
+    test: [CMD, python, -c, "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9100/healthz')"]
 
 x-worker: &worker
   <<: *application

@@ -15,17 +15,18 @@ rate_limits:
 
 upstreams:
   # A container can get a new address when it restarts, so the names are resolved often. Connecting to a stopped
-  # container times out instead of being refused, so the timeout is short.
+  # container times out instead of being refused, so the timeout is short. The health checks use HTTP, because
+  # gunicorn accepts connections before its workers have started.
   app:
     targets: ["app-1:9100", "app-2:9100"]
     resolve_interval: 2s
     connect_timeout: 1s
-    health_check: {type: tcp, interval: 2s, timeout: 1s}
+    health_check: {path: /healthz, interval: 1s}
   realtime:
     targets: ["realtime-1:8000", "realtime-2:8000"]
     resolve_interval: 2s
     connect_timeout: 1s
-    health_check: {type: tcp, interval: 2s, timeout: 1s}
+    health_check: {path: /, statuses: [404], interval: 1s}  # Any response shows that a worker is running.
 
 routes:
   # The real-time server's /api is only for backends, so it has no route.

@@ -145,7 +145,11 @@ class Deployment:
         command = [*(definition.get("entrypoint") or service.image.entrypoint), *(definition.get("command") or ())]
         with service.log.open("ab") as log:
             service.process = subprocess.Popen(
-                self._sandboxed(service, command), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                self._sandboxed(service, command),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
             )
 
     def stop(self, name: str) -> None:
