@@ -56,7 +56,8 @@ def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
         file.write_text(f"listen: ['127.0.0.1:{port}']\ncontrol: '127.0.0.1:{control}'\n{SHARED}{ROUTES}")
         gateway = ServiceProcess("gateway", file, control, start=False)
         kv = KvProcess(directory, f"{SHARED}limits: {{request: 1MB, segment: 4MB}}\n", start=False)
-        realtime = RealtimeProcess(directory, SHARED + OPEN, workers=1, start=False)
+        # The test's client does not answer pings while it is idle.
+        realtime = RealtimeProcess(directory, f"{SHARED}{OPEN}timeouts: {{ping: 1h}}\n", workers=1, start=False)
         for service in (gateway, kv, realtime):
             service.token = TOKEN
             service.start()
@@ -112,7 +113,8 @@ def test_landing_page_shows_the_state_and_numbers_of_every_instance(browser: Bro
     for name in ("tasks", "gateway", "realtime", "kv"):
         expect(card(browser, name).locator(".badge")).to_have_text("ready")
         expect(card(browser, name)).to_contain_text(f"version {__version__} · up ")
-    for name, text in {"tasks": "1ready", "kv": "2keys", "realtime": "1workers"}.items():
+        expect(card(browser, name).locator(".chart")).to_be_visible()
+    for name, text in {"tasks": "1ready", "kv": "2keys", "realtime": "1connections", "gateway": "1workers"}.items():
         expect(card(browser, name)).to_contain_text(text)
     expect(card(browser, "stopped")).to_contain_text("unreachable")
     expect(card(browser, "stopped")).to_contain_text("Connection refused")
@@ -234,6 +236,17 @@ def test_axis_labels_state_their_grid_lines_exactly(
       return [...figure.querySelectorAll(".scale")].map((label) => label.textContent);
     }"""
     assert signed_in.page.evaluate(script, [formatter, values]) == labels
+
+
+@pytest.mark.full
+def test_config_history_names_the_client_of_a_forwarded_change(stack: Stack) -> None:
+    text = f"{stack.gateway.file.read_text()}compress: true\n"
+    headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/yaml"}
+    connection = http.client.HTTPConnection("127.0.0.1", stack.host.control, SECONDS, ("127.0.0.9", 0))
+    with contextlib.closing(connection):
+        connection.request("PUT", "/instances/gateway/config?save=false", text, headers)
+        assert connection.getresponse().status == 200
+    assert "127.0.0.9 via 127.0.0.1" in json.dumps(stack.gateway.get("/config/history"))
 
 
 def test_hung_instance_gets_a_limited_number_of_requests_and_delays_no_other(stack: Stack) -> None:

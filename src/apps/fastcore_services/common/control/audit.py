@@ -40,6 +40,11 @@ def details(req: falcon.Request) -> dict[str, Any]:
     return fields
 
 
+def forwarded_for(req: falcon.Request) -> str:
+    """Return the client for which a console says that it forwarded `req`, or "" for a direct request."""
+    return req.get_header(CLIENT_HEADER, default="")[:64]
+
+
 class AuditTrail:
     """Falcon middleware that writes an audit log of the control plane requests that make changes.
 
@@ -64,7 +69,7 @@ class AuditTrail:
         entry = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "by": req.env.get("REMOTE_ADDR") or "unix",
-            **({"forwarded_for": client[:64]} if (client := req.get_header(CLIENT_HEADER)) else {}),
+            **({"forwarded_for": client} if (client := forwarded_for(req)) else {}),
             "method": req.method,
             "path": req.path,
             "status": falcon.http_status_to_code(resp.status),

@@ -9,7 +9,7 @@ import falcon
 
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.yaml_source import Bounds
-from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.audit import details, forwarded_for
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.config.privileged import TokenRequiredError
 from fastcore_services.gateway.explain.request import Request
@@ -143,7 +143,7 @@ class ConfigViews:
         except UnicodeDecodeError as error:
             raise falcon.HTTPBadRequest(description=f"the body is not UTF-8 at byte {error.start}") from None
         save = req.get_param_as_bool("save", default=True)
-        by = req.env.get("REMOTE_ADDR", "?")
+        by = _author(req)
         expect = _expected_number(req)
         details(req).update(save=save, before=self._configuration.number)
         _respond_to_change(req, resp, lambda: self._configuration.put(text, by=by, save=save, expect=expect))
@@ -155,7 +155,7 @@ class ConfigViews:
             raise falcon.HTTPBadRequest(
                 description='the body must have the form {"number": 12}, where 12 is the configuration to restore'
             )
-        by = req.env.get("REMOTE_ADDR", "?")
+        by = _author(req)
         save = req.get_param_as_bool("save", default=True) and save
         expect = _expected_number(req)
         details(req).update(to=number, save=save, before=self._configuration.number)
@@ -167,6 +167,11 @@ def _respond_to_change(req: falcon.Request, resp: falcon.Response, change: Calla
     resp.media = result
     resp.status = falcon.HTTP_OK if result["active"] else falcon.HTTP_ACCEPTED
     details(req).update({key: result[key] for key in ("number", "worker_restart_keys") if key in result})
+
+
+def _author(req: falcon.Request) -> str:
+    peer = str(req.env.get("REMOTE_ADDR", "?"))
+    return f"{client} via {peer}" if (client := forwarded_for(req)) else peer
 
 
 def _expected_number(req: falcon.Request) -> int | None:

@@ -10,7 +10,7 @@ export async function summary(get, status) {
       [duration(series.p99.at(-1)), "p99 latency"],
       [number(status.connections), "connections"],
       [number(targets.filter(({ health }) => health === "down").length), "targets down"],
-      [number(status.workers.length), "workers"],
+      [number(status.workers.filter(({ draining }) => !draining).length), "workers"],
     ],
     chart: {
       title: "Requests per second",
