@@ -18,8 +18,8 @@ export async function summary(get, status) {
       format: short,
       lines: [
         { name: "requests", values: series.requests, area: true },
-        { name: "4xx", values: series.client_errors },
-        { name: "5xx", values: series.errors },
+        { name: "client errors", values: series.client_errors },
+        { name: "server errors", values: series.errors },
       ],
     },
   };
