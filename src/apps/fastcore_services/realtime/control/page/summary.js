@@ -9,7 +9,7 @@ export async function summary(get, { workers }) {
     numbers: [
       [sum("num_clients"), "connections"],
       [sum("num_subs"), "subscriptions"],
-      [sum("lagging"), "slow connections"],
+      [sum("lagging"), "slow"],
       [number(workers.length), "workers"],
     ],
     chart: {

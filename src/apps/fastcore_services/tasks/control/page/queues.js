@@ -198,5 +198,5 @@ const empty = () =>
     { class: "card empty" },
     h("h2", {}, "No queue yet"),
     h("p", {}, "A queue is created when its first job is enqueued:"),
-    h("pre", {}, `curl --json '{"jobtype":"hello","args":["world"]}' ${location.origin}/jobs`),
+    h("pre", {}, `curl --json '{"jobtype":"hello","args":["world"]}' ${new URL("jobs", location)}`),
   );
