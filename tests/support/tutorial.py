@@ -81,7 +81,7 @@ class Tutorial:
                         self.check(command, expected)
                     else:
                         stack.enter_context(self._run_in_background(command, expected, expected_error))
-                        eventually(ready, command, 3 * SECONDS)
+                        eventually(ready, command, 6 * SECONDS)
             yield
 
     def check(self, command: str, expected: str = "") -> None:

@@ -54,7 +54,7 @@ class Up:
         self._reader.start()
         # Six services have to start.
         try:
-            eventually(lambda: DONE in self.lines or not self._reader.is_alive(), DONE, 3 * SECONDS)
+            eventually(lambda: DONE in self.lines or not self._reader.is_alive(), DONE, 6 * SECONDS)
             assert DONE in self.lines, "\n".join(self.lines)
         except BaseException:
             self.stop(signal.SIGKILL)

@@ -133,6 +133,7 @@ def test_gateway_serves_files_and_sandboxes_only_uploads(up: Up) -> None:
     static, upload = (up.curl(f"curl -i {up.front}/{prefix}/page.html")[1] for prefix in ("assets", "uploads"))
     assert "<script>" in static and "sandbox" not in static
     assert "<script>" in upload and "content-security-policy: sandbox" in upload.lower()
+    assert up.curl(f"curl {up.front}/uploads/..%2Ffiles/page.html")[0] == 400
 
 
 def test_log_lines_are_json_with_the_name_of_their_service_and_without_secrets(up: Up) -> None:
@@ -178,15 +179,20 @@ def test_hup_loads_new_code_and_keeps_the_old_code_if_the_new_code_is_broken(up:
 
 
 @pytest.mark.full
-def test_asgi_application_is_served_and_no_process_survives_sigkill(tmp_path: Path) -> None:
+def test_asgi_application_is_served_and_reloaded_and_no_process_survives_sigkill(tmp_path: Path) -> None:
     (tmp_path / "main.py").write_text(FASTAPI)
-    with running(tmp_path, "--app=main:app", "--app-workers=2", FASTCORE_LOG_FORMAT="console") as up:
+    flags = "--app=main:app", "--app-workers=2", "--reload", f"--statsd=127.0.0.1:{free_ports(1)[0]}"
+    with running(tmp_path, *flags, FASTCORE_LOG_FORMAT="console") as up:
+        for prefix in ("", "/instances/tasks", "/instances/realtime", "/instances/kv"):
+            assert "_STATSD" in up.curl(f"curl {up.console}{prefix}/config")[1], prefix
         assert "NOT RUNNING" in up.command("task worker")
         assert get(up, "/client", "--interface", "127.0.0.9") == "127.0.0.9"
         with connect(f"ws{up.front[4:]}/ws") as socket:
             socket.send("hello")
             assert socket.recv(SECONDS) == "hello"
         eventually(lambda: sum(line.startswith("app      | ") and "Booting" in line for line in up.lines) == 2)
+        (tmp_path / "main.py").write_text(FASTAPI.replace("request.client.host", "'changed'"))
+        eventually(lambda: get(up, "/client") == "changed", "the application has reloaded", 3 * SECONDS)
         up.process.kill()
         eventually(lambda: not processes_in(tmp_path), "all processes have ended")
 
@@ -224,13 +230,14 @@ def test_django_project_gets_admin_files_and_closing_the_terminal_stops_everythi
     ("flags", "message"),
     [
         (["--app=broken:app"], "cannot load the application broken:app"),
-        (["--app=main:app", "--worker=broken:app"], "worker ended (exit status"),
+        (["--app=main:app", "--worker=broken:app --health 127.0.0.1:{port}"], "worker ended (exit status"),
     ],
 )
 def test_import_error_stops_the_start_with_its_traceback(tmp_path: Path, flags: list[str], message: str) -> None:
     (tmp_path / "main.py").write_text("def app(environ, start_response): ...")
     (tmp_path / "broken.py").write_text("1 / 0")
-    command = [*up_command(*free_ports(2)), *flags]
+    front, control, health = free_ports(3)
+    command = [*up_command(front, control), *(flag.format(port=health) for flag in flags)]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=3 * SECONDS)
     assert ran.returncode > 0 and message in ran.stderr and "ZeroDivisionError" in ran.stderr, ran.stderr
     assert DONE not in ran.stdout

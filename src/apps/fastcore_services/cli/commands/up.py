@@ -60,6 +60,9 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         text = f"YAML config file of `fastcore {name}` (or environment FASTCORE_{name.upper()}_CONFIG)"
         parser.add_argument(f"--{name}-config", metavar="FILE", help=text)
     parser.add_argument(
+        "--statsd", metavar="ADDRESS", help="send the metrics of all four services to this statsd server"
+    )
+    parser.add_argument(
         "--var", metavar="DIR", default="var", help="directory for data and generated config files (default: var)"
     )
     parser.set_defaults(run=run)
@@ -75,6 +78,8 @@ def run(arguments: argparse.Namespace) -> int:
             raise CommandError(f"--{name.replace('_', '-')} requires --app", USAGE)
     if config and (arguments.static or arguments.media):
         raise CommandError(f"--static and --media apply only to the generated config; add routes to {config}", USAGE)
+    if arguments.statsd:
+        os.environ.update({f"FASTCORE_{name.upper()}_STATSD": arguments.statsd for name in ("gateway", *LOADERS)})
     files = Files(Path(arguments.var))
     with translate_settings_errors():
         stack = Stack(arguments, config, files)

@@ -3,6 +3,7 @@
 `python -m fastcore_services.cli.up.app_probe FD APP` writes an `AppInfo` as JSON to the file descriptor FD.
 """
 
+import contextlib
 import inspect
 import json
 import os
@@ -14,6 +15,7 @@ from typing import Any
 
 from gunicorn.errors import AppImportError
 
+from fastcore import durable
 from fastcore._internal.auto_instrumentation import SDK_MODULE
 from fastcore_services.cli.up.app_server import AppServer, django_settings
 
@@ -108,7 +110,11 @@ def _inspect_django(settings: Any, info: AppInfo) -> None:
     # Only the application knows which uploads are public, so the gateway serves none that it is not sure about.
     info.media[prefix] = None
     if apps.is_installed("wagtail"):
-        info.media |= {f"{prefix}{name}/": str(media_root / name) for name in WAGTAIL_PUBLIC}
+        for name in WAGTAIL_PUBLIC:
+            info.media[f"{prefix}{name}/"] = str(media_root / name)
+            # The gateway would warn about each directory that no upload has created yet.
+            with contextlib.suppress(OSError):
+                durable.make_directory(media_root / name, settings.FILE_UPLOAD_DIRECTORY_PERMISSIONS or 0o777)
         if getattr(settings, "WAGTAILDOCS_SERVE_METHOD", None) in ("direct", "redirect"):
             info.media[f"{prefix}documents/"] = str(media_root / "documents")
         else:

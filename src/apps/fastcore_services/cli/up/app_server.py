@@ -65,8 +65,12 @@ def _with_development_static_files(app: Any, interface: str) -> Any:
     if settings is None or not settings.DEBUG or "django.contrib.staticfiles" not in settings.INSTALLED_APPS:
         return app
     from django.contrib.staticfiles import handlers
+    from django.core.exceptions import ImproperlyConfigured
 
-    return (handlers.ASGIStaticFilesHandler if interface == "asgi" else handlers.StaticFilesHandler)(app)
+    try:
+        return (handlers.ASGIStaticFilesHandler if interface == "asgi" else handlers.StaticFilesHandler)(app)
+    except ImproperlyConfigured:  # STATIC_URL is unset or contains MEDIA_URL.
+        return app
 
 
 # Without the following wrappers, every client would appear to be on this machine, which applications often trust. The

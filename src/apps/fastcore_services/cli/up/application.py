@@ -4,6 +4,7 @@ import argparse
 import functools
 import json
 import os
+import re
 import shlex
 import tempfile
 from collections.abc import Mapping
@@ -15,11 +16,12 @@ from fastcore_services.cli.supervisor import Child, Supervisor, describe_exit, h
 from fastcore_services.cli.up import tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.services import fastcore_command
-from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.config.units import Address, parse_address
+from fastcore_services.common.runtime.exits import USAGE, CommandError
 from fastcore_services.common.runtime.helper_process import helper_command
 
 IMPORT_SECONDS = 120.0
+HEALTH_VARIABLE = "FASTCORE_WORKER_HEALTH"
 DEMO_WORKER = "fastcore_services.demo.tasks:app --pool threads --grace 5s"
 
 
@@ -71,11 +73,20 @@ class Application:
         """Return the task worker for `target`, which is MODULE:APP with any options of `fastcore worker`."""
         command = fastcore_command("worker", *shlex.split(target), *self._reload_flag())
         environment = {**info.environment, **self._environment("-worker")}
+        child = Child("worker", command, environment=environment)
         # The user may have chosen the address of the health endpoint, for an orchestrator's probes.
-        if "FASTCORE_WORKER_HEALTH" in os.environ or "--health" in target:
-            return Child("worker", command, environment=environment)
-        is_ready = functools.partial(passes_readyz, health)
-        return Child("worker", [*command, f"--health={health}"], environment=environment, is_ready=is_ready)
+        option = re.search(r"--health[= ]+(\S+)", target)
+        if chosen := (option[1] if option else os.environ.get(HEALTH_VARIABLE)):
+            try:
+                health = parse_address(chosen)
+            except ValueError as error:
+                raise CommandError(f"invalid address for the worker's health endpoint: {error}", USAGE) from None
+        else:
+            command.append(f"--health={health}")
+        # The probe does not support the TLS that the other health options enable.
+        if "--health-" not in target and not any(name.startswith(f"{HEALTH_VARIABLE}_") for name in os.environ):
+            child.is_ready = functools.partial(passes_readyz, health)
+        return child
 
     def _environment(self, service_suffix: str = "") -> dict[str, str]:
         traced = tracing.application_variables(self.arguments.app or self.arguments.worker or "demo", service_suffix)

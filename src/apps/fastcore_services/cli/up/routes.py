@@ -26,8 +26,12 @@ APP_REALTIME_ROUTES = """\
   - {name: emulation, exact: /emulation, methods: [POST, OPTIONS], upstream: realtime}
   - {name: collab, path: /collab/, headers: {Upgrade: websocket}, upstream: realtime}
 """
-# An uploaded HTML or SVG file must not run scripts with the site's origin.
-UPLOAD_HEADERS = {"set": {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}}
+# An uploaded HTML or SVG file must not run scripts with the site's origin. Because a header is removed, the gateway
+# treats the route as protected, and rejects paths such as /media/..%2F that reach the same files by another route.
+UPLOAD_HEADERS = {
+    "set": {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"},
+    "remove": ["Service-Worker-Allowed"],
+}
 
 
 def demo_routes(demo: Address, realtime: Address, tasks: Address | None) -> str:
