@@ -21,12 +21,12 @@ upstreams:
     targets: ["app-1:9100", "app-2:9100"]
     resolve_interval: 2s
     connect_timeout: 1s
-    health_check: {path: /healthz, interval: 1s}
+    health_check: {path: /healthz, interval: 2s}
   realtime:
     targets: ["realtime-1:8000", "realtime-2:8000"]
     resolve_interval: 2s
     connect_timeout: 1s
-    health_check: {path: /, statuses: [404], interval: 1s}  # Any response shows that a worker is running.
+    health_check: {path: /, statuses: [404], interval: 2s}  # Any response shows that a worker is running.
 
 routes:
   # The real-time server's /api is only for backends, so it has no route.
