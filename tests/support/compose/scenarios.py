@@ -168,11 +168,11 @@ class Scenario:
 
     def check_console(self) -> None:
         """Verify that the console reaches every instance that it lists."""
-        console = f"http://{self.front}:8081/instances"
-        instances = self.get(console)
-        assert {each["service"] for each in instances} >= {"tasks", "realtime", "kv"}
+        console = f"http://{self.front}:8081"
+        instances = self.get(f"{console}/instances")
+        assert {each["service"] for each in instances} == {"gateway", "tasks", "realtime", "kv"}
         for each in instances:
-            assert self.get(f"{console}/{each['name']}/status")["version"]
+            assert self.get(f"{console}{each['path']}status")["version"]
 
     def finish(self) -> Result:
         self.orders.finish()
