@@ -1,14 +1,17 @@
 """The endpoints of the key browser and the command console: data, access control and clusters."""
 
 import json
+import socket
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 import redis
 import trustme
 
+from fastcore_services.common.runtime.http_client import WIRE_BYTES_MAX
 from tests.support.kv.cluster import SMALL_LOG, KvCluster
 from tests.support.kv.data_api import call, read_pages, read_rows, run, scan
 from tests.support.kv.process import KvProcess
@@ -70,6 +73,31 @@ def test_any_key_name_can_be_listed_read_and_deleted(node: KvProcess, client: re
     assert call(node, "/keys/delete", key="")[0] == call(node, "/keys/value", key="")[0] == 404
     client.set("k" * 100_000, 1)
     assert "longer than" in call(node, "/keys/scan", pattern="k*")[1]["keys"][0]["error"]
+
+
+def test_patterns_match_leaderless_keys_like_other_keys(node: KvProcess, client: redis.Redis) -> None:
+    for name in b"a", b"b", b"c", b"!", b"]", b"-", b"*", b"\n", b"\\", b"abcab":
+        client.sadd(b"tags:" + name, 1)
+        client.sadd(b"tagz:" + name, 1)
+    for pattern in "[!a]", "[^a]", "[c-a]", r"[a\]]", "[ab", "[^]", "[]", r"\x2a", "\\", "?", "a*c*b", "*a*ab":
+        names = [key.split(":") for key in scan(node, pattern=f"tag?:{pattern}")]
+        assert [n for prefix, n in names if prefix == "tags"] == [n for prefix, n in names if prefix == "tagz"], pattern
+    assert scan(node, pattern=r"tag?:[\x00-\x1f]") == [r"tags:\x0a", r"tagz:\x0a"]
+    for key in scan(node, pattern="tags:*"):  # FLUSHALL ignores them.
+        assert call(node, "/keys/delete", key=key)[0] == 200
+
+
+def test_pages_of_binary_data_are_small_enough_to_be_forwarded(node: KvProcess, client: redis.Redis) -> None:
+    for number in range(20):
+        client.set(b"%02d" % number + b"\xff" * 60_000, 1)
+        client.xadd("stream", dict.fromkeys(range(25), b"\xff" * 2000))
+    [listed] = read_pages(node, "/keys/scan")
+    values = read_pages(node, "/keys/value", key="stream")
+    assert max(len(json.dumps(page)) for page in [listed, *values]) < WIRE_BYTES_MAX
+    assert sum(len(page["rows"]) for page in values) == 20 * 25
+    assert len(listed["keys"]) == 21 and listed["keys"][-1]["type"] == "stream"
+    shortened = next(info["key"] for info in listed["keys"] if info["error"])
+    assert read_rows(node, *scan(node, pattern=f"{shortened[:2]}*")) == [["1"]]
 
 
 def test_values_of_every_type_are_paged_completely(node: KvProcess, client: redis.Redis) -> None:
@@ -188,6 +216,23 @@ def test_store_without_a_password_is_closed_to_web_pages_and_proxied_callers(nod
         assert statuses(node, {name: value}) == {403}, name
 
 
+def test_runaway_script_can_be_killed_by_a_user_with_a_password(node: KvProcess, client: redis.Redis) -> None:
+    client.execute_command("ACL", "SETUSER", "operator", "on", ">pw", "+@all")
+    client.config_set("busy-reply-threshold", 1)
+    proxied, login = {"Forwarded": "for=192.0.2.1"}, {"username": "operator", "password": "pw"}
+    with socket.create_connection(("127.0.0.1", node.port), SECONDS) as script:
+        script.sendall(b"EVAL 'while true do end' 0\r\n")
+        try:
+            eventually(lambda: "BUSY" in run(node, "GET k"), "the script to block the node")
+            assert call(node, "/commands", proxied, command="SCRIPT KILL", login={"password": "any"})[0] == 403
+            status, result = call(node, "/commands", proxied, command="SCRIPT KILL", login=login, db=2)
+            assert (status, result.get("output"), result.get("db")) == (200, "OK", 2), result
+        finally:
+            run(node, "SCRIPT KILL")
+        assert script.recv(100).startswith(b"-")
+    client.config_set("busy-reply-threshold", 5000)
+
+
 def test_control_token_grants_only_the_permissions_of_a_user_with_a_password(tmp_path: Path) -> None:
     node = KvProcess(tmp_path, f"{SMALL_LOG}{LEADERLESS}control_token: the-token-of-prometheus\n")
     node.token = "the-token-of-prometheus"
@@ -297,6 +342,14 @@ def test_every_node_of_a_cluster_serves_all_keys(tmp_path: Path, mode: str) -> N
         assert scan(nodes[0], pattern="{*") == []
         if mode == "sharded":
             assert call(nodes[0], "/keys/scan", db=1)[0] == 409
+            assert "NOTBUSY" in run(nodes[0], "SCRIPT KILL")
+            remote = next(
+                name for name in names[::150] if call(nodes[0], "/commands", command=f"GET {name}")[1]["notes"]
+            )
+            with ThreadPoolExecutor() as pool:
+                script = pool.submit(run, nodes[0], f"EVAL 'while true do end' 1 {remote}")
+                eventually(lambda: run(nodes[0], "SCRIPT KILL") == "OK", "the script on another node to be killed")
+                assert script.result().startswith("(error)")
             nodes[2].kill()
             eventually(lambda: any(page["warnings"] for page in read_pages(nodes[0], "/keys/scan")), "a warning")
     finally:

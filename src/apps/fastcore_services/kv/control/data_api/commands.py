@@ -63,6 +63,8 @@ WHOLE_STORE = frozenset(
     ]
 )
 """In a sharded cluster, these commands must be sent to every node."""
+KILLS = frozenset({"FUNCTION KILL", "SCRIPT KILL"})
+"""These go to every node too, because the script may have been redirected."""
 ONE_NODE = frozenset({"KEYRANGE", "RANDOMKEY", "SCAN"})
 NODE_SETTINGS = frozenset({"ACL LOAD", "CONFIG SET"})
 SKIPS_LEADERLESS = ONE_NODE | {"DBSIZE", "FLUSHALL", "FLUSHDB", "KEYS"}
@@ -109,7 +111,10 @@ def run_command(session: Session, arguments: list[bytes]) -> CommandResult:
         raise falcon.HTTPUnprocessableEntity(
             description=f"the console does not support {variant}, because {REJECTED[variant]}"
         )
-    if session.sharded_cluster and name in WHOLE_STORE:
+    db = session.db
+    if name in KILLS:
+        session.db = 0  # The script would block SELECT.
+    if session.sharded_cluster and name in WHOLE_STORE | KILLS:
         reply = _run_everywhere(session, name, arguments, notes)
     else:
         [(node, reply)] = session.route([arguments], limits=LIMITS)
@@ -124,7 +129,7 @@ def run_command(session: Session, arguments: list[bytes]) -> CommandResult:
         notes.append("This command ignores leaderless keys.")
     if session.was_truncated:
         notes.append("The reply is too long, so only its beginning is shown.")
-    db = int(arguments[1]) if name == "SELECT" and not is_error else session.db
+    db = int(arguments[1]) if name == "SELECT" and not is_error else db
     return CommandResult(format_reply(reply, name in TEXT_REPLIES), is_error, db, notes)
 
 
@@ -144,7 +149,8 @@ def _run_everywhere(session: Session, name: str, arguments: list[bytes], notes: 
     cluster = session.sharded_cluster
     assert cluster is not None
     nodes = [node.id for node in cluster.nodes if node.state not in ("down", "failed")]
-    if not cluster.data_groups or not all(group.leader in nodes for group in cluster.data_groups):
+    has_leaders = cluster.data_groups and all(group.leader in nodes for group in cluster.data_groups)
+    if not nodes or not (has_leaders or name in KILLS):
         raise falcon.HTTPServiceUnavailable(description=f"{name} was not executed, because some groups have no leader")
     for node in nodes:  # Connect first, so that an unreachable node does not leave the command half done.
         session.pipeline(node, [])
@@ -153,7 +159,7 @@ def _run_everywhere(session: Session, name: str, arguments: list[bytes], notes: 
         [reply] = session.pipeline(node, [arguments], LIMITS)
         if not isinstance(reply, ReplyError):
             replies[node] = reply
-        elif not str(reply).startswith("READONLY"):  # That is the reply of a node that leads no group.
+        elif not str(reply).startswith(("READONLY", "NOTBUSY")):  # The node leads no group, or runs no script.
             notes += [f"The command failed on node {node} after it had run on {_list(replies)}."] if replies else []
             return reply
         if session.was_truncated:

@@ -56,4 +56,12 @@ def unescape(text: str) -> bytes:
 
 def unescape_pattern(text: str) -> bytes:
     r"""Return the glob pattern `text`, with each \xNN replaced by that byte as a literal character."""
-    return re.sub(_HEX + rb"|\\.", lambda m: b"\\" + _decode_escape(m) if m[1] else m[0], text.encode())
+    return re.sub(_HEX + rb"|\\.", _decode_pattern_escape, text.encode())
+
+
+def _decode_pattern_escape(match: re.Match[bytes]) -> bytes:
+    if not match[1]:
+        return match[0]
+    byte = _decode_escape(match)
+    # An escaped byte cannot start a range, so only the special characters get a backslash.
+    return b"\\" + byte if byte in b"*?[]^-\\" else byte

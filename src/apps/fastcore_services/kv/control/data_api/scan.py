@@ -5,7 +5,6 @@ each partition of each leaderless prefix. A cursor is `source:node:position`. It
 one replica's hash table means nothing in another's.
 """
 
-import fnmatch
 import functools
 import re
 from collections.abc import Callable
@@ -14,11 +13,11 @@ import falcon
 from msgspec import Struct
 
 from fastcore.resp import ReplyError
-from fastcore_services.common.redis_glob import to_fnmatch
 from fastcore_services.kv.backup.leaderless import PARTITIONS
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX
 from fastcore_services.kv.cluster.view import GroupView
 from fastcore_services.kv.config.leaderless import Leaderless
+from fastcore_services.kv.control.data_api.patterns import compile_pattern
 from fastcore_services.kv.control.data_api.session import LOCAL, Command, Session, UnreachableError, checked
 from fastcore_services.kv.control.data_api.values import KeyInfo, describe_keys
 
@@ -124,7 +123,7 @@ class Scan:
             if checked(reply) is None:  # The node has no replica of the partition.
                 continue
             quorum, cursor, *keys = reply
-            self._found |= dict.fromkeys(filter(self._matches, keys), LOCAL)
+            self._found |= dict.fromkeys(filter(self._regex.fullmatch, keys), LOCAL)
             cursors.append(cursor)
             if len(cursors) >= quorum:
                 self._position = next(filter(None, cursors), b"")
@@ -134,8 +133,9 @@ class Scan:
         else:
             self._skip("Leaderless keys are missing. Listing them requires +backup and read access to all keys.")
 
-    def _matches(self, key: bytes) -> bool:
-        return fnmatch.fnmatchcase(key.decode("latin-1"), to_fnmatch(self._pattern.decode("latin-1")))
+    @functools.cached_property
+    def _regex(self) -> re.Pattern[bytes]:
+        return compile_pattern(self._pattern)
 
     def _skip(self, warning: str) -> None:
         self._warnings[warning], self._position = None, b""

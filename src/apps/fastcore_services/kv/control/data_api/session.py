@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import secrets
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -55,6 +56,7 @@ class Session(contextlib.ExitStack):
         self.was_truncated = False
         """Whether a reply has exceeded its limits."""
         self._connections: dict[int, tuple[socket.socket, Any]] = {}
+        self._databases: dict[int, int] = {}
         self._failures: dict[int, UnreachableError] = {}
 
     @functools.cached_property
@@ -81,10 +83,10 @@ class Session(contextlib.ExitStack):
     def _require_password(self) -> None:
         """Reject a user without a password, for which AUTH accepts any password."""
         try:
-            rules = local_client.execute(self.service, "ACL", "GETUSER", self.username)
+            accepts_any = _accepts_any_password(self.service, self.username)
         except local_client.LocalCommandError as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
-        if rules and "nopass" in rules[rules.index("flags") + 1]:
+        if accepts_any:
             raise falcon.HTTPForbidden(
                 description=f"the user {self.username} has no password, so only direct clients may use it; sign in as "
                 "a user with a password, or set data_api.access to trusted"
@@ -131,6 +133,9 @@ class Session(contextlib.ExitStack):
         if node not in self._connections:
             self._connect(node)
         try:
+            if self._databases[node] != self.db:
+                checked(self._exchange(node, [("SELECT", self.db)])[0])
+                self._databases[node] = self.db
             return self._exchange(node, commands, limits)
         except OSError as error:
             raise falcon.HTTPServiceUnavailable(
@@ -156,12 +161,12 @@ class Session(contextlib.ExitStack):
         # The local connection starts with all permissions. RESET turns it into that of an ordinary new client.
         setup: list[Command] = [("RESET",)] if node == LOCAL else []
         setup += [("AUTH", self._login.username, self._login.password)] if self._login else []
-        setup += [("SELECT", self.db)] if self.db else []
         try:
             connection = self._open_local() if node == LOCAL else self._open_remote(node)
             self._connections[node] = connection, self.enter_context(connection.makefile("rb"))
             for command in setup:
                 checked(self._exchange(node, [command])[0])
+            self._databases[node] = 0
         except OSError as error:
             self._connections.pop(node, None)
             advice = "; check data_api.tls" if node != LOCAL and self.service.settings.tls else ""
@@ -201,6 +206,24 @@ class Session(contextlib.ExitStack):
     @functools.cached_property
     def _tls_context(self) -> "ssl.SSLContext":
         return in_thread(self._tls.ssl_context)
+
+
+def _accepts_any_password(service: ServiceState, username: str) -> bool:
+    """Return whether the user has the `nopass` flag. Raises LocalCommandError."""
+    try:
+        rules = local_client.execute(service, "ACL", "GETUSER", username)
+        return bool(rules) and "nopass" in rules[rules.index("flags") + 1]
+    except local_client.LocalCommandError as error:
+        if not str(error).startswith("BUSY"):
+            raise
+    # SCRIPT KILL needs a login while a script blocks ACL GETUSER. AUTH still works, but its failure enters ACL LOG.
+    try:
+        local_client.execute(service, "AUTH", username, secrets.token_hex())
+    except local_client.LocalCommandError as error:
+        if not str(error).startswith("WRONGPASS"):
+            raise
+        return False
+    return True
 
 
 def _split_address(address: str) -> tuple[str, str]:

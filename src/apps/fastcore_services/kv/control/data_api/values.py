@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Mapping
 
 import falcon
-import gevent
 from msgspec import Struct
 
 from fastcore.resp import ReplyError
@@ -15,11 +14,13 @@ from fastcore_services.kv.control.data_api.replies import Truncated
 from fastcore_services.kv.control.data_api.session import KEY_BYTES, LOCAL, Command, Session
 
 PAGE_ROWS = 100
-PAGE_BYTES = 1 << 20
-"""A page has fewer rows if the average element is so large that it would exceed this size."""
+PAGE_BYTES = 1 << 19
+"""Limits the names or the elements of a page. Escaping enlarges them up to fivefold, and a console forwards 4 MB."""
+SHORTENED_NAME_BYTES = 200
 STRING_PAGE_BYTES = 16_384
 CELL_BYTES = 2048
 STREAM_FIELDS_MAX = 50
+STREAM_COLUMNS = ["Entry ID", "Field", "Value"]
 LENGTH_COMMANDS = {
     "string": "STRLEN",
     "list": "LLEN",
@@ -67,11 +68,16 @@ def describe_keys(session: Session, keys: Mapping[bytes, int]) -> list[KeyInfo]:
     """Describe the keys that still exist, ordered by name. `keys` maps each one to the node that probably serves it."""
     found: dict[bytes, KeyInfo] = {}
     by_node = defaultdict[int, list[bytes]](list)
-    for key, node in keys.items():
+    total_bytes = 0
+    for key in sorted(keys, key=len):
+        total_bytes += len(key)
         if isinstance(key, Truncated):
-            found[key] = KeyInfo(escape(key[:CELL_BYTES]), error=f"the name is longer than {KEY_BYTES} bytes")
+            found[key] = KeyInfo(escape(key[:SHORTENED_NAME_BYTES]), error=f"the name is longer than {KEY_BYTES} bytes")
+        elif total_bytes > PAGE_BYTES and len(key) > SHORTENED_NAME_BYTES:
+            error = "this page has too many long names; to open this key, use a pattern that matches fewer"
+            found[key] = KeyInfo(escape(key[:SHORTENED_NAME_BYTES]), error=error)
         else:
-            by_node[node].append(key)
+            by_node[keys[key]].append(key)
     for node, names in by_node.items():
         found |= _describe_on_node(session, names, node)
     return [found[key] for key in sorted(found)]
@@ -82,8 +88,6 @@ def _describe_on_node(session: Session, keys: list[bytes], node: int) -> dict[by
     queries: list[tuple[KeyInfo, str, Command]] = []
     spaces = session.service.settings.leaderless if session.db == 0 else ()
     for key, (_, kind) in zip(keys, session.route([("TYPE", key) for key in keys], node), strict=True):
-        if len(key) > CELL_BYTES:
-            gevent.sleep(0)  # Escaping many long names would delay the node's clients.
         if isinstance(kind, ReplyError):
             found[key] = KeyInfo(escape(key), error=str(kind))
         elif kind != b"none":
@@ -147,13 +151,18 @@ def _read_range(session: Session, key: bytes, info: KeyInfo, start: int, count: 
 
 def _read_stream(session: Session, key: bytes, cursor: str, count: int) -> Rows:
     entries = session.execute("XRANGE", key, cursor or "-", "+", "COUNT", count + 1)
-    rows = []
-    for entry_id, items in entries[:count]:
+    rows: list[list[Cell]] = []
+    total_bytes = 0
+    for index, (entry_id, items) in enumerate(entries):
+        # `count` assumes entries of average size, but those of this page may be much larger.
+        total_bytes += sum(min(len(item), CELL_BYTES) for item in items[: 2 * STREAM_FIELDS_MAX])
+        if index == count or total_bytes > PAGE_BYTES:
+            return STREAM_COLUMNS, rows, entry_id.decode()
         fields = _group(items, 2)
         rows += [[_cell(entry_id), *map(_cell, field)] for field in fields[:STREAM_FIELDS_MAX]]
         if len(fields) > STREAM_FIELDS_MAX:
             rows.append([_cell(entry_id), Cell("…"), Cell(f"({len(fields) - STREAM_FIELDS_MAX} more fields)")])
-    return ["Entry ID", "Field", "Value"], rows, entries[count][0].decode() if len(entries) > count else None
+    return STREAM_COLUMNS, rows, None
 
 
 def _read_leaderless(session: Session, key: bytes, kind: str, start: int) -> Rows:
