@@ -164,3 +164,12 @@ routes:
     assert "X-User: <X-User>" in sections["Request to upstream a"]
     assert "CANARY" not in str(sections)
     assert upstream.no_pending_connection()
+
+
+def test_body_of_an_error_is_shown_but_never_that_of_a_file(explain, tmp_path):
+    (tmp_path / "private.txt").write_text("CANARY")
+    echo = '{set: {X-Echo: "{header.x-echo}"}}'
+    settings = f"routes: [{{path: /, static: {tmp_path}, response_headers: {echo}}}]"
+    found = explain("GET", "/private.txt", "-H", "X-Echo: application/problem+json", settings=settings)["Response"]
+    assert found[0] == "HTTP/1.1 200 OK" and "CANARY" not in found
+    assert '"status":404' in explain("GET", "/missing.txt", settings=settings)["Response"][-1]

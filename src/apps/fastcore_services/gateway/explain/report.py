@@ -42,6 +42,9 @@ STAGES = (
     "upstream",
 )
 _SECRET_NAME = re.compile("|".join([*masking.SECRET_PARAMETERS, "cookie"]), re.IGNORECASE)
+_ENGINE_ERROR = re.compile(
+    rb"HTTP/1.1 [45].*\r\nContent-Type: application/problem\+json\r\nCache-Control: no-store\r\n"
+)
 
 
 @dataclass(frozen=True)
@@ -200,9 +203,11 @@ def _cache_key(route: Route, outcome: Outcome) -> list[str]:
 
 
 def _message(message: bytes) -> list[str]:
-    """Return the lines of a message's head, and its body if that explains an error."""
-    head = message.partition(b"\r\n\r\n")[0]
-    return _lines(message if b"application/problem+json" in head else head)
+    """Return the lines of a message's head, and its body if it is one of the engine's own error responses.
+
+    Any other body may be a file that the user is not allowed to read, because the dry run accepts every credential.
+    """
+    return _lines(message if _ENGINE_ERROR.match(message) else message.partition(b"\r\n\r\n")[0])
 
 
 def _lines(data: bytes) -> list[str]:
