@@ -65,6 +65,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
             "g",
             { class: `line${i + 1}` },
             line.area && h("path", { class: "area", d: trace(times, line.values, at, height, true) }),
+            h("path", { class: "dots", d: trace(times, line.values.map(ifIsolated), at, height) }),
             h("path", { d: trace(times, line.values, at, height) }),
           ),
         ),
@@ -110,6 +111,9 @@ function trace(times, values, at, height, closed = false) {
   close();
   return path;
 }
+
+/** Keeps only a value that has no neighbour. As part of the thin line, it would be almost invisible. */
+const ifIsolated = (value, i, values) => ((values[i - 1] ?? values[i + 1] ?? null) === null ? value : null);
 
 function nearest(times, target) {
   let best = -1;
