@@ -1,6 +1,7 @@
 /* W3C Trace Context: continues or starts a trace, propagates it to the upstream, and queues sampled spans for export.
  * See fc/proto/trace.h for the header format. */
 #include "exchange.h"
+#include "fc/base/bytes.h"
 #include "proxy/cache/response_cache.h"
 
 static uint64_t new_id(fc_proxy *proxy)
@@ -43,7 +44,8 @@ void exchange_trace_begin(fc_exchange *ex)
         memcpy(ex->trace.id, &high, 8);
         memcpy(ex->trace.id + 8, &low, 8);
         ex->trace.parent = 0;
-        ex->trace.sampled = fc_hash_next(&proxy->random) < proxy->tracing.sample;
+        /* The `traceidratio` sampler of OpenTelemetry's Python SDK ignores the flag, and applies the same test. */
+        ex->trace.sampled = fc_load_be64(ex->trace.id + 8) < proxy->tracing.sample;
     }
     ex->trace.span = new_id(proxy);
     ex->trace.client = new_id(proxy);

@@ -5,6 +5,7 @@ which then breaks TLS, and it also affects the supervising processes.
 """
 
 import importlib
+import logging
 import os
 import sys
 
@@ -13,10 +14,15 @@ MODULE = "opentelemetry.instrumentation.auto_instrumentation"
 SDK_MODULE = "opentelemetry.sdk.trace"
 
 
-def instrument_if_requested() -> None:
+def instrument_if_requested(*, serves_requests: bool = True) -> None:
     """Configure the SDK from the OTEL_* variables and load the installed instrumentations, if VARIABLE is true.
 
-    A program that has imported the SDK configures it itself, and is left unchanged.
+    Call this before importing the application, because some instrumentations affect only the objects that are created
+    after them. A program that has already imported the SDK configures it itself, and is left unchanged.
+
+    Args:
+        serves_requests: False omits Django's instrumentation, which only adds a middleware, and which would replace
+            settings that the application has not chosen yet.
 
     Raises:
         ValueError: The variable has an invalid value, or opentelemetry-distro is not installed.
@@ -34,4 +40,17 @@ def instrument_if_requested() -> None:
     os.environ.setdefault("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")
     for signal in ("LOGS", "METRICS"):  # Trace backends such as Jaeger reject these.
         os.environ.setdefault(f"OTEL_{signal}_EXPORTER", "none")
+    if not serves_requests:
+        os.environ["OTEL_PYTHON_DJANGO_INSTRUMENT"] = "False"
+    hide_invalid_headers()
     importlib.import_module(MODULE).initialize()
+
+
+def hide_invalid_headers() -> None:
+    """Keep the SDK from logging a malformed entry of OTEL_EXPORTER_OTLP_HEADERS, which is usually an API key."""
+
+    def hide(record: logging.LogRecord) -> bool:
+        record.args = tuple("(not shown)" for _ in record.args or ())
+        return True
+
+    logging.getLogger("opentelemetry.util.re").addFilter(hide)

@@ -38,6 +38,7 @@ def test_endpoint_enables_tracing(service: Any, name: str) -> None:
         ({"SERVICE_NAME": "edge", "RESOURCE_ATTRIBUTES": "service.name=b"}, "service_name", "edge"),
         ({"SERVICE_NAME": "", "RESOURCE_ATTRIBUTES": "a=1, service.name=my%20edge"}, "service_name", "my edge"),
         ({"EXPORTER_OTLP_TIMEOUT": "2.5"}, "export_timeout", 2500),
+        ({"EXPORTER_OTLP_TIMEOUT": "10000"}, "export_timeout", 10_000),
         ({"BSP_SCHEDULE_DELAY": "20"}, "export_interval", 20),
         ({"TRACES_SAMPLER": "parentbased_traceidratio", "TRACES_SAMPLER_ARG": "0.25"}, "sample", 0.25),
         ({"TRACES_SAMPLER": "parentbased_always_off"}, "sample", 0),

@@ -74,8 +74,8 @@ def main() -> None:
     # The format is set again after the import, because importing the application may change it.
     logformat.set_format(config.log_format)
     try:
+        instrument_if_requested(serves_requests=False)
         app = App.load(config.app)
-        instrument_if_requested()  # Django's instrumentation would replace settings that have not been chosen yet.
         manifest = to_json(build_manifest(app)).decode()
         broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))
     except Exception:

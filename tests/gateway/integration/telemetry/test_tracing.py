@@ -1,5 +1,6 @@
 """Distributed tracing: context propagation, OTLP span export, and exporter and collector failures."""
 
+import json
 import os
 import re
 import signal
@@ -12,7 +13,9 @@ from pathlib import Path
 
 import pytest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
+from opentelemetry.sdk.trace.sampling import TraceIdRatioBased
 
+from fastcore.shm import Region
 from fastcore_services.common.runtime.process_directory import is_alive
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway import http2_frames as h2
@@ -137,6 +140,17 @@ def test_trace_context_from_untrusted_client_is_ignored(
     assert received_headers(target, "/known")["traceparent"][0].startswith(f"00-{TRACE}-")
 
 
+def test_sampling_agrees_with_the_ratio_sampler_of_the_sdk(
+    start_gateway: Callable[..., Gateway], target: RawUpstream
+) -> None:
+    """With OTEL_TRACES_SAMPLER=traceidratio, an application decides by the trace ID and ignores the sampled flag."""
+    gateway = start_gateway(make_settings(target, "sample: 0.5"))
+    for number in range(30):
+        gateway.request(get(f"/ratio/{number}"))
+        _, trace, _, flags = received_headers(target, f"/ratio/{number}")["traceparent"][0].split("-")
+        assert TraceIdRatioBased(0.5).should_sample(None, int(trace, 16), "").decision.is_sampled() == (flags == "01")
+
+
 def test_trace_headers_pass_unchanged_when_tracing_is_disabled(
     start_gateway: Callable[..., Gateway], target: RawUpstream
 ) -> None:
@@ -255,6 +269,22 @@ def test_buffered_spans_are_exported_at_shutdown(
         collector.wait_for_spans(f"/last/{number}")
 
 
+def test_invalid_headers_variable_is_reported_without_its_value(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "x-api-key: CANARY")
+    region = Region(1 << 24)
+    settings = {"region": region.fd, "export": "http://127.0.0.1/", "headers": {}, "service_name": "gateway"}
+    log = subprocess.run(
+        [sys.executable, "-m", "fastcore_services.gateway.telemetry.span_exporter"],
+        input=json.dumps(settings | {"timeout": 1, "interval": 1}) + "\n",
+        pass_fds=[region.fd],
+        capture_output=True,
+        check=True,
+        text=True,
+        timeout=SECONDS,
+    ).stderr
+    assert "Header format invalid" in log and "CANARY" not in log
+
+
 def test_exporter_exits_if_stdin_closes_before_settings_arrive() -> None:
     """This happens if the worker dies between starting the exporter and sending it the settings."""
     program = [sys.executable, "-m", "fastcore_services.gateway.telemetry.span_exporter"]
@@ -278,6 +308,23 @@ def test_exporter_that_outlives_its_worker_exits_without_traceback(
             eventually(lambda: not is_alive(exporter), "the exporter has exited")
     eventually(lambda: gateway.get("/readyz")[0] == 200)
     gateway.stop()  # This fails if the log contains a traceback.
+
+
+@pytest.mark.full
+def test_exporter_does_not_outlive_a_shutdown_while_the_collector_hangs(
+    start_gateway: Callable[..., Gateway], target: RawUpstream
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(SECONDS)
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/v1/traces"
+        gateway = start_gateway(make_settings(target, f"export: '{url}', export_timeout: 1h, sample: 1"))
+        gateway.request(get("/hangs"))
+        with listener.accept()[0]:
+            (exporter,) = children(gateway.worker)
+            gateway.process.terminate()
+            gateway.process.wait(SECONDS)
+            eventually(lambda: not is_alive(exporter), "the exporter has exited")
+    gateway.wait_log("the remaining spans are dropped")
 
 
 def test_span_exporter_moves_to_the_worker_that_becomes_the_leader(

@@ -16,9 +16,12 @@ pytestmark = pytest.mark.full
 PARENT = "b7ad6b7169203331"
 JOBS = """
 import logging
+import redis
 from fastcore.tasks import App
 
 app = App()
+# The instrumentations of SQLAlchemy and psycopg affect only the connections that are created after they have started.
+assert hasattr(redis.Redis.execute_command, "__wrapped__")
 
 @app.task(name="note")
 def note():
@@ -46,6 +49,7 @@ def test_spans_are_exported_at_shutdown(
     with contextlib.closing(Collector()) as collector:
         monkeypatch.setenv("FASTCORE_OTEL_INSTRUMENT", "true")
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.endpoint)
+        monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "x-api-key: CANARY")
         monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "3600000")
         worker = WorkerProcess(broker.port, tmp_path / "ran", "--pool", pool, "--concurrency=2", app="jobs:app")
         try:
@@ -57,5 +61,6 @@ def test_spans_are_exported_at_shutdown(
     assert [(span.trace_id.hex(), span.parent_span_id.hex()) for span, _, _ in collector.spans] == [(sampled, PARENT)]
     assert f"note {sampled[:8]} started attempt 1" in worker.text
     assert worker.text.count("started attempt") == 1 and "Traceback" not in worker.text
+    assert "CANARY" not in worker.text
     broker.wait_log(sampled)
     assert unsampled not in broker.log_text()

@@ -73,6 +73,8 @@ class Application:
         """Return the task worker for `target`, which is MODULE:APP with any options of `fastcore worker`."""
         command = fastcore_command("worker", *shlex.split(target), *self._reload_flag())
         environment = {**info.environment, **self._environment("-worker")}
+        if info.has_otel_sdk:
+            environment[auto_instrumentation.VARIABLE] = "false"
         child = Child("worker", command, environment=environment)
         # The user may have chosen the address of the health endpoint, for an orchestrator's probes.
         option = re.search(r"--health[= ]+(\S+)", target)

@@ -5,6 +5,7 @@ value causes a warning instead of an error, as OpenTelemetry's specification req
 reads the variables for headers, certificates, compression and resource attributes itself.
 """
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 from urllib.parse import unquote
@@ -99,8 +100,9 @@ def _options(variables: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
     if named := service_name(variables):
         yield "service_name", *named
     if name := _exporter_variable(variables, "TIMEOUT"):
-        # The specification says milliseconds, but Python applications in the same environment read it as seconds.
-        yield "export_timeout", name, f"{variables[name]}s"
+        # The specification says milliseconds, but Python's SDK reads seconds, so both are in use.
+        is_milliseconds = re.fullmatch(r"[1-9]\d{2,}", variables[name])
+        yield "export_timeout", name, variables[name] + ("ms" if is_milliseconds else "s")
     if delay := variables.get("OTEL_BSP_SCHEDULE_DELAY"):
         yield "export_interval", "OTEL_BSP_SCHEDULE_DELAY", f"{delay}ms"
 

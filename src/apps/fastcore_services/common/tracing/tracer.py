@@ -1,6 +1,5 @@
 """Opens the shared span queue in a worker, and runs the exporter process in the leader worker."""
 
-import contextlib
 import json
 import logging
 import time
@@ -67,7 +66,7 @@ class Tracer:
         while self.queue.pending and not self._metrics.is_leader() and time.monotonic() < deadline:
             gevent.sleep(0.02)
         try:
-            with contextlib.suppress(TimeoutError), gevent.Timeout(FLUSH_SECONDS, TimeoutError()):
+            with gevent.Timeout(FLUSH_SECONDS, TimeoutError()):
                 if self._process is None and self.queue.pending and self._metrics.is_leader():
                     # This worker is responsible for exporting spans but has no exporter process yet, so start one to
                     # send the queued spans.
@@ -75,6 +74,10 @@ class Tracer:
                 if self._process is not None and self._process.poll() is None:
                     self._process.stdin.close()
                     self._reader.get()
+        except TimeoutError:
+            log.warning("tracing: the export took more than %g s, so the remaining spans are dropped", FLUSH_SECONDS)
+            if self._process is not None:
+                self._process.kill()
         except OSError as error:
             log.error("tracing: failed to flush the queued spans: %s", error)
 
