@@ -1,12 +1,16 @@
 """The log line with which the broker, a task worker or the real-time server marks its part of a sampled trace."""
 
 import logging
+import os
 import re
 import time
 from typing import NamedTuple
 
+from fastcore import logformat
+
 log = logging.getLogger("fastcore.trace")
 
+VARIABLE = "FASTCORE_UP_TRACE_LOG"  # `fastcore up` sets this for the application and its worker if tracing is enabled.
 LINES_PER_SECOND = 100  # The limit per process. Callers decide what is sampled, and many sample everything.
 
 # W3C Trace Context, section 3.2. The lowest bit of the flags means "sampled". Only later versions may have more fields.
@@ -28,6 +32,16 @@ def sampled_parent(traceparent: object) -> Parent | None:
     """Parse a `traceparent`. Return None if it is invalid or its trace is not sampled."""
     match = _SAMPLED.fullmatch(traceparent) if isinstance(traceparent, str) else None
     return Parent(match[1], match[2]) if match else None
+
+
+def add_handler_if_requested() -> None:
+    """Log the steps in the services' format if VARIABLE is set, because the application's format omits the trace ID."""
+    if VARIABLE in os.environ and not log.handlers:
+        handler = logging.StreamHandler()
+        handler.setFormatter(logformat.FORMATTER)
+        log.addHandler(handler)
+        log.setLevel(log.level or logging.INFO)
+        log.propagate = log.disabled = False
 
 
 def log_step(trace_id: str, message: str, **fields: object) -> None:

@@ -353,7 +353,7 @@ class App:
             connection: The database connection in whose transaction `delivery` inserts the jobs, if any.
         """
         with (
-            send_span(task_jobs(jobs)) if jobs and is_tracing() else _NULL_CONTEXT,
+            send_span(jobs) if jobs and is_tracing() else _NULL_CONTEXT,
             self._run_middleware(jobs) if self._enqueue_middleware else _NULL_CONTEXT,
         ):
             return (yield from delivery)

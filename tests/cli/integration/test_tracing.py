@@ -64,7 +64,8 @@ def test_asgi_application_logs_a_sampled_request(
 
 @pytest.mark.full
 def test_documented_example_produces_one_trace(tmp_path: Path) -> None:
-    (tmp_path / "shop.py").write_text(EXAMPLE)
+    # Many projects configure the root logger like this, which must not hide the application's and the worker's steps.
+    (tmp_path / "shop.py").write_text(f"{EXAMPLE}\nimport logging\nlogging.basicConfig(level=logging.WARNING)\n")
     with contextlib.closing(Collector()) as collector:
         up = Up(
             tmp_path,

@@ -13,10 +13,13 @@ from typing import Any
 
 from fastcore._internal.trace_log import log_step, sampled_parent
 from fastcore.tasks.context import Retry, Snooze, running
-from fastcore.tasks.job import TRACE_FIELDS, Job
+from fastcore.tasks.job import TRACE_FIELDS, Job, task_jobs
 from fastcore.tasks.received_job import ReceivedJob
 
 API, TRACER = "opentelemetry.trace", "fastcore.tasks"
+# The limit for the copies of `tracestate` and `baggage` in one request. Both may come from an untrusted client, which
+# could otherwise make a workflow too large to be accepted.
+COPIED_BYTES_MAX = 1 << 20
 
 
 def traceparent() -> str | None:
@@ -43,14 +46,17 @@ def is_tracing() -> bool:
 
 @contextlib.contextmanager
 def send_span(jobs: Sequence[Job]) -> Iterator[None]:
-    """Enclose the sending of `jobs` in a producer span, and store its trace context in each of them."""
+    """Enclose the sending of `jobs` in a producer span, and store its trace context in them and in their steps."""
     carrier: dict[str, str] = {}
-    with _span("send", jobs) if API in sys.modules else contextlib.nullcontext():
+    steps = task_jobs(jobs)
+    with _span("send", steps) if API in sys.modules else contextlib.nullcontext():
         if API in sys.modules:
             _propagator().inject(carrier)
         elif (context := running()) is not None:
             carrier = _carrier_of(context.job)
-        for job in jobs if carrier else ():
+        if len(steps) * sum(len(value) for name, value in carrier.items() if name != "traceparent") > COPIED_BYTES_MAX:
+            carrier = {name: value for name, value in carrier.items() if name == "traceparent"}
+        for job in (*jobs, *steps) if carrier else ():
             job.custom = carrier | job.custom
         yield
 

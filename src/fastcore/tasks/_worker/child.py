@@ -10,6 +10,7 @@ import sys
 import msgspec
 
 from fastcore import logformat, logstream
+from fastcore._internal import trace_log
 from fastcore._internal.auto_instrumentation import instrument_if_requested
 from fastcore.tasks._internal import sentry
 from fastcore.tasks._internal.django_project import is_django_project
@@ -86,7 +87,9 @@ def main() -> None:
         sys.exit(EXIT_LOAD_FAILED)
     logformat.FORMATTER.context = _job_log_fields
     logformat.set_format(config.log_format)
-    if not logformat.has_root_handler():  # The application's own logging configuration takes precedence.
+    if logformat.has_root_handler():  # The application's own logging configuration takes precedence.
+        trace_log.add_handler_if_requested()
+    else:
         logformat.configure(config.log_level, config.log_format)
     if is_django_project():
         _prepare_django(app, config)

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -12,7 +13,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from fastcore.tasks import App, Retry, chain, chord, current
+from fastcore.tasks import App, Retry, chain, chord, current, group
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks._internal.tracing import _propagator
 from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
@@ -70,15 +71,27 @@ def run_in_request(enqueue: Callable[[], object]) -> None:
     ],
 )
 def test_each_job_runs_in_a_child_of_its_producer_span(
-    exporter: InMemorySpanExporter, enqueue: Callable[[], object], count: int
+    exporter: InMemorySpanExporter, caplog: pytest.LogCaptureFixture, enqueue: Callable[[], object], count: int
 ) -> None:
+    caplog.set_level(logging.INFO, "fastcore.trace")
     run_in_request(enqueue)
+    assert sum(message.startswith("enqueued ") for message in caplog.messages) == 1
     assert seen == [(TRACE_ID, "vendor=1", "acme")] * count
     producer, *consumers = spans = exporter.get_finished_spans()
     assert [span.kind for span in spans] == [SpanKind.PRODUCER] + [SpanKind.CONSUMER] * count
     assert {(span.name, span.parent and span.parent.span_id) for span in consumers} == {
         ("process q", producer.context.span_id)
     }
+
+
+def test_baggage_of_a_client_cannot_make_a_workflow_too_large(exporter: InMemorySpanExporter) -> None:
+    headers = HEADERS | {"baggage": ",".join(f"{key}={'x' * 4000}" for key in "ab")}
+    with Broker(app):
+        token = context.attach(_propagator().extract(headers))
+        try:
+            group(observe.job() for _ in range(1100)).enqueue()
+        finally:
+            context.detach(token)
 
 
 def test_trace_context_propagates_through_nested_jobs(exporter: InMemorySpanExporter) -> None:

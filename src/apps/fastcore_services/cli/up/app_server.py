@@ -10,8 +10,9 @@ from typing import Any
 
 from gunicorn.app.wsgiapp import WSGIApplication
 
+from fastcore._internal import trace_log
 from fastcore._internal.auto_instrumentation import instrument_if_requested
-from fastcore_services.cli.up.app_trace_log import TRACE_LOG_VARIABLE, with_trace_log
+from fastcore_services.cli.up.app_trace_log import with_trace_log
 
 THREADS = 8
 COMMON_DEFAULTS = {
@@ -48,7 +49,7 @@ class AppServer(WSGIApplication):  # type: ignore[misc]
     def load(self) -> Any:
         instrument_if_requested()
         app = _with_development_static_files(super().load(), self._interface)
-        if TRACE_LOG_VARIABLE in os.environ:
+        if trace_log.VARIABLE in os.environ:
             app = with_trace_log(app, self._interface)
         return _asgi_with_client_address(app) if self._interface == "asgi" else _wsgi_with_client_address(app)
 

@@ -1,25 +1,18 @@
 """Logs the application's step in a sampled trace. This runs in the application's process, so it imports little."""
 
-import logging
 from collections.abc import Callable
 from typing import Any
 
 from fastcore import logformat
 from fastcore._internal import trace_log
 
-TRACE_LOG_VARIABLE = "FASTCORE_UP_TRACE_LOG"
 PATH_MAX = 255
 
 
 def with_trace_log(app: Any, interface: str) -> Callable[..., Any]:
     """Return `app`, which now logs each request of a sampled trace, whatever its own logging configuration is."""
-    if not trace_log.log.handlers:
-        logformat.set_format("auto")
-        handler = logging.StreamHandler()
-        handler.setFormatter(logformat.FORMATTER)
-        trace_log.log.addHandler(handler)
-        trace_log.log.setLevel(trace_log.log.level or logging.INFO)
-        trace_log.log.propagate = trace_log.log.disabled = False
+    logformat.set_format("auto")
+    trace_log.add_handler_if_requested()
 
     def serve_wsgi(environ: dict[str, Any], start_response: Any) -> Any:
         _log_request(environ.get("HTTP_TRACEPARENT"), environ["REQUEST_METHOD"], environ["PATH_INFO"])

@@ -4,8 +4,7 @@ import importlib.util
 import os
 import re
 
-from fastcore._internal import auto_instrumentation
-from fastcore_services.cli.up.app_trace_log import TRACE_LOG_VARIABLE
+from fastcore._internal import auto_instrumentation, trace_log
 from fastcore_services.common.config.otel_environment import PROTOCOL, endpoint_variable, service_name
 
 
@@ -26,7 +25,7 @@ def application_variables(target: str, suffix: str = "") -> dict[str, str]:
     _, name = service_name(os.environ) or ("", re.split(r"[.: ]", target)[0])
     defaults = {"OTEL_EXPORTER_OTLP_PROTOCOL": PROTOCOL, auto_instrumentation.VARIABLE: str(can_instrument()).lower()}
     variables = {key: os.environ.get(key) or value for key, value in defaults.items()}
-    return variables | {"OTEL_SERVICE_NAME": name + suffix, TRACE_LOG_VARIABLE: "1"}
+    return variables | {"OTEL_SERVICE_NAME": name + suffix, trace_log.VARIABLE: "1"}
 
 
 def can_instrument() -> bool:
