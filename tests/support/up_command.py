@@ -83,6 +83,6 @@ class Up:
     def stop(self, number: int = signal.SIGINT) -> int:
         """Send a signal and return the exit status."""
         self.process.send_signal(number)
-        status = self.process.wait(SECONDS)
+        status = self.process.wait(6 * SECONDS)  # The six services stop one after another.
         self._reader.join(SECONDS)
         return status
