@@ -5,11 +5,12 @@ from collections.abc import Iterator
 
 import gevent
 import pytest
-from gevent import socket
+from gevent import select, socket
 from gevent.event import Event
 from gevent.queue import Queue
 
-from fastcore_services.kv.cluster.gossip.authentication import MAC, mac
+from fastcore_services.kv.cluster.gossip import transport
+from fastcore_services.kv.cluster.gossip.authentication import MAC, Greeting, mac
 from fastcore_services.kv.cluster.gossip.membership import DEFAULT_OPTIONS, Changed, Membership
 from fastcore_services.kv.cluster.gossip.transport import Gossip, bind_socket
 from fastcore_services.kv.cluster.gossip.updates import ALIVE, LEFT, Profile
@@ -127,3 +128,28 @@ def test_flood_of_unauthenticated_datagrams_does_not_block_the_event_loop(starte
     started.append(member := ObservedGossip(1, []))
     assert flooding.wait(20)
     assert 0 < member.refused < limit
+
+
+def test_changed_address_is_used_after_the_resolve_interval_and_survives_a_dns_outage(started, monkeypatch):
+    def resolve(_host: str, port: int, *_args: object, **_kwargs: object) -> list[tuple[object, ...]]:
+        if not record:
+            raise socket.gaierror("temporary failure")
+        return [(None, None, None, "", (record, port))]
+
+    def send_until_received(peer: socket.socket) -> None:
+        with gevent.Timeout(20):
+            while not select.select([peer], [], [], 0.01)[0]:
+                member.send(("peer", port), Greeting(1, 1, ""))
+
+    monkeypatch.setattr(transport, "RESOLVE_INTERVAL", 0.0)
+    started.append(member := ObservedGossip(1, []))
+    with bind_socket("127.0.0.2", 0) as old, bind_socket("127.0.0.3", port := old.getsockname()[1]) as new:
+        monkeypatch.setattr(transport.socket, "getaddrinfo", resolve)
+        record = "127.0.0.2"
+        send_until_received(old)
+        record = "127.0.0.3"
+        send_until_received(new)
+        record = ""
+        while select.select([new], [], [], 0)[0]:
+            new.recv(65535)
+        send_until_received(new)

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 
 import gevent
-from cachetools import TTLCache
+from cachetools import LRUCache, TTLCache
 from gevent import socket
 from gevent.pool import Pool
 
@@ -17,14 +17,13 @@ from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.kv.cluster.gossip.authentication import Datagram, Greeting, sign_datagram, verify_datagram
 from fastcore_services.kv.cluster.gossip.membership import Action, Address, Changed, Membership, Message, Send
 from fastcore_services.kv.cluster.metadata.state import NODES_MAX
+from fastcore_services.kv.cluster.resolver import RESOLVE_INTERVAL
 
 TICK = 0.1
 SECRET_MIN = 16
 """The minimum length of a secret in bytes."""
 LOOKUPS_MAX = 32
-"""Maximum number of concurrent DNS lookups. Messages that need a further lookup are dropped."""
-DNS_TTL = 60.0
-"""Seconds for which a DNS result is cached. The time is short because container addresses change often."""
+"""Maximum number of concurrent DNS lookups. Beyond it, messages to a host with no known address are dropped."""
 
 
 def bind_socket(host: str, port: int) -> socket.socket:
@@ -72,7 +71,8 @@ class Gossip:
         self.unsent = 0
         """The number of messages dropped because sending or the DNS lookup failed."""
         self._socket, self._secrets, self._changed = sock, secrets, changed
-        self._dns_cache: TTLCache[str, str] = TTLCache(2 * NODES_MAX, DNS_TTL)
+        self._addresses: LRUCache[str, str] = LRUCache(2 * NODES_MAX)
+        self._recent_lookups: TTLCache[str, None] = TTLCache(2 * NODES_MAX, RESOLVE_INTERVAL)
         self._lookups = Pool(LOOKUPS_MAX)
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
@@ -122,22 +122,32 @@ class Gossip:
     def send(self, to: Address, message: Message | Greeting) -> None:
         """Send a message without waiting. It may be lost."""
         packet = sign_datagram(self._secrets[0], Datagram(self.cluster_id, message))
-        if ip := self._dns_cache.get(to[0]):
+        if ip := self._addresses.get(to[0]):
+            # The last known address stays in use during a lookup, so that a DNS outage does not make peers look dead.
             self._send_packet(packet, (ip, to[1]))
+            if to[0] not in self._recent_lookups and not self._lookups.full():
+                self._lookups.spawn(self._resolve, to)
         elif self._lookups.full():
             self.unsent += 1
         else:
             self._lookups.spawn(self._resolve_and_send, packet, to)
 
     def _resolve_and_send(self, packet: bytes, to: Address) -> None:
+        if ip := self._resolve(to):
+            self._send_packet(packet, (ip, to[1]))
+        else:
+            self.unsent += 1
+
+    def _resolve(self, to: Address) -> str:
+        """Look up and remember the IP address of a host. Return "" if the lookup fails."""
+        self._recent_lookups[to[0]] = None
         flags = socket.AI_V4MAPPED if self._socket.family == socket.AF_INET6 else 0
         try:
             found = socket.getaddrinfo(*to, self._socket.family, socket.SOCK_DGRAM, flags=flags)
         except OSError:
-            self.unsent += 1
-            return
-        self._dns_cache[to[0]] = ip = str(found[0][4][0])
-        self._send_packet(packet, (ip, to[1]))
+            return ""
+        self._addresses[to[0]] = ip = str(found[0][4][0])
+        return ip
 
     def _send_packet(self, packet: bytes, to: Address) -> None:
         try:
