@@ -9,7 +9,7 @@ PROPERTY = "fault_counts"
 HEADER = ("service", "scenario", "faults", "acknowledged", "lost", "duplicated", "result")
 LEGEND = """\
 Jobs are delivered at least once, so a fault may make them run twice. Other operations must not be duplicated.
-A question mark means that the test failed before it could count. docs/testing.md defines the operations."""
+A question mark means that a test failed before it could count. docs/testing.md defines the operations."""
 
 
 class FaultCounts(NamedTuple):
@@ -33,15 +33,15 @@ def report(record_property: Callable[[str, object], None]) -> Report:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    rows = []
-    for outcome in "passed", "failed", "error", "skipped":
+    tests = {}
+    for outcome in "passed", "skipped", "failed", "error":  # A teardown error replaces the test's earlier outcome.
         for test in terminalreporter.stats.get(outcome, ()):
             found = [FaultCounts(*value) for name, value in getattr(test, "user_properties", ()) if name == PROPERTY]
             path, _, name = test.nodeid.partition("::")
             if not found and outcome != "passed" and "/chaos/" in path:
                 found = [FaultCounts(path.split("/")[-3], name, None, None, None, None)]
-            rows += [(counts, outcome) for counts in found]
-    if rows:
+            tests[test.nodeid] = [(counts, outcome) for counts in found]
+    if rows := [row for each in tests.values() for row in each]:
         terminalreporter.section("faults")
         terminalreporter.write_line(f"{format_table(rows)}\n\n{LEGEND}")
 
@@ -49,7 +49,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 def format_table(rows: list[tuple[FaultCounts, str]]) -> str:
     """Return a table of counts and test outcomes, sorted by service, with a row of totals."""
     rows = sorted(rows, key=lambda row: row[0].service)
-    totals = [sum(counts[column] or 0 for counts, _ in rows) for column in range(2, len(FaultCounts._fields))]
+    columns = zip(*(counts[2:] for counts, _ in rows), strict=True)
+    totals = [None if None in column else sum(column) for column in columns]
     passed = sum(outcome == "passed" for _, outcome in rows)
     rows.append((FaultCounts("total", "", *totals), f"{passed} of {len(rows)} passed"))
     cells = [HEADER] + [
