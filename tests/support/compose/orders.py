@@ -18,13 +18,15 @@ PORT = 8080
 CUSTOMERS, SUBSCRIBERS = 4, 10
 KINDS = ("websocket/json", "websocket/protobuf", "http_stream/json", "sse/json")
 RECOVERY_SECONDS = 120.0
+KEEP_EVERY = 50
+"""One of this many orders is not deleted, so that it must survive all later faults. The earliest orders are kept too."""
 SHIPPED = re.compile(r"shipped order (\d+)")
 
 
 class OrderResult(msgspec.Struct):
     acknowledged: int
     missing: list[int]
-    """Acknowledged orders that the key-value store did not have."""
+    """Acknowledged orders that the key-value store did not have, or whose last update it lost."""
     unshipped: list[int]
     """Acknowledged orders whose job never completed."""
     repeated_jobs: int
@@ -49,6 +51,7 @@ class Orders:
         self._unverified = deque[int]()
         self._verified: set[int] = set()
         self._missing: list[int] = []
+        self._kept: list[int] = []
         self._longest_wait = 0.0
         self._stopping, self._finished = threading.Event(), threading.Event()
         self.errors = Counter[str]()
@@ -94,7 +97,7 @@ class Orders:
             self._unverified.append(number)
 
     def _verify(self) -> None:
-        """Delete each shipped order, so that the amount of stored data does not grow with the duration."""
+        """Delete most shipped orders, so that the growth of the stored data does not look like a leak."""
         connection = self._connection()
         while not self._finished.is_set():
             try:
@@ -107,7 +110,10 @@ class Orders:
             if status == 404:
                 self._missing.append(number)
             elif json.loads(body)["state"] == "shipped":
-                self._request(connection, "DELETE", f"/orders/{number}")
+                if number < KEEP_EVERY or number % KEEP_EVERY == 0:
+                    self._kept.append(number)
+                else:
+                    self._request(connection, "DELETE", f"/orders/{number}")
             else:
                 self._unverified.append(number)
                 self._finished.wait(0.02)
@@ -136,6 +142,12 @@ class Orders:
         ):
             time.sleep(0.5)
         self._finished.set()
+        connection = self._connection()
+        for number in self._kept:
+            status, body = self._request(connection, "GET", f"/orders/{number}")
+            assert status in (200, 404), (status, body)
+            if status == 404 or json.loads(body)["state"] != "shipped":
+                self._missing.append(number)
 
     def result(self, worker_logs: Iterable[str]) -> OrderResult:
         logs, acknowledged = self._subscribers.do("logs"), set(self._acknowledged)
