@@ -29,7 +29,8 @@ x-shared-secrets: &shared-secrets
 x-gateway: &gateway
   <<: *fastcore
   command: [gateway, -c, /etc/fastcore/gateway.yaml]
-  volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro"]
+  # Large bodies are buffered in /var/tmp. Without a volume there, clients could fill the memory through /tmp.
+  volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp"]
   healthcheck: *ready
   depends_on: [app-1, app-2, realtime-1, realtime-2]  # Compose also stops a service before its dependencies.
 x-gateway-environment: &gateway-environment
@@ -49,6 +50,7 @@ x-application: &application
     FASTCORE_REALTIME_URL: http://realtime:8000
     FASTCORE_REALTIME_API_KEY: ${REALTIME_API_KEY:?}
     FASTCORE_REALTIME_TOKEN_SECRET: ${REALTIME_TOKEN_SECRET:?}
+    FORWARDED_ALLOW_IPS: 172.29.0.11,172.29.0.12  # gunicorn trusts the gateways' X-Forwarded-Proto.
     READY_URL: http://127.0.0.1:7430/readyz
 
 x-app: &app
@@ -195,6 +197,7 @@ secrets:
   control_token: {environment: CONTROL_TOKEN}
 
 volumes:
+  buffers:
   kv-1:
   kv-2:
   kv-3:

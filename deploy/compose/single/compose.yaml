@@ -34,17 +34,19 @@ x-application: &application
     FASTCORE_REALTIME_URL: http://realtime:8000
     FASTCORE_REALTIME_API_KEY: ${REALTIME_API_KEY:?}
     FASTCORE_REALTIME_TOKEN_SECRET: ${REALTIME_TOKEN_SECRET:?}
+    FORWARDED_ALLOW_IPS: 172.29.1.10  # gunicorn trusts the gateway's X-Forwarded-Proto.
     READY_URL: http://127.0.0.1:7430/readyz
 
 services:
   gateway:
     <<: *fastcore
     command: [gateway, -c, /etc/fastcore/gateway.yaml]
-    volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro"]
+    # Large bodies are buffered in /var/tmp. Without a volume there, clients could fill the memory through /tmp.
+    volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp"]
     environment: {<<: *token, READY_URL: "http://127.0.0.1:8081/readyz"}
     healthcheck: *ready
     depends_on: [app, realtime]
-    networks: {default: {ipv4_address: 172.29.1.10}}  # realtime.yaml trusts this address.
+    networks: {default: {ipv4_address: 172.29.1.10}}  # The application and realtime.yaml trust this address.
     ports:
       - "${BIND_ADDRESS:-127.0.0.1}:8080:8080"
       - "127.0.0.1:8081:8081"  # the console
@@ -95,5 +97,6 @@ networks:
     ipam: {config: [{subnet: 172.29.1.0/24, ip_range: 172.29.1.128/25}]}
 
 volumes:
+  buffers:
   tasks:
   kv:

@@ -3,6 +3,8 @@ control: ":8081"
 control_token: ${CONTROL_TOKEN}
 workers: 2
 access_log: "-"
+# gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.
+timeouts: {upstream_idle: 1s}
 
 upstreams:
   # A container can get a new address when it restarts, so the names are resolved often.

@@ -2,6 +2,8 @@ listen: [":8080"]
 control: ":8081"
 control_token: ${CONTROL_TOKEN}
 access_log: "-"
+# gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.
+timeouts: {upstream_idle: 1s}
 workers: 2  # Without a CPU limit, the default would be one for each CPU of the Kubernetes node.
 # Behind an ingress controller or a load balancer that sends X-Forwarded-For, list its network in `trusted_proxies`.
 

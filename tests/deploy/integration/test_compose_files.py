@@ -28,6 +28,17 @@ def test_project_is_valid_mounts_existing_files_and_publishes_ports_only_on_loop
         assert all(port["host_ip"] == "127.0.0.1" for port in service.get("ports", ()))
 
 
+@pytest.mark.parametrize("name", project.PROJECTS)
+def test_gateways_buffer_bodies_on_disk_and_applications_trust_only_them(name: str, env_file: Path) -> None:
+    services = project.load(name, env_file)["services"]
+    gateways = [service for key, service in services.items() if key.startswith("gateway")]
+    for gateway in gateways:
+        assert any((each["type"], each["target"]) == ("volume", "/var/tmp") for each in gateway["volumes"])
+    addresses = ",".join(gateway["networks"]["default"]["ipv4_address"] for gateway in gateways)
+    applications = [service for key, service in services.items() if key.startswith("app")]
+    assert {each["environment"].get("FORWARDED_ALLOW_IPS") for each in applications} == {addresses}
+
+
 def test_compose_rejects_a_misspelled_key_and_missing_secrets(env_file: Path, tmp_path: Path) -> None:
     original, misspelled = project.COMPOSE / "single/compose.yaml", tmp_path / "compose.yaml"
     misspelled.write_text(original.read_text().replace("read_only:", "readonly:"))
