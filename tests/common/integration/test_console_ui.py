@@ -131,7 +131,7 @@ def test_landing_page_gives_the_reasons_for_an_unhealthy_state(browser: Browser,
     finally:
         stack.gateway.post("/drain", {"on": False})
     expect(card(browser, "hung")).to_contain_text("did not respond")
-    status = {**stack.kv.get("/status"), "degraded": [HOSTILE]}
+    status = {**stack.kv.get("/status"), "degraded": [HOSTILE, *[""] * 200_000]}
     browser.page.route("**/instances/kv/status", lambda route: route.fulfill(json=status))
     try:
         expect(card(browser, "kv").locator(".head .badge")).to_have_text("degraded")
@@ -139,6 +139,27 @@ def test_landing_page_gives_the_reasons_for_an_unhealthy_state(browser: Browser,
         audit(browser.page)
     finally:
         browser.page.unroute_all(behavior="ignoreErrors")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("path", "status", "state"),
+    [("diagnostics", 401, "sign-in required"), ("diagnostics", 403, "access denied"), ("status", 421, "misconfigured")],
+)
+def test_instance_that_refuses_a_request_is_not_shown_as_ready(
+    signed_in: Browser, stack: Stack, path: str, status: int, state: str
+) -> None:
+    with signed_in.page.route(f"**/instances/kv/{path}", lambda route: route.fulfill(status=status, json={})):
+        signed_in.open(stack.url)
+        expect(card(signed_in, "kv").locator(".head .badge")).to_have_text(state)
+
+
+@pytest.mark.full
+def test_page_is_marked_as_out_of_date_while_the_host_hangs(browser: Browser, stack: Stack) -> None:
+    expect(card(browser, "kv")).to_be_visible()
+    browser.run("{ const timeout = AbortSignal.timeout.bind(AbortSignal); AbortSignal.timeout = () => timeout(100); }")
+    with browser.page.route("**/instances", lambda route: None):
+        expect(browser.page.locator("#alert")).to_contain_text("This page is out of date")
 
 
 @pytest.mark.full

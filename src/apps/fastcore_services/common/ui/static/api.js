@@ -11,6 +11,10 @@ export class Problem extends Error {
 // The root of the API: "/", or "/instances/<name>/" if another instance's console serves this module.
 export const ROOT = new URL("..", import.meta.url).pathname;
 
+// Without a limit, a page would keep showing its last data as current while the server hangs. The limit is longer than
+// that of a forwarded request, whose error names the instance.
+const READ_TIMEOUT_MS = 20_000;
+
 export const setToken = (token) => sessionStorage.setItem("token", token);
 export const hasToken = () => Boolean(sessionStorage.getItem("token"));
 
@@ -23,6 +27,7 @@ async function request(method, path, body, root = ROOT) {
   const response = await fetch(root + path.slice(1), {
     method,
     headers,
+    signal: method === "GET" ? AbortSignal.timeout(READ_TIMEOUT_MS) : null,
     body: body === undefined ? undefined : typeof body === "string" ? body : JSON.stringify(body),
   });
   if (response.ok) return response;

@@ -11,6 +11,8 @@ import { duration } from "./format.js";
 
 const SERVICES = { gateway: "API gateway", tasks: "Task queue", realtime: "Real-time server", kv: "Key-value store" };
 const SPAN_SECONDS = 300; // The default span of /statistics.
+const REASONS_MAX = 20;
+const STATES_BY_STATUS = { 403: "access denied", 404: "misconfigured", 421: "misconfigured" };
 const CHECKING = { text: "checking", kind: "" };
 const reports = new Map(); // The latest result of `probe`, by the path of the instance.
 const pending = new Set();
@@ -71,9 +73,7 @@ async function probe({ path, service }) {
     const release = `version ${status.version} · up ${duration(status.uptime_seconds)}`;
     report = { release, reasons: strings(status.degraded) };
   } catch (error) {
-    if (error.status === 401) return { text: "sign-in required", kind: "warn", note: "Open this instance to sign in." };
-    const text = isUnreachable(error) ? "unreachable" : error.status === 403 ? "access denied" : "not ready";
-    return { text, kind: "bad", reasons: [error.message] };
+    return failed(error);
   }
   if (!status.ready)
     await get(["readyz"]).catch((error) => (report.reasons = strings(error.body?.reasons ?? error.message)));
@@ -85,12 +85,21 @@ async function probe({ path, service }) {
     chart(options); // Malformed data must fail here, instead of while the whole page is drawn.
     Object.assign(report, { numbers, options });
   } catch (error) {
+    // A local client needs no password for /status, but does for the endpoints that report problems.
+    if (status.ready && [401, 403].includes(error.status)) return { ...report, ...failed(error) };
     report.note = `Statistics are unavailable: ${error.message}`;
   }
   return { ...report, ...stateOf({ ready: status.ready, degraded: report.reasons }) };
 }
 
-const strings = (value) => [value].flat().filter((one) => typeof one === "string");
+/** Returns the state of an instance to which a request has failed with `error`. */
+function failed(error) {
+  if (error.status === 401) return { text: "sign-in required", kind: "warn", note: "Open this instance to sign in." };
+  const text = isUnreachable(error) ? "unreachable" : (STATES_BY_STATUS[error.status] ?? "not ready");
+  return { text, kind: "bad", reasons: [error.message] };
+}
+
+const strings = (value) => [value].flat().filter((one) => typeof one === "string").slice(0, REASONS_MAX);
 
 const card = (instance, { text, kind, reasons = [], release, numbers, options, note }) =>
   h(
