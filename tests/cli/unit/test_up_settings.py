@@ -115,6 +115,7 @@ def test_settings_of_the_user_override_the_defaults_and_determine_the_urls(monke
     assert (chosen.tasks.settings.data, chosen.kv.settings.limits.request) == ("jobs", 32 << 20)
     assert chosen.share_login(None) is None
     assert chosen.kv.settings.control_token == SecretStr("the-key-of-the-user")
+    assert chosen.kv.settings.data_api.access == "token"
 
 
 def test_control_token_of_one_service_protects_all_and_different_tokens_are_refused() -> None:
@@ -122,6 +123,7 @@ def test_control_token_of_one_service_protects_all_and_different_tokens_are_refu
     token = chosen.share_login(None)
     assert token == SecretStr("the-token-of-the-user")
     assert [service.settings.control_token for service in chosen.all] == [token] * 3
+    assert chosen.kv.settings.data_api.access == "token"
     with pytest.raises(CommandError, match="different values for control_token"):
         chosen.share_login(SecretStr("another"))
 

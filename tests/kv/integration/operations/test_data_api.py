@@ -12,6 +12,7 @@ import redis
 import trustme
 
 from fastcore_services.common.runtime.http_client import WIRE_BYTES_MAX
+from fastcore_services.kv.config import load_settings
 from tests.support.kv.cluster import SMALL_LOG, KvCluster
 from tests.support.kv.data_api import call, read_pages, read_rows, run, scan
 from tests.support.kv.process import KvProcess
@@ -282,6 +283,21 @@ def test_trusted_access_still_applies_the_rules_of_the_default_user(tmp_path: Pa
         assert "NOAUTH" in run(node, "GET open:1")
         assert call(node, "/login")[0] == call(node, "/keys/scan")[0] == 403
         assert run(node, "GET open:1", login={"password": "pw"}) == "(nil)"
+    finally:
+        node.stop()
+
+
+@pytest.mark.full
+def test_token_access_signs_the_holder_of_the_token_in_as_the_default_user(tmp_path: Path) -> None:
+    [problem] = load_settings(text="data_api: {access: token}", environ={}).problems
+    assert "requires control_token" in str(problem)
+    node = KvProcess(tmp_path, f"{SMALL_LOG}password: pw\ncontrol_token: the-token\ndata_api: {{access: token}}\n")
+    try:
+        assert statuses(node) == statuses(node, {"Authorization": "Bearer pw"}) == {401}
+        node.token = "the-token"
+        assert statuses(node, login={"password": "wrong"}) == {403}
+        assert run(node, "ACL SETUSER default resetkeys ~open:*") == run(node, "SET open:1 x") == "OK"
+        assert "NOPERM" in run(node, "GET k")
     finally:
         node.stop()
 

@@ -205,6 +205,8 @@ class Services:
             for service in self.all:
                 if chosen or any(getattr(service.settings, key, None) for key in ("password", "acl_file")):
                     service.add_defaults(control_token=token.get_secret_value())
+        if self.kv.settings.control_token is not None:
+            self.kv.add_defaults(data_api={"access": "token"})
         return chosen
 
     def _assign_addresses(self) -> None:

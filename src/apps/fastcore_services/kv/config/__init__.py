@@ -307,6 +307,8 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
     yield from _check_secret_lengths(settings)
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)
+    if settings.data_api.access == "token" and not has_token:
+        yield ("data_api", "access"), "`token` requires control_token or control_token_file"
     if settings.data_api.tls is not None:
         yield from check_client_tls(settings.data_api.tls, ("data_api", "tls"))
         if settings.tls is None or not settings.is_clustered:

@@ -1,8 +1,9 @@
 """Decides who may log in to the store through the control plane.
 
-Passing the control plane's guard grants no access to data, because monitoring systems hold the `control_token` too. A
-request also logs in as an ACL user, whose permissions the store enforces. This module covers the protections that a
-login does not: client certificates, and the fact that only local clients can reach a user without a password.
+By default, passing the control plane's guard grants no access to data, because monitoring systems hold the
+`control_token` too. A request also logs in as an ACL user, whose permissions the store enforces. This module covers the
+protections that a login does not: client certificates, and the fact that only local clients can reach a user without a
+password.
 """
 
 import hmac
@@ -33,10 +34,12 @@ def check_enabled(settings: Kv) -> None:
 
 
 def bearer_login(settings: Kv, req: falcon.Request) -> Login | None:
-    """Return the default user's credentials if the request's bearer token is the store's `password`."""
+    """Return the default user's credentials if the request's bearer token is, or stands in for, `password`."""
     password = settings.password.get_secret_value() if settings.password else ""
     token = (req.auth or "").partition(" ")[2].encode("latin-1")
-    return Login(password=password) if password and hmac.compare_digest(token, password.encode()) else None
+    # With `token` access, the guard has already required the control_token.
+    is_accepted = settings.data_api.access == "token" or hmac.compare_digest(token, password.encode())
+    return Login(password=password) if password and is_accepted else None
 
 
 def may_omit_password(settings: Kv, req: falcon.Request) -> bool:
@@ -45,7 +48,7 @@ def may_omit_password(settings: Kv, req: falcon.Request) -> bool:
     By default, that requires a caller that could as well connect to the store directly. A token or an additional host
     name suggests that the control plane is reachable from elsewhere, perhaps through a proxy on this machine.
     """
-    if settings.data_api.access == "trusted":
+    if settings.data_api.access in ("trusted", "token"):
         return True
     has_port = any(not address.path for address in settings.listen)  # File permissions protect a Unix socket.
     return has_port and not settings.control_token and not settings.control_hosts and _is_local_caller(req)
