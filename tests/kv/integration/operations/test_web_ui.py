@@ -216,6 +216,10 @@ def test_standalone_ui_requires_login_and_hides_the_groups_page(tmp_path: Path) 
             browser.press("Enter")
             browser.wait_for("NOPERM")
             audit(browser.page)
+            navigate(browser, "commands")
+            browser.click("Forget password")
+            browser.wait_for("User: default")
+            assert not browser.sees("hush")
         assert browser.errors == []
     finally:
         browser.close()

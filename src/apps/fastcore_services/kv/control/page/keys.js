@@ -12,7 +12,7 @@ const NAME_SHOWN = 200; // The number of characters of a key's name in a list or
 // The name is a query parameter, because it may be empty or consist of dots.
 const link = (page, parameters) =>
   `#/${page}?${new URLSearchParams(Object.entries(parameters).filter(([, value]) => value))}`;
-const shorten = (key) => (key === "" ? "(empty name)" : key.length > NAME_SHOWN ? `${key.slice(0, NAME_SHOWN)}…` : key);
+const shorten = (key) => (key === "" ? "(empty name)" : !key.trim() ? "(blank name)" : key.length > NAME_SHOWN ? `${key.slice(0, NAME_SHOWN)}…` : key);
 const ttl = ({ ttl_ms: ms, error }) => (error ? "–" : ms === null ? "no expiry" : duration(Number(ms) / 1000));
 const type = (info) => [info.type ?? "–", info.leaderless && badge(`leaderless ${info.leaderless}`)];
 const memory = (info) => (info.memory_bytes === null ? "–" : size(info.memory_bytes));
@@ -47,7 +47,7 @@ export async function keys({ query }, session) {
 function keyLink({ key, type, error }, filter) {
   const name = h("span", { class: "data" }, shorten(key));
   return [
-    type ? h("a", { href: link("key", { name: key, ...filter }), "aria-label": !key.trim() && "blank name" }, name) : name,
+    type ? h("a", { href: link("key", { name: key, ...filter }) }, name) : name,
     error && h("small", { class: "soft" }, error),
   ];
 }

@@ -24,10 +24,8 @@ const signIn = () =>
     },
   });
 
-function signOut() {
-  login = null;
-  dispatchEvent(new Event("changed"));
-}
+// A reload also discards the console's output, and the commands with passwords in its history.
+const signOut = () => location.reload();
 
 /** Renders the name of the current user, and the buttons that change it. */
 export const userButtons = (user) => [
