@@ -83,6 +83,28 @@ def test_child_that_keeps_crashing_is_restarted_with_a_growing_delay(
     ]
 
 
+def test_restart_that_cannot_spawn_is_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(supervisor_module, "RESTART_SECONDS_MIN", 0.01)
+    child = Child("failing", ["true"])
+
+    def repair(message: str, *_: object) -> None:
+        child.command = ["sh", "-c", "kill $PPID; exec sleep 600"] if "again" in message else [str(tmp_path / "none")]
+
+    monkeypatch.setattr(supervisor_module.log, "error", repair)
+    run([child], started=lambda: None, start_seconds=20, stop_seconds=10)
+    assert child.process.returncode == -signal.SIGTERM
+
+
+def test_child_with_a_longer_grace_period_is_not_killed_early(tmp_path: Path) -> None:
+    path = str(tmp_path / "s")
+    script = STUBBORN.replace("signal.SIG_IGN", "lambda *_: (time.sleep(0.2), sys.exit(0))")
+    script = script.replace("signal.pause()", "time.sleep(0.01)")
+    child = Child("slow", [sys.executable, "-c", f"import time; {script}", path], [Address("", 0, path)])
+    child.stop_seconds = 60
+    run([child], started=lambda: signal.raise_signal(signal.SIGINT), start_seconds=20, stop_seconds=0)
+    assert child.process.returncode == 0
+
+
 def test_second_stop_signal_kills_the_children_without_waiting(tmp_path: Path) -> None:
     path = str(tmp_path / "s")
     script = STUBBORN.replace("signal.SIG_IGN", "lambda *_: os.kill(os.getppid(), signal.SIGINT)")

@@ -118,6 +118,10 @@ def test_settings_of_the_user_override_the_defaults_and_determine_the_urls(monke
     assert chosen.kv.settings.data_api.access == "token"
 
 
+def test_realtime_server_with_redis_gets_no_document_directory() -> None:
+    assert services(realtime="redis: redis://127.0.0.1:6379").realtime.settings.collab is None
+
+
 def test_control_token_of_one_service_protects_all_and_different_tokens_are_refused() -> None:
     chosen = services(tasks="control_token: the-token-of-the-user")
     token = chosen.share_login(None)

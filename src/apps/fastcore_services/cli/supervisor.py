@@ -40,6 +40,10 @@ class Child:
     """The readiness probe. An open port is not enough, because gunicorn listens before its workers have started."""
     pass_fds: Sequence[int] = ()
     """File descriptors that the child inherits."""
+    directory: str | None = None
+    """The child's working directory, if it differs from the supervisor's."""
+    stop_seconds: float = 0
+    """How long the child may take to exit after TERM, if it needs longer than the supervisor's default."""
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
     def send_signal(self, number: int) -> None:
@@ -162,16 +166,22 @@ class Supervisor:
             signal.pthread_sigmask(signal.SIG_SETMASK, self._original_mask)
 
         output = None if self._relay is None else subprocess.PIPE
-        child.process = subprocess.Popen(
-            child.command,
-            env={name: value for name, value in {**os.environ, **child.environment}.items() if value is not None},
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-            pass_fds=[*child.pass_fds, reader],
-            preexec_fn=prepare,
-        )
+        try:
+            child.process = subprocess.Popen(
+                child.command,
+                cwd=child.directory,
+                env={name: value for name, value in {**os.environ, **child.environment}.items() if value is not None},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+                pass_fds=[*child.pass_fds, reader],
+                preexec_fn=prepare,
+            )
+        except OSError as error:
+            for fd in kill_pipe:
+                os.close(fd)
+            raise CommandError(f"cannot start {child.name}: {error}", UNAVAILABLE) from None
         if self._relay is not None:
             self._relay.add(child.name, child.process)
         return _Run(child.process, kill_pipe, time.monotonic(), restart_delay)
@@ -211,7 +221,13 @@ class Supervisor:
                 log.error("%s; restarting it in %g s", ended, run.restart_delay)
 
     def _restart(self, child: Child, previous: _Run) -> None:
-        self._runs[child] = self._spawn(child, min(2 * previous.restart_delay, RESTART_SECONDS_MAX))
+        delay = min(2 * previous.restart_delay, RESTART_SECONDS_MAX)
+        try:
+            self._runs[child] = self._spawn(child, delay)
+        except CommandError as error:
+            # The cause, such as a lack of memory, may pass, so the other children keep running.
+            previous.restart_delay, previous.restart_at = delay, time.monotonic() + delay
+            log.error("%s; trying again in %g s", error, delay)
 
     def _pause(self) -> None:
         """Relay output for a moment, and then handle the pending signals."""
@@ -238,10 +254,11 @@ class Supervisor:
         # A closing terminal sends HUP more than once, which must not count as a second request to stop.
         self._stops_on_hangup = False
         run.process.terminate()
-        deadline = time.monotonic() + self._stop_seconds
+        seconds = max(self._stop_seconds, child.stop_seconds)
+        deadline = time.monotonic() + seconds
         while run.process.poll() is None:
             if time.monotonic() > deadline:
-                log.warning("%s did not stop within %g s; killing it", child.name, self._stop_seconds)
+                log.warning("%s did not stop within %g s; killing it", child.name, seconds)
                 break
             self._pause()
         run.kill()

@@ -18,6 +18,7 @@ from gunicorn.errors import AppImportError
 from fastcore import durable
 from fastcore._internal.auto_instrumentation import SDK_MODULE
 from fastcore_services.cli.up.app_server import AppServer, django_settings
+from fastcore_services.cli.up.app_tasks import find_task_apps
 
 DJANGO_TASKS = "fastcore.tasks.django"
 # The subdirectories of MEDIA_ROOT that Wagtail links to directly.
@@ -32,6 +33,12 @@ class AppInfo:
     """Why the application could not be imported."""
     interface: str = "wsgi"
     is_django: bool = False
+    is_preloaded: bool = False
+    """Whether gunicorn's master process imports the application, so that its workers cannot load new code."""
+    directory: str | None = None
+    """The application's working directory, which gunicorn's `chdir` may change."""
+    graceful_seconds: float = 0
+    """How long gunicorn waits for requests when it stops."""
     has_otel_sdk: bool = False
     """Whether the application sets up OpenTelemetry itself."""
     task_apps: list[str] = field(default_factory=list)
@@ -50,17 +57,25 @@ class AppInfo:
 def probe() -> AppInfo:
     """Import the application that the command line names, with the user's gunicorn settings."""
     environment, path = dict(os.environ), list(sys.path)
+    # gunicorn's `chdir` would change the meaning of relative entries.
+    inherited = [str(Path(entry).absolute()) for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
     server = AppServer("wsgi")
+    if server.cfg.is_ssl:
+        return AppInfo(error="gunicorn's certfile and keyfile must not be set; configure TLS on the gateway instead")
     os.environ.update(server.cfg.env)
     sys.path[:0] = [str(Path(entry).resolve()) for entry in (server.cfg.pythonpath or "").split(",") if entry]
     app = server.load_wsgiapp()
-    info = AppInfo(interface="asgi" if _is_asgi(app) else "wsgi", task_apps=_find_task_apps())
+    info = AppInfo(interface="asgi" if _is_asgi(app) else "wsgi", task_apps=sorted(find_task_apps()))
+    if info.interface == "wsgi" and _is_factory(app):
+        return AppInfo(error=f"It is not a WSGI or ASGI application. If it is a factory, pass '{server.app_uri}()'.")
+    info.is_preloaded, info.graceful_seconds = server.cfg.preload_app, server.cfg.graceful_timeout
+    info.directory = server.cfg.chdir
     info.has_otel_sdk = SDK_MODULE in sys.modules
     if (settings := django_settings()) is not None:
         _inspect_django(settings, info)
     info.environment = dict(os.environ.items() - environment.items())
     added = [entry for entry in map(str, sys.path) if entry not in path]
-    info.environment["PYTHONPATH"] = os.pathsep.join(filter(None, [*added, os.environ.get("PYTHONPATH")]))
+    info.environment["PYTHONPATH"] = os.pathsep.join([*added, *inherited])
     return info
 
 
@@ -73,21 +88,15 @@ def _is_asgi(app: Any) -> bool:
         return False
 
 
-def _find_task_apps() -> list[str]:
-    if "fastcore.tasks" not in sys.modules:
-        return []
-    from fastcore.tasks import App
-
-    # A module is moved to the end of `sys.modules` when its import finishes. The last module that has an App has
-    # therefore also imported the modules that add tasks to it.
-    found = {
-        id(value): f"{module_name}:{name}"
-        for module_name, module in list(sys.modules.items())
-        if module_name.partition(".")[0] != "fastcore"
-        for name, value in list(getattr(module, "__dict__", {}).items())
-        if issubclass(type(value), App)
-    }
-    return sorted(found.values())
+def _is_factory(app: Any) -> bool:
+    """Return whether `app` is a function that cannot be called with a request."""
+    try:
+        inspect.signature(app, follow_wrapped=False).bind("environ", "start_response")
+    except TypeError:
+        return inspect.isfunction(app)
+    except ValueError:
+        pass
+    return False
 
 
 def _inspect_django(settings: Any, info: AppInfo) -> None:

@@ -1,6 +1,7 @@
 """The children of `fastcore up` that run application code: the user's application or the demo, and a task worker."""
 
 import argparse
+import contextlib
 import functools
 import json
 import os
@@ -13,14 +14,15 @@ from pathlib import Path
 
 from fastcore._internal import auto_instrumentation
 from fastcore_services.cli.supervisor import Child, Supervisor, describe_exit, has_worker, passes_readyz
-from fastcore_services.cli.up import tracing
+from fastcore_services.cli.up import app_tasks, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.services import fastcore_command
-from fastcore_services.common.config.units import Address, parse_address
+from fastcore_services.common.config.units import Address, parse_address, parse_duration
 from fastcore_services.common.runtime.exits import USAGE, CommandError
 from fastcore_services.common.runtime.helper_process import helper_command
 
 IMPORT_SECONDS = 120.0
+EXIT_SECONDS = 5.0  # How long a process may take to exit after its own grace period.
 HEALTH_VARIABLE = "FASTCORE_WORKER_HEALTH"
 DEMO_WORKER = "fastcore_services.demo.tasks:app --pool threads --grace 5s"
 
@@ -62,7 +64,10 @@ class Application:
             # Django's instrumentation reads the settings before the application's module has chosen them.
             environment = {**info.environment, **environment}
         # A probe request would run the application's views, and fill its error log.
-        return Child("app", command, [address], environment, functools.partial(has_worker, address))
+        is_ready = functools.partial(has_worker, address)
+        return Child(
+            "app", command, [address], environment, is_ready, stop_seconds=info.graceful_seconds + EXIT_SECONDS
+        )
 
     def demo(self, address: Address) -> Child:
         """Return the demo application."""
@@ -72,13 +77,11 @@ class Application:
     def worker(self, target: str, info: AppInfo, health: Address) -> Child:
         """Return the task worker for `target`, which is MODULE:APP with any options of `fastcore worker`."""
         command = fastcore_command("worker", *shlex.split(target), *self._reload_flag())
-        environment = {**info.environment, **self._environment("-worker")}
-        if info.has_otel_sdk:
-            environment[auto_instrumentation.VARIABLE] = "false"
-        child = Child("worker", command, environment=environment)
+        child = Child("worker", command, environment=self.worker_environment(info), directory=info.directory)
+        with contextlib.suppress(ValueError):  # The worker reports an invalid value itself.
+            child.stop_seconds = parse_duration(_worker_option(target, "grace") or 0) / 1000 + 2 * EXIT_SECONDS
         # The user may have chosen the address of the health endpoint, for an orchestrator's probes.
-        option = re.search(r"--health[= ]+(\S+)", target)
-        if chosen := (option[1] if option else os.environ.get(HEALTH_VARIABLE)):
+        if chosen := _worker_option(target, "health"):
             try:
                 health = parse_address(chosen)
             except ValueError as error:
@@ -90,6 +93,13 @@ class Application:
             child.is_ready = functools.partial(passes_readyz, health)
         return child
 
+    def worker_environment(self, info: AppInfo) -> dict[str, str]:
+        """Return the task worker's variables, which include those that the application sets when it is imported."""
+        environment = {**info.environment, **self._environment("-worker")}
+        if info.has_otel_sdk:
+            environment[auto_instrumentation.VARIABLE] = "false"
+        return environment | {app_tasks.APPLICATION_VARIABLE: self.arguments.app or ""}
+
     def _environment(self, service_suffix: str = "") -> dict[str, str]:
         traced = tracing.application_variables(self.arguments.app or self.arguments.worker or "demo", service_suffix)
         # Python would buffer what the application prints, because its output is a pipe.
@@ -97,6 +107,12 @@ class Application:
 
     def _reload_flag(self) -> list[str]:
         return ["--reload"] if self.arguments.reload else []
+
+
+def _worker_option(target: str, name: str) -> str | None:
+    """Return the value of a worker option, from the command line in `target` or from its variable."""
+    option = re.search(rf"--{name}[= ]+(\S+)", target)
+    return option[1] if option else os.environ.get(f"FASTCORE_WORKER_{name.upper()}")
 
 
 def explain_missing_worker(info: AppInfo) -> str:

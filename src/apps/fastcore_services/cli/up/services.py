@@ -33,7 +33,12 @@ LOADERS: dict[str, Callable[..., Loaded[Any]]] = {
 # These variables of clients would make a service warn about an unknown setting.
 CLIENT_VARIABLES = "FASTCORE_TASKS_URL", "FASTCORE_KV_URL", "FASTCORE_REALTIME_URL", "FASTCORE_REALTIME_TOKEN_SECRET"
 # A default is also left out if the user has set one of its alternatives.
-ALTERNATIVES = {"data": ("store",), "api_key_file": ("api_key",), "control_token": ("control_token_file",)}
+ALTERNATIVES = {
+    "data": ("store",),
+    "api_key_file": ("api_key",),
+    "control_token": ("control_token_file",),
+    "collab": ("redis",),  # The default keeps documents in a directory, which is not allowed with Redis.
+}
 TLS_UNSUPPORTED = (
     "`fastcore up` connects its services in cleartext on loopback and supports TLS only on the gateway. "
     "To use TLS on another service, start that service separately"

@@ -12,8 +12,8 @@ from fastcore import logformat, logstream
 from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.supervisor import Child, Supervisor, passes_readyz
-from fastcore_services.cli.up import routes, tracing
-from fastcore_services.cli.up.app_probe import AppInfo
+from fastcore_services.cli.up import app_tasks, routes, tracing
+from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.application import DEMO_WORKER, Application, explain_missing_worker
 from fastcore_services.cli.up.banner import Banner, is_private
 from fastcore_services.cli.up.files import Files
@@ -146,14 +146,16 @@ class Stack:
                 self._write_app_routes(info)
             children.append(application.server(info, self._app_address))
             rows["application"] = f"{arguments.app} ({info.interface.upper()})"
-            target = target or (info.task_apps[0] if len(info.task_apps) == 1 else None)
+            if not target and len(info.task_apps) == 1:
+                target = info.task_apps[0] if info.task_apps[0].startswith(DJANGO_TASKS) else app_tasks.TARGET
         if target and not arguments.no_worker:
             children.insert(0, application.worker(target, info, self._services.allocate("worker_health")))
-            rows["task worker"] = target.split()[0]
+            rows["task worker"] = info.task_apps[0] if target == app_tasks.TARGET else target.split()[0]
         elif arguments.app and not arguments.no_worker:
             rows["task worker"] = f"NOT RUNNING: {explain_missing_worker(info)}"
         self._supervisor.start(*children)
         self._reloadable += children
+        self._is_preloaded = info.is_preloaded and not arguments.reload
         return rows
 
     def _write_app_routes(self, info: AppInfo) -> None:
@@ -189,16 +191,26 @@ class Stack:
 
     def _reload(self) -> None:
         """Reload the application's code, and the services that have a config file of the user's."""
+        environment = None
         if self._arguments.app:
             try:
                 # gunicorn would exit if its new workers failed to import the application.
-                self._application.probe(self._supervisor)
+                environment = self._application.worker_environment(self._application.probe(self._supervisor))
             except CommandError as error:
                 log.error("the reload is cancelled, and the previous code keeps running: %s", error)
                 return
         log.info("reloading %s", ", ".join(child.name for child in self._reloadable) or "nothing")
         for child in self._reloadable:
-            child.send_signal(signal.SIGHUP)
+            # The supervisor starts a child again after TERM.
+            if child.name == "app" and self._is_preloaded:
+                log.warning("restarting app, because gunicorn cannot reload an application with preload_app")
+                child.send_signal(signal.SIGTERM)
+            elif child.name == "worker" and environment and environment != child.environment:
+                log.warning("restarting worker, because the variables that the application sets have changed")
+                child.environment = environment
+                child.send_signal(signal.SIGTERM)
+            else:
+                child.send_signal(signal.SIGHUP)
 
 
 def _chosen_app_address() -> Address | None:

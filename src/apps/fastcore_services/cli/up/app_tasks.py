@@ -1,0 +1,44 @@
+"""Finds the task App of the user's application. A worker loads it as the attribute `app` of this module.
+
+The worker imports the whole application, because no single module need import all the modules that define tasks.
+"""
+
+import os
+import sys
+from typing import Any
+
+from gunicorn.util import import_app
+
+TARGET = f"{__name__}:app"
+APPLICATION_VARIABLE = "FASTCORE_UP_APPLICATION"
+
+
+def find_task_apps() -> dict[str, Any]:
+    """Return each task App that has been imported, by its `MODULE:APP`."""
+    if "fastcore.tasks" not in sys.modules:
+        return {}
+    from fastcore.tasks import App
+
+    # A module is moved to the end of `sys.modules` when its import finishes. The last module that has an App is
+    # therefore the most likely one to import the modules that add tasks to it.
+    found = {
+        id(value): (f"{module_name}:{name}", value)
+        for module_name, module in list(sys.modules.items())
+        if module_name.partition(".")[0] != "fastcore"
+        for name, value in list(getattr(module, "__dict__", {}).items())
+        if issubclass(type(value), App)
+    }
+    return dict(found.values())
+
+
+def __getattr__(name: str) -> Any:
+    if name != "app":
+        raise AttributeError(name)
+    application = os.environ[APPLICATION_VARIABLE]
+    try:
+        import_app(application)
+    except AttributeError as error:  # The caller would take it for a missing attribute of this module.
+        raise ImportError(f"cannot import {application}: {error}") from error
+    if len(found := find_task_apps()) != 1:
+        raise ImportError(f"{application} must import exactly one task App, not {len(found)}; choose one with --worker")
+    return found.popitem()[1]
