@@ -9,6 +9,7 @@ import pytest
 from fastcore_services.tasks.core.reports import Done, Report
 from fastcore_services.tasks.store.embedded.database import encode
 from fastcore_services.tasks.store.embedded.history import HistoryKeyspace
+from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.tasks.control_plane import NOW, ControlPlane
 
 
@@ -62,6 +63,21 @@ def test_status_that_the_previous_release_wrote_is_returned_without_details(cont
     database.put(database.tracks, b"old", encode([NOW, "success", 100, None, b"5", b""]))
     assert control.get("/history/old") == control.get("/jobs/old")
     assert control.get("/history/old")["result"] == 5
+
+
+def test_history_keeps_its_records_and_its_size_limit_if_a_write_is_rejected() -> None:
+    control = ControlPlane(history_max=1)
+
+    def run_and_list(jid: str, error: RejectedError | None = None) -> list[str]:
+        control.push(jid)
+        control.done(control.claim())
+        database = control.store._db
+        with mock.patch.object(database, "write", side_effect=error or database.write):
+            return [job["jid"] for job in control.get("/history")]
+
+    assert run_and_list("a") == run_and_list("b", RejectedError("FULL", "the disk is full")) == ["a"]
+    assert run_and_list("c") == ["c"] and control.request("GET", "/history/a").status_code == 404
+    control.store.close()
 
 
 def test_busy_broker_writes_few_history_records(control: ControlPlane) -> None:

@@ -5,6 +5,7 @@ Set FASTCORE_SOAK_RUNS=1000 for a thorough run (docs/tasks/guarantees.md).
 
 import contextlib
 import json
+import random
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,8 @@ def test_acknowledged_jobs_survive_disk_faults(seed: int, fault: str, tmp_path: 
     print(f"{dict(simulation.counts)}, {summary}")
 
 
-def test_full_disk_rejects_pushes_but_lets_workers_drain() -> None:
+@pytest.mark.parametrize("custom", [b"", b',"custom":{"track":600}'])
+def test_full_disk_rejects_pushes_but_lets_workers_drain(custom: bytes) -> None:
     disk = SimDisk(1, capacity=4_500_000)
     store = EmbeddedStore(disk, None, NOW, segment_bytes=1 << 20)
 
@@ -39,10 +41,10 @@ def test_full_disk_rejects_pushes_but_lets_workers_drain() -> None:
             while store._db.store.step():  # Background threads do this work on a real disk.
                 pass
 
-    pushed = 0
+    pushed, argument = 0, random.Random(0).randbytes(4000).hex().encode()  # Random data cannot be compressed away.
     with pytest.raises(RejectedError, match="free some disk space") as refused:
         for pushed in range(10_000):
-            store.push_text(b'{"jid":"j%d","jobtype":"t","args":["%b"]}' % (pushed, b"x" * 2000), NOW)
+            store.push_text(b'{"jid":"j%d","jobtype":"t","args":["%b"]%b}' % (pushed, argument, custom), NOW)
             settle()
     assert refused.value.code == "FULL"
     worker = store.hello("w", {}, NOW)

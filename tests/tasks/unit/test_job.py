@@ -239,3 +239,9 @@ def test_json_is_accepted_up_to_the_maximum_depth_and_brackets_in_strings_do_not
     read_job(job(NESTING_MAX), 0)
     with pytest.raises(InvalidJobError, match="nested more than"):
         read_job(job(NESTING_MAX + 1), 0)
+
+
+@pytest.mark.parametrize("name", [b"limit", rb"\u006cimit"])
+def test_limit_is_found_under_any_spelling_of_its_name(name: bytes) -> None:
+    job = read_job(b'{"jid":"a","jobtype":"t","args":[],"custom":{"%b":{"key":"k","concurrency":1}}}' % name, 0)
+    assert job.limit is not None and job.limit.key == "k"

@@ -15,7 +15,7 @@ _SECRET = re.compile(re.escape(SECRET_PREFIX) + "[A-Za-z0-9+/=]+")
 
 def mask_secrets(text: str) -> str:
     """Replace every encoded secret in `text` with asterisks."""
-    return _SECRET.sub(MASKED, text)
+    return _SECRET.sub(MASKED, text) if SECRET_PREFIX in text else text
 
 
 def masked_repr(job: Any) -> str:

@@ -154,3 +154,8 @@ class JobCounts(Contract):
             assert harness.fetch_many(20, "rate", "concurrency") == []
         harness.now += 60 * S
         assert (harness.counts()["ready"], harness.counts()["held_back"]) == (7, 7)
+
+    def test_wildcard_selects_a_queue_whose_jobs_have_never_been_ready(self, harness: StoreHarness) -> None:
+        harness.push("a", queue="q", at=format_time(NOW + S), custom={"limit": {"key": "c", "concurrency": 1}})
+        harness.store.remove_queues(["*"])
+        assert harness.counts() == {}

@@ -168,6 +168,12 @@ class Job(Struct, array_like=True):
         return _CUSTOM.decode(b"{%b}" % self.custom) if self.custom else DEFAULT_OPTIONS
 
     @property
+    def limit(self) -> Limit | None:
+        """The job's own rate or concurrency limit. It is read often, so the options are decoded only if necessary."""
+        # A backslash could be part of an escaped spelling of the name.
+        return self.options.limit if self.linked and (b'"limit"' in self.custom or b"\\" in self.custom) else None
+
+    @property
     def backtrace_lines(self) -> int:
         """The number of lines to keep of a failure's backtrace. Faktory's `backtrace` field can lower it."""
         if b'"backtrace"' not in self.members:

@@ -122,7 +122,8 @@ def run_time_ms(report: Done | Failed, claimed: int, now: int) -> float:
 
     If the worker did not report a run time, use the time since the job was leased (`claimed`).
     """
-    return min(max(0.0, now - claimed if report.ran is None else report.ran * 1000), RAN_MAX_MS)
+    ms = now - claimed if report.ran is None else report.ran * 1000
+    return ms if 0 < ms < RAN_MAX_MS else min(max(0.0, ms), RAN_MAX_MS)  # The two calls are slow for a hot path.
 
 
 def worker_lost(worker: str) -> Failed:

@@ -16,6 +16,7 @@ def time_after(now: int, seconds: float) -> int:
     return now + int(min(max(0.0, seconds * 1000), TIME_MAX - now))
 
 
+@functools.lru_cache(maxsize=256)  # Every fetch formats two times, which are usually equal.
 def format_time(ms: int) -> str:
     """Format Unix milliseconds as an RFC 3339 timestamp in UTC."""
     seconds, rest = divmod(ms, 1000)

@@ -52,7 +52,8 @@ class HistoryRecords(Protocol):
 class DetailsBudget:
     """Limits the size of the descriptions that one transaction stores with job statuses."""
 
-    remaining = DETAILS_BYTES_MAX
+    def __init__(self, size: int = DETAILS_BYTES_MAX):
+        self.remaining = size
 
     def for_step(self, ending: Ending) -> FinishedJob | None:
         """Return the description to keep with a workflow step, or None if the budget is exhausted."""

@@ -129,6 +129,6 @@ class Broker(InProcessBroker):
     # --- inspection ---
 
     def jobs(self, state: State = "ready") -> list[ReceivedJob]:
-        """Return the jobs in `state`, which is "ready", "scheduled", "retries", "leased" or "dead"."""
+        """Return the jobs in `state`, which is "ready", "held_back", "scheduled", "retries", "leased" or "dead"."""
         with self._mutex:
             return [to_received(job) for job in all_jobs(self._store, state, Filter(), self.clock.ms)]

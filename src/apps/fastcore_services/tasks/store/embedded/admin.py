@@ -66,8 +66,11 @@ class AdminMixin(HistoryMixin):
         memory = self._memory
         memory.waiting.wake(now)  # Otherwise, jobs would count as held back until the next fetch.
         leased = Counter(lease.queue for lease in memory.leases.values())
-        names = {*memory.waiting.ready.unkeyed.queues(), *memory.queues, *leased, *+memory.waiting.held_back}
-        return [self._queue_stats(name, leased[name], now) for name in sorted(names)]
+        return [self._queue_stats(name, leased[name], now) for name in sorted({*self._queue_names(), *leased})]
+
+    def _queue_names(self) -> set[str]:
+        waiting = self._memory.waiting
+        return {*waiting.ready.unkeyed.queues(), *+waiting.held_back, *self._memory.queues}
 
     def _queue_stats(self, name: str, leased: int, now: int) -> QueueStats:
         memory, counters = self._memory, self.counters
@@ -180,7 +183,7 @@ class AdminMixin(HistoryMixin):
     def _resolve_queues(self, queues: Iterable[str]) -> list[str]:
         names = list(queues)
         check_queue_names(names)
-        return sorted({*self._memory.waiting.ready.unkeyed.queues(), *self._memory.queues}) if "*" in names else names
+        return sorted(self._queue_names()) if "*" in names else names
 
     def remove_queues(self, queues: Iterable[str]) -> None:
         names = set(self._resolve_queues(queues))

@@ -20,7 +20,7 @@ class ChangedLimits:
 
     def note(self, job: Job) -> None:
         """Take a stored job's values into account, unless it is dead."""
-        if not job.linked or job.died or (limit := job.options.limit) is None:
+        if job.died or (limit := job.limit) is None:
             return
         enqueued, known = self._newest.get(limit.key, (0, limit))
         if known != limit:

@@ -144,6 +144,14 @@ class Database:
         self.step_outputs = space("step_outputs")
         self.schedules, self.queues = space("schedules"), space("queues")
         self.limits, self.starts, self.meta = space("limits"), space("starts"), space("meta")
+        self._is_full = False
+        self._full_checked_at: int | None = None
+
+    def is_full(self, now: int) -> bool:
+        """Return whether the disk is full. The check is slow, so it runs only once per second or after a rejection."""
+        if self._full_checked_at != now // 1000:
+            self._is_full, self._full_checked_at = self.store.stats().log.full, now // 1000
+        return self._is_full
 
     def moved(self) -> Moved | None:
         packed = self.meta.get(MOVED)
@@ -164,6 +172,7 @@ class Database:
         try:
             yield
         except lsm.DiskFullError as error:
+            self._full_checked_at = None
             raise RejectedError("FULL", f"the disk is full: {error}") from error
         except lsm.TooLargeError as error:
             raise RejectedError(

@@ -27,14 +27,17 @@ class HistoryKeyspace:
 
     def write(self, records: list[tuple[Key, bytes]], now: int) -> None:
         batch, positions = self._db.history.write_batch(), self._positions
+        added = {jid: position for (position, jid), _ in records}
+        excess = len(positions) + sum(jid not in positions for jid in added) - self._size
+        evicted = list(islice((jid for jid in positions if jid not in added), max(0, excess)))
         for (position, jid), text in records:
-            positions.pop(jid, None)
-            positions[jid] = position
             batch.put(jid.encode(), position.to_bytes(8, "big") + text, ttl=RETENTION_MS / 1000)
-        for jid in list(islice(positions, max(0, len(positions) - self._size))):
-            del positions[jid]
+        for jid in evicted:
             batch.delete(jid.encode())
-        self._db.write(batch)
+        self._db.write(batch, urgent=not records)  # If this fails, the index must not change.
+        for jid in (*evicted, *added):
+            positions.pop(jid, None)
+        positions.update(added)
 
     def get(self, jid: str) -> bytes | None:
         value = self._db.history.get(jid.encode())

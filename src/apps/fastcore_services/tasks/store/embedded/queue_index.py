@@ -94,7 +94,7 @@ class QueueIndex:
 
     def add(self, job: Job, now: int) -> None:
         """Add a waiting job to the index. It cannot be claimed while its rate or concurrency limit is exhausted."""
-        limit = job.options.limit if job.linked else None
+        limit = job.limit
         if limit is None:
             self.ready.add(job.jid, job.queue, job.priority, job.run_at, job.fairness_key, now)
         else:
@@ -148,7 +148,7 @@ class QueueIndex:
         if not self.ready.discard(job.jid):
             was_throttled = self.throttled.discard(job.jid)
             self.held_back[job.queue] -= was_throttled
-        elif job.linked and (limit := job.options.limit) is not None:
+        elif (limit := job.limit) is not None:
             limited = self.key_limits[limit.key].queues[job.queue]
             limited.admitted -= 1
             self._admit(limited, now)
@@ -199,7 +199,7 @@ class QueueIndex:
             self.retries.discard(job.jid)
             self._retries_by_queue.discard(job.jid)
         key = ""
-        if job.linked and (limit := job.options.limit) is not None:
+        if (limit := job.limit) is not None:
             key, limit_state = limit.key, self.key_limits[limit.key]
             limited = limit_state.queues[job.queue]
             limited.admitted -= 1

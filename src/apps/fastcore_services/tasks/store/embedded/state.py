@@ -51,7 +51,7 @@ class MemoryState:
         self.waiting = QueueIndex(self.job, self._save_limit)
         self.leases: dict[str, Lease] = {}
         self.leased_jobs: dict[str, Job] = {}
-        """Some of the leased jobs, `trimmed` for the job history."""
+        """Some of the leased jobs, which saves a read when they succeed. Those that are not linked may be `trimmed`."""
         self.history = JobHistory(HistoryKeyspace(db, rules.history_max, now), rules.history_max)
         self.lease_expiries = JobIndex()
         """Leases by expiry time. Unlike a heap, the index can remove leases that end early."""

@@ -304,8 +304,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise
         for lease, job, worker in leases:
             memory.add_lease(lease)
-            if not lease.linked and len(memory.leased_jobs) < LEASED_JOBS_MAX:
-                memory.leased_jobs[lease.jid] = trimmed(job)
+            if len(memory.leased_jobs) < LEASED_JOBS_MAX and ((kept := trimmed(job)) is job or not job.linked):
+                memory.leased_jobs[lease.jid] = kept
             if worker is not ANONYMOUS:
                 worker.jobs.add(lease.jid)
             self.counters.started(lease.queue, max(0, now - job.run_at))

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Sequence
+from functools import cached_property
 
 import msgspec
 
@@ -63,11 +64,15 @@ class Transaction:
         self._dead = 0
         self._ended: list[str] = []
         self._endings: list[Ending] = []
-        self._details = DetailsBudget()
         self._pushed: list[str] = []
         self._cancelled_leases: list[Lease] = []
         self.step_events: list[StepEvent] = []
         self._workflows: WorkflowChanges | None = None
+
+    @cached_property
+    def _details(self) -> DetailsBudget:
+        # Descriptions are about as large as their jobs, and would use up the reserve that lets workers drain the queue.
+        return DetailsBudget(0) if self._memory.db.is_full(self._now) else DetailsBudget()
 
     def has_ended(self, lease: Lease) -> bool:
         """Return whether this transaction has already ended the lease."""
@@ -186,7 +191,7 @@ class Transaction:
             job = self._memory.leased_jobs.get(lease.jid) or trimmed(self._memory.job(lease.jid))
             self._endings.append(Ending(job, "success", self._now, lease.claimed, lease.worker, run_ms))
         else:
-            job = self._memory.job(lease.jid)
+            job = self._memory.leased_jobs.get(lease.jid) or self._memory.job(lease.jid)
             options = job.options
             self._unlink(job, options, self._record_end(job, "success", lease, run_ms), result)
             # Enqueue the chain's next job last, because it may need the uniqueness lock that was released above.
@@ -502,7 +507,7 @@ class Transaction:
             memory.waiting.discard(job, now)
         for job in self._added.values():
             memory.waiting.add(job, now)
-            if job.linked and (limit := job.options.limit) is not None:
+            if (limit := job.limit) is not None:
                 memory.waiting.reconcile(limit, job.jid not in self._requeued, now)
         # End leases last. A limit is forgotten when no job uses it, and requeued jobs would bring back older values.
         for lease in self._ended_leases.values():

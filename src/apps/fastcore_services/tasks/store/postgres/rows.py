@@ -74,7 +74,7 @@ def storable(text: str) -> str:
 
 def limit_name(job: Job) -> str | None:
     """Return the name of the job's own rate or concurrency limit in the `limits` table, or None if it has none."""
-    limit = job.options.limit if job.linked else None
+    limit = job.limit
     return None if limit is None else f"key:{storable(limit.key)}"
 
 
