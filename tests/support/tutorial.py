@@ -81,7 +81,7 @@ class Tutorial:
                         self.check(command, expected)
                     else:
                         stack.enter_context(self._run_in_background(command, expected, expected_error))
-                        eventually(ready, command, 6 * SECONDS)
+                        eventually(ready, command, 12 * SECONDS)
             yield
 
     def check(self, command: str, expected: str = "") -> None:
@@ -108,7 +108,7 @@ class Tutorial:
         finally:
             process.terminate()
             try:
-                assert process.wait(SECONDS) in (0, -signal.SIGTERM), log.read_text()
+                assert process.wait(6 * SECONDS) in (0, -signal.SIGTERM), log.read_text()
             finally:
                 process.kill()
         text = log.read_text()

@@ -1,6 +1,6 @@
 """Edits a generated Wagtail site, and checks that each background task takes effect only once a worker has run it.
 
-test_django_projects.py runs this script in `manage.py shell`, and passes the URL of a cache server as CACHE_URL.
+test_wagtail_tutorial.py runs this script in `manage.py shell`, and passes the URL of a cache server as CACHE_URL.
 """
 
 import io
@@ -18,7 +18,7 @@ from wagtail.images.models import Image
 from wagtail.models import Collection, ReferenceIndex
 
 from tests.support.tasks.django_projects import Project
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 
 def is_found(title: str) -> bool:
@@ -56,4 +56,4 @@ def main() -> None:
     assert not [name for name, has_happened in effects.items() if has_happened()]
     with Project(Path()).running("manage.py", "fastcore_worker", "--concurrency=1"):
         for name, has_happened in effects.items():
-            eventually(has_happened, name)
+            eventually(has_happened, name, 6 * SECONDS)  # The worker first has to import Wagtail.
