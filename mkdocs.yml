@@ -63,9 +63,9 @@ nav:
   - Overview:
       - index.md
       - installation.md
-      - console.md
       - Tutorial: tutorial.md
       - up.md
+      - console.md
       - changelog.md
   - Gateway:
       - gateway/index.md

@@ -79,7 +79,7 @@ class Encoder:
         """Convert a value to bytes with the codec, and return them as Base64 text that can be embedded in JSON.
 
         `encoded` must come from `encode`, which replaces the objects that the codec cannot handle, such as sets. If it
-        contains secrets, the text gets a prefix that makes the web UI and the HTTP API mask it.
+        contains secrets, the text gets a prefix that makes the web console and the HTTP API mask it.
         """
         assert self._codec is not None
         text = b64encode(self._codec.encode(encoded)).decode()
@@ -252,7 +252,7 @@ class Decoder:
 def _read_base64(text: str) -> bytes:
     if text == MASKED:
         raise ValuePathError(
-            "the value contains the placeholder that the HTTP API and the web UI show for a masked secret; replace "
+            "the value contains the placeholder that the HTTP API and the console show for a masked secret; replace "
             "the placeholder with the real secret"
         )
     return b64decode(text.removeprefix(SECRET_PREFIX), validate=True)

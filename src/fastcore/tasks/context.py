@@ -92,7 +92,7 @@ class Context:
         return self.job.custom.get("traceparent")
 
     def progress(self, percent: float, desc: str | None = None) -> None:
-        """Report progress for `Handle.progress` and the web UI. Broker errors are ignored.
+        """Report progress for `Handle.progress` and the web console. Broker errors are ignored.
 
         At most two updates per second are sent, but 100 percent is always sent. In an `async def` task, the update is
         sent in the background, once the task awaits something; see `aprogress`.

@@ -172,7 +172,7 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
         Args:
             id: The workflow's id; the default is a random one. Until the workflow has finished, enqueuing the same id
                 creates no second one.
-            name: A label for the web UI. The default is built from the names of the tasks.
+            name: A label for the web console. The default is built from the names of the tasks.
             track: Seconds to keep the workflow and its results after it has finished. The default is one day.
             dedupe_for: Seconds after its success during which enqueuing the same `id` still creates no new workflow.
         """

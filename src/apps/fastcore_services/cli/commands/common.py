@@ -37,7 +37,7 @@ def add_service_flags(parser: argparse.ArgumentParser, config_variable: str) -> 
     parser.add_argument("--workers", metavar="N", help="number of worker processes, or `auto` for one per CPU")
     add_listen_flag(parser)
     parser.add_argument(
-        "--control", metavar="ADDRESS", help="address of the control plane (health checks, metrics, web UI)"
+        "--control", metavar="ADDRESS", help="address of the control plane (health checks, metrics, web console)"
     )
 
 

@@ -27,7 +27,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.add_argument("--data", metavar="DIR", help="data directory of the embedded store (default: var/tasks)")
     parser.add_argument("--store", metavar="URL", help="store jobs in PostgreSQL: postgresql://user@host/database")
     add_listen_flag(parser)
-    parser.add_argument("--control", metavar="ADDRESS", help="address of the HTTP API, web UI and metrics")
+    parser.add_argument("--control", metavar="ADDRESS", help="address of the HTTP API, web console and metrics")
     parser.add_argument("--grpc", metavar="ADDRESS", help="also serve gRPC on this address, e.g. 127.0.0.1:7421")
     parser.set_defaults(run=run)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")

@@ -42,17 +42,24 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser = command(subparsers, "up", "Run all services on this machine, with your application or demos.", EXAMPLES)
     app = parser.add_argument_group("your application")
     app.add_argument("--app", metavar="MODULE:APP", help="the WSGI or ASGI application to run behind the gateway")
-    app.add_argument("--app-workers", metavar="N", type=positive, help="its processes (default: WEB_CONCURRENCY, or 1)")
+    app.add_argument(
+        "--app-workers",
+        metavar="N",
+        type=positive,
+        help="number of application processes (default: WEB_CONCURRENCY, or 1)",
+    )
     worker = app.add_mutually_exclusive_group()
     worker.add_argument(
         "--worker",
         metavar="MODULE:APP",
         type=_worker_target,
-        help="the task app, with any options of `fastcore worker` (default: the one that the application uses)",
+        help="the fastcore.tasks App to run, with any options of `fastcore worker` (default: the application's App)",
     )
     worker.add_argument("--no-worker", action="store_true", help="run no task worker")
-    for flag, files in (("--static", "static files"), ("--media", "public uploads, which cannot run scripts,")):
-        text = f"serve {files} from DIR at the URL path PREFIX; may be repeated"
+    for flag, text in (
+        ("--static", "serve static files from DIR at the URL path PREFIX; may be repeated"),
+        ("--media", "like --static, but for public uploads: browsers will not run scripts in them"),
+    ):
         app.add_argument(flag, metavar="PREFIX=DIR", type=_mount, action="append", default=[], help=text)
     app.add_argument("--reload", action="store_true", help="reload the application and the worker when code changes")
     add_service_flags(parser, CONFIG_VARIABLE)

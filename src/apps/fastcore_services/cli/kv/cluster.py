@@ -120,7 +120,7 @@ def format_banner(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
     lines = ["", f"A cluster of {len(nodes)} nodes is running in {nodes[0].mode} mode.", ""]
     for node, file in zip(nodes, files, strict=True):
         scheme = "https" if node.control_tls else "http"
-        lines.append(f"  node {node.node}   {node.listen[0]}   web UI {scheme}://{node.control}/   settings {file}")
+        lines.append(f"  node {node.node}   {node.listen[0]}   console {scheme}://{node.control}/   settings {file}")
     port = nodes[0].listen[0].port
     lines += [
         "",

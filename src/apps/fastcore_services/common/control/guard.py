@@ -1,6 +1,6 @@
 """Access control for the admin ports of all services.
 
-1. With a token configured, everything but the probes and the static web UI needs it (`Authorization: Bearer`).
+1. With a token configured, everything but the probes and the console's static files needs it (`Authorization: Bearer`).
 2. Without one, only peers on this machine are served, whatever address the server is bound to. If the data plane
    requires credentials, local peers cannot bypass them: everything but monitoring needs the data plane's password.
 3. On a loopback address the Host header must name this machine. A page that rebinds its DNS name to 127.0.0.1 reaches

@@ -1,4 +1,4 @@
-"""Records metrics for the charts of the web UIs.
+"""Records metrics for the charts of the web console.
 
 Each worker samples the metrics of all workers, so any worker can serve a chart.
 """
@@ -15,7 +15,7 @@ LATENCIES = {"median": 0.5, "p99": 0.99}
 
 
 class Columns(NamedTuple):
-    """The names of the metrics that a service's web UI shows in charts.
+    """The names of the metrics that a service's web console shows in charts.
 
     `prefix` is the common start of the metric names, which the other fields leave out. `levels` names the gauges.
     """

@@ -1,4 +1,4 @@
-"""The /statistics endpoint, which serves the time series for the charts of the web UIs."""
+"""The /statistics endpoint, which serves the time series for the charts of the web console."""
 
 from collections.abc import Callable, Collection
 

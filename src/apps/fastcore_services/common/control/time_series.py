@@ -1,4 +1,4 @@
-"""In-memory time series for the charts of the web UIs. They start empty whenever a worker starts."""
+"""In-memory time series for the charts of the web console. They start empty whenever a worker starts."""
 
 import math
 import time
@@ -67,7 +67,7 @@ class TimeSeries:
 
 
 class Recorder(ABC, Generic[Sample]):
-    """A base class that samples a service's metrics every second, for the charts of its web UI.
+    """A base class that samples a service's metrics every second, for the charts of its web console.
 
     It keeps three time series, which cover the last 5 minutes, hour and day. `clock` returns the Unix time.
     """

@@ -1,1 +1,1 @@
-"""The HTML page, styles and components that the web UIs of all services share."""
+"""The HTML page, styles and components that the console pages of all services share."""

@@ -1,4 +1,4 @@
-"""Adds the other instances in the `console` setting to a control plane's web UI.
+"""Adds the other instances in the `console` setting to a control plane's web console.
 
 Each instance has the path prefix `/instances/<name>`. The pages under it come from this installation, and only API
 requests are forwarded to the instance.
@@ -22,7 +22,7 @@ class ConsoleInstance(msgspec.Struct):
     name: str
     service: str
     path: str
-    """The path of the instance's web UI and API on this control plane."""
+    """The path of the instance's web console and API on this control plane."""
 
 
 class Console:

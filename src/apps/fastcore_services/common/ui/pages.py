@@ -1,4 +1,4 @@
-"""Serves the static files of the web UIs, which need no build step.
+"""Serves the static files of the web console, which needs no build step.
 
 A UI consists of the shared `index.html`, the shared styles and components in `static`, and the scripts in its package's
 `page` directory. The files contain no secrets and need no token; the API requests that they make do. The
@@ -52,19 +52,19 @@ def policy(**overrides: str) -> str:
 
 
 def endpoints(service: str, prefix: str = "") -> list[Endpoint]:
-    """Return the endpoints that serve the web UI of `service`: the index at `/`, and other files under `/page/`.
+    """Return the endpoints that serve the web console of `service`: the index at `/`, and other files under `/page/`.
 
     `prefix` is the path under which the caller serves these endpoints.
     """
     template = Template((resources.files(__package__) / "index.html").read_text())
     index = template.substitute(service=service, prefix=prefix).encode()
-    return [_endpoint("/", "Get the web UI, which prompts for the token.", index, TYPES["html"]), *_files(service)]
+    return [_endpoint("/", "Get the web console, which prompts for the token.", index, TYPES["html"]), *_files(service)]
 
 
 @functools.cache
 def _files(service: str) -> list[Endpoint]:
     return [
-        _endpoint(f"/page/{name}", "Get a static file of the web UI.", file.read_bytes(), TYPES[extension(name)])
+        _endpoint(f"/page/{name}", "Get a static file of the web console.", file.read_bytes(), TYPES[extension(name)])
         for name, file in sorted(static_files(f"fastcore_services.{service}.control").items())
     ]
 

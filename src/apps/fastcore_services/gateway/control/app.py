@@ -1,4 +1,4 @@
-"""The gateway's admin API and web UI.
+"""The gateway's admin API and web console.
 
 The handlers get plain data from a `Service`. Any worker may handle a request, so a `Service` must aggregate its data
 over all workers.

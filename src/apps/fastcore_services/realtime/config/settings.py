@@ -206,7 +206,7 @@ class Realtime(ProcessSettings):
     tls: Tls | None = None
     """Use TLS on the TCP addresses of `listen`. Clients then connect with `wss://` and `https://`."""
     control: SocketAddress = Address("127.0.0.1", 8001)
-    """Address of the control plane: health checks, metrics and the web UI."""
+    """Address of the control plane: health checks, metrics and the web console."""
     workers: Annotated[int, Field(ge=0, le=WORKERS_MAX), Whole, AutoAsZero] = 0
     """Worker processes; 0 or `auto` is one for each CPU that the affinity mask and the cgroup's quota allow."""
     api_key: SecretStr | None = None

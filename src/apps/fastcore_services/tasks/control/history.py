@@ -1,4 +1,4 @@
-"""In-memory time series of queue statistics for the web UI's charts. They are lost on restart."""
+"""In-memory time series of queue statistics for the web console's charts. They are lost on restart."""
 
 import math
 from collections.abc import Callable
@@ -86,7 +86,7 @@ def _aggregate(rows: list[list[float]]) -> list[float]:
 
 
 class History(Recorder[Sample]):
-    """Samples queue statistics about once per second, for the web UI's charts and for autoscaling recommendations."""
+    """Samples queue statistics about once per second, for the console's charts and for autoscaling recommendations."""
 
     def __init__(
         self, store: JobStore, demand: DemandEstimator, lock: "AbstractContextManager[Any]", clock: Callable[[], int]

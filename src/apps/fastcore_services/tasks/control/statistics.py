@@ -1,4 +1,4 @@
-"""HTTP endpoints that serve time series for the web UI's charts."""
+"""HTTP endpoints that serve time series for the web console's charts."""
 
 import falcon
 from msgspec import Struct

@@ -1,4 +1,4 @@
-// Entry point of the gateway's web UI: routes and navigation.
+// Entry point of the gateway's web console: routes and navigation.
 
 import { cache } from "./cache.js";
 import { changes, history } from "./config.js";

@@ -1,4 +1,4 @@
-// The entry point and navigation of the key-value store's web UI.
+// The entry point and navigation of the key-value store's web console.
 
 import { clients } from "./clients.js";
 import { commands } from "./commands.js";

@@ -1,4 +1,4 @@
-// Entry point of the real-time server's web UI: routes and navigation.
+// Entry point of the real-time server's web console: routes and navigation.
 
 import { channel, channels } from "./channels.js";
 import { connection, connections } from "./connections.js";

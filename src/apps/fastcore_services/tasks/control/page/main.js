@@ -1,4 +1,4 @@
-// Entry point of the task queue's web UI: routes and navigation.
+// Entry point of the task queue's web console: routes and navigation.
 
 import { finished } from "./finished.js";
 import { job } from "./job.js";

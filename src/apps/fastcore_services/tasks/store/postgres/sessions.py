@@ -27,7 +27,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Info(Struct):
-    """Descriptive data about a worker's session, shown in the admin API and web UI."""
+    """Descriptive data about a worker's session, shown in the admin API and web console."""
 
     started: int
     connections: int = 0
