@@ -7,7 +7,7 @@ const ENTRIES_MAX = 50;
 const HISTORY_MAX = 100;
 const HISTORY_KEY = `kv-history:${location.pathname}`;
 const MAY_HAVE_SECRET = /auth|hello|setuser|requirepass|migrate/i; // Like redis-cli, do not save these commands.
-const HELP = "Enter runs a command, Up and Down recall earlier ones, and CLEAR empties the output. COMMAND DOCS name describes a command.";
+const HELP = "Enter runs a command, Up and Down recall earlier ones, and CLEAR empties the output. For help on a command such as GET, enter COMMAND DOCS GET.";
 
 const history = JSON.parse(sessionStorage.getItem(HISTORY_KEY) ?? "[]");
 let entries = [];

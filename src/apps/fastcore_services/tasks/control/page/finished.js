@@ -15,7 +15,7 @@ export const OUTCOMES = {
   discarded: ["Discarded", "warn"],
 };
 const EMPTY_MESSAGE =
-  "No job has finished recently. The broker keeps the number of jobs that limits.history sets, for up to 24 hours.";
+  "No job has finished recently. The broker keeps the last limits.history jobs for up to 24 hours.";
 
 export async function finished({ about, query }) {
   const outcome = Object.hasOwn(OUTCOMES, about) ? about : "";
