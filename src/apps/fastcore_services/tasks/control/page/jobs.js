@@ -117,9 +117,12 @@ export const pager = (link, query, found, after) => [
   after && h("a", { class: "button", href: link({ after }) }, found.length ? "Next page" : "Keep searching"),
 ];
 
+// A long task name may wrap after its dots, so that its cell does not clip the name of the function.
+const typeName = ({ jobtype }) => h("b", {}, ...(jobtype ?? "").split(/(?<=\.)/).flatMap((part) => [part, h("wbr", {})]));
+
 /** Returns the cells with which every list of jobs begins: the job, its arguments and its queue. */
 export const jobCells = (job) => [
-  h("a", { href: "#/job/" + encodeURIComponent(job.jid) }, h("b", {}, job.jobtype), h("small", { class: "soft" }, job.jid)),
+  h("a", { href: "#/job/" + encodeURIComponent(job.jid) }, typeName(job), h("small", { class: "soft" }, job.jid)),
   h("code", {}, job.arguments),
   h("a", { class: "plain", href: "#/queue/" + encodeURIComponent(job.queue) }, job.queue),
 ];
