@@ -70,6 +70,7 @@ class Scenario:
         self.faults: list[str] = []
         self.problems: list[str] = []
         self.samples: dict[str, list[Usage]] = defaultdict(list)
+        self._pids: dict[str, set[int]] = {}
         self.deployment.up()
         if "kv-1" in self.services:
             bootstrap = self.deployment.execute("kv-1", "fastcore", "kv", "bootstrap", "--wait", "120")
@@ -136,7 +137,15 @@ class Scenario:
                 self.kill(names, expect_service="postgres" not in names and self.rng.random() < 0.5)
             time.sleep(self.rng.uniform(2, 10))
             for name in spared:
-                self.samples[name].append(measure(self.services[name].processes()))
+                self._sample(name)
+
+    def _sample(self, name: str) -> None:
+        """Measure a spared instance. A process that crashes and is replaced would hide a leak, so that is a problem."""
+        pids = set(self.services[name].processes())
+        if ended := self._pids.get(name, set()) - pids:
+            self.problems.append(f"the processes {sorted(ended)} of {name} ended without a fault")
+        self._pids[name] = pids
+        self.samples[name].append(measure(pids))
 
     def get(self, url: str) -> Any:
         headers = {"Authorization": f"Bearer {self.deployment.secrets['CONTROL_TOKEN']}"}
