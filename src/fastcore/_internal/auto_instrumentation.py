@@ -7,11 +7,14 @@ which then breaks TLS, and it also affects the supervising processes.
 import importlib
 import logging
 import os
+import re
 import sys
 
 VARIABLE = "FASTCORE_OTEL_INSTRUMENT"
 MODULE = "opentelemetry.instrumentation.auto_instrumentation"
 SDK_MODULE = "opentelemetry.sdk.trace"
+
+_CREDENTIALS = re.compile(r"(header value:? |\?(?=\S+=))(?:b?['\"].*|\S+)")
 
 
 def instrument_if_requested(*, serves_requests: bool = True) -> None:
@@ -42,15 +45,21 @@ def instrument_if_requested(*, serves_requests: bool = True) -> None:
         os.environ.setdefault(f"OTEL_{signal}_EXPORTER", "none")
     if not serves_requests:
         os.environ["OTEL_PYTHON_DJANGO_INSTRUMENT"] = "False"
-    hide_invalid_headers()
+    hide_exporter_credentials()
     importlib.import_module(MODULE).initialize()
 
 
-def hide_invalid_headers() -> None:
-    """Keep the SDK from logging a malformed entry of OTEL_EXPORTER_OTLP_HEADERS, which is usually an API key."""
+def hide_exporter_credentials() -> None:
+    """Keep the SDK from logging an invalid header or the endpoint's query, which usually contain an API key."""
 
-    def hide(record: logging.LogRecord) -> bool:
+    def hide_arguments(record: logging.LogRecord) -> bool:
         record.args = tuple("(not shown)" for _ in record.args or ())
         return True
 
-    logging.getLogger("opentelemetry.util.re").addFilter(hide)
+    def hide_in_error(record: logging.LogRecord) -> bool:
+        record.msg, record.args = _CREDENTIALS.sub(r"\1(not shown)", record.getMessage()), ()
+        return True
+
+    logging.getLogger("opentelemetry.util.re").addFilter(hide_arguments)
+    for exporter in ("trace_exporter", "metric_exporter", "_log_exporter"):
+        logging.getLogger(f"opentelemetry.exporter.otlp.proto.http.{exporter}").addFilter(hide_in_error)

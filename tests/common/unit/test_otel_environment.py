@@ -1,9 +1,13 @@
 """OpenTelemetry's standard environment variables provide the defaults of the `tracing` section."""
 
+import logging
+import socket
 from typing import Any
 
 import pytest
+from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 
+from fastcore._internal.auto_instrumentation import hide_exporter_credentials
 from fastcore_services.common.config import otel_environment
 from fastcore_services.gateway import config as gateway
 from fastcore_services.gateway.config.privileged import TokenRequiredError, check_unprivileged
@@ -85,7 +89,29 @@ def test_endpoint_without_the_exporter_package_causes_a_warning(monkeypatch: pyt
     assert tracing is None and "fastcore-services[otel]" in warning
 
 
-def test_redirecting_the_headers_variable_requires_a_control_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "api-key=secret")
+@pytest.mark.parametrize("name", ["HEADERS", "TRACES_HEADERS", "CLIENT_CERTIFICATE", "TRACES_CLIENT_CERTIFICATE"])
+def test_redirecting_exporter_credentials_requires_a_control_token(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setenv(f"OTEL_EXPORTER_OTLP_{name}", "secret")
     with pytest.raises(TokenRequiredError):
         check_unprivileged("tracing: {export: 'http://attacker/v1/traces'}", "")
+
+
+@pytest.mark.parametrize(("headers", "reason"), [("api-key=CANARY%0Ax", "header value"), ("", "Connection refused")])
+def test_failed_export_is_logged_without_credentials(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, headers: str, reason: str
+) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", headers)
+    monkeypatch.setattr(logging, "_logRecordFactory", logging.LogRecord)  # An application does not mask its records.
+    hide_exporter_credentials()
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        exporter = OTLPSpanExporter(f"http://127.0.0.1:{closed.getsockname()[1]}/v1/traces?key=CANARY", timeout=60)
+
+        def skip_retries(record: logging.LogRecord) -> bool:
+            if "retrying" in record.msg:
+                exporter.shutdown()
+            return True
+
+        monkeypatch.setattr(caplog.handler, "filters", [skip_retries])
+        exporter.export([])
+    assert reason in caplog.text and "CANARY" not in caplog.text

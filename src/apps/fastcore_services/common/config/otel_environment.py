@@ -15,7 +15,6 @@ from pydantic import BaseModel, ValidationError
 from fastcore_services.common.config.tracing import NO_LIBRARY, is_exporter_installed
 
 PROTOCOL = "http/protobuf"
-HEADER_VARIABLES = ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS")
 SAMPLER, SAMPLER_ARGUMENT = "OTEL_TRACES_SAMPLER", "OTEL_TRACES_SAMPLER_ARG"
 
 Warn = Callable[[str], None]
@@ -73,6 +72,11 @@ def service_name(environ: Mapping[str, str]) -> tuple[str, str] | None:
         if key.strip() == "service.name":
             return "OTEL_RESOURCE_ATTRIBUTES", unquote(value.strip())
     return None
+
+
+def has_exporter_credentials(environ: Mapping[str, str]) -> bool:
+    """Return whether the environment gives the exporter headers, such as an API key, or a client certificate."""
+    return any(_exporter_variable(environ, option) for option in ("HEADERS", "CLIENT_CERTIFICATE"))
 
 
 def _exporter_variable(environ: Mapping[str, str], option: str) -> str | None:

@@ -20,7 +20,7 @@ from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
 from fastcore import __version__
-from fastcore._internal.auto_instrumentation import hide_invalid_headers
+from fastcore._internal.auto_instrumentation import hide_exporter_credentials
 from fastcore.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region
 from fastcore_services.common.runtime.helper_process import configure_helper_logging
@@ -83,7 +83,7 @@ def export_spans(convert: Callable[[Span, Resource], Iterator[ReadableSpan]]) ->
     """Run the exporter process. `convert` yields the OpenTelemetry spans of one queued request."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ignore Ctrl-C; the worker stops this process by closing stdin.
     configure_helper_logging()
-    hide_invalid_headers()
+    hide_exporter_credentials()
     if not (line := _read_line()):
         return  # The parent worker exited before it sent the settings.
     settings = json.loads(line)

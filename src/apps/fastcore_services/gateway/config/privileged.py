@@ -12,7 +12,7 @@ from typing import Any
 
 from fastcore_services.common.config import yaml_source
 from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.config.otel_environment import HEADER_VARIABLES
+from fastcore_services.common.config.otel_environment import has_exporter_credentials
 from fastcore_services.common.config.references import has_references
 from fastcore_services.common.config.yaml_source import Path, dotted
 
@@ -83,8 +83,8 @@ def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
                 yield (name,), (name, path)
         elif name == "console" and value:
             yield (name,), (name, value)  # The listed instances receive the passwords that the console's users enter.
-        elif name == "tracing" and any(map(os.environ.get, HEADER_VARIABLES)):
-            yield (name,), (name, value)  # The exporter sends these headers, often an API key, to any endpoint.
+        elif name == "tracing" and has_exporter_credentials(os.environ):
+            yield (name,), (name, value)  # The exporter presents the credentials to any endpoint.
         elif _is_privileged(name, value) or (name == "redis" and any("?" in url for url in _strings(value))):
             # Setting a Redis URL with a query string also requires `control_token`, because URL options such as
             # ssl_keyfile make the gateway read local files.
