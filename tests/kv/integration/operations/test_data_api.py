@@ -205,6 +205,14 @@ def test_changes_are_logged_without_values_or_secrets(node: KvProcess) -> None:
     assert "hush" not in node.log_text()
 
 
+def test_failed_logins_are_logged_but_other_reads_are_not(node: KvProcess) -> None:
+    call(node, "/keys/value", key="missing", db=9)
+    for path in "/login", "/keys/scan", "/keys/value":
+        assert call(node, path, login={"username": "hush1", "password": "hush2"}, **REQUESTS[path])[0] == 403
+        node.wait_for_line(f'"path": "{path}", "status": 403, "login_failed": true')
+    assert "hush" not in node.log_text() and '"db": 9' not in node.log_text()
+
+
 def test_store_without_a_password_is_closed_to_web_pages_and_proxied_callers(node: KvProcess) -> None:
     assert statuses(node, {"Content-Type": "text/plain"}) == {415}
     assert statuses(node, {"Host": "evil.example"}) == {421}
@@ -296,6 +304,8 @@ def test_token_access_signs_the_holder_of_the_token_in_as_the_default_user(tmp_p
         assert statuses(node) == statuses(node, {"Authorization": "Bearer pw"}) == {401}
         node.token = "the-token"
         assert statuses(node, login={"password": "wrong"}) == {403}
+        assert run(node, "ACL SETUSER admin on nopass ~* +@all") == "OK"
+        assert statuses(node, login={"username": "admin"}) == {403}
         assert run(node, "ACL SETUSER default resetkeys ~open:*") == run(node, "SET open:1 x") == "OK"
         assert "NOPERM" in run(node, "GET k")
     finally:

@@ -40,6 +40,11 @@ def details(req: falcon.Request) -> dict[str, Any]:
     return fields
 
 
+def record_failed_login(req: falcon.Request) -> None:
+    """Mark the request's audit entry as a failed login, and write it even if the endpoint is excluded."""
+    details(req)["login_failed"] = req.context.login_failed = True
+
+
 def forwarded_for(req: falcon.Request) -> str:
     """Return the client for which a console says that it forwarded `req`, or "" for a direct request."""
     return req.get_header(CLIENT_HEADER, default="")[:64]
@@ -64,7 +69,8 @@ class AuditTrail:
         self._overdue = gevent.pool.Group()
 
     def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
-        if req.method in SAFE_METHODS or self._path == "off" or req.uri_template in self._exclude:
+        is_excluded = req.uri_template in self._exclude and "login_failed" not in req.context
+        if req.method in SAFE_METHODS or self._path == "off" or is_excluded:
             return
         entry = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),

@@ -42,14 +42,16 @@ def bearer_login(settings: Kv, req: falcon.Request) -> Login | None:
     return Login(password=password) if password and is_accepted else None
 
 
-def may_omit_password(settings: Kv, req: falcon.Request) -> bool:
-    """Return whether the request may use an ACL user that has no password.
+def may_omit_password(settings: Kv, req: falcon.Request, username: str) -> bool:
+    """Return whether the request may use the ACL user `username` if that user has no password.
 
     By default, that requires a caller that could as well connect to the store directly. A token or an additional host
     name suggests that the control plane is reachable from elsewhere, perhaps through a proxy on this machine.
     """
-    if settings.data_api.access in ("trusted", "token"):
+    if settings.data_api.access == "trusted":
         return True
+    if settings.data_api.access == "token":
+        return username == "default"
     has_port = any(not address.path for address in settings.listen)  # File permissions protect a Unix socket.
     return has_port and not settings.control_token and not settings.control_hosts and _is_local_caller(req)
 

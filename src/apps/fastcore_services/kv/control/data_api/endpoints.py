@@ -23,7 +23,7 @@ from fastcore_services.kv.control.node import send_json
 from fastcore_services.kv.control.state import ServiceState
 
 READ_PATHS = ("/login", "/keys/scan", "/keys/value")
-"""The endpoints that change nothing, and are therefore not in the audit log."""
+"""The endpoints that change nothing, and are therefore in the audit log only if the login fails."""
 DATABASES = 16
 TIMEOUT = 15.0
 CONCURRENT_MAX = 16
@@ -108,9 +108,16 @@ class DataViews:
             timeout = falcon.HTTPServiceUnavailable(
                 description=f"the store did not reply within {TIMEOUT:g} s; a change may still take effect"
             )
-            session = Session(self._service, body.login or access.bearer_login(settings, req), body.db)
+            login = body.login or access.bearer_login(settings, req)
+            session = Session(self._service, login, body.db)
             with self._permits, session, gevent.Timeout(TIMEOUT, timeout):
-                session.log_in(access.may_omit_password(settings, req))
+                try:
+                    session.log_in(access.may_omit_password(settings, req, session.username))
+                except falcon.HTTPError as error:
+                    # The page first asks without credentials, to find out whether it needs any.
+                    if login and error.status_code == 403:
+                        audit.record_failed_login(req)
+                    raise
                 # The name is logged only now, because that of a failed login could be a misplaced password.
                 audit.details(req).update(user=session.username, db=body.db)
                 send_json(resp, action(session, body, audit.details(req)))
