@@ -89,9 +89,9 @@ def test_fastcore_up_regenerates_a_secret_after_its_empty_file_is_deleted(tmp_pa
     files = Files(tmp_path)
     files.api_key.touch()
     with pytest.raises(CommandError, match=r"realtime-api\.secret: the file is empty; .* delete it"):
-        files.create_secrets()
+        files.create_secrets(with_demo=True)
     files.api_key.unlink()
-    files.create_secrets()
+    files.create_secrets(with_demo=True)
     assert files.api_key.read_text()
 
 

@@ -68,6 +68,7 @@ def start(info: AppInfo, worker: str | None = None) -> Stack:
     stack._application, stack._app_address = mock.Mock(wraps=Application(arguments, {})), ADDRESS
     stack._application.probe = lambda _: info
     stack._start_application()
+    stack._check_reloadable = lambda: None
     return stack
 
 

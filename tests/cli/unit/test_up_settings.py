@@ -1,6 +1,8 @@
 """What `fastcore up` decides before it starts anything: settings, routes, secrets and the banner."""
 
 import os
+import shlex
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -116,6 +118,68 @@ def test_settings_of_the_user_override_the_defaults_and_determine_the_urls(monke
     assert chosen.share_login(None) is None
     assert chosen.kv.settings.control_token == SecretStr("the-key-of-the-user")
     assert chosen.kv.settings.data_api.access == "token"
+
+
+def test_application_does_not_share_the_token_secret_of_the_demos() -> None:
+    demo, app = (
+        services(with_demo).client_variables()["FASTCORE_REALTIME_TOKEN_SECRET"] for with_demo in (True, False)
+    )
+    assert demo != app
+    assert [Path(key.file).read_text() for key in services().realtime.settings.tokens.keys] == [app]
+
+
+@pytest.fixture
+def start(monkeypatch: pytest.MonkeyPatch) -> Callable[..., stack.Stack]:
+    """Return a function that runs `fastcore up` without starting any process."""
+    stacks = []
+    monkeypatch.setattr(os, "environ", dict(os.environ))
+    monkeypatch.setattr(stack, "_capture_output", lambda: None)
+    monkeypatch.setattr(stack.Supervisor, "start", lambda *_: None)
+    monkeypatch.setattr(stack.Supervisor, "serve", lambda self: stacks.append(self._reload.__self__))
+
+    def run(*flags: str) -> stack.Stack:
+        assert main(["up", *flags]) == 0
+        return stacks.pop()
+
+    return run
+
+
+def test_only_variables_that_the_user_changed_after_sourcing_count_as_settings(start: Callable[..., object]) -> None:
+    def source() -> str:
+        os.environ.update(shlex.split(line)[1].split("=", 1) for line in Path("var/env").read_text().splitlines())
+        return os.environ["FASTCORE_REALTIME_API_KEY"]
+
+    start()
+    first = source()
+    Path("var/realtime-api.secret").unlink()
+    start()
+    assert source() != first
+    os.environ["FASTCORE_REALTIME_API_KEY"] = "the-key-of-the-user"
+    start()
+    assert source() == "the-key-of-the-user"
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "message"),
+    [
+        ("kv", "password: second", "changing password in kv needs a restart"),
+        ("kv", "{password: first, limits: {request: 1MB}}", "changing limits in kv needs a restart"),
+        ("kv", "{password: first, pasword: 1}", "the reload is cancelled"),
+        ("kv", "{password: first, slowlog: {max_len: 5}}", "reloading kv, gateway"),
+        ("gateway", "console: [{service: kv, url: 'http://127.0.0.1:1'}]", "the gateway's console needs a restart"),
+    ],
+)
+def test_hup_refuses_only_the_changes_that_it_cannot_apply(
+    file: str, text: str, message: str, start: Callable[..., stack.Stack], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("kv").write_text("password: first\n")
+    Path("gateway").write_text("routes: [{path: /, respond: hello}]\n")
+    running, logged = start("-c", "gateway", "--kv-config", "kv"), []
+    for level in ("info", "error"):
+        monkeypatch.setattr(stack.log, level, lambda template, *values: logged.append(template % values))
+    Path(file).write_text(f"{text}\n")
+    running._reload()
+    assert len(logged) == 1 and message in logged[0]
 
 
 def test_realtime_server_with_redis_gets_no_document_directory() -> None:

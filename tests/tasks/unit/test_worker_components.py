@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from fastcore._internal.file_watcher import FileWatcher
 from fastcore.cpus import available_cpus
 from fastcore.tasks import App
 from fastcore.tasks._internal import eventloop
@@ -19,7 +20,6 @@ from fastcore.tasks._worker import guardian, messages, process_tree
 from fastcore.tasks._worker.asyncio_pool import AsyncioPool
 from fastcore.tasks._worker.autoscaler import ScaleReply
 from fastcore.tasks._worker.crash_report import Tail, describe_exit
-from fastcore.tasks._worker.file_watcher import FileWatcher
 from fastcore.tasks._worker.heartbeat import Heartbeat, Report
 from fastcore.tasks._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore.tasks._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch

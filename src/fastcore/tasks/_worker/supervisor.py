@@ -11,10 +11,10 @@ import ssl
 import time
 from collections import Counter, deque
 
+from fastcore._internal.file_watcher import FileWatcher
 from fastcore.tasks._internal.address import Address, describe
 from fastcore.tasks._worker import crash_report, messages
 from fastcore.tasks._worker.child_handle import STOPPED, ChildHandle, ExitCause, ExitInfo, Isolation
-from fastcore.tasks._worker.file_watcher import FileWatcher
 from fastcore.tasks._worker.guardian import Guardian
 from fastcore.tasks._worker.heartbeat import Heartbeat
 from fastcore.tasks._worker.isolation import REQUEUE_SECONDS

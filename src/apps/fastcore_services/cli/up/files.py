@@ -25,7 +25,7 @@ class Files:
 
     def __init__(self, directory: Path):
         self.directory = directory
-        self.api_key, self.token_secret = directory / "realtime-api.secret", directory / "realtime-tokens.secret"
+        self.api_key = directory / "realtime-api.secret"
         self.environment = directory / "env"
 
     def lock(self) -> BinaryIO:
@@ -76,10 +76,13 @@ class Files:
         except OSError as error:
             raise CommandError(f"{self.environment}: {error.strerror}", NO_PERMISSION) from None
 
-    def create_secrets(self) -> None:
-        """Create the real-time server's secrets, unless they exist."""
-        for secret in (self.api_key, self.token_secret):
+    def create_secrets(self, *, with_demo: bool) -> Path:
+        """Create the real-time server's secrets, unless they exist, and return the path of the token secret."""
+        # The demos issue tokens to anybody, so an application must not share their secret.
+        token_secret = self.directory / ("realtime-tokens.secret" if with_demo else "realtime-app-tokens.secret")
+        for secret in (self.api_key, token_secret):
             self._ensure_secret(secret)
+        return token_secret
 
     def _ensure_secret(self, path: Path) -> None:
         """Write a random secret to `path` unless the file exists. Reusing it keeps tokens valid across restarts."""

@@ -39,6 +39,8 @@ ALTERNATIVES = {
     "control_token": ("control_token_file",),
     "collab": ("redis",),  # The default keeps documents in a directory, which is not allowed with Redis.
 }
+# The service URLs and the console's login are derived from these settings, and reach other processes when they start.
+SHARED_SETTINGS = "listen", "control", "password", "acl_file", "api_key", "control_token"
 TLS_UNSUPPORTED = (
     "`fastcore up` connects its services in cleartext on loopback and supports TLS only on the gateway. "
     "To use TLS on another service, start that service separately"
@@ -87,6 +89,7 @@ class Service:
         self.name, self._prefix = name, f"FASTCORE_{name.upper()}_"
         self.file = file or os.environ.get(f"{self._prefix}CONFIG")
         self.variables: dict[str, str] = {}
+        self._default_keys: set[str] = set()
         self._user_keys = set(self._load().data)
 
     def is_set(self, key: str) -> bool:
@@ -95,11 +98,21 @@ class Service:
 
     def add_defaults(self, **defaults: object) -> None:
         """Add the settings that the user has not set."""
+        self._default_keys.update(defaults)
         for key, value in defaults.items():
             if not self.is_set(key):
                 text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value)
                 self.variables[self._prefix + key.upper()] = text
         vars(self).pop("settings", None)
+
+    def changes_needing_restart(self) -> list[str]:
+        """Read the config file again, and return the changed settings that a reload of the service cannot apply."""
+        new = Service(self.name, self.file)
+        # The defaults are variables of the running process, which override its file.
+        if changed := [key for key in sorted(self._default_keys) if new.is_set(key) != self.is_set(key)]:
+            return changed
+        new.variables = self.variables
+        return [key for key in SHARED_SETTINGS if getattr(new.settings, key, None) != getattr(self.settings, key, None)]
 
     @functools.cached_property
     def settings(self) -> Any:
@@ -147,10 +160,10 @@ class Services:
     def __init__(
         self, config_files: Mapping[str, str | None], files: Files, taken: Iterable[Address], *, with_demo: bool
     ):
-        self._files, self._taken = files, list(taken)
+        self._taken = list(taken)
         self.warnings: list[str] = []
         self.all = self.tasks, self.realtime, self.kv = [Service(name, config_files[name]) for name in LOADERS]
-        files.create_secrets()
+        self._token_secret = files.create_secrets(with_demo=with_demo)
         directory = files.directory.absolute()
         self.tasks.add_defaults(data=directory / "tasks")
         # Smaller segments reduce the initial disk usage from 192 MB to 48 MB.
@@ -158,7 +171,7 @@ class Services:
         self.realtime.add_defaults(
             trusted_proxies=["127.0.0.1"],
             api_key_file=files.api_key,
-            tokens={"keys": [{"alg": "HS256", "file": str(files.token_secret)}]},
+            tokens={"keys": [{"alg": "HS256", "file": str(self._token_secret)}]},
             collab={"directory": str(directory / "collab"), "clients": "write" if with_demo else "none"},
         )
         if with_demo:
@@ -189,7 +202,7 @@ class Services:
         if (api_key := self.realtime.settings.api_key) is not None:
             variables["FASTCORE_REALTIME_API_KEY"] = api_key.get_secret_value()
         if not self.realtime.is_set("tokens"):
-            variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._files.token_secret.read_text().strip()
+            variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._token_secret.read_text().strip()
         return variables
 
     def share_login(self, gateway_token: SecretStr | None) -> SecretStr | None:

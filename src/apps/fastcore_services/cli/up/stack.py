@@ -2,15 +2,19 @@
 
 import argparse
 import functools
+import hashlib
 import json
 import logging
 import os
 import signal
+from collections.abc import Mapping
 from pathlib import Path
 
 from fastcore import logformat, logstream
+from fastcore._internal.file_watcher import FileWatcher
 from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.cli.commands.common import flags
+from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.supervisor import Child, Supervisor, passes_readyz
 from fastcore_services.cli.up import app_tasks, routes, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
@@ -29,7 +33,7 @@ START_SECONDS = 60.0
 STOP_SECONDS_MIN = 35.0  # By default, gunicorn waits 30 s for requests, and a task worker waits 25 s for jobs.
 APP_VARIABLE, REALTIME_VARIABLE = "FASTCORE_UP_APP_ADDRESS", "FASTCORE_UP_REALTIME_ADDRESS"
 EXPORTED_VARIABLE = "FASTCORE_UP_EXPORTED"
-"""Lists the variables that came from var/env, so that the next start does not take them for the user's settings."""
+"""Has a digest of each variable in var/env, so that the next start can tell them from the user's own settings."""
 
 log = logging.getLogger("fastcore")
 
@@ -44,12 +48,14 @@ class Stack:
     def __init__(self, arguments: argparse.Namespace, config: str | None, files: Files):
         self._arguments, self._config, self._files = arguments, config, files
         self._with_demo = config is None and arguments.app is None
-        for name in os.environ.pop(EXPORTED_VARIABLE, "").split():
-            os.environ.pop(name, None)
+        exported = os.environ.pop(EXPORTED_VARIABLE, "").split()
+        for name, value in list(os.environ.items()):
+            if _digest(name, value) in exported:
+                del os.environ[name]
         # The addresses in these variables depend on the gateway's own, so validate its settings with the defaults.
         defaults = ServiceAddresses()
         self._gateway_variables = {APP_VARIABLE: str(defaults.app), REALTIME_VARIABLE: str(defaults.realtime)}
-        self._gateway = self._load_gateway()
+        self._gateway = self._user_gateway = self._load_gateway(self._gateway_variables)
         self._reloadable: list[Child] = []
 
     def run(self, lock: int) -> None:
@@ -86,9 +92,9 @@ class Stack:
             print(banner.format(rows, with_demo=self._with_demo), flush=True)
             supervisor.serve()
 
-    def _load_gateway(self) -> Gateway:
+    def _load_gateway(self, variables: Mapping[str, str]) -> Gateway:
         file = self._config or self._files.find_modified_gateway()
-        loaded = load_settings(file, flags=flags(self._arguments), environ={**os.environ, **self._gateway_variables})
+        loaded = load_settings(file, flags=flags(self._arguments), environ={**os.environ, **variables})
         if loaded.settings is None:
             raise InvalidSettingsError.of(loaded.problems)
         return loaded.settings
@@ -108,7 +114,7 @@ class Stack:
         variables["OTEL_SERVICE_NAME"] = "fastcore-gateway"
         if self._gateway.tracing is not None and "access_log" not in self._gateway.model_fields_set:
             variables["FASTCORE_GATEWAY_ACCESS_LOG"] = "-"  # Only the access log has the gateway's trace IDs.
-        self._gateway = self._load_gateway()
+        self._gateway = self._load_gateway(variables)
         ports = {target.address.port for upstream in self._gateway.upstreams.values() for target in upstream.targets}
         if self._config and self._arguments.app and self._app_address.port not in ports:
             raise CommandError(
@@ -123,7 +129,8 @@ class Stack:
         for name in supplied:
             if name in os.environ:
                 log.warning("%s is replaced with the value for the service that `fastcore up` starts", name)
-        self._files.write_environment({**variables, EXPORTED_VARIABLE: " ".join(supplied)})
+        digests = " ".join(_digest(name, variables[name]) for name in supplied)
+        self._files.write_environment({**variables, EXPORTED_VARIABLE: digests})
         return variables
 
     def _write_demo_routes(self) -> None:
@@ -153,6 +160,9 @@ class Stack:
             rows["task worker"] = info.task_apps[0] if target == app_tasks.TARGET else target.split()[0]
         elif arguments.app and not arguments.no_worker:
             rows["task worker"] = f"NOT RUNNING: {explain_missing_worker(info)}"
+        if arguments.reload:  # A process that has exited on an import error no longer watches its own files.
+            for child in children:
+                child.has_new_code = FileWatcher([info.directory or "."]).has_changes
         self._supervisor.start(*children)
         self._reloadable += children
         self._is_preloaded = info.is_preloaded and not arguments.reload
@@ -192,13 +202,15 @@ class Stack:
     def _reload(self) -> None:
         """Reload the application's code, and the services that have a config file of the user's."""
         environment = None
-        if self._arguments.app:
-            try:
+        try:
+            with translate_settings_errors():
+                self._check_reloadable()
+            if self._arguments.app:
                 # gunicorn would exit if its new workers failed to import the application.
                 environment = self._application.worker_environment(self._application.probe(self._supervisor))
-            except CommandError as error:
-                log.error("the reload is cancelled, and the previous code keeps running: %s", error)
-                return
+        except CommandError as error:
+            log.error("the reload is cancelled, and the previous code keeps running: %s", error)
+            return
         log.info("reloading %s", ", ".join(child.name for child in self._reloadable) or "nothing")
         for child in self._reloadable:
             # The supervisor starts a child again after TERM.
@@ -211,6 +223,22 @@ class Stack:
                 child.send_signal(signal.SIGTERM)
             else:
                 child.send_signal(signal.SIGHUP)
+
+    def _check_reloadable(self) -> None:
+        """Raise CommandError if a config file has a change that only a restart of `fastcore up` can apply."""
+        variables = self._gateway_variables
+        gateway = self._load_gateway({name: variables[name] for name in (APP_VARIABLE, REALTIME_VARIABLE)})
+        keys = ["console", "control_token", *(["access_log"] if "FASTCORE_GATEWAY_ACCESS_LOG" in variables else [])]
+        changed = [f"the gateway's {key}" for key in keys if getattr(gateway, key) != getattr(self._user_gateway, key)]
+        for service in self._services.all:
+            if service.file:
+                changed += [f"{key} in {service.file}" for key in service.changes_needing_restart()]
+        if changed:
+            raise CommandError(f"changing {', '.join(changed)} needs a restart of `fastcore up`", CONFIG)
+
+
+def _digest(name: str, value: str) -> str:
+    return hashlib.sha256(os.fsencode(f"{name}={value}")).hexdigest()[:16]
 
 
 def _chosen_app_address() -> Address | None:
