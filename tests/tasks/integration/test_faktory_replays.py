@@ -98,7 +98,7 @@ def test_batch_accepts_empty_and_null_fields(peer: Peer, definition: str) -> Non
 def test_mutate_pattern_uses_redis_glob_syntax(broker: BrokerProcess, peer: Peer) -> None:
     for jid, text in {"a": "id[1]", "b": "id1", "c": "id2"}.items():
         peer.push(jid, args=[text], at=LATER)
-    for pattern, left in [(r"*id\[1\]*", ["b", "c"]), ('*"id[^1]"*', ["b"])]:
+    for pattern, left in [('*"id[!3]"*', ["a", "b", "c"]), (r"*id\[1\]*", ["b", "c"]), ('*"id[^1]"*', ["b"])]:
         assert peer.call("MUTATE", {"cmd": "discard", "target": "scheduled", "filter": {"regexp": pattern}}) == "OK"
         assert sorted(job["jid"] for job in broker.get("/jobs?state=scheduled")) == left
 

@@ -1,12 +1,12 @@
 """HTTP endpoints that enqueue, list and inspect jobs."""
 
-import glob
 from typing import Any
 
 import falcon
 import msgspec
 from msgspec import Raw
 
+from fastcore_services.common import redis_glob
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import (
@@ -208,7 +208,7 @@ def build_filter(
         jids=None if jids is None else frozenset(jids),
         jobtype=jobtype or None,
         queue=queue or None,
-        text=f"*{glob.escape(text)}*" if text else None,
+        text=f"*{redis_glob.escape(text)}*" if text else None,
         newest_first=newest_first,
     )
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from fastcore import __version__
-from fastcore_services.common.redis_glob import to_fnmatch
 from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, to_json
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done, Failed, Report
@@ -251,7 +250,7 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     job_filter = Filter(
         jids=None if criteria.jids is None else frozenset(criteria.jids),
         jobtype=criteria.jobtype,
-        text=to_fnmatch(criteria.regexp or ""),
+        text=criteria.regexp,
     )
     jids = [job.jid for job in all_jobs(store, target, job_filter, now)]
     for jid in jids:

@@ -7,7 +7,6 @@ The caller supplies `now` in Unix milliseconds. Changes are durable after the ne
 before replying to a client. Every method may be called from any greenlet, and may raise StoreUnavailableError.
 """
 
-import fnmatch
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, Protocol
@@ -15,6 +14,7 @@ from typing import Any, Literal, Protocol
 from msgspec import Struct
 
 from fastcore.tasks._internal.masking import mask_secrets
+from fastcore_services.common.redis_glob import compile_pattern
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError as StoreUnavailableError
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
@@ -125,7 +125,7 @@ class Filter(Struct, kw_only=True, frozen=True):
     jobtype: str | None = None
     queue: str | None = None
     text: str | None = None
-    """A glob pattern matched against the job's JSON. Faktory calls it `regexp`."""
+    """A Redis glob pattern matched against the job's JSON. Faktory calls it `regexp`."""
     newest_first: bool = False
     """Whether to list dead jobs in reverse chronological order."""
 
@@ -144,7 +144,7 @@ class Filter(Struct, kw_only=True, frozen=True):
             (self.jids is None or job.jid in self.jids)
             and (self.jobtype is None or job.jobtype == self.jobtype)
             and (self.queue is None or job.queue == self.queue)
-            and (not self.text or fnmatch.fnmatchcase(mask_secrets(text()), self.text))
+            and (not self.text or bool(compile_pattern(self.text.encode()).fullmatch(mask_secrets(text()).encode())))
         )
 
 
@@ -486,7 +486,8 @@ class JobStore(Protocol):
         """Return a page of matching jobs in the order in which they will run. Dead jobs are ordered by failure time.
 
         Each call examines a limited number of jobs, so a short or empty page need not be the last. Pass `Page.after` as
-        `after` until it is None.
+        `after` until it is None. For the state "ready", `now` may be in the past, which omits the jobs that have
+        become ready since then.
         """
 
     def job(self, jid: str) -> Job | None:

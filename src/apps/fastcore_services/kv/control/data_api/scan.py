@@ -13,11 +13,11 @@ import falcon
 from msgspec import Struct
 
 from fastcore.resp import ReplyError
+from fastcore_services.common.redis_glob import compile_pattern
 from fastcore_services.kv.backup.leaderless import PARTITIONS
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX
 from fastcore_services.kv.cluster.view import GroupView
 from fastcore_services.kv.config.leaderless import Leaderless
-from fastcore_services.kv.control.data_api.patterns import compile_pattern
 from fastcore_services.kv.control.data_api.session import LOCAL, Command, Session, UnreachableError, checked
 from fastcore_services.kv.control.data_api.values import KeyInfo, describe_keys
 
