@@ -51,6 +51,29 @@ def test_history_is_paginated_and_rejects_invalid_parameters(control: ControlPla
     assert control.request("GET", "/history/missing").status_code == 404
 
 
+@pytest.mark.parametrize(
+    ("members", "expected"),
+    [
+        (b'"meta":{"a":"]","args":["wrong"]},"args":["%b"]', '["' + "x" * 50),
+        (b'"note":"args","tags":["args"], "\\u0061rgs" : [{"args":"\\"]"}] ,"meta":"%b"', '[{"args":"\\"]"}]'),
+        (b'"meta":{"a":1,"args":["%b"]},"args":[1]', ""),
+    ],
+)
+def test_truncated_job_shows_only_its_own_arguments(control: ControlPlane, members: bytes, expected: str) -> None:
+    control.store.push_text(b'{"jid":"a","jobtype":"t",%b}' % (members % (b"x" * 9000)), NOW)
+    control.done(control.claim())
+    assert (
+        control.get("/history")[0]["arguments"][:52] == control.get("/history/a")["truncated"]["args"][:52] == expected
+    )
+
+
+def test_text_filter_matches_glob_characters_literally(control: ControlPlane) -> None:
+    for jid, text in {"a": "é[*?]\n", "b": "é*n"}.items():
+        control.request("POST", "/jobs", msgspec.json.encode({"jid": jid, "jobtype": "t", "args": [text]}))
+        control.done(control.claim())
+    assert [job["jid"] for job in control.get("/history?text=%C3%A9[*%3F]%5Cn")] == ["a"]
+
+
 def test_dead_job_has_attempts_and_run_time(control: ControlPlane) -> None:
     control.push("a")
     control.fail(control.claim(), final=True, ran=0.5)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.job import read_job
-from fastcore_services.tasks.store.interface import StoreUnavailableError
+from fastcore_services.tasks.store.interface import Filter, StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.migrations import known_migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
@@ -71,10 +71,12 @@ def assert_unavailable(change: Callable[[], Any]) -> None:
 
 @pytest.mark.parametrize("stop_signal", [signal.SIGINT, signal.SIGQUIT])
 def test_store_recovers_after_database_restart(harness: StoreHarness, server: PostgresServer, stop_signal: int) -> None:
-    for jid in "abc":
+    for jid in ("finished", "a", "b", "c"):
         harness.push(jid)
-    assert [harness.fetch_jid(), harness.fetch_jid()] == ["a", "b"]
+    assert [harness.fetch_jid() for _ in range(3)] == ["finished", "a", "b"]
+    harness.ack("finished")
     server.stop(stop_signal)
+    assert_unavailable(lambda: harness.store.history(Filter(), None, harness.now))
     for change in (lambda: harness.push("d"), harness.fetch, lambda: harness.ack("a")):
         assert_unavailable(change)
     assert_unavailable(lambda: harness.advance(10))
@@ -86,6 +88,7 @@ def test_store_recovers_after_database_restart(harness: StoreHarness, server: Po
     harness.advance(1)
     assert harness.store.health()["failure"] == ""  # type: ignore[attr-defined]
     assert harness.counts() == {"ready": 1, "leased": 1}
+    assert [job.jid for job in harness.store.history(Filter(), None, harness.now).jobs] == ["a", "finished"]
     harness.push("d")
     assert harness.fetch_jids() == ["c", "d"]
     eventually(lambda: harness.store.health()["is_notified"], "the listener to reconnect")  # type: ignore[attr-defined]

@@ -4,6 +4,7 @@ They are not below `/jobs`, because applications expose parts of that path to cl
 """
 
 import re
+from collections.abc import Iterator
 from typing import Any, get_args
 
 import falcon
@@ -33,7 +34,8 @@ from fastcore_services.tasks.store.interface import JobStore, Track
 OUTCOMES = get_args(Outcome)
 NOT_KEPT = "no such job: it was never enqueued, or it has finished and is no longer in the job history (limits.history)"
 
-_BEFORE_ARGS = re.compile(r'(?:^|,)\s*"args"\s*:\s*')
+# A bracket, or a string that may be truncated or be followed by the colon that makes it a member's name.
+_TOKEN = re.compile(r'[][{}]|(?P<string>"(?:[^"\\]++|\\.)*+"?)(?P<colon>\s*:\s*)?')
 
 
 class FinishedSummary(Struct):
@@ -147,7 +149,7 @@ def _summarize(job: FinishedJob) -> FinishedSummary:
         job.jobtype,
         job.queue,
         job.outcome,
-        _arguments(job)[:ARGS_PREVIEW_CHARS],
+        _arguments(job, ARGS_PREVIEW_CHARS),
         job.attempts,
         format_time(job.created),
         format_time(job.finished),
@@ -157,11 +159,25 @@ def _summarize(job: FinishedJob) -> FinishedSummary:
     )
 
 
-def _arguments(job: FinishedJob) -> str:
+def _arguments(job: FinishedJob, max_chars: int | None = None) -> str:
     """Return the JSON of the job's `args` or, if the job is truncated, as much of it as was kept."""
-    if job.members_truncated:
-        return _BEFORE_ARGS.split(job.members, maxsplit=1)[-1]
-    return bytes(msgspec.json.decode("{" + job.members + "}", type=dict[str, Raw])["args"]).decode()
+    if not job.members_truncated:
+        return bytes(msgspec.json.decode("{" + job.members + "}", type=dict[str, Raw])["args"]).decode()[:max_chars]
+    for token in _top_level_tokens(job.members):
+        if token["colon"] and msgspec.json.decode(token["string"]) == "args":
+            text = job.members[token.end() :][:max_chars]
+            closing_bracket = next(_top_level_tokens(text), None)
+            return text[: closing_bracket.end()] if closing_bracket else text
+    return ""
+
+
+def _top_level_tokens(text: str) -> Iterator[re.Match[str]]:
+    """Yield the strings and closing brackets of JSON text, which may be truncated, after which no bracket is open."""
+    depth = 0
+    for token in _TOKEN.finditer(text):
+        depth += (token[0] in "[{") - (token[0] in "]}")
+        if depth == 0:
+            yield token
 
 
 def _describe_failure(job: FinishedJob, with_backtrace: bool) -> dict[str, Any] | UnsetType:

@@ -89,15 +89,21 @@ class JobHistory:
             self.flush(now)
 
     def flush(self, now: int) -> None:
-        """Write the buffer. If the store cannot be written, the contents are dropped."""
-        with self._lock, contextlib.suppress(RejectedError, StoreUnavailableError):
+        """Write the buffer. Its contents are dropped if the disk is full, and kept if the store is unavailable."""
+        with self._lock, contextlib.suppress(RejectedError):
             endings = list(self._buffer)
             self.clear_buffer()
             if endings:
                 self._not_before = now + FLUSH_MS_PER_JOB * len(endings)
             for start in range(0, len(endings), CHUNK_SIZE):
                 records = {ending.job.jid: self._encode(ending) for ending in endings[start : start + CHUNK_SIZE]}
-                self._records.write(sorted(records.values()), now)
+                try:
+                    self._records.write(sorted(records.values()), now)
+                except StoreUnavailableError:
+                    unwritten = [*endings[start:], *self._buffer]  # More jobs may have ended during the write.
+                    self.clear_buffer()
+                    self.add(unwritten, now)
+                    return
 
     def _encode(self, ending: Ending) -> tuple[Key, bytes]:
         self._position = max(self._position + 1, ending.at * 1000)
