@@ -73,6 +73,26 @@ def test_http_api_manages_jobs_queues_and_schedules_end_to_end(broker: BrokerPro
         assert broker.counts() == {}
 
 
+def test_discarding_ready_jobs_spares_held_back_jobs(broker: BrokerProcess) -> None:
+    job = {"jobtype": "t", "args": [], "queue": "limited", "custom": {"limit": {"key": "bulk", "concurrency": 60}}}
+    broker.post("/jobs", [job] * 200)
+
+    def listed(state: str) -> set[str]:
+        return {job["jid"] for job in broker.get(f"/jobs?state={state}&queue=limited&limit=200")}
+
+    with broker.connect("bulk") as peer, broker.connect("blocked") as blocked:
+        running = [json.loads(peer.call("FETCH", "limited"))["jid"] for _ in range(60)]
+        blocked.send("FETCH", "limited")  # PostgreSQL holds jobs back once a fetch finds their limit exhausted.
+        eventually(lambda: len(listed("held_back")) == 140, "the jobs to be held back")
+        broker.request("PUT", "/queues/limited/pause")
+        assert peer.call("REPORT", {"done": [{"jid": jid} for jid in running]}) == b"{}"
+    eventually(lambda: len(listed("ready")) == 60, "the limit to admit the next jobs")
+    held_back = listed("held_back")
+    assert broker.post("/bulk/discard", {"state": "ready", "queue": "limited"})["changed"] == 60
+    eventually(lambda: listed("ready") | listed("held_back") == held_back, "the held-back jobs to remain")
+    broker.request("DELETE", "/queues/limited")
+
+
 def test_http_api_reports_a_workflow_and_its_later_steps_as_pending(broker: BrokerProcess) -> None:
     steps = [{"job": {"jobtype": "t", "args": []}}, {"job": {"jid": "later", "jobtype": "t", "args": []}, "after": 0}]
     broker.post("/jobs", {"jid": "flow", "jobtype": "fastcore.workflow", "args": steps})

@@ -205,6 +205,22 @@ def test_dead_jobs_are_replayed_and_purged_by_filter(api: ControlPlane, monkeypa
     assert api.request("GET", "/jobs?state=ready&order=newest").status_code == 400
 
 
+@pytest.mark.parametrize("action", ["discard", "kill"])
+def test_bulk_action_spares_jobs_that_become_ready_between_its_requests(
+    api: ControlPlane, monkeypatch: pytest.MonkeyPatch, action: str
+) -> None:
+    monkeypatch.setattr(store_access, "TIME_BUDGET_SECONDS", 1e-9)
+    monkeypatch.setattr(job_actions, "CHUNK_SIZE", 1)
+    for jid in "abcde":
+        api.push(jid, custom={"limit": {"key": "k", "concurrency": 2}})
+    body: dict[str, Any] = {"state": "ready"}
+    while after := api.request("POST", f"/bulk/{action}", body).json["after"]:
+        body["after"] = after
+        api.now += 5
+    assert (jids(api, "/jobs?state=ready"), jids(api, "/jobs?state=held_back")) == (["c", "d"], ["e"])
+    assert api.request("POST", f"/bulk/{action}", {"state": "ready", "after": "x"}).status_code == 400
+
+
 @pytest.mark.parametrize(
     "wrong", [{}, {"state": "leased"}, {"state": "dead", "jobtyp": "a"}, {"state": "dead", "after": "x"}, []]
 )

@@ -1,5 +1,6 @@
 """HTTP endpoints that retry, kill, cancel or delete jobs, individually or in bulk."""
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Literal
@@ -13,6 +14,7 @@ from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.job_schemas import describe_deferral
 from fastcore_services.tasks.control.jobs import build_filter, read_page
 from fastcore_services.tasks.control.store_access import (
+    INVALID_CURSOR,
     TIME_BUDGET_SECONDS,
     StoreAccess,
     decode_body,
@@ -130,20 +132,38 @@ class JobActionViews:
     def bulk(self, req: falcon.Request, resp: falcon.Response, action: str) -> None:
         request = decode_body(req, BulkRequest)
         job_filter = build_filter(request.queue, request.jobtype, request.text, request.jids)
-        response = BulkResponse(0, request.after)
+        started, after = self._read_cursor(request.after)
+        changed = 0
 
         def change_page(store: JobStore, now: int) -> None:
+            nonlocal after, changed
+            selected_at = now
+            if request.state == "ready":
+                # Removing a ready job can make a held-back job ready. That job was not selected, so it must become
+                # ready later than the time for which jobs are listed.
+                selected_at, now = started, max(now, started + 1)
             change = {"retry": store.requeue, "kill": store.kill, "discard": store.discard}[action]
-            page = read_page(store, now, request.state, job_filter, response.after, CHUNK_SIZE)
-            response.changed += sum(change(job.jid, now) for job in page.jobs)
-            response.after = page.after
+            page = read_page(store, selected_at, request.state, job_filter, after, CHUNK_SIZE)
+            changed += sum(change(job.jid, now) for job in page.jobs)
+            after = page.after
 
         for _ in time_slices():
             self._access.change(change_page)
-            if response.after is None:
+            if after is None:
                 break
-        details(req).update(msgspec.to_builtins(request), changed=response.changed)
-        resp.media = response
+        details(req).update(msgspec.to_builtins(request), changed=changed)
+        resp.media = BulkResponse(changed, None if after is None else f"{started}/{after}")
+
+    def _read_cursor(self, cursor: str | None) -> tuple[int, str | None]:
+        """Return the time at which a bulk action started, and the store's cursor. Raise 400 if `cursor` is invalid."""
+        now = self._access.server.clock()
+        if not cursor:
+            return now, None
+        match = re.fullmatch(r"([0-9]{1,15})/(.+)", cursor)
+        if match is None:
+            raise falcon.HTTPBadRequest(description=INVALID_CURSOR)
+        # A time in the future would select scheduled jobs and advance the store's clock.
+        return min(int(match[1]), now), match[2]
 
 
 def _require_enqueued(store: JobStore, now: int, jid: str) -> None:

@@ -102,7 +102,10 @@ class AdminMixin(HistoryMixin):
         if job.died or job.jid in self._memory.leases:
             return state == ("dead" if job.died else "leased")
         if job.run_at <= now:
-            return state == ("held_back" if job.jid in self._memory.waiting.throttled else "ready")
+            waiting = self._memory.waiting
+            if job.jid in waiting.throttled:
+                return state == "held_back"
+            return state == "ready" and waiting.admitted_at.get(job.jid, now) <= now
         return state == ("retries" if job.failures else "scheduled")
 
     def _in_state(self, state: State, job_filter: Filter, now: int, after: str) -> Iterator[tuple[str, str]]:

@@ -75,6 +75,8 @@ class QueueIndex:
         self.throttled = FairIndex()
         self.held_back: Counter[str] = Counter()
         """Number of throttled jobs by queue, including those that are not due."""
+        self.admitted_at: dict[str, int] = {}
+        """When each job in `ready` that has a limit was moved there."""
         self.retries = JobIndex()
         """A secondary index of the jobs that await a retry, ordered by time."""
         self._retries_by_queue = JobIndex(max_queues=INDEX_QUEUES_MAX)
@@ -151,6 +153,7 @@ class QueueIndex:
         elif (limit := job.limit) is not None:
             limited = self.key_limits[limit.key].queues[job.queue]
             limited.admitted -= 1
+            self.admitted_at.pop(job.jid, None)
             self._admit(limited, now)
 
     def clear(self) -> None:
@@ -164,6 +167,7 @@ class QueueIndex:
         ):
             index.clear()
         self.held_back.clear()
+        self.admitted_at.clear()
         self.key_limits.clear()
         self._limited_queues.clear()
         self.queue_limits.clear()
@@ -203,6 +207,7 @@ class QueueIndex:
             key, limit_state = limit.key, self.key_limits[limit.key]
             limited = limit_state.queues[job.queue]
             limited.admitted -= 1
+            self.admitted_at.pop(job.jid, None)
             if limit_state.available(now) < 1:
                 self.throttled.add_first(job.jid, limited.name, job.priority, job.run_at, job.fairness_key)
                 self.held_back[job.queue] += 1
@@ -305,6 +310,7 @@ class QueueIndex:
                     self.ready.add_unkeyed_turn(job.queue, job.priority, now)
                 self.held_back[job.queue] -= 1
                 self._delayed_throttled.discard(job.jid)
+                self.admitted_at[job.jid] = now
                 limited.admitted += 1
                 free -= 1
         self._wakes.discard(name)
