@@ -4,7 +4,8 @@ import re
 from functools import lru_cache
 
 _CLASS_ITEM = rb"\\(.)|([^\]])-(.)|([^\]])"
-_ELEMENT = re.compile(rb"\[(?P<negated>\^?)(?P<items>(?:%b)*+)\]?|\\?." % _CLASS_ITEM, re.DOTALL)
+# The repetition is not possessive, because that makes Python 3.11 raise SystemError if it contains groups.
+_ELEMENT = re.compile(rb"\[(?P<negated>\^?)(?P<items>(?:%b)*)\]?|\\?." % _CLASS_ITEM, re.DOTALL)
 
 
 def escape(text: str) -> str:
