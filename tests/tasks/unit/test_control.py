@@ -221,6 +221,13 @@ def test_bulk_action_spares_jobs_that_become_ready_between_its_requests(
     assert api.request("POST", f"/bulk/{action}", {"state": "ready", "after": "x"}).status_code == 400
 
 
+def test_bulk_retry_changes_each_held_back_job_once(api: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(job_actions, "CHUNK_SIZE", 1)
+    for jid in "abcd":
+        api.push(jid, custom={"limit": {"key": "k", "concurrency": 1}})
+    assert api.request("POST", "/bulk/retry", {"state": "held_back"}).json == {"changed": 3, "after": None}
+
+
 @pytest.mark.parametrize(
     "wrong", [{}, {"state": "leased"}, {"state": "dead", "jobtyp": "a"}, {"state": "dead", "after": "x"}, []]
 )

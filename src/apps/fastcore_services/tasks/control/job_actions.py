@@ -138,9 +138,9 @@ class JobActionViews:
         def change_page(store: JobStore, now: int) -> None:
             nonlocal after, changed
             selected_at = now
-            if request.state == "ready":
+            if request.state == "ready" or (request.state, action) == ("held_back", "retry"):
                 # Removing a ready job can make a held-back job ready. That job was not selected, so it must become
-                # ready later than the time for which jobs are listed.
+                # ready later than the time for which jobs are listed. Likewise, a retried job must not be listed again.
                 selected_at, now = started, max(now, started + 1)
             change = {"retry": store.requeue, "kill": store.kill, "discard": store.discard}[action]
             page = read_page(store, selected_at, request.state, job_filter, after, CHUNK_SIZE)

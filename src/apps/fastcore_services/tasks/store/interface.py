@@ -487,7 +487,7 @@ class JobStore(Protocol):
 
         Each call examines a limited number of jobs, so a short or empty page need not be the last. Pass `Page.after` as
         `after` until it is None. For the state "ready", `now` may be in the past, which omits the jobs that have
-        become ready since then.
+        become ready since then. For "held_back", it omits those that have been retried since then.
         """
 
     def job(self, jid: str) -> Job | None:
