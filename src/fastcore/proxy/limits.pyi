@@ -129,6 +129,8 @@ class QuotaRequest:
     def grant(self, units: int, until: int, debt: int) -> bool:
         """Record that Redis granted this machine `units` of quota for the rate limit key `self.key`.
 
+        The waiting requests get their units first. Later requests can use the remainder.
+
         Args:
             until: The `time.monotonic_ns` value at which unused units expire.
             debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
