@@ -34,6 +34,8 @@ from tests.support.processes import children
 from tests.support.waiting import eventually
 
 ORDERS_PER_SECOND = 50
+DISCOVERY_SECONDS = 10
+"""The time that the gateways and the balancer get to find a restarted instance and to check its health."""
 PAIRS = ("tasks", "realtime", "worker", "app", "gateway")
 KV_NODES = ("kv-1", "kv-2", "kv-3")
 SURVIVORS = (*(f"{kind}-2" for kind in PAIRS), "kv-3")
@@ -118,6 +120,8 @@ class Scenario:
             self.deployment.stop(name)
             self.deployment.start(name)
             self.wait_until_healthy([name])
+            if name.endswith("-1"):  # Its twin is next.
+                time.sleep(DISCOVERY_SECONDS)
         self.orders.wait_for_progress()
 
     def kv_leader(self) -> str:
