@@ -107,7 +107,8 @@ class Scenario:
 
     def kill_child(self, name: str) -> None:
         """Kill a process that the service's master must replace."""
-        (master,) = [self.services[name].init] if name.startswith("app") else children(self.services[name].init)
+        init = self.services[name].init
+        master = init if name.startswith("app") else min(children(init))  # The later children of PID 1 are orphans.
         self.record(f"a child process of {name} killed")
         os.kill(self.rng.choice(sorted(eventually(lambda: children(master)))), signal.SIGKILL)
         self.wait_until_healthy([name])
