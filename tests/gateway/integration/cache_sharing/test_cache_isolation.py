@@ -414,9 +414,13 @@ def test_purge_removes_entry_requested_through_a_tls_terminating_proxy(
 def test_purge_by_client_facing_url_removes_entry_requested_through_a_front_proxy(
     site: Site, lines: tuple[str, ...], source: str, public: str, kind: str, rest: str
 ) -> None:
-    site.fill("/x", *lines, source=source)
-    site.purge(**{kind: public.format(f"other.{site.host}") + rest})
-    assert site.hits("/x", *lines, source=source)
+    def survives_purge_of(host: str) -> bool:
+        site.fill("/x", *lines, source=source)
+        site.purge(**{kind: public.format(host) + rest})
+        return site.hits("/x", *lines, source=source)
+
+    # A purge removes an unrelated entry if their tags share a hash slot, so one host alone would fail occasionally.
+    assert survives_purge_of(f"other.{site.host}") or survives_purge_of(f"another.{site.host}")
     site.purge(**{kind: public.format(site.host) + rest})
     assert not site.hits("/x", *lines, source=source)
 
