@@ -1,7 +1,7 @@
 """An example application that uses all four services. Replace it with your own.
 
 An order is stored in the key-value store, a job ships it, and the real-time server announces that to subscribers.
-There is no login, so anybody who reaches the gateway can place and read orders.
+There is no login, so any client that reaches the gateway can place and read orders.
 """
 
 import json

@@ -8,7 +8,7 @@ x-container: &container
 x-fastcore: &fastcore
   <<: *container
   image: fastcore  # Build it with `docker build -t fastcore .` in the repository.
-  pull_policy: never  # No registry has this image, so a download could only fetch somebody else's.
+  pull_policy: never  # No registry has this image, so a download could only fetch an unrelated one.
   stop_grace_period: 40s  # The services drain for up to 30 seconds.
   read_only: true
   tmpfs: [/tmp]

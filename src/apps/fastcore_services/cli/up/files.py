@@ -78,7 +78,7 @@ class Files:
 
     def create_secrets(self, *, with_demo: bool) -> Path:
         """Create the real-time server's secrets, unless they exist, and return the path of the token secret."""
-        # The demos issue tokens to anybody, so an application must not share their secret.
+        # The demos issue tokens without a login, so an application must not share their secret.
         token_secret = self.directory / ("realtime-tokens.secret" if with_demo else "realtime-app-tokens.secret")
         for secret in (self.api_key, token_secret):
             self._ensure_secret(secret)
