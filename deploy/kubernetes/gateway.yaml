@@ -21,6 +21,7 @@ spec:
           args: [gateway, -c, /etc/fastcore/gateway.yaml]
           env:
             - {name: CONTROL_TOKEN, valueFrom: {secretKeyRef: {name: fastcore, key: CONTROL_TOKEN}}}
+            - {name: METRICS_TOKEN, valueFrom: {secretKeyRef: {name: fastcore, key: METRICS_TOKEN}}}
             - {name: KV_PASSWORD, valueFrom: {secretKeyRef: {name: fastcore, key: KV_PASSWORD}}}
           ports:
             - {name: http, containerPort: 8080}

@@ -21,6 +21,7 @@ spec:
           args: [realtime, -c, /etc/fastcore/realtime.yaml]
           env:
             - {name: CONTROL_TOKEN, valueFrom: {secretKeyRef: {name: fastcore, key: CONTROL_TOKEN}}}
+            - {name: METRICS_TOKEN, valueFrom: {secretKeyRef: {name: fastcore, key: METRICS_TOKEN}}}
             - {name: KV_PASSWORD, valueFrom: {secretKeyRef: {name: fastcore, key: KV_PASSWORD}}}
             - {name: REALTIME_API_KEY, valueFrom: {secretKeyRef: {name: fastcore, key: REALTIME_API_KEY}}}
             - {name: REALTIME_TOKEN_SECRET, valueFrom: {secretKeyRef: {name: fastcore, key: REALTIME_TOKEN_SECRET}}}

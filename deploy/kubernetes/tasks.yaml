@@ -21,6 +21,7 @@ spec:
           args: [tasks, -c, /etc/fastcore/tasks.yaml]
           env:
             - {name: CONTROL_TOKEN, valueFrom: {secretKeyRef: {name: fastcore, key: CONTROL_TOKEN}}}
+            - {name: METRICS_TOKEN, valueFrom: {secretKeyRef: {name: fastcore, key: METRICS_TOKEN}}}
             - {name: TASKS_PASSWORD, valueFrom: {secretKeyRef: {name: fastcore, key: TASKS_PASSWORD}}}
             - {name: PGPASSWORD, valueFrom: {secretKeyRef: {name: fastcore, key: POSTGRES_PASSWORD}}}
           ports:

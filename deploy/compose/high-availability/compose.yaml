@@ -24,6 +24,7 @@ x-ready: &ready
 
 x-shared-secrets: &shared-secrets
   CONTROL_TOKEN: ${CONTROL_TOKEN:?run ../create-secrets first}
+  METRICS_TOKEN: ${METRICS_TOKEN:?}
   KV_PASSWORD: ${KV_PASSWORD:?}
 
 x-gateway: &gateway
@@ -74,6 +75,7 @@ x-tasks: &tasks
   depends_on: {postgres: {condition: service_healthy}}
   environment:
     CONTROL_TOKEN: ${CONTROL_TOKEN:?}
+    METRICS_TOKEN: ${METRICS_TOKEN:?}
     TASKS_PASSWORD: ${TASKS_PASSWORD:?}
     PGPASSWORD: ${POSTGRES_PASSWORD:?}
     READY_URL: http://127.0.0.1:7420/readyz
@@ -164,7 +166,7 @@ services:
   prometheus:
     <<: *container
     image: prom/prometheus:v3.5.0
-    secrets: [control_token]
+    secrets: [metrics_token]
     ports: ["127.0.0.1:9090:9090"]
     volumes:
       - prometheus:/prometheus
@@ -194,7 +196,7 @@ networks:
     ipam: {config: [{subnet: 172.29.0.0/24, ip_range: 172.29.0.128/25}]}
 
 secrets:
-  control_token: {environment: CONTROL_TOKEN}
+  metrics_token: {environment: METRICS_TOKEN}
 
 volumes:
   buffers:

@@ -2,6 +2,7 @@ listen: [{address: ":8080", proxy_protocol: true}]
 trusted_proxies: [172.29.0.10]  # the balancer
 control: ":8081"
 control_token: ${CONTROL_TOKEN}
+metrics_token: ${METRICS_TOKEN}
 workers: 2
 access_log: "-"
 # gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.

@@ -1,6 +1,7 @@
 listen: [":8000"]
 control: ":8001"
 control_token: ${CONTROL_TOKEN}
+metrics_token: ${METRICS_TOKEN}
 workers: 2
 trusted_proxies: [172.29.0.11, 172.29.0.12]  # the gateways
 api_key: ${REALTIME_API_KEY}

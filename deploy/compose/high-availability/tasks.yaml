@@ -2,4 +2,5 @@ listen: [":7419"]
 password: ${TASKS_PASSWORD}
 control: ":7420"
 control_token: ${CONTROL_TOKEN}
+metrics_token: ${METRICS_TOKEN}
 store: postgresql://fastcore@postgres/fastcore  # The password comes from PGPASSWORD.

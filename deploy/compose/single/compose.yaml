@@ -21,6 +21,7 @@ x-ready: &ready
 
 x-token: &token
   CONTROL_TOKEN: ${CONTROL_TOKEN:?run ../create-secrets first}
+  METRICS_TOKEN: ${METRICS_TOKEN:?}
 
 # Replace the image, volume and commands of `app` and `worker` with those of your application.
 x-application: &application

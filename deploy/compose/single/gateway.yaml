@@ -1,6 +1,7 @@
 listen: [":8080"]
 control: ":8081"
 control_token: ${CONTROL_TOKEN}
+metrics_token: ${METRICS_TOKEN}
 workers: 2
 access_log: "-"
 # gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.

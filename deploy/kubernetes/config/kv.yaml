@@ -11,5 +11,6 @@ listen: [":6380"]
 password: ${KV_PASSWORD}
 control: ":6381"
 control_token: ${CONTROL_TOKEN}
+metrics_token: ${METRICS_TOKEN}
 data: /var/lib/fastcore/kv
 limits: {memory: 1GB}  # Keep the container's memory limit above twice this value.

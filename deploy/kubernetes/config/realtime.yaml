@@ -1,6 +1,7 @@
 listen: [":8000"]
 control: ":8001"
 control_token: ${CONTROL_TOKEN}
+metrics_token: ${METRICS_TOKEN}
 workers: 2  # Without a CPU limit, the default would be one for each CPU of the Kubernetes node.
 # Webhooks and logs get the gateway's address in place of the client's, unless `trusted_proxies` lists the pod network.
 api_key: ${REALTIME_API_KEY}

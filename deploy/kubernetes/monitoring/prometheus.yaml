@@ -1,8 +1,8 @@
-# Add this job to your Prometheus, which must be allowed to list pods, and mount CONTROL_TOKEN at the path below.
+# Add this job to your Prometheus, which must be allowed to list pods, and mount METRICS_TOKEN at the path below.
 scrape_configs:
   - job_name: fastcore
     scrape_interval: 15s
-    authorization: {credentials_file: /run/secrets/fastcore/CONTROL_TOKEN}
+    authorization: {credentials_file: /run/secrets/fastcore/METRICS_TOKEN}
     kubernetes_sd_configs:
       - role: pod
         namespaces: {names: [fastcore]}

@@ -9,12 +9,29 @@ import logging
 import os
 import re
 import sys
+import traceback
+
+from fastcore._internal import urls
 
 VARIABLE = "FASTCORE_OTEL_INSTRUMENT"
 MODULE = "opentelemetry.instrumentation.auto_instrumentation"
 SDK_MODULE = "opentelemetry.sdk.trace"
 
-_CREDENTIALS = re.compile(r"(header value:? |\?(?=\S+=))(?:b?['\"].*|\S+)")
+_HEADER_OR_PASSWORD = re.compile(r"(header value:? |can't encode character )(?:b?['\"].*|\S+)")
+_URL = re.compile(r"(?<!\S)[^\s?@]*[?@]\S+")
+# The loggers that can quote the endpoint. urllib3 logs the target of each request at the debug level.
+_EXPORT_LOGGERS = (
+    *(f"opentelemetry.exporter.otlp.proto.http.{name}_exporter" for name in ("trace", "metric", "_log")),
+    "opentelemetry.exporter.otlp.proto.grpc.exporter",
+    "opentelemetry.sdk._shared_internal",
+    "opentelemetry.sdk.trace.export",
+    "opentelemetry.sdk.metrics._internal.export",
+    MODULE,
+    f"{MODULE}._load",
+    *(f"urllib3.{name}" for name in ("connection", "connectionpool", "poolmanager", "util.retry")),
+)
+
+log = logging.getLogger("fastcore")
 
 
 def instrument_if_requested(*, serves_requests: bool = True) -> None:
@@ -45,21 +62,41 @@ def instrument_if_requested(*, serves_requests: bool = True) -> None:
         os.environ.setdefault(f"OTEL_{signal}_EXPORTER", "none")
     if not serves_requests:
         os.environ["OTEL_PYTHON_DJANGO_INSTRUMENT"] = "False"
+    _disable_malformed_exporters()
     hide_exporter_credentials()
     importlib.import_module(MODULE).initialize()
 
 
+def _disable_malformed_exporters() -> None:
+    """Keep malformed endpoints from the SDK, whose errors quote fragments that no filter can recognize."""
+    for signal in ("TRACES", "METRICS", "LOGS"):
+        variables = f"OTEL_EXPORTER_OTLP_{signal}_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"
+        variable = next(filter(os.environ.get, variables), None)
+        exporters = (os.environ.get(f"OTEL_{signal}_EXPORTER") or "otlp").split(",")
+        others = [name for name in exporters if not name.strip().startswith("otlp")]
+        if variable and others != exporters and not urls.is_well_formed_http(os.environ[variable].strip()):
+            log.warning(
+                "%s is not a valid URL, so %s are not exported; %s", variable, signal.lower(), urls.ENCODING_ADVICE
+            )
+            os.environ[f"OTEL_{signal}_EXPORTER"] = ",".join(others) or "none"
+
+
 def hide_exporter_credentials() -> None:
-    """Keep the SDK from logging an invalid header or the endpoint's query, which usually contain an API key."""
+    """Keep the SDK and its HTTP client from logging an invalid header, or a URL's user information or query."""
+    logging.getLogger("opentelemetry.util.re").addFilter(_hide_arguments)
+    for name in _EXPORT_LOGGERS:
+        logging.getLogger(name).addFilter(_hide_credentials)
 
-    def hide_arguments(record: logging.LogRecord) -> bool:
-        record.args = tuple("(not shown)" for _ in record.args or ())
-        return True
 
-    def hide_in_error(record: logging.LogRecord) -> bool:
-        record.msg, record.args = _CREDENTIALS.sub(r"\1(not shown)", record.getMessage()), ()
-        return True
+def _hide_arguments(record: logging.LogRecord) -> bool:
+    record.args = tuple(urls.MASK for _ in record.args or ())
+    return True
 
-    logging.getLogger("opentelemetry.util.re").addFilter(hide_arguments)
-    for exporter in ("trace_exporter", "metric_exporter", "_log_exporter"):
-        logging.getLogger(f"opentelemetry.exporter.otlp.proto.http.{exporter}").addFilter(hide_in_error)
+
+def _hide_credentials(record: logging.LogRecord) -> bool:
+    text = record.getMessage()
+    if record.exc_info:
+        text += "\n" + "".join(traceback.format_exception(*record.exc_info)).rstrip()
+    text = _URL.sub(lambda word: urls.mask_url(word[0]), _HEADER_OR_PASSWORD.sub(rf"\1{urls.MASK}", text))
+    record.msg, record.args, record.exc_info, record.exc_text = text, (), None, None
+    return True

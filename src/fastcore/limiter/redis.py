@@ -16,6 +16,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from fastcore._internal import urls
 from fastcore.limiter import Gcra, Quota, RateLimiter, RateLimitResult, RateLimitResults, RateLimits
 from fastcore.limiter.redis_time import LUA_FUNCTIONS
 
@@ -365,6 +366,8 @@ class RedisRateLimits(_Limits):
 
 
 def _client(url: str, options: dict[str, Any]) -> Any:
+    if not urls.is_well_formed(url):
+        raise ValueError(f"the Redis URL {urls.mask_url(url)!r} is invalid; {urls.ENCODING_ADVICE}")
     timeout = options.pop("timeout", 0.1)
     return redis.Redis.from_url(
         url, socket_timeout=timeout, socket_connect_timeout=timeout, retry=Retry(NoBackoff(), 0)

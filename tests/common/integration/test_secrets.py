@@ -59,6 +59,10 @@ routes:
     request_query: {{set: {{k: CANARY-12}}}}
     request_json: {{set: {{/k: CANARY-13}}}}
     response_headers: {{set: {{X-Key: CANARY-14}}}}
+  - {{path: /redirect, redirect: 'https://a.example/${{FROM_ENVIRONMENT}}{{request.path}}'}}
+  - {{path: /respond, respond: {{body: '${{FROM_ENVIRONMENT}}', content_type: 'a/${{FROM_ENVIRONMENT}}'}}}}
+  - {{path: /rewrite, upstream: app, cache: true, rewrite: {{add_prefix: '/${{FROM_ENVIRONMENT}}'}}}}
+  - {{path: '/hook/${{FROM_ENVIRONMENT}}', respond: {{json: ['${{file:{secret}}}']}}}}
   - {{path: /opaque, upstream: app, auth: opaque}}
   - {{path: /, respond: public, rate_limits: [shared]}}
 """
@@ -188,7 +192,21 @@ def test_gateway_shows_no_secret_in_admin_responses_or_logs(gateway: Service) ->
     assert_private(gateway.file.with_name("history"))
 
 
-@pytest.mark.parametrize(("secret", "masked"), [("CANARY-12", f"'{MASK}'"), ("k=CANARY-7", f"k={MASK}")])
+def test_explanations_comparisons_and_searches_reveal_no_referenced_value(gateway: Service) -> None:
+    for path in ("/redirect", "/respond", "/rewrite", "/hook"):
+        status, explanation = gateway.admin("POST", "/explain", json.dumps({"url": path}))
+        assert status == 200 and MASK in explanation
+        assert_no_canary(explanation)
+    assert gateway.get("/statistics/routes?search=/hook/c")["matching"] == 0
+    before = gateway.get("/config/history")["active"]
+    shifted = gateway.file.read_text().replace("routes:\n", "routes:\n  - {path: /first, respond: first}\n")
+    assert gateway.admin("PUT", "/config", shifted)[0] == 200
+    status, changes = gateway.admin("GET", f"/config/compare?from={before}&to={before + 1}")
+    assert status == 200 and "redirect.to" in changes
+    assert_no_canary(changes)
+
+
+@pytest.mark.parametrize(("secret", "masked"), [("CANARY-12", f"'{MASK}'"), ("k=CANARY-7", MASK)])
 def test_put_config_rejects_the_redaction_placeholder_as_a_secret_value(
     gateway: Service, secret: str, masked: str
 ) -> None:

@@ -35,7 +35,7 @@ def write_files(directory: Path, text: str) -> None:
     """Create the htpasswd, .pem, .key and .secret files that an example refers to."""
     (directory / "htpasswd").touch()
     for name in re.findall(r"[\w-]+\.secret\b", text):
-        (directory / name).write_text("open sesame " * 3)
+        (directory / name).write_text("open sesame " * 3 + name)
     for stem in set(re.findall(r"([\w-]+)\.(?:pem|key)\b", text)):
         certificate = trustme.CA().issue_cert(f"{stem}.example")
         (directory / f"{stem}.pem").write_bytes(b"".join(blob.bytes() for blob in certificate.cert_chain_pems))

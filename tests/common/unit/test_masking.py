@@ -19,10 +19,10 @@ from tests.support.waiting import SECONDS
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("webhook https://a.example/x?k=S&S: refused", "webhook https://a.example/x?k=*&*: refused"),
-        ("'redis://u:S@h:1/0' and redis://:S/S?S@S@h", "'redis://*@h:1/0' and redis://*@h"),
-        ("https://a.example/x?mail=S@S", "https://a.example/x?mail=*"),
-        ('"GET /room?%74oken=S HTTP/1.1"', '"GET /room?%74oken=* HTTP/1.1"'),
+        ("webhook https://a.example/x?k=S&S: refused", "webhook https://a.example/x?*: refused"),
+        ("'redis://u:S@h:1/0' and redis://:S/S?S@S@h", "'redis://*@h:1/0' and redis://*"),
+        ("https://a.example/x?mail=S@S", "https://a.example/x?*"),
+        ('"GET /room?%74oken=S HTTP/1.1"', '"GET /room?* HTTP/1.1"'),
         ("host=h password='S \\' S' user=u PASSWORD = S", "host=h password=* user=u PASSWORD = *"),
         ("Authorization: Bearer SSSSSSSS", "Authorization: Bearer *"),
         ("did you mean x? '(?P<id>a?)' http://h:1/@me", "did you mean x? '(?P<id>a?)' http://h:1/@me"),
@@ -126,7 +126,7 @@ routes:
         ACTIVE.replace("web:1", "web:1, unix:/run/docker.sock"),
         ACTIVE + '  - {path: /x, respond: x, response_headers: {set: {A: "\\x24{file:/etc/shadow}"}}}',
         ACTIVE + "  - {path: /x, upstream: web, hooks: {on_response: 'os:system'}}",
-        *(f"{key}: /x" for key in ("audit_log", "pid_file", "control_token", "control_token_file")),
+        *(f"{key}: /x" for key in ("audit_log", "pid_file", "control_token", "control_token_file", "metrics_token")),
         "reload: {directory: /x}",
         "auth: {revocations: /x}",
         "auth: {providers: {headers: {jwt: {keys: [{alg: HS256, env: KEY}]}}}}",

@@ -4,6 +4,8 @@ import importlib
 
 import pytest
 
+from fastcore_services.common.config.loader import describe_settings
+from fastcore_services.common.config.masking import MASK, is_masked
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.privileged import TokenRequiredError, check_unprivileged
 
@@ -103,3 +105,50 @@ def test_redirecting_an_upstream_that_a_variable_selects_requires_the_control_to
     active = "upstreams: {a: {targets: 'a:1'}}\nroutes: [{upstream: '${NAME}', request_headers: {set: {A: '${KEY}'}}}]"
     with pytest.raises(TokenRequiredError):
         check_unprivileged(active.replace("a:1", "attacker:1"), active)
+
+
+@pytest.mark.parametrize(
+    ("service", "text", "value", "setting", "shown"),
+    [
+        ("gateway", "routes: [{path: /, redirect: '/a?${A}'}]", "{a}", "routes[0].redirect.to", MASK),
+        ("gateway", "routes: [{path: /, respond: '${A}'}]", "1", "routes[0].respond.body", MASK),
+        (
+            "gateway",
+            "routes: [{path: /, respond: {json: {name: ['${A}', b]}}}]",
+            "a",
+            "routes[0].respond.json.name",
+            [MASK, "b"],
+        ),
+        ("gateway", "routes: [{path: /, respond: '${B:-b} $${A}'}]", "a", "routes[0].respond.body", "b ${A}"),
+        ("gateway", "upstreams: {a: {targets: '${A}'}}", "h:1", "upstreams.a.targets[0].address", "h:1"),
+        ("gateway", "access_log: ${A}", "-", "access_log.path", "-"),
+        (
+            "realtime",
+            "webhooks: {connect: '${A}'}",
+            "http://h:1/a?b",
+            "webhooks.connect.url",
+            f"http://h:1/{MASK}?{MASK}",
+        ),
+        ("realtime", "webhooks: {connect: 'http://h/a/${A}'}", "b", "webhooks.connect.url", f"http://h/{MASK}"),
+        ("realtime", "webhooks: {connect: 'http://${A}/a'}", "h:1", "webhooks.connect.url", "http://h:1/a"),
+        ("tasks", "statsd: {address: 'h:1', format: dogstatsd, tags: {name: '${A}'}}", "a", "statsd.tags.name", MASK),
+        ("tasks", "listen: 127.0.0.1:${A}", "91", "listen", ["127.0.0.1:91"]),
+        ("kv", "statsd: {address: 'h:1', format: dogstatsd, tags: {a: '${A}'}}", "a", "statsd.tags.a", MASK),
+        ("kv", "log_level: ${A}", "debug", "log_level", "debug"),
+        ("kv", "data: ${A}", "/var/kv", "data", "/var/kv"),
+    ],
+)
+def test_config_masks_inserted_text_but_shows_harmless_settings(service, text, value, setting, shown):
+    config = importlib.import_module(f"fastcore_services.{service}.config")
+    loaded = config.load_settings(text=text, environ={"A": value})
+    assert not loaded.problems
+    assert describe_settings(loaded)[setting]["value"] == shown
+    assert MASK not in shown or isinstance(shown, list) or is_masked(shown)
+
+
+@pytest.mark.parametrize(
+    "line", ["routes: [{path: '${A}', respond: a}]", "workers: ${A}", "trusted_proxies: ${A}", "log_level: a${A}"]
+)
+def test_error_quotes_the_reference_instead_of_its_value(line):
+    (problem,) = load_settings(text=line, environ={"A": "CANARY\\CANARY"}).problems
+    assert "CANARY" not in str(problem) and "${A}" in str(problem)

@@ -32,7 +32,7 @@ def redis_cli(pod: Pod, *command: str) -> str:
 
 def read_metrics(pod: Pod) -> str:
     url = f"http://{pod.address}:{manifests.port_number(pod.workload, 'control')}/metrics"
-    return pod.run("curl", "-sf", "--oauth2-bearer", manifests.secrets()["CONTROL_TOKEN"], url).stdout
+    return pod.run("curl", "-sf", "--oauth2-bearer", manifests.secrets()["METRICS_TOKEN"], url).stdout
 
 
 def can_publish(pod: Pod) -> bool:

@@ -15,6 +15,7 @@ import statistics
 import subprocess
 import sys
 import time
+import urllib.error
 import urllib.parse
 import urllib.request
 from collections import defaultdict
@@ -24,6 +25,7 @@ from random import Random
 from typing import Any
 
 import msgspec
+import pytest
 import redis
 
 from tests.support.compose.orders import OrderResult, Orders
@@ -152,8 +154,8 @@ class Scenario:
         self._pids[name] = pids
         self.samples[name].append(measure(pids))
 
-    def get(self, url: str) -> Any:
-        headers = {"Authorization": f"Bearer {self.deployment.secrets['CONTROL_TOKEN']}"}
+    def get(self, url: str, variable: str = "CONTROL_TOKEN") -> Any:
+        headers = {"Authorization": f"Bearer {self.deployment.secrets[variable]}"}
         with HTTP.open(urllib.request.Request(url, headers=headers), timeout=20) as response:  # noqa: S310
             return json.load(response)
 
@@ -181,12 +183,15 @@ class Scenario:
                 yield f"only {count} of the {len(expressions)} queries in {file} return data"
 
     def check_console(self) -> None:
-        """Verify that the console reaches every instance that it lists."""
+        """Verify that the console reaches every instance that it lists, and that it rejects the scraper's token."""
         console = f"http://{self.front}:8081"
         instances = self.get(f"{console}/instances")
         assert {each["service"] for each in instances} == {"gateway", "tasks", "realtime", "kv"}
         for each in instances:
             assert self.get(f"{console}{each['path']}status")["version"]
+            with pytest.raises(urllib.error.HTTPError, match="401") as refusal:
+                self.get(f"{console}{each['path']}status", "METRICS_TOKEN")
+            refusal.value.close()
 
     def finish(self) -> Result:
         self.orders.finish()

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import msgspec
 
+from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.http_client import ConnectionPool
 from fastcore_services.realtime.call_monitor import CallMonitor
 from fastcore_services.realtime.config.webhooks import SECRET_HEADER, Webhook, Webhooks
@@ -152,7 +153,7 @@ class _Endpoint:
         self._name, self.settings, self._refusal_statuses = name, webhook, settings.refusal_statuses
         self.connections = ConnectionPool(webhook.url, settings.ca_file, is_idempotent=name not in NOT_IDEMPOTENT)
         self._limiter = FairLimiter(settings.max_concurrent, settings.max_pending)
-        self.monitor = CallMonitor(metrics, "webhook", name, f"the {name} webhook {webhook.url}")
+        self.monitor = CallMonitor(metrics, "webhook", name, f"the {name} webhook {masking.dump(webhook)['url']}")
         self._has_succeeded = False
         secrets = webhook.static_headers | ({SECRET_HEADER: settings.secret} if settings.secret else {})
         self._static = {header.title(): value.get_secret_value() for header, value in secrets.items()}

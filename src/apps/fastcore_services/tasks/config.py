@@ -146,5 +146,5 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
         yield ("data",), f"{settings.data} is not a directory"
 
 
-_settings = ServiceSettings(Tasks, PREFIX, _validate, ("control_token", "password"))
+_settings = ServiceSettings(Tasks, PREFIX, _validate, ("control_token", "metrics_token", "password"))
 load_settings, checked = _settings.load, _settings.checked

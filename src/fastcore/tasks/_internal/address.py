@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from fastcore._internal import urls
+
 PORT = 7419
 SCHEMES = ("tcp", "tls", "tcp+tls", "unix")
 # Split only at commas that precede a URL scheme. Other commas may be part of a password or a path.
@@ -74,22 +76,15 @@ def describe(addresses: Sequence[Address]) -> str:
 
 
 def _parse_url(url: str, tls: ssl.SSLContext | None) -> Address:
-    try:
-        parts = urlsplit(url)
-        port = parts.port or PORT
-    except ValueError:  # Replace urllib's error, because its message may quote part of the password.
-        raise ValueError(f"the host or port of the broker's URL is invalid: {_masked(url)}") from None
+    if not urls.is_well_formed(url):
+        raise ValueError(f"the broker's URL {urls.mask_url(url)!r} is invalid; {urls.ENCODING_ADVICE}")
+    parts = urlsplit(url)
     if parts.scheme not in SCHEMES or not (parts.path if parts.scheme == "unix" else parts.hostname):
         raise ValueError(
             "broker URL must have the form tcp://:password@host:7419, tls://host:7419 or unix:///path, not "
-            f"{_masked(url)}"
+            f"{urls.mask_url(url)!r}"
         )
     if "tls" in parts.scheme and tls is None:
         tls = ssl.create_default_context()
     path = unquote(parts.path) if parts.scheme == "unix" else ""
-    return Address(parts.hostname or "", port, path, unquote(parts.password or ""), tls)
-
-
-def _masked(url: str) -> str:
-    before, at, after = url.rpartition("@")
-    return repr(f"{before.partition(':')[0]}:***{at}{after}" if at else url)
+    return Address(parts.hostname or "", parts.port or PORT, path, unquote(parts.password or ""), tls)

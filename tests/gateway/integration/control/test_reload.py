@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -217,6 +218,17 @@ def test_gateway_stays_ready_after_a_reload_adds_unresolvable_or_unresponsive_up
         assert put(gateway, more + settings + "  - {path: /unknown, upstream: unknown}\n")[0] == 200
         assert gateway.get("/readyz")[0] == 200
         assert (gateway.request(get("/unknown")).status, body(gateway, "/first")) == (503, b"a")
+
+
+def test_metrics_token_is_rotated_without_new_workers(gateway: Gateway, targets: dict[str, str]) -> None:
+    for number in (2, 3):
+        gateway.write(f"control_token: admin\nmetrics_token: scraper-{number}\n" + ROUTES.format(**targets))
+        gateway.wait_log(f"configuration {number} is active (file)", times=2)
+    assert control(gateway, "GET", "/metrics", Authorization="Bearer scraper-2")[0] == 401
+    assert control(gateway, "GET", "/routes", Authorization="Bearer scraper-3")[0] == 401
+    with Wire(socket.create_connection(("127.0.0.1", gateway.control), SECONDS)) as client:
+        client.send(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer scraper-3\r\n\r\n")
+        assert client.read_response().status == 200
 
 
 def test_config_versions_can_be_listed_compared_and_rolled_back(gateway: Gateway, targets: dict[str, str]) -> None:

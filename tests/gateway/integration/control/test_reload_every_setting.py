@@ -23,9 +23,12 @@ import pytest
 import trustme
 from pydantic import BaseModel
 
+from fastcore_services.common.config.loader import describe_settings
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
+from fastcore_services.gateway.explain.report import explain_active
+from fastcore_services.gateway.explain.request import build_request, parse_url
 from tests.support.gateway.http2_target import Http2Target
 from tests.support.gateway.process import HOOKS_DIRECTORY
 from tests.support.gateway.setting_values import BASE, CHANGES, JWKS, Change
@@ -265,6 +268,29 @@ def test_reload_test_cases_are_valid_configs_and_cover_every_gateway_setting(pla
     assert not problems, "\n".join(problems)
     missing = sorted(schema_settings(Gateway) - covered)
     assert not missing, f"add test values to tests/support/gateway/setting_values.py for {missing}"
+
+
+@pytest.mark.full
+def test_every_setting_can_be_shown_and_explained_if_it_comes_from_a_reference(placeholders: dict[str, str]) -> None:
+    values, environ = {**placeholders, **addresses(), "own": placeholders["dir"]}, dict(ENVIRONMENT)
+
+    def with_references(node: Any) -> Any:
+        if isinstance(node, dict):
+            return {key: with_references(value) for key, value in node.items()}
+        if isinstance(node, list):
+            return [with_references(value) for value in node]
+        if not isinstance(node, str) or not node or "{" in node:
+            return node
+        environ[name := f"V{len(environ)}"] = node
+        return f"${{{name}}}"
+
+    for change in CHANGES:
+        text = json.dumps(with_references(json.loads(render(change.settings(), values))))
+        loaded = load_settings("test.yaml", text=text, environ=environ)
+        assert loaded.settings, loaded.problems
+        assert describe_settings(loaded)["control"]["value"] in values.values()
+        request = build_request(loaded.settings, "GET", parse_url("/probe/1?a=1"), HEADERS, None, None)
+        assert explain_active(loaded.settings, request).sections, change.path
 
 
 @pytest.mark.parametrize("method", METHODS)

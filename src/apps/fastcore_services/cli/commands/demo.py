@@ -6,6 +6,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from fastcore._internal.urls import mask_url
 from fastcore_services.cli.commands.common import command
 from fastcore_services.common.config.units import parse_address
 from fastcore_services.common.runtime import listeners
@@ -70,7 +71,7 @@ def _settings(arguments: argparse.Namespace) -> Settings:
         url = arguments.realtime.rstrip("/")
         if not url.startswith(("http://", "https://")):
             raise CommandError(
-                f"--realtime: {url!r} must be an http or https URL, such as http://127.0.0.1:8000", USAGE
+                f"--realtime: {mask_url(url)!r} must be an http or https URL, such as http://127.0.0.1:8000", USAGE
             )
         settings = replace(settings, api=url, connect=url)
     if arguments.modules:

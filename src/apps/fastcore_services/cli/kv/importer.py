@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
 
+from fastcore._internal.urls import is_well_formed
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.backup import add_connection_flags, connect, load_tls
 from fastcore_services.cli.kv.bench import read_password
@@ -124,18 +125,16 @@ def _parse_url(arguments: argparse.Namespace) -> "RedisSource":
 
     # The message omits the URL, because it may contain a password.
     invalid = CommandError("the URL must have the form redis[s]://[[USER][:PASSWORD]@]HOST[:PORT]", USAGE)
-    try:
-        url = urlsplit(arguments.source)
-        port = url.port or 6379
-    except ValueError:
-        raise invalid from None
+    if not is_well_formed(arguments.source):
+        raise invalid
+    url = urlsplit(arguments.source)
     if url.scheme not in ("redis", "rediss") or not url.hostname or url.query or not re.fullmatch(r"/?\d*", url.path):
         raise invalid
     if url.scheme == "redis" and (arguments.source_ca or arguments.source_cert):
         raise CommandError("--source-ca and --source-cert require a rediss:// URL", USAGE)
     password = read_password(file) if (file := arguments.source_password_file) else unquote(url.password or "")
     tls = load_tls(arguments.source_ca, arguments.source_cert) if url.scheme == "rediss" else None
-    return RedisSource((url.hostname, port), unquote(url.username or ""), password, tls)
+    return RedisSource((url.hostname, url.port or 6379), unquote(url.username or ""), password, tls)
 
 
 def _check_url_database(arguments: argparse.Namespace, source: "RedisSource") -> None:

@@ -12,6 +12,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, GetJsonSchemaHandler
 
+from fastcore_services.common.config.masking import MaskableModel
 from fastcore_services.common.config.yaml_source import Path
 
 # A validation error: the path of the setting, and the message.
@@ -24,7 +25,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 
-class Section(BaseModel):
+class Section(MaskableModel):
     """A mapping in a config file. It rejects unknown keys and is immutable."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)

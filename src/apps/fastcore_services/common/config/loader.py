@@ -16,14 +16,14 @@ from typing import Any, Generic, TypeVar, Union, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
 
-from fastcore_services.common.config import masking, yaml_source
+from fastcore_services.common.config import inserted_values, masking, yaml_source
 from fastcore_services.common.config.base import did_you_mean
 from fastcore_services.common.config.damage import find_damage
 from fastcore_services.common.config.otel_environment import tracing_defaults
-from fastcore_services.common.config.references import Expander
+from fastcore_services.common.config.references import Expanded, Expander
 from fastcore_services.common.config.yaml_source import Document, Path, Problem, dotted
 
-Model = TypeVar("Model", bound=BaseModel)
+Model = TypeVar("Model", bound=masking.MaskableModel)
 
 SHOWN_MAX = 100  # Maximum number of errors shown per file. A broken template can produce thousands.
 
@@ -51,6 +51,8 @@ class Loaded(Generic[Model]):
     overrides: dict[Path, str] = field(default_factory=dict)
     unresolved: set[Path] = field(default_factory=set)
     """The settings with a `${...}` reference that could not be expanded."""
+    secret_texts: dict[Path, list[Expanded]] = field(default_factory=dict)
+    """The expanded strings that errors must not quote, under the path of their setting and of each of its parents."""
 
     def add_problems(self, problems: Iterable[Problem]) -> None:
         """Record `problems`, except for those that merely follow from an unresolved reference."""
@@ -59,6 +61,10 @@ class Loaded(Generic[Model]):
     def problem(self, path: Path, message: str) -> Problem:
         """Return a Problem for `path`, attributed to the file position, environment variable or flag that set it."""
         source = self.override(path)
+        # A short form, such as `redirect: URL`, makes `path` longer than the path of the string in the file.
+        in_file = next((prefix for prefix in _prefixes(path) if _value_at(self.data, prefix) is not None), ())
+        for text in self.secret_texts.get(in_file, ()):
+            message = inserted_values.mask_message(message, text)
         return Problem(path, message, None if source else self.document.position(path), source or self.document.file)
 
     def origin(self, path: Path) -> str:
@@ -85,6 +91,8 @@ def _prefixes(path: Path) -> Iterator[Path]:
 
 def _value_at(data: Any, path: Path) -> Any:
     for step in path:
+        if isinstance(data, str):  # A comma-separated list, whose items are not its characters.
+            return None
         try:
             data = data[step]
         except (KeyError, IndexError, TypeError):
@@ -134,6 +142,11 @@ def load(
             loaded.problems.append(loaded.problem(path, str(error)))
         loaded.overrides[path] = f"flag {flag}"
     _apply_otel_environment(loaded, environ or {})
+    inserted = {path: text for path, text in expander.expanded.items() if text.inserted and not loaded.override(path)}
+    for path, expanded in inserted.items():
+        if not _is_public(model, path):
+            for ancestor in _prefixes(path):
+                loaded.secret_texts.setdefault(ancestor, []).append(expanded)
     # A flag or variable that overrides a setting makes the references in the file's value unnecessary.
     unresolved = [loaded.problem(path, message) for path, message in expander.errors if not loaded.override(path)]
     loaded.problems += unresolved
@@ -143,8 +156,17 @@ def load(
     except ValidationError as error:
         loaded.add_problems(_to_problems(loaded, error))
     else:
+        for path, expanded in inserted.items():
+            if _value_at(loaded.data, path) is expanded:  # It has not been converted to a number or boolean.
+                inserted_values.mask_setting(settings, path, expanded)
         loaded.settings = settings if not loaded.problems else None
     return loaded
+
+
+def _is_public(model: type[BaseModel], path: Path) -> bool:
+    """Return whether `path` is that of a harmless setting, and not of a user-defined key with the same name."""
+    path = path[:-1] if isinstance(path[-1], int) else path
+    return model_at(model, path[:-1]) is not None and inserted_values.is_public(dotted(path))
 
 
 def _validate(loaded: Loaded[Model], expanded: Mapping[Path, str]) -> Model:

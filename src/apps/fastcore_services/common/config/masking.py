@@ -1,18 +1,22 @@
 """Keeps secrets out of admin responses, error messages, logs and tracebacks.
 
 A setting declares that it is secret by its type: `SecretStr`, or a type annotated with `Secret` or `SecretUrl`. `dump`
-masks those. Log messages and errors have no types, so `mask_text` finds credentials in them by their syntax.
+masks those, and the values that `inserted_values` has marked because a `${...}` reference inserted them. Log messages
+and errors have no types, so `mask_text` finds credentials in them by their syntax.
 """
 
+import contextlib
 import logging
 import re
 import traceback
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Any, Self
 
 from pydantic import BaseModel, WrapSerializer
 
-MASK = "**********"  # The text that is shown in place of a secret. pydantic uses the same text for a SecretStr.
+from fastcore._internal.urls import MASK as MASK
+from fastcore._internal.urls import mask_url as mask_url
+
 SECRET_PARAMETERS = (
     *("token", "secret", "password", "passwd", "pwd", "apikey", "accesskey", "key"),
     *("signature", "sig", "credential", "credentials", "authorization", "auth", "jwt"),
@@ -23,27 +27,14 @@ matches the end of a longer name, so "token" covers "access_token".
 """
 
 _WORD = re.compile(r'[^\s"]+')
-_QUERY = re.compile(r"\?[\w%.~\[\]-]{1,128}[=&]")
-_HOST = re.compile(r"(\[[^]]*]|[^:/?@]*)(:\d+)?([/?]|$)")
+# A scheme, a query, or a user name and password without a scheme.
+_URL_SYNTAX = re.compile(r"://|\?[\w%.~\[\]-]{1,128}[=&]|[\w/]\?[\w%=&~./+-]|^['(]?[\w%-]*:[^@]+@")
 _CREDENTIAL = re.compile(r"""((?i:password) ?= ?|\b(?:Bearer|Basic) (?=[\w.~+/=-]{8}))('(?:[^'\\]|\\.)*'|[^\s"'&]+)""")
 # Redis's "unknown command" error echoes the arguments, including a password. This happens for HELLO before Redis 6, and
 # if AUTH or HELLO has been renamed.
 _REDIS_LOGIN = re.compile(r"(unknown command [`'](?i:auth|hello)[`'], with args beginning with: ).*")
 _CLOSING_PUNCTUATION = "\\':,;)"
-_MASKED = re.compile(rf"(?:^|[=?&]){re.escape(MASK)}(?:$|&)|://{re.escape(MASK)}@")
-
-
-def mask_url(url: str) -> str:
-    """Mask the user information and the query values of a URL or request target, which may be malformed."""
-    scheme, separator, rest = url.partition("://")
-    if separator and "?" not in scheme and "@" in rest and not _HOST.match(rest):
-        before_query = rest.partition("?")[0]
-        url = f"{scheme}://{MASK}{rest[(before_query if '@' in before_query else rest).rindex('@') :]}"
-    base, _, query = url.partition("?")
-    if not query:
-        return url
-    parameters = (parameter.partition("=") for parameter in query.split("&"))
-    return f"{base}?" + "&".join(f"{name}={MASK}" if value.strip("=") else MASK for name, _, value in parameters)
+_MASKED = re.compile(rf"(?:^|[=?&]){re.escape(MASK)}(?:$|&)|://{re.escape(MASK)}@|://[^/]*/{re.escape(MASK)}$")
 
 
 def mask_text(text: str) -> str:
@@ -54,7 +45,7 @@ def mask_text(text: str) -> str:
 
 def _mask_word(found: re.Match[str]) -> str:
     word = found[0].rstrip(_CLOSING_PUNCTUATION)
-    return mask_url(word) + found[0][len(word) :] if "://" in word or _QUERY.search(word) else found[0]
+    return mask_url(word) + found[0][len(word) :] if _URL_SYNTAX.search(word) else found[0]
 
 
 def is_masked(value: str) -> bool:
@@ -79,9 +70,57 @@ Secret = masked_by(lambda value: MASK)
 SecretUrl = masked_by(mask_url)
 
 
-def dump(settings: BaseModel, **options: Any) -> dict[str, Any]:
+class MaskableModel(BaseModel):
+    """A model in which single values can be marked as secret. The marks survive copying, but do not affect equality."""
+
+    __slots__ = ("_masks",)
+
+    @property
+    def masks(self) -> Mapping[tuple[str | int, ...], str]:
+        """The text to show in place of each marked value, by its key path from this model."""
+        try:
+            masks: dict[tuple[str | int, ...], str] = object.__getattribute__(self, "_masks")
+        except AttributeError:
+            return {}
+        return masks
+
+    def mask(self, path: tuple[str | int, ...], shown: str) -> None:
+        """Make `dump` show the text `shown` in place of the value at `path`."""
+        masks: Any = self.masks
+        masks[path] = shown
+        object.__setattr__(self, "_masks", masks)
+
+    @classmethod
+    def field_name(cls, key: str | int) -> str:
+        """Return the name of the attribute that holds the setting `key`."""
+        return next((name for name, field in cls.model_fields.items() if field.alias == key), str(key))
+
+    def __copy__(self) -> Self:
+        copy = super().__copy__()
+        object.__setattr__(copy, "_masks", dict(self.masks))
+        return copy
+
+    def __getstate__(self) -> dict[Any, Any]:
+        return super().__getstate__() | ({"masks": masks} if (masks := self.masks) else {})
+
+    def __setstate__(self, state: dict[Any, Any]) -> None:
+        super().__setstate__(state)
+        if "masks" in state:
+            object.__setattr__(self, "_masks", state["masks"])
+
+
+def dump(settings: MaskableModel, **options: Any) -> dict[str, Any]:
     """Return `settings` as JSON data with the secrets masked. `options` are those of `model_dump`."""
-    return settings.model_dump(mode="json", context=MASK, by_alias=True, **options)
+    data = settings.model_dump(mode="json", context=MASK, by_alias=True, **options)
+    for (*parents, key), shown in settings.masks.items():
+        # The value is absent if `options` exclude it, or if its type has masked a whole mapping.
+        with contextlib.suppress(LookupError, TypeError):
+            container: Any = data
+            for parent in parents:
+                container = container[parent]
+            if container[key] != MASK:
+                container[key] = shown
+    return data
 
 
 class _MaskedRecord(logging.LogRecord):

@@ -21,8 +21,12 @@ _FORMER_SYNTAX = re.compile(r"(?<![{$])\{(env|file)\.[^{}]+\}")
 class Expanded(str):
     """A string in which references have been replaced."""
 
-    __slots__ = ("template",)
+    __slots__ = ("inserted", "template", "written")
 
+    written: str
+    """The text in the config file."""
+    inserted: dict[str, str]
+    """The values that came from variables or files, by their references. Defaults are not included."""
     template: str
     """The same text with the braces of inserted values doubled, so that they are not taken for placeholders."""
 
@@ -66,6 +70,12 @@ class Expander:
         values = {found[0]: self._resolve(found) for found in _REFERENCE.finditer(text)}
         escaped = {key: re.sub(r"[{}]", r"\g<0>\g<0>", value) for key, value in values.items()} | {"$${": "${"}
         result = Expanded(_REFERENCE.sub(lambda found: values[found[0]], text))
+        result.written = text
+        result.inserted = {
+            found[0]: values[found[0]]
+            for found in _REFERENCE.finditer(text)
+            if found[0] != "$${" and values[found[0]] != found["default"]
+        }
         result.template = _REFERENCE.sub(lambda found: escaped[found[0]], text)
         return result
 

@@ -37,6 +37,11 @@ class ProcessSettings(Section):
     top-level `password` or `api_key`, in services that have one, serves as the token for everything but monitoring."""
     control_token_file: str | None = None
     """File that contains `control_token`, such as a mounted secret."""
+    metrics_token: SecretStr | None = None
+    """Bearer token that authorizes only reading `/metrics`, for a scraper such as Prometheus. It requires
+    `control_token`, and must differ from the service's other tokens and passwords."""
+    metrics_token_file: str | None = None
+    """File that contains `metrics_token`."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
     """Host names that the control plane accepts besides its own address and localhost. Prevents DNS rebinding."""
     console: Annotated[tuple[Instance, ...], Field(max_length=INSTANCES_MAX)] = ()
@@ -96,6 +101,7 @@ class ServiceSettings(Generic[Model]):
             findings += self._findings(loaded.settings, environment)
         if isinstance(settings := loaded.settings, ProcessSettings):
             findings += check_console(settings.console, settings.control, settings.control_token is not None)
+            findings += ((("metrics_token",), message) for message in self._check_metrics_token(settings))
         loaded.add_problems(loaded.problem(path, message) for path, message in findings)
         if loaded.problems:
             loaded.settings = None
@@ -126,6 +132,22 @@ class ServiceSettings(Generic[Model]):
                 yield (*sections, name), NULL_SECRET
             if secret is not None and file is not None:
                 yield (*sections, f"{name}_file"), f"{name} and {name}_file must not both be set"
+
+    def _check_metrics_token(self, settings: ProcessSettings) -> Iterator[str]:
+        if not settings.metrics_token:
+            return
+        # The control plane ignores whitespace around tokens.
+        if not (token := settings.metrics_token.get_secret_value().strip()):
+            yield "the secret must not be empty"
+        if settings.control_token is None and settings.control_token_file is None:
+            yield "requires control_token, because without that, local clients can read /metrics and more with no token"
+        for name in self._secrets:
+            if (
+                name != "metrics_token"
+                and (other := attrgetter(name)(settings))
+                and other.get_secret_value().strip() == token
+            ):
+                yield f"must differ from {name}, which allows more than reading /metrics"
 
     def _with_secrets(self, loaded: Loaded[Model], settings: Model) -> Model:
         for name in self._secrets:

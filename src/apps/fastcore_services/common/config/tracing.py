@@ -6,6 +6,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, SecretStr
 
+from fastcore._internal import urls
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Finding, Section, split_url
 from fastcore_services.common.config.units import Timeout
@@ -22,6 +23,8 @@ def _url(value: str) -> str:
         raise ValueError(
             "the trace collector's endpoint must be an OTLP/HTTP URL, such as http://127.0.0.1:4318/v1/traces"
         )
+    if not urls.is_well_formed_http(value):
+        raise ValueError(f"the trace collector's URL is invalid; {urls.ENCODING_ADVICE}")
     return value
 
 

@@ -127,8 +127,9 @@ def create_control_app(
         Endpoint("/openapi.json", "Get this OpenAPI document.", describe),
     )
     token = settings.control_token.get_secret_value() if settings.control_token else None
+    metrics_token = settings.metrics_token.get_secret_value() if settings.metrics_token else None
     open_paths = [endpoint.path for endpoint in table if not endpoint.needs_token] + console.open_paths
-    guard = Guard(token, settings.control, settings.control_hosts, open_paths, data_plane)
+    guard = Guard(token, settings.control, settings.control_hosts, open_paths, data_plane, metrics_token)
     app: falcon.App[Any, Any] = falcon.App(middleware=[*outer, guard])
     problems.install(app)
     openapi.add_routes(app, table)

@@ -1,6 +1,7 @@
 """Access control for the admin ports of all services.
 
 1. With a token configured, everything but the probes and the console's static files needs it (`Authorization: Bearer`).
+   Reading /metrics is also possible with `metrics_token`, but not through another instance's console.
 2. Without one, only peers on this machine are served, whatever address the server is bound to. If the data plane
    requires credentials, local peers cannot bypass them: everything but monitoring needs the data plane's password.
 3. On a loopback address the Host header must name this machine. A page that rebinds its DNS name to 127.0.0.1 reaches
@@ -63,8 +64,9 @@ class Guard:
         hosts: Collection[str],
         open_paths: Collection[str],
         data_plane: DataPlaneAuth | None = None,
+        metrics_token: str | None = None,
     ):
-        self._token, self._data_plane = token or None, data_plane
+        self._token, self._data_plane, self._metrics_token = token or None, data_plane, metrics_token
         self._local = address.is_loopback
         self._hosts = LOCAL_NAMES | {host.lower() for host in hosts} | ({address.host} if address.host else set())
         self._open = frozenset(open_paths)
@@ -91,7 +93,7 @@ class Guard:
             is_public = req.path in self._open or (is_read and req.path in MONITORING_PATHS)
             if self._data_plane and not is_public and self._data_plane.is_required(req.path):
                 _require_password(req, self._data_plane.password)
-        elif req.path not in self._open and not self.is_authorized(req):
+        elif req.path not in self._open and not self.is_authorized(req) and not (is_read and self._is_scraper(req)):
             raise falcon.HTTPUnauthorized(
                 description="send Authorization: Bearer <control_token>", challenges=["Bearer"]
             )
@@ -104,6 +106,11 @@ class Guard:
     def is_authorized(self, req: falcon.Request) -> bool:
         """Return whether the request has the control token, or no token is configured."""
         return self._token is None or _has_bearer_token(req, self._token)
+
+    def _is_scraper(self, req: falcon.Request) -> bool:
+        if not self._metrics_token or req.path != "/metrics" or req.get_header(CLIENT_HEADER) is not None:
+            return False
+        return _has_bearer_token(req, self._metrics_token)
 
     def _is_allowed_host(self, req: falcon.Request) -> bool:
         host = req.get_header("Host")

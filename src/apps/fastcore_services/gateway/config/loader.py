@@ -213,5 +213,5 @@ class _GatewaySettings(ServiceSettings[Gateway]):
             return super().load(file, text=text, environ=environ, flags=flags)
 
 
-_settings = _GatewaySettings(Gateway, PREFIX, secrets=["control_token"], partial_findings=_findings)
+_settings = _GatewaySettings(Gateway, PREFIX, secrets=["control_token", "metrics_token"], partial_findings=_findings)
 load_settings, checked = _settings.load, _settings.checked

@@ -17,7 +17,8 @@ from fastcore_services.common.config.references import has_references
 from fastcore_services.common.config.yaml_source import Path, dotted
 
 PRIVILEGED_KEY = re.compile(
-    r"(.*_)?(file|env|folder|directory|storage)|static|key|certificate|revocations|on_request|on_response|control_token"
+    r"(.*_)?(file|env|folder|directory|storage)|static|key|certificate|revocations|on_request|on_response|"
+    r"(control|metrics)_token"
 )
 USER_NAMED = {
     "set",

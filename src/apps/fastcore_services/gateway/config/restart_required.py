@@ -17,6 +17,8 @@ LIVE = frozenset(
         "https_redirect",
         "control_token",
         "control_token_file",
+        "metrics_token",
+        "metrics_token_file",
         "control_hosts",
         "console",
         "audit_log",

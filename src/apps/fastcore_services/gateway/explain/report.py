@@ -10,7 +10,6 @@ from typing import Any
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Section
 from fastcore_services.common.config.loader import Loaded
-from fastcore_services.common.config.references import Expanded
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import route_name
@@ -62,25 +61,24 @@ def explain_file(loaded: Loaded[Gateway], request: Request) -> Explanation:
     credential.
     """
     assert loaded.settings is not None
-
-    def is_secret(path: Path) -> bool:
-        raw: Any = loaded.data
-        for step in path[:-1]:
-            raw = raw[step]
-        return isinstance(raw[path[-1]], Expanded) or bool(_SECRET_NAME.search(str(path[-1])))
-
-    return _explain(loaded.settings, request, is_secret, lambda index: f" ({loaded.origin(('routes', index))})")
+    return _explain(
+        loaded.settings,
+        request,
+        lambda name: bool(_SECRET_NAME.search(name)),
+        lambda index: f" ({loaded.origin(('routes', index))})",
+    )
 
 
 def explain_active(settings: Gateway, request: Request) -> Explanation:
     """Explain `request` to a client of the admin API. As in /config, every literal that a transform sets is masked."""
-    return _explain(settings, request, lambda path: True, lambda index: "")
+    return _explain(settings, request, lambda name: True, lambda index: "")
 
 
 def _explain(
-    settings: Gateway, request: Request, is_secret: Callable[[Path], bool], origin: Callable[[int], str]
+    settings: Gateway, request: Request, is_secret: Callable[[str], bool], origin: Callable[[int], str]
 ) -> Explanation:
-    routes = tuple(_mask_secrets(index, route, is_secret) for index, route in enumerate(settings.routes))
+    settings = _mask_inserted_values(settings)
+    routes = tuple(_mask_secrets(route, is_secret) for route in settings.routes)
     settings = settings.model_copy(update={"routes": routes})
     names = [route_name(index, route) for index, route in enumerate(routes)]
     with DryRun(settings, request) as dry_run:
@@ -106,15 +104,40 @@ def _explain(
     )
 
 
-def _mask_secrets(index: int, route: Route, is_secret: Callable[[Path], bool]) -> Route:
+def _mask_inserted_values(settings: Gateway) -> Gateway:
+    """Return a copy of `settings` without the values of references that the engine could write into a message."""
+    routes = []
+    for route in settings.routes:
+        for path in route.masks:
+            # Requests are only compared with these settings, and the comparison needs the real values.
+            if path[0] not in CONDITIONS and path != ("rewrite", "strip_prefix"):
+                route = _with_mask(route, path)
+        routes.append(route)
+    for path in settings.masks:
+        if path[0] != "routes":
+            settings = _with_mask(settings, path)
+    return settings.model_copy(update={"routes": tuple(routes)})
+
+
+def _with_mask(value: Any, path: Path) -> Any:
+    """Return a copy of `value` with a mask at `path`. The mask of a URL or path keeps its leading "/" and its "?"."""
+    if not path:
+        return "/" * value.startswith("/") + masking.MASK + f"?{masking.MASK}" * ("?" in value)
+    key, rest = path[0], path[1:]
+    if isinstance(value, Section):
+        name = value.field_name(key)
+        return value.model_copy(update={name: _with_mask(getattr(value, name), rest)})
+    if isinstance(value, dict):
+        return value | {key: _with_mask(value[key], rest)}
+    return type(value)(_with_mask(item, rest) if index == key else item for index, item in enumerate(value))
+
+
+def _mask_secrets(route: Route, is_secret: Callable[[str], bool]) -> Route:
     """Return a copy of `route` in which the secret values of transforms are masked."""
     for key in ("request_headers", "request_query", "response_headers"):
         for action in ("set", "add", "default"):
             if templates := getattr(getattr(route, key), action, None):
-                masked = {
-                    name: mask_literals(value) if is_secret(("routes", index, key, action, name)) else value
-                    for name, value in templates.items()
-                }
+                masked = {name: mask_literals(value) if is_secret(name) else value for name, value in templates.items()}
                 route = route.model_copy(update={key: getattr(route, key).model_copy(update={action: masked})})
     return route
 

@@ -389,5 +389,5 @@ def _check_peers(settings: Kv) -> Iterator[Finding]:
         yield ("peer_listen",), "must be a specific address that other nodes can reach, unless peer_announce is set"
 
 
-_settings = ServiceSettings(Kv, PREFIX, _check_settings, ("control_token", "password", *PEER_SECRETS))
+_settings = ServiceSettings(Kv, PREFIX, _check_settings, ("control_token", "metrics_token", "password", *PEER_SECRETS))
 load_settings, checked = _settings.load, _settings.checked

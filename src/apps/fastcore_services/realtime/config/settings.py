@@ -307,5 +307,7 @@ def _check_channels(at: Path, options: ChannelOptions, settings: Realtime) -> It
             yield (*at, f"{name}_webhook"), f"{name}_webhook requires webhooks.{name} to be set"
 
 
-_settings = ServiceSettings(Realtime, PREFIX, _findings, ("control_token", "api_key", "webhooks.secret"))
+_settings = ServiceSettings(
+    Realtime, PREFIX, _findings, ("control_token", "metrics_token", "api_key", "webhooks.secret")
+)
 load_settings, checked = _settings.load, _settings.checked
