@@ -128,7 +128,7 @@ class PostgresServer:
             rows = connection.execute(
                 "SELECT relname FROM pg_class WHERE relnamespace = to_regnamespace(%s) AND relkind = 'r'"
                 " AND relname NOT IN ('migrations', 'notification_channel')"
-                " AND (pg_relation_size(oid) > 0 OR reltuples >= 0 OR relname IN ('leader', 'inbox_seen')"
+                " AND (pg_relation_size(oid) > 0 OR reltuples >= 0 OR relname IN ('leader', 'inbox_seen', 'last_flush')"
                 " OR oid IN (SELECT attrelid FROM pg_attribute WHERE attidentity <> ''))",
                 (schema,),
             ).fetchall()
@@ -137,6 +137,7 @@ class PostgresServer:
                 connection.execute(f"TRUNCATE {tables} RESTART IDENTITY".encode())
                 connection.execute("INSERT INTO leader DEFAULT VALUES")
                 connection.execute("INSERT INTO inbox_seen DEFAULT VALUES")
+                connection.execute("INSERT INTO last_flush DEFAULT VALUES")
 
 
 class Pooler:

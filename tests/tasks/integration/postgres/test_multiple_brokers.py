@@ -12,7 +12,7 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.limits import Limit
-from fastcore_services.tasks.store.interface import JobStore, RejectedError, StoreRules
+from fastcore_services.tasks.store.interface import Filter, JobStore, RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
 from tests.support.contracts.task_store.declared_schedules import declared, worker
@@ -104,6 +104,23 @@ def test_push_and_ack_notify_other_brokers(brokers: Brokers) -> None:
     assert wait_for_jid(other) == "a"
     other.ack("a")
     eventually(lambda: "a" in one.store.ended, "the completion notification")
+
+
+@pytest.mark.parametrize("skew", [-5 * S, 0, 5 * S])
+def test_flush_discards_the_buffered_history_of_other_brokers(brokers: Brokers, skew: int) -> None:
+    one, other = brokers.new("w1"), brokers.new("w2")
+    other.now += skew
+
+    def finish(prefix: str) -> None:
+        other.push(f"{prefix}-done")
+        other.ack(other.fetch_jid())
+        other.push(f"{prefix}-discarded")
+        other.store.discard(f"{prefix}-discarded", other.now)
+
+    finish("old")
+    one.store.flush()
+    finish("new")
+    assert [job.jid for job in other.store.history(Filter(), None, other.now).jobs] == ["new-discarded", "new-done"]
 
 
 def test_queue_pause_and_limit_apply_to_all_brokers(brokers: Brokers) -> None:

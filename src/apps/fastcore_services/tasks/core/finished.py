@@ -63,6 +63,8 @@ class Ending(Struct, gc=False):
     wid: str = ""
     run_ms: float | None = None
     """The run time of the attempt that ended the job. It is None if there was none, or if `job.failure` records it."""
+    row_id: int = 0
+    """The `id` of the job's row in the PostgreSQL store."""
 
     def describe(self, text_bytes: int = TEXT_BYTES_MAX) -> FinishedJob:
         job = self.job

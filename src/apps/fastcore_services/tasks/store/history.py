@@ -40,8 +40,11 @@ decode_finished = msgspec.json.Decoder(FinishedJob).decode
 class HistoryRecords(Protocol):
     """The stored history: one encoded `FinishedJob` per job id."""
 
-    def write(self, records: list[tuple[Key, bytes]], now: int) -> None:
-        """Store records with distinct ids, oldest first, and delete the oldest ones beyond the size limit."""
+    def write(self, records: list[tuple[Key, bytes, int]], now: int) -> None:
+        """Store records with distinct ids, oldest first, and delete the oldest ones beyond the size limit.
+
+        The third element of a record is its `Ending.row_id`.
+        """
 
     def get(self, jid: str) -> bytes | None: ...
 
@@ -105,9 +108,9 @@ class JobHistory:
                     self.add(unwritten, now)
                     return
 
-    def _encode(self, ending: Ending) -> tuple[Key, bytes]:
+    def _encode(self, ending: Ending) -> tuple[Key, bytes, int]:
         self._position = max(self._position + 1, ending.at * 1000)
-        return (self._position, ending.job.jid), to_json(ending.describe())
+        return (self._position, ending.job.jid), to_json(ending.describe()), ending.row_id
 
     def clear_buffer(self) -> None:
         self._buffer.clear()

@@ -25,12 +25,12 @@ class HistoryKeyspace:
             with contextlib.suppress(RejectedError):
                 self.write([], now)
 
-    def write(self, records: list[tuple[Key, bytes]], now: int) -> None:
+    def write(self, records: list[tuple[Key, bytes, int]], now: int) -> None:
         batch, positions = self._db.history.write_batch(), self._positions
-        added = {jid: position for (position, jid), _ in records}
+        added = {jid: position for (position, jid), *_ in records}
         excess = len(positions) + sum(jid not in positions for jid in added) - self._size
         evicted = list(islice((jid for jid in positions if jid not in added), max(0, excess)))
-        for (position, jid), text in records:
+        for (position, jid), text, _ in records:
             batch.put(jid.encode(), position.to_bytes(8, "big") + text, ttl=RETENTION_MS / 1000)
         for jid in evicted:
             batch.delete(jid.encode())

@@ -239,8 +239,10 @@ class AdminMixin(HistoryMixin):
         self._lanes.refresh()
 
     def flush(self) -> None:
-        self._db.run("SELECT fastcore.flush(), fastcore.flush_workflows()")
-        self._history.clear_buffer()
+        self._db.run(
+            "WITH flushed AS (SELECT fastcore.flush(), fastcore.flush_workflows())"
+            " UPDATE fastcore.last_flush SET job_id = nextval('fastcore.arrivals') FROM flushed"
+        )
         self._db.run("WITH cleared AS (DELETE FROM fastcore.history) DELETE FROM fastcore.workflow_steps")
         self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
         self._delete_queue_settings(self._resolve_queues(["*"]))

@@ -58,6 +58,7 @@ class Lease(Struct):
     wid: str
     token: int
     claimed: int
+    row_id: int
 
 
 class UncertainClaim(Struct):
@@ -119,7 +120,7 @@ class Claims:
         for row in chain.from_iterable(claimed):
             job = row.job
             if not job.linked and len(self.recent) < LEASED_JOBS_MAX:
-                self.recent[job.jid] = Lease(trimmed(job), row.worker, row.token, now)
+                self.recent[job.jid] = Lease(trimmed(job), row.worker, row.token, now, row.id)
         self._raise_floors()
         results = iter(claimed)
         return [list(islice(results, len(fetch))) for fetch in fetches]

@@ -300,7 +300,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             for jid, item in by_jid.items():
                 if (lease := cached.get(jid)) is not None and isinstance(item, Done):
                     run_ms = run_time_ms(item, lease.claimed, now)
-                    txn.done_unlinked(Ending(lease.job, "success", now, lease.claimed, lease.wid, run_ms), lease.token)
+                    ending = Ending(lease.job, "success", now, lease.claimed, lease.wid, run_ms, lease.row_id)
+                    txn.done_unlinked(ending, lease.token)
                     settled.append((item, lease.job.queue, lease.claimed))
                 elif (row := rows.get(jid)) is None or row.state == DEAD:
                     # The job has already ended, so ignore this outcome. Workers resend outcomes when an acknowledgement

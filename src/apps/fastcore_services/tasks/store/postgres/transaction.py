@@ -264,7 +264,7 @@ class Transaction:
 
     def _record_end(self, row: JobRow, outcome: Outcome, run_ms: float | None) -> Ending:
         started, wid = (row.claimed, row.worker) if row.is_leased and outcome != "expired" else (0, "")
-        self.endings.append(Ending(trimmed(row.job), outcome, self.now, started, wid, run_ms))
+        self.endings.append(Ending(trimmed(row.job), outcome, self.now, started, wid, run_ms, row.id))
         return self.endings[-1]
 
     def requeue(self, row: JobRow) -> None:
