@@ -62,7 +62,7 @@ def start(info: AppInfo, worker: str | None = None) -> Stack:
     """Return a Stack that has created the children for `info`, without running them."""
     arguments = argparse.Namespace(app="site_main:create_app()", worker=worker, no_worker=False, reload=False)
     arguments.app_workers = arguments.listen = arguments.control = arguments.workers = None
-    with mock.patch.object(Stack, "_load_gateway"):
+    with mock.patch.object(Stack, "_load_gateway", return_value=(mock.Mock(), "")):
         stack = Stack(arguments, "gateway.yaml", mock.Mock())
     stack._supervisor, stack._services = mock.Mock(), mock.Mock(services.Services)
     stack._application, stack._app_address = mock.Mock(wraps=Application(arguments, {})), ADDRESS

@@ -4,6 +4,7 @@ import os
 import shlex
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from pydantic import SecretStr
@@ -17,9 +18,9 @@ from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.routes import app_routes, demo_routes
 from fastcore_services.cli.up.services import LOADERS, ServiceAddresses, Services
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime import accepted_files, listeners
 from fastcore_services.common.runtime.exits import CommandError
-from fastcore_services.gateway.config import checked
+from fastcore_services.gateway.config import checked, load_settings
 from fastcore_services.gateway.config.model import Gateway
 
 DEFAULTS = ServiceAddresses()
@@ -166,7 +167,8 @@ def test_only_variables_that_the_user_changed_after_sourcing_count_as_settings(s
         ("kv", "{password: first, limits: {request: 1MB}}", "changing limits in kv needs a restart"),
         ("kv", "{password: first, pasword: 1}", "the reload is cancelled"),
         ("kv", "{password: first, slowlog: {max_len: 5}}", "reloading kv, gateway"),
-        ("gateway", "console: [{service: kv, url: 'http://127.0.0.1:1'}]", "the gateway's console needs a restart"),
+        ("gateway", "console: [{service: kv, url: 'http://127.0.0.1:1'}]", "reloading kv, gateway"),
+        ("gateway", "control_token: the-token-of-the-user", "needs a restart"),
     ],
 )
 def test_hup_refuses_only_the_changes_that_it_cannot_apply(
@@ -180,6 +182,61 @@ def test_hup_refuses_only_the_changes_that_it_cannot_apply(
     Path(file).write_text(f"{text}\n")
     running._reload()
     assert len(logged) == 1 and message in logged[0]
+
+
+def test_edits_of_the_gateway_file_are_merged_with_the_supplied_settings(start: Callable[..., stack.Stack]) -> None:
+    os.environ["OTEL_EXPORTER_OTLP_ENDPOINT"] = "http://127.0.0.1:1"
+    Path("gateway").write_text("console: [{service: kv, name: old, url: 'http://127.0.0.1:1'}]\n")
+    environment = {**os.environ, **start("-c", "gateway")._reloadable[-1].environment}
+    assert load_settings("gateway", environ=environment).settings.access_log.path == "-"
+    own = (
+        "{service: kv, name: new, url: 'http://127.0.0.1:2'}, {service: tasks, name: q, url: 'http://127.0.0.1:7420/'}"
+    )
+    edited = load_settings("gateway", text=f"{{console: [{own}], access_log: own.log}}", environ=environment).settings
+    assert [instance.name or instance.service for instance in edited.console] == ["new", "q", "realtime", "kv"]
+    assert edited.access_log.path == "own.log"
+    for text in ("console: 1", "console: [1]", "console: [{service: kv, url: 1}]"):
+        [problem] = load_settings("gateway", text=text, environ=environment).problems
+        assert str(problem).startswith("gateway:1:")
+
+
+@pytest.mark.parametrize("gateway", ["{}", "control_token_file: token", "control_token: ${file:token}"])
+def test_gateway_keeps_the_shared_token_and_refuses_an_edit_of_it(
+    gateway: str, start: Callable[..., stack.Stack]
+) -> None:
+    for file, text in {"gateway": gateway, "token": "the-first-token", "kv": "control_token_file: token"}.items():
+        Path(file).write_text(f"{text}\n")
+    environment = {**os.environ, **start("-c", "gateway", "--kv-config", "kv")._reloadable[-1].environment}
+    Path("token").unlink()
+    assert load_settings("gateway", environ=environment).settings.control_token == SecretStr("the-first-token")
+    [problem] = load_settings("gateway", text="control_token: the-second-token", environ=environment).problems
+    assert "needs a restart of `fastcore up`" in str(problem)
+
+
+def test_restart_reads_the_accepted_files_until_a_hup_finds_the_service_down(start: Callable[..., stack.Stack]) -> None:
+    def restart() -> tuple[str, int]:
+        with accepted_files.restoring(), accepted_files.recording() as files:
+            settings = LOADERS["kv"]("kv").settings
+        accepted_files.save(files)
+        return settings.password.get_secret_value(), settings.slowlog.max_len
+
+    template = "{password_file: secret, slowlog: {max_len: %d}}\n"
+    Path("kv").write_text(template % 1)
+    Path("secret").write_text("first")
+    running = start("--kv-config", "kv")
+    [child] = [child for child in running._reloadable if child.name == "kv"]
+    os.environ[accepted_files.VARIABLE] = child.environment[accepted_files.VARIABLE] = "accepted"
+    assert restart() == ("first", 1)
+    child.process = Mock(**{"poll.return_value": 1})
+    Path("secret").write_text("second")
+    for text in (template % 2, "listen: [\n"):
+        Path("kv").write_text(text)
+        running._reload()
+        assert restart() == ("first", 1)
+    Path("kv").write_text(template % 2)
+    Path("secret").write_text("first")
+    running._reload()
+    assert restart() == ("first", 2)
 
 
 def test_realtime_server_with_redis_gets_no_document_directory() -> None:

@@ -13,6 +13,7 @@ from fastcore.reactor import connection_limit
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error, file_version, root_only_files
 from fastcore_services.common.config.settings_file import read_settings
+from fastcore_services.common.runtime import accepted_files
 from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
 from fastcore_services.common.runtime.privileges import Account, RootOnlyFiles, acting_as
@@ -76,6 +77,7 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
         """Pass an edit of the config file to the running workers, if it needs nothing else from root."""
         if launch.file is None or changed != {launch.file}:
             return False
+        proposed = None
         # After any failure, the master falls back to a full reload, which reports the cause.
         with acting_as(account) as new_files, contextlib.suppress(Exception):
             if any(check_installation(account, launch.file)):
@@ -89,8 +91,10 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
                 and _watched_tls_files(new, new_files) == tls_files
             ):
                 history.propose(compiled)
-                return True
-        return False
+                proposed = compiled
+        if proposed is not None:
+            accepted_files.save({launch.file: proposed.text.encode()})
+        return proposed is not None
 
     def load() -> Any:
         os.environ.update(account.environment())
@@ -180,4 +184,4 @@ _private_history = functools.cache(private_history)
 # Cached, so that a reload which changes `user` is still loaded, and then refused, as the original user.
 _first_account = functools.cache(worker_account)
 
-SERVICE = ServiceDescriptor("gateway", checked, Gateway.addresses, plan, http_setting="listen")
+SERVICE = ServiceDescriptor("gateway", checked, Gateway.addresses, plan, http_setting="listen", watches_files=True)

@@ -3,15 +3,19 @@
 import itertools
 import logging
 import os
+from dataclasses import replace
 from typing import Any
 
 from fastcore import logformat, logstream
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.service_settings import Flags
-from fastcore_services.common.runtime import listeners, process_log
+from fastcore_services.common.runtime import accepted_files, listeners, process_log
 from fastcore_services.common.runtime.exits import OK
 from fastcore_services.common.runtime.gunicorn_app import ServiceApplication
+from fastcore_services.common.runtime.plan import Plan
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
+
+log = logging.getLogger("fastcore")
 
 
 def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags) -> int:
@@ -19,15 +23,36 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
     process_log.install()
     file = file or os.environ.get(service.config_variable)
     launches = (Launch(file, flags, is_reload=number > 0) for number in itertools.count())
-    with translate_settings_errors():
+    with translate_settings_errors(), accepted_files.restoring() as restored:
+        if restored:
+            log.warning(
+                "using the last accepted contents of %s; send HUP to `fastcore up` to apply the changes",
+                ", ".join(restored),
+            )
         loaded = service.load_settings(file, flags)
         settings: Any = loaded.settings
         logformat.configure(settings.log_level, settings.log_format)
         if not listeners.is_inherited():
             listeners.probe(service.addresses(settings))
-        application = ServiceApplication(lambda: service.plan(next(launches)), single_worker=service.single_worker)
+        application = ServiceApplication(lambda: _plan(service, next(launches)), single_worker=service.single_worker)
     logstream.install()
     for warning in loaded.warnings:
-        logging.getLogger("fastcore").warning("%s", warning)
+        log.warning("%s", warning)
     application.run()
     return OK
+
+
+def _plan(service: ServiceDescriptor[Any], launch: Launch) -> Plan:
+    """Return the service's plan, and arrange for the files that it is based on to be saved when it becomes active."""
+    with accepted_files.recording() as files:
+        plan = service.plan(launch)
+    if service.watches_files:  # Copies of the other files would become stale, and could bring back revoked credentials.
+        files = {file: data for file, data in files.items() if file == launch.file}
+    if not launch.is_reload:
+        accepted_files.save(files)
+
+    def commit() -> None:
+        plan.on_commit()
+        accepted_files.save(files)
+
+    return replace(plan, on_commit=commit)

@@ -1,14 +1,17 @@
 """Starts the processes of `fastcore up` in the order of their dependencies, and reloads them."""
 
 import argparse
+import contextlib
 import functools
 import hashlib
-import json
 import logging
 import os
+import shutil
 import signal
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
+
+import msgspec
 
 from fastcore import logformat, logstream
 from fastcore._internal.file_watcher import FileWatcher
@@ -22,10 +25,12 @@ from fastcore_services.cli.up.application import DEMO_WORKER, Application, expla
 from fastcore_services.cli.up.banner import Banner, is_private
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.services import LOADERS, ServiceAddresses, Services, fastcore_command, url
+from fastcore_services.common.config import up_environment
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime import accepted_files, listeners
 from fastcore_services.common.runtime.exits import CONFIG, USAGE, CommandError
+from fastcore_services.common.runtime.process_directory import create_process_directory, memory_directory
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway
 
@@ -55,7 +60,8 @@ class Stack:
         # The addresses in these variables depend on the gateway's own, so validate its settings with the defaults.
         defaults = ServiceAddresses()
         self._gateway_variables = {APP_VARIABLE: str(defaults.app), REALTIME_VARIABLE: str(defaults.realtime)}
-        self._gateway = self._user_gateway = self._load_gateway(self._gateway_variables)
+        self._gateway, self._token_source = self._load_gateway(self._gateway_variables)
+        self._user_token = self._gateway.control_token
         self._reloadable: list[Child] = []
 
     def run(self, lock: int) -> None:
@@ -79,11 +85,11 @@ class Stack:
         for warning in self._services.warnings:
             log.warning("%s", warning)
         self._application = Application(self._arguments, self._export_variables())
-        with self._supervisor as supervisor:
+        with _private_directory() as self._accepted_directory, self._supervisor as supervisor:
             # The services start first, because an application may connect to them when it is imported.
             children = {service.child(): service.file for service in self._services.all}
             for child in children:
-                child.pass_fds = [lock]
+                self._prepare_service(child, lock)
             supervisor.start(*children)
             rows = self._start_application()
             children[self._start_gateway(lock)] = self._config
@@ -92,29 +98,28 @@ class Stack:
             print(banner.format(rows, with_demo=self._with_demo), flush=True)
             supervisor.serve()
 
-    def _load_gateway(self, variables: Mapping[str, str]) -> Gateway:
+    def _load_gateway(self, variables: Mapping[str, str]) -> tuple[Gateway, str]:
+        """Return the gateway's settings, and the `token_source` of its config file."""
         file = self._config or self._files.find_modified_gateway()
         loaded = load_settings(file, flags=flags(self._arguments), environ={**os.environ, **variables})
         if loaded.settings is None:
             raise InvalidSettingsError.of(loaded.problems)
-        return loaded.settings
+        return loaded.settings, up_environment.token_source(loaded.document.data)
 
     def _configure_gateway(self) -> None:
         variables, services = self._gateway_variables, self._services
         variables |= {APP_VARIABLE: str(self._app_address), REALTIME_VARIABLE: str(services.realtime.address)}
         token = services.share_login(self._gateway.control_token)
-        if token is not None and self._gateway.control_token is None:
-            variables["FASTCORE_GATEWAY_CONTROL_TOKEN"] = token.get_secret_value()
-        console = [instance.model_dump(exclude_none=True) for instance in self._gateway.console]
-        for service in services.all:
-            control = url(service.settings.control) or str(service.settings.control)
-            if all(instance["url"].rstrip("/") != control for instance in console):
-                console.append({"service": service.name, "url": control})
-        variables["FASTCORE_GATEWAY_CONSOLE"] = json.dumps(console)
+        controls = {service.name: service.settings.control for service in services.all}
+        supplied = up_environment.SuppliedSettings(
+            console=[{"service": name, "url": url(control) or str(control)} for name, control in controls.items()],
+            access_log=None if self._gateway.tracing is None else "-",  # Only that log has the gateway's trace IDs.
+            control_token=None if token is None else token.get_secret_value(),
+            token_source=self._token_source,
+        )
+        variables[up_environment.VARIABLE] = msgspec.json.encode(supplied).decode()
         variables["OTEL_SERVICE_NAME"] = "fastcore-gateway"
-        if self._gateway.tracing is not None and "access_log" not in self._gateway.model_fields_set:
-            variables["FASTCORE_GATEWAY_ACCESS_LOG"] = "-"  # Only the access log has the gateway's trace IDs.
-        self._gateway = self._load_gateway(variables)
+        self._gateway, _ = self._load_gateway(variables)
         ports = {target.address.port for upstream in self._gateway.upstreams.values() for target in upstream.targets}
         if self._config and self._arguments.app and self._app_address.port not in ports:
             raise CommandError(
@@ -191,13 +196,18 @@ class Stack:
         # the number of log lines that this process has dropped.
         environment = {**self._gateway_variables, logstream.HELPER_VARIABLE: "1"}
         addresses = [*(each.address for each in gateway.listen), gateway.control]
-        child = Child("gateway", command, addresses, environment, pass_fds=[lock])
+        child = Child("gateway", command, addresses, environment)
+        self._prepare_service(child, lock)
         # Wait for /readyz only with the generated config, because a user's upstreams may not be running. The probe does
         # not support TLS.
         if self._config is None and gateway.control_tls is None:
             child.is_ready = functools.partial(passes_readyz, gateway.control)
         self._supervisor.start(child)
         return child
+
+    def _prepare_service(self, child: Child, lock: int) -> None:
+        child.pass_fds = [lock]
+        child.environment = {**child.environment, accepted_files.VARIABLE: str(self._accepted_directory / child.name)}
 
     def _reload(self) -> None:
         """Reload the application's code, and the services that have a config file of the user's."""
@@ -213,6 +223,10 @@ class Stack:
             return
         log.info("reloading %s", ", ".join(child.name for child in self._reloadable) or "nothing")
         for child in self._reloadable:
+            accepted = child.environment.get(accepted_files.VARIABLE)
+            if accepted and child.process is not None and child.process.poll() is not None:
+                # A service that is down cannot receive the signal, so its next start must read the current files.
+                Path(accepted).unlink(missing_ok=True)
             # The supervisor starts a child again after TERM.
             if child.name == "app" and self._is_preloaded:
                 log.warning("restarting app, because gunicorn cannot reload an application with preload_app")
@@ -227,9 +241,10 @@ class Stack:
     def _check_reloadable(self) -> None:
         """Raise CommandError if a config file has a change that only a restart of `fastcore up` can apply."""
         variables = self._gateway_variables
-        gateway = self._load_gateway({name: variables[name] for name in (APP_VARIABLE, REALTIME_VARIABLE)})
-        keys = ["console", "control_token", *(["access_log"] if "FASTCORE_GATEWAY_ACCESS_LOG" in variables else [])]
-        changed = [f"the gateway's {key}" for key in keys if getattr(gateway, key) != getattr(self._user_gateway, key)]
+        self._load_gateway(variables)
+        # The supplied token hides a change in the file that contains the user's token.
+        gateway, _ = self._load_gateway({name: variables[name] for name in (APP_VARIABLE, REALTIME_VARIABLE)})
+        changed = [] if gateway.control_token == self._user_token else ["the gateway's control_token"]
         for service in self._services.all:
             if service.file:
                 changed += [f"{key} in {service.file}" for key in service.changes_needing_restart()]
@@ -253,6 +268,16 @@ def _chosen_app_address() -> Address | None:
         message = f"{APP_VARIABLE} must be a loopback address, not {text!r}, so that clients cannot bypass the gateway"
         raise CommandError(message, CONFIG)
     return address
+
+
+@contextlib.contextmanager
+def _private_directory() -> Iterator[Path]:
+    """Yield a temporary directory for copies of secrets, in memory if possible."""
+    directory = create_process_directory("fastcore-up-", memory_directory())
+    try:
+        yield directory
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def _capture_output() -> OutputRelay:

@@ -14,9 +14,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, Union, get_args, get_origin
 
+import msgspec
 from pydantic import BaseModel, ValidationError
 
-from fastcore_services.common.config import inserted_values, masking, yaml_source
+from fastcore_services.common.config import inserted_values, masking, up_environment, yaml_source
 from fastcore_services.common.config.base import did_you_mean
 from fastcore_services.common.config.damage import find_damage
 from fastcore_services.common.config.otel_environment import tracing_defaults
@@ -142,6 +143,7 @@ def load(
             loaded.problems.append(loaded.problem(path, str(error)))
         loaded.overrides[path] = f"flag {flag}"
     _apply_otel_environment(loaded, environ or {})
+    _apply_up_environment(loaded, environ or {})
     inserted = {path: text for path, text in expander.expanded.items() if text.inserted and not loaded.override(path)}
     for path, expanded in inserted.items():
         if not _is_public(model, path):
@@ -242,6 +244,15 @@ def _apply_otel_environment(loaded: Loaded[Any], environ: Mapping[str, str]) -> 
     for name, (variable, value) in tracing_defaults(model, section, environ, loaded.warnings.append).items():
         _put(loaded.data, ("tracing", name), value)
         loaded.overrides["tracing", name] = f"environment {variable}"
+
+
+def _apply_up_environment(loaded: Loaded[Any], environ: Mapping[str, str]) -> None:
+    if text := environ.get(up_environment.VARIABLE):
+        supplied = msgspec.json.decode(text, type=up_environment.SuppliedSettings)
+        if not loaded.problems and up_environment.token_source(loaded.document.data) != supplied.token_source:
+            message = "changing the token needs a restart of `fastcore up`, because all of its services share it"
+            loaded.problems.append(loaded.problem(("control_token",), message))
+        loaded.overrides |= dict.fromkeys(supplied.merge_into(loaded.data), "fastcore up")
 
 
 def _variables(model: type[BaseModel], prefix: str, path: Path = ()) -> Iterator[tuple[str, Path]]:

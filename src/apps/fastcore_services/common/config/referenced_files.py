@@ -2,7 +2,7 @@
 
 import contextlib
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from pathlib import Path
 
@@ -13,6 +13,10 @@ BYTES_MAX = 1 << 20
 
 _to_sync: ContextVar[set[str] | None] = ContextVar("to_sync", default=None)
 
+recorded_files: ContextVar[dict[str, bytes] | None] = ContextVar("recorded_files", default=None)
+"""Receives the contents of the files that are read."""
+restored_files: ContextVar[Mapping[str, bytes] | None] = ContextVar("restored_files", default=None)
+"""Earlier contents of files, which are read in place of the current ones."""
 root_reader: ContextVar[Callable[[str, int], bytes] | None] = ContextVar("root_reader", default=None)
 """In a root process that is acting as another user: the `read_prefix` for files that this user cannot read."""
 root_only_files: dict[str, bytes] = {}
@@ -56,6 +60,14 @@ def sync_files(files: Iterable[str]) -> None:
 
 def read_prefix(file: str, size: int) -> bytes:
     """Return up to `size` bytes from the start of a file. Raises OSError if it cannot be read."""
+    restored = restored_files.get() or {}
+    data = restored[file][:size] if file in restored else _read_from_disk(file, size)
+    if (recorded := recorded_files.get()) is not None:
+        recorded[file] = data
+    return data
+
+
+def _read_from_disk(file: str, size: int) -> bytes:
     if (files := _to_sync.get()) is not None:
         files.add(file)
     try:
@@ -88,7 +100,7 @@ def find_problem(file: str) -> str | None:
     """Return an error message if `file` is unreadable or empty, and otherwise None."""
     try:
         Path(file).open("rb").close()  # A library will open this file, so a copy from the master does not suffice.
-        return f"{file}: {EMPTY_FILE}" if is_blank(read_prefix(file, BYTES_MAX)) else None
+        return f"{file}: {EMPTY_FILE}" if is_blank(_read_from_disk(file, BYTES_MAX)) else None
     except (OSError, ValueError) as error:
         return describe_error(error)
 
@@ -103,6 +115,8 @@ def file_version(file: str, *, ctime: bool = False) -> str:
 
     With `ctime`, it also changes with the file's permissions, and after an edit that preserves the modification time.
     """
+    if file in (restored_files.get() or {}):  # What has been read is not the version on disk.
+        return ""
     try:
         # stat() follows symbolic links, so pointing a link at another file also counts as a change.
         stat = os.stat(file)  # noqa: PTH116

@@ -45,6 +45,8 @@ class ServiceDescriptor(Generic[Model]):
     single_worker: bool = False
     connections_setting: tuple[str, ...] = ("limits", "connections")
     """The setting that gunicorn's `--worker-connections` replaces."""
+    watches_files: bool = False
+    """Whether running workers apply changes of the files that the config file refers to."""
 
     @property
     def config_variable(self) -> str:

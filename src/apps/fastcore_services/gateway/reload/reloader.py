@@ -28,7 +28,7 @@ from fastcore_services.common.config.damage import EMPTY_CONFIG, is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import file_version, sync_files
 from fastcore_services.common.config.settings_file import FileError, read_settings
-from fastcore_services.common.runtime import background, listeners
+from fastcore_services.common.runtime import accepted_files, background, listeners
 from fastcore_services.common.runtime.exits import CommandError
 from fastcore_services.common.runtime.plan import values_of, verify_unchanged
 from fastcore_services.common.runtime.threads import in_thread
@@ -306,6 +306,8 @@ class Reloader:
                 if is_applied:
                     self._switch_to(previous)
                 raise
+            if self._config_source.file is not None and not self._config_source.drops_root:
+                in_thread(accepted_files.save, {self._config_source.file: compiled.text.encode()})
             if is_applied:
                 self._record_applied(entry)
         if previous.digest != compiled.digest:
