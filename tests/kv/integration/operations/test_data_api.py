@@ -168,6 +168,36 @@ def test_console_bounds_replies(node: KvProcess, client: redis.Redis) -> None:
         assert len(result["output"]) < 400_000 and "only its beginning" in result["notes"][0]
 
 
+def test_oversized_names_cursors_and_patterns_are_rejected(node: KvProcess) -> None:
+    assert call(node, "/keys/value", key=r"\xff" * 65_536)[0] == 404
+    for path in "/keys/value", "/keys/delete":
+        assert call(node, path, key=r"\xff" * 65_537)[0] == 400
+    for cursor in "0:0:" + "00" * 100_000, "0:0:0":
+        assert call(node, "/keys/scan", cursor=cursor)[0] == 400
+    assert call(node, "/keys/scan", pattern="a" * 800 + "*" + "a" * 128)[0] == 200
+    for pattern in "*" + "a" * 129, "*[" + "a*" * 64 + "]":
+        status, problem = call(node, "/keys/scan", pattern=pattern)
+        assert status == 400 and "at most 128 bytes" in problem["detail"]
+
+
+def test_expensive_pattern_is_matched_against_few_keys_at_a_time(node: KvProcess, client: redis.Redis) -> None:
+    names = sorted(f"{number}{'a' * 100}" for number in range(200))
+    client.mset(dict.fromkeys(names, 1))
+    client.config_resetstat()
+    assert scan(node, pattern="*" + "a" * 100) == names
+    assert client.info("commandstats")["cmdstat_scan"]["calls"] > 10
+
+
+def test_huge_elements_among_small_ones_are_not_read_at_once(node: KvProcess, client: redis.Redis) -> None:
+    for _ in range(12):
+        client.rpush("list", "x" * 500_000)
+    client.rpush("list", *range(2000))
+    first = call(node, "/keys/value", key="list")[1]
+    assert 1 < len(first["rows"]) < 12
+    second = call(node, "/keys/value", key="list", cursor=first["cursor"])[1]
+    assert [int(row[0]["text"]) for row in first["rows"] + second["rows"]] == list(range(len(first["rows"]) + 100))
+
+
 def test_console_selects_databases_and_rejects_commands_that_need_a_connection(node: KvProcess) -> None:
     assert [call(node, "/commands", command=f"SELECT {db}", db=1)[1]["db"] for db in (2, 99)] == [2, 1]
     for command in [

@@ -17,7 +17,7 @@ from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.kv.control.data_api import access, commands
 from fastcore_services.kv.control.data_api.quoting import split_command, unescape, unescape_pattern
 from fastcore_services.kv.control.data_api.scan import KeyPage, Scan
-from fastcore_services.kv.control.data_api.session import LOCAL, Session, checked
+from fastcore_services.kv.control.data_api.session import KEY_BYTES, LOCAL, Session, checked
 from fastcore_services.kv.control.data_api.values import ValuePage, read_value
 from fastcore_services.kv.control.node import send_json
 from fastcore_services.kv.control.state import ServiceState
@@ -46,11 +46,11 @@ class Request(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class ScanRequest(Request, frozen=True):
     pattern: Annotated[str, Meta(max_length=1024)] = "*"
     type: Literal["", "string", "list", "set", "zset", "hash", "stream"] = ""
-    cursor: str = ""
+    cursor: Annotated[str, Meta(max_length=2 * KEY_BYTES + 64)] = ""  # It may contain a key in hexadecimal.
 
 
 class KeyRequest(Request, frozen=True):
-    key: str
+    key: Annotated[str, Meta(max_length=4 * KEY_BYTES)]  # An escaped byte has four characters.
 
 
 class ValueRequest(KeyRequest, frozen=True):

@@ -2,6 +2,8 @@
 
 import re
 
+from fastcore_services.common.runtime.time_slice import checkpoint
+
 _HEX = rb"\\x([0-9a-fA-F]{2})"
 _CONTROLS = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 _QUOTED = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127}
@@ -22,10 +24,12 @@ def split_command(line: bytes) -> list[bytes]:
         bare, double, single = match.groups(b"")
         arguments.append(bare + re.sub(_HEX + rb"|\\([\s\S])", _decode_escape, double) + single.replace(b"\\'", b"'"))
         position = match.end()
+        checkpoint()
     return arguments
 
 
 def _decode_escape(match: re.Match[bytes]) -> bytes:
+    checkpoint()
     return bytes([int(match[1], 16)]) if match[1] else _CONTROLS.get(match[2], match[2])
 
 

@@ -8,14 +8,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import IO, Any
 
-import gevent
-
 from fastcore.resp import ReplyError, SimpleString
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.kv.control.data_api.quoting import quote
 
 CHUNK_BYTES = 65_536
 DEPTH_MAX = 32
-ELEMENTS_PER_YIELD = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +48,7 @@ class ReplyParser:
         self.is_exhausted = not line.endswith(b"\n")
         self._bytes_left -= len(line)
         self._elements_left -= 1
-        if self._elements_left % ELEMENTS_PER_YIELD == 0:
-            gevent.sleep(0)
+        checkpoint()
         if kind == b"+":
             return SimpleString(text)
         if kind == b"-":
@@ -81,8 +78,8 @@ class ReplyParser:
         while unread:
             if not (skipped := len(self._stream.read(min(unread, CHUNK_BYTES)))):
                 raise ConnectionResetError("the node closed the connection")
-            if unread := unread - skipped:
-                gevent.sleep(0)
+            unread -= skipped
+            checkpoint()
         if len(data) == size:
             return data
         start = Truncated(data)
@@ -98,10 +95,12 @@ def format_reply(reply: Any, is_text: bool = False) -> str:
 
 
 def _omitted(data: bytes) -> str:
-    return f" ({data.size - len(data):,} more bytes)" if isinstance(data, Truncated) else ""
+    count = data.size - len(data) if isinstance(data, Truncated) else 0
+    return f" ({count:,} more {'byte' if count == 1 else 'bytes'})" if count else ""
 
 
 def _format_lines(reply: Any) -> Iterator[str]:
+    checkpoint()
     if isinstance(reply, list) and reply:
         width = len(str(len(reply)))
         for number, item in enumerate(reply, 1):

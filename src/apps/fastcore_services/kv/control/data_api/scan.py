@@ -28,6 +28,10 @@ STEPS_MAX = 256
 SPARSE_COUNT = 1000
 """The COUNT of SCAN once many steps have found nothing."""
 SPARSE_STEPS = 10
+TAIL_BYTES_MAX = 128
+"""Limits the part of a pattern after its first `*`, which the store may try at every position of every key."""
+CHEAP_TAIL_BYTES = 8
+"""A longer tail reduces the COUNT of SCAN in proportion, because the store serves no other client during a SCAN."""
 
 
 class KeyPage(Struct, frozen=True):
@@ -43,6 +47,12 @@ class Scan:
 
     def __init__(self, session: Session, pattern: bytes, kind: str):
         self._session, self._pattern, self._kind = session, pattern, kind
+        self._tail_bytes = len(pattern.partition(b"*")[2])
+        if self._tail_bytes > TAIL_BYTES_MAX:
+            raise falcon.HTTPBadRequest(
+                description=f"the pattern must have at most {TAIL_BYTES_MAX} bytes after its first *, "
+                f"but has {self._tail_bytes}"
+            )
         self._found: dict[bytes, int] = {}
         self._warnings: dict[str, None] = {}
         self._node, self._position = LOCAL, b""
@@ -52,8 +62,8 @@ class Scan:
     def read_page(self, cursor: str) -> KeyPage:
         """Return the page at `cursor`, which is empty for the first page."""
         sources = self._list_sources()
-        match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,20}):((?:[0-9a-f]{2})*)", cursor or "0:0:")
-        if not match or int(match[1]) >= len(sources):
+        match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,20}):([0-9a-f]*)", cursor or "0:0:")
+        if not match or len(match[3]) % 2 or int(match[1]) >= len(sources):
             raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same scan")
         index, self._node, self._position = int(match[1]), int(match[2]), bytes.fromhex(match[3])
         for _ in range(STEPS_MAX):
@@ -83,6 +93,7 @@ class Scan:
 
     def _scan_command(self, cursor: bytes | int) -> Command:
         count = SPARSE_COUNT if self._empty_steps >= SPARSE_STEPS else PAGE_KEYS
+        count = count * CHEAP_TAIL_BYTES // max(self._tail_bytes, CHEAP_TAIL_BYTES)
         return ["SCAN", cursor, "MATCH", self._pattern, "COUNT", count, *(["TYPE", self._kind] if self._kind else [])]
 
     def _scan_keyspace(self) -> None:

@@ -9,6 +9,7 @@ import falcon
 from msgspec import Struct
 
 from fastcore.resp import ReplyError
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.kv.control.data_api.quoting import as_text, escape
 from fastcore_services.kv.control.data_api.replies import Truncated
 from fastcore_services.kv.control.data_api.session import KEY_BYTES, LOCAL, Command, Session
@@ -16,6 +17,8 @@ from fastcore_services.kv.control.data_api.session import KEY_BYTES, LOCAL, Comm
 PAGE_ROWS = 100
 PAGE_BYTES = 1 << 19
 """Limits the names or the elements of a page. Escaping enlarges them up to fivefold, and a console forwards 4 MB."""
+READ_BYTES = 4 << 20
+"""A larger collection is read one element at a time, and its page ends once this much has been read and cut off."""
 SHORTENED_NAME_BYTES = 200
 STRING_PAGE_BYTES = 16_384
 CELL_BYTES = 2048
@@ -116,19 +119,35 @@ def read_value(session: Session, key: bytes, cursor: str) -> ValuePage:
     if not re.fullmatch(r"([0-9]{1,20}(-[0-9]{1,20})?)?" if info.type == "stream" else "[0-9]{0,20}", cursor):
         raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same value")
     count = max(1, min(PAGE_ROWS, PAGE_BYTES * (info.length or 1) // (info.memory_bytes or 1)))
-    if info.type == "stream":
-        return ValuePage(info, *_read_stream(session, key, cursor, count))
-    start = int(cursor or 0)
     if info.leaderless:
-        return ValuePage(info, *_read_leaderless(session, key, info.leaderless, start))
+        return ValuePage(info, *_read_leaderless(session, key, info.leaderless, int(cursor or 0)))
     if info.type == "string":
-        return ValuePage(info, *_read_string(session, key, start))
+        return ValuePage(info, *_read_string(session, key, int(cursor or 0)))
+    # The largest elements may all be on this page, and the store serves no other client while it builds a reply.
+    step = count if (info.memory_bytes or 0) <= READ_BYTES else 1
+    rows: list[list[Cell]] = []
+    shown = omitted = 0
+    for _ in range(count // step):
+        columns, more, following = _read_elements(session, key, info, cursor, step)
+        rows += more
+        shown += sum(len(cell.text) for row in more for cell in row)
+        omitted += sum(cell.omitted_bytes for row in more for cell in row)
+        if following is None or len(rows) >= count or shown > PAGE_BYTES or omitted > READ_BYTES:
+            break
+        cursor = following
+    return ValuePage(info, columns, rows, following)
+
+
+def _read_elements(session: Session, key: bytes, info: KeyInfo, cursor: str, count: int) -> Rows:
+    if info.type == "stream":
+        return _read_stream(session, key, cursor, count)
+    start = int(cursor or 0)
     if info.type in ("list", "zset"):
-        return ValuePage(info, *_read_range(session, key, info, start, count))
+        return _read_range(session, key, info, start, count)
     columns = ["Field", "Value"] if info.type == "hash" else ["Member"]
     following, items = session.execute("HSCAN" if info.type == "hash" else "SSCAN", key, start, "COUNT", count)
     rows = [list(map(_cell, row)) for row in sorted(_group(items, len(columns)))]
-    return ValuePage(info, columns, rows, None if following == b"0" else following.decode())
+    return columns, rows, None if following == b"0" else following.decode()
 
 
 def _read_string(session: Session, key: bytes, start: int) -> Rows:
@@ -158,10 +177,9 @@ def _read_stream(session: Session, key: bytes, cursor: str, count: int) -> Rows:
         total_bytes += sum(min(len(item), CELL_BYTES) for item in items[: 2 * STREAM_FIELDS_MAX])
         if index == count or total_bytes > PAGE_BYTES:
             return STREAM_COLUMNS, rows, entry_id.decode()
-        fields = _group(items, 2)
-        rows += [[_cell(entry_id), *map(_cell, field)] for field in fields[:STREAM_FIELDS_MAX]]
-        if len(fields) > STREAM_FIELDS_MAX:
-            rows.append([_cell(entry_id), Cell("…"), Cell(f"({len(fields) - STREAM_FIELDS_MAX} more fields)")])
+        rows += [[_cell(entry_id), *map(_cell, field)] for field in _group(items[: 2 * STREAM_FIELDS_MAX], 2)]
+        if (more := len(items) // 2 - STREAM_FIELDS_MAX) > 0:
+            rows.append([_cell(entry_id), Cell("…"), Cell(f"({more} more {'field' if more == 1 else 'fields'})")])
     return STREAM_COLUMNS, rows, None
 
 
@@ -182,6 +200,7 @@ def _group(items: list[bytes], size: int) -> list[list[bytes]]:
 
 
 def _cell(data: bytes, limit: int = CELL_BYTES) -> Cell:
+    checkpoint()
     size, shown = data.size if isinstance(data, Truncated) else len(data), data[:limit]
     # Cutting a multibyte character in half would make text look binary.
     whole = shown[: codecs.utf_8_decode(shown, "ignore", False)[1]] if size > limit else shown
