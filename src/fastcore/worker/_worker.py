@@ -30,7 +30,7 @@ from gunicorn.workers.ggevent import GeventWorker
 from fastcore import logstream
 from fastcore._internal import stackchunks
 from fastcore._internal.descriptors import RejectionReporter, raise_file_limit
-from fastcore.metrics import SLOTS_MAX, Metrics
+from fastcore.metrics import SERIES_MAX, SLOTS_MAX, Metrics
 from fastcore.reactor import Reactor
 from fastcore.shm import DEFAULT_SIZE, Region, RegionError
 from fastcore.worker.handoff import Handoff
@@ -48,6 +48,8 @@ REGION_BYTES = "FASTCORE_REGION_BYTES"
 # Environment variable for the maximum number of processes that record metrics. It must be at least twice the worker
 # count, because old and new workers overlap during a reload.
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
+# Environment variable for the maximum number of metric series.
+REGION_SERIES = "FASTCORE_REGION_SERIES"
 # Names of the environment variables that set the timeouts, in seconds, for a client that stops sending its request body
 # or stops reading the response. 0 disables a timeout.
 BODY_TIMEOUT = "FASTCORE_BODY_TIMEOUT"
@@ -129,7 +131,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         """
         FastcoreWorker.region = existing or Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
         processes = None if existing else int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
-        FastcoreWorker.metrics = Metrics(FastcoreWorker.region, slots_max=processes)
+        series = None if existing else int(os.environ.get(REGION_SERIES, SERIES_MAX))
+        FastcoreWorker.metrics = Metrics(FastcoreWorker.region, series_max=series, slots_max=processes)
         FastcoreWorker.handoff = Handoff(FastcoreWorker.region)
 
     @classmethod

@@ -114,7 +114,7 @@ def test_landing_page_shows_the_state_and_numbers_of_every_instance(browser: Bro
         expect(card(browser, name).locator(".badge")).to_have_text("ready")
         expect(card(browser, name)).to_contain_text(f"version {__version__} · up ")
         expect(card(browser, name).locator(".chart")).to_be_visible()
-    for name, text in {"tasks": "1ready", "kv": "2keys", "realtime": "1connections", "gateway": "1workers"}.items():
+    for name, text in {"tasks": "1ready", "kv": "2keys", "realtime": "1connection", "gateway": "1worker"}.items():
         expect(card(browser, name)).to_contain_text(text)
     expect(card(browser, "stopped")).to_contain_text("unreachable")
     expect(card(browser, "stopped")).to_contain_text("Connection refused")

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.metrics import Metrics
+from fastcore.metrics import SERIES_MAX, Metrics
 from fastcore.shm import Region
 from fastcore_services.gateway.statistics.counts import COLUMNS, RouteCounts
 from fastcore_services.gateway.statistics.history import TrafficHistory
@@ -16,7 +16,7 @@ class Workers:
 
     def __init__(self) -> None:
         region = Region()
-        self.metrics, self.store = Metrics(region, slots_max=1), open_store(region)
+        self.metrics, self.store = Metrics(region, slots_max=1), open_store(region, SERIES_MAX)
         self.now = 3000.0
         self.leader = self.start()
 
@@ -78,6 +78,17 @@ def test_old_steps_are_replaced_and_hidden(workers: Workers) -> None:
     assert len(workers.store) == 300 + 31 + 1 + 3  # The steps of the three spans, and the previous sample of each.
     workers.now += 299
     assert len(series(workers.leader)["at"]) == 1
+
+
+def test_counters_of_a_route_whose_histogram_did_not_fit_are_not_exported_as_zero() -> None:
+    metrics = Metrics(series_max=5, slots_max=1)
+    counts = RouteCounts(metrics, "g")
+    for route in "idle", "late":
+        metrics.counter("g_requests", route=route, code="2xx")
+        metrics.counter("g_requests", route=route, code="5xx")
+        metrics.histogram("g_request_duration_seconds", route=route)
+    text = counts.remove_unused_series(metrics.exposition(None)[1])
+    assert b'g_requests_total{code="2xx",route="idle"} 0\n' in text and b"late" not in text
 
 
 def test_store_holds_a_whole_day_in_which_all_routes_are_busy(workers: Workers) -> None:

@@ -95,6 +95,7 @@ changes(
     trusted_proxies=["127.0.0.0/8"],
     default_rate_limits=["wide"],
     rate_limit_keys=200_000,
+    metric_series=8192,
     underscores_in_headers=True,
 )
 CONSOLE = {"console": [{"service": "kv", "url": "https://$closed"}]}

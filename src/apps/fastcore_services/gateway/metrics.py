@@ -3,6 +3,7 @@
 import errno
 import logging
 import os
+import time
 from typing import Any
 
 from fastcore import __version__
@@ -24,7 +25,7 @@ ENDPOINT_COUNTERS = {
     "connect_failures": "Failed connection attempts to an endpoint",
 }
 ENDPOINT_GAUGES = {
-    "up": "Workers whose last connection attempt to the endpoint succeeded",
+    "up": "Workers that have not failed to connect to the endpoint in the last second",
     "open": "Open connections to an endpoint",
     "in_use": "Connections to an endpoint with a request in flight",
 }
@@ -73,6 +74,7 @@ class EngineMetrics:
         self._endpoint_gauges: dict[tuple[str, str, str], Gauge] = {}
         self._log_failed = False
         self._unreachable: set[tuple[str, str]] = set()
+        self._failed_at: dict[tuple[str, str], float] = {}
         self.gauges = {name: metrics.gauge(f"{prefix}_{name}", text) for name, text in GAUGES.items()}
         metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)
         self._http2 = {
@@ -122,6 +124,7 @@ class EngineMetrics:
                 self._publish_grpc(member.engine)
         for removed in self._endpoint_gauges.keys() - published:
             self._endpoint_gauges.pop(removed).set(0)
+            self._failed_at.pop(removed[:2], None)
 
     def prune(self) -> None:
         """Drop the saved totals and counters of upstreams that a reload has removed."""
@@ -179,7 +182,7 @@ class EngineMetrics:
             "access_log": self._proxy.log_stats(),
         }
         waiting = {member.engine.name: member.engine.waiting for member in self._upstreams if member.engine.waiting}
-        return WorkerReport(status, waiting, self._unreachable)
+        return WorkerReport(status, waiting, self._unreachable, self._failed_at)
 
     # --- Internals ---
 
@@ -188,11 +191,13 @@ class EngineMetrics:
         summed = {key: _own_value(self._counter(key, labels)) for key in ENDPOINT_COUNTERS}
         summed |= {key: _own_value(self._gauge(key, labels)) for key in ENDPOINT_GAUGES}
         is_unreachable = any((upstream, endpoint["address"]) in worker.unreachable for worker in workers)
+        failed_at = max((worker.failed_at.get((upstream, endpoint["address"]), 0) for worker in workers), default=0)
         return {
             "address": endpoint["address"],
             "weight": endpoint["weight"],
             "health": "down" if is_unreachable or any(_states(endpoint).values()) else "up",
             **{key: endpoint[key] for key in ("check", "ejected_for", "breaker") if key in endpoint},
+            "connect_failed_ago": round(max(0, time.time() - failed_at)) if failed_at else None,
             "connections": summed["open"],
             **{key: summed[key] for key in ("in_use", *ENDPOINT_COUNTERS)},
         }
@@ -208,8 +213,10 @@ class EngineMetrics:
                 gauges |= {key: int(is_leader and state) for key, state in _states(endpoint).items()}
                 counters += HEALTH_COUNTERS
             for key in counters:
-                counter = self._counter(key, labels)
-                counter.inc(self._delta(engine, endpoint["address"], key, endpoint[key]))
+                increase = self._delta(engine, endpoint["address"], key, endpoint[key])
+                self._counter(key, labels).inc(increase)
+                if increase and key == "connect_failures":
+                    self._failed_at[engine.name, endpoint["address"]] = time.time()
             for key, value in gauges.items():
                 series = (engine.name, endpoint["address"], key)
                 published.add(series)

@@ -31,7 +31,7 @@ from fastcore_services.gateway.reload.file_watch import MasterWatch
 from fastcore_services.gateway.reload.history import History, private_history
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.service import GatewayApp
-from fastcore_services.gateway.statistics.store import STORE_BYTES
+from fastcore_services.gateway.statistics.store import store_bytes
 
 CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 
@@ -41,7 +41,7 @@ def table_bytes(settings: Gateway) -> int:
 
     Cache sizes are doubled to allow for overhead. Disabled features count too, because a reload may enable them.
     """
-    return 2 * settings.cache.memory + 2 * settings.auth.memory + 2 * STORE_BYTES + SPAN_BYTES
+    return 2 * (settings.cache.memory + settings.auth.memory + store_bytes(settings.metric_series)) + SPAN_BYTES
 
 
 def plan(launch: Launch) -> Plan:
@@ -129,7 +129,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
     cpus = available_cpus()
     workers, source = (settings.workers, "configured") if settings.workers else (cpus.usable, "one per CPU")
     # Size shared memory for all CPUs in the affinity mask, because the cgroup CPU quota may be raised before a reload.
-    size_region(settings.workers or cpus.affinity, table_bytes(settings))
+    size_region(settings.workers or cpus.affinity, table_bytes(settings), settings.metric_series)
     directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
     with _history_errors():
         history = History(directory) if directory else _private_history()

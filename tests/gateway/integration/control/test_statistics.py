@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.config_api import post
+from tests.support.gateway.config_api import post, put
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.upstream import RawUpstream, respond_ok_forever
@@ -175,16 +175,42 @@ def test_history_survives_a_reload_and_killed_workers(start_gateway: Callable[..
         assert recorded < (recorded := record_request())
 
 
-@pytest.mark.full
-def test_routes_beyond_the_capacity_are_counted_together_with_their_status(
-    start_gateway: Callable[..., Gateway],
-) -> None:
-    gateway = start_gateway(SETTINGS.replace("ADDRESS", "127.0.0.1:1"))
+def request_each_filler_route(gateway: Gateway) -> None:
     with gateway.connect() as client:
         for number in range(ROUTES):
             client.send(get(f"/r{number}"))
             assert client.read_response().status == 503
+
+
+@pytest.mark.full
+def test_metric_series_makes_space_for_more_routes(start_gateway: Callable[..., Gateway]) -> None:
+    gateway = start_gateway(SETTINGS.replace("ADDRESS", "127.0.0.1:1") + "metric_series: 32768\n")
+    request_each_filler_route(gateway)
+    assert totals(gateway, f"#{ROUTES - 1}")["errors"] == 1
+    assert gateway.get("/statistics/routes")[1]["other"]["requests"] == 0
+
+
+@pytest.mark.full
+def test_routes_beyond_the_capacity_are_counted_together_with_their_status(
+    start_gateway: Callable[..., Gateway],
+) -> None:
+    settings = SETTINGS.replace("ADDRESS", "127.0.0.1:1")
+    gateway = start_gateway(settings)
+    request_each_filler_route(gateway)
     page = gateway.get(f"/statistics/routes?offset={ROUTES - 1}&limit=1")[1]
     assert page["totals"]["errors"] == gateway.metrics()["requests_total"] == ROUTES
     assert 0 < page["other"]["errors"] < ROUTES - 500
     assert page["routes"][0]["totals"] is None
+    series = eventually(lambda: (found := gateway.get(f"/statistics?route=%23{ROUTES - 1}")[1])["at"] and found)
+    assert set(series["requests"]) == {None}
+    gateway.wait_log("raise metric_series")
+
+    # The routes that a reload adds get no series, and neither does a rate limit that it adds to an old route.
+    settings = settings.replace("path: /r0,", "path: /r0, rate_limits: [new],")
+    settings = settings.replace("rate_limits: {", "rate_limits: {new: {rate: 1, period: 1h}, ")
+    assert put(gateway, settings + "  - {name: added, path: /added, respond: {status: 200}}\n")[0] == 200
+    assert [gateway.request(get(path)).status for path in ("/added", "/r0", "/r0")] == [200, 503, 429]
+    eventually(lambda: totals(gateway, "#0")["requests"] == 3, "all requests are counted")
+    assert totals(gateway, "added") is None and totals(gateway, "#0")["rate_limited"] is None
+    page = gateway.get("/statistics/routes")[1]
+    assert (page["totals"]["requests"], page["totals"]["rate_limited"]) == (ROUTES + 3, 1)

@@ -17,6 +17,7 @@ MARKUP = "<img/src=x/onerror=alert(1)>"
 SETTINGS = """\
 upstreams:
   good: {{targets: ["{address}"], adaptive: true}}
+  checked: {{targets: ["{address}"], health_check: {{type: tcp, healthy: 1}}}}
   dead: {{targets: ["127.0.0.1:{closed_port}"], breaker: {{failures: 1}}}}
 redis: {{url: "redis://127.0.0.1:{closed_port}/0"}}
 rate_limits:
@@ -36,7 +37,7 @@ routes:
 @pytest.fixture(scope="module")
 def settings() -> Iterator[str]:
     (closed_port,) = free_ports(1)
-    filler = "".join(f"  - {{path: /filler{number}, upstream: good}}\n" for number in range(50))
+    filler = "".join(f"  - {{path: /filler{number}, upstream: checked}}\n" for number in range(50))
     with contextlib.closing(RawUpstream().serve(respond_ok_forever)) as upstream:
         yield SETTINGS.format(address=upstream.address, closed_port=closed_port, markup=MARKUP, filler=filler)
 
@@ -101,11 +102,35 @@ def test_overview_and_route_views_show_the_numbers_of_all_workers(gateway: Gatew
     assert tiles(browser, "total", "refused") == ["2", "1"] and browser.sees("limits, compression")
 
 
+def test_target_is_up_only_if_a_health_check_has_passed(gateway: Gateway, browser: Browser) -> None:
+    def has_failure_expired() -> bool:
+        targets = {upstream["name"]: upstream["targets"][0] for upstream in gateway.get("/upstreams")[1]}
+        return bool(targets["dead"]["health"] == "up" and targets["checked"]["check"] == "healthy")
+
+    eventually(has_failure_expired, "the gateway would try the dead target again")
+    visit(browser, gateway, "upstreams", "Upstream dead")
+    states = [rows(browser, f"#upstream-{name}")[0][1] for name in ("checked", "good", "dead")]
+    assert states == ["up", "not checked", "recently failed"]
+    visit(browser, gateway, "overview", "Targets recently failed: 1 of 3")
+    assert browser.sees("Targets not checked: 1 of 3")
+
+
+def test_unit_is_singular_if_the_value_is_shown_as_one(gateway: Gateway, browser: Browser) -> None:
+    visit(browser, gateway, "route/broken", "Route broken")
+    assert browser.page.locator(".tile").first.inner_text().split() == ["1", "total", "request"]
+    script = """async (values) => {
+      const { charts } = await import("/page/traffic.js");
+      const draw = (value) => charts({ at: ["2026-01-01"], requests: [value] }, { seconds: 300 }, ["traffic"]);
+      return values.map((value) => draw(value).querySelector(".legend").textContent);
+    }"""
+    legends = browser.page.evaluate(script, [0, 0.5, 1, 1.02, 21])
+    assert legends == ["0 requests", "0.5 requests", "1 request", "1 request", "21 requests"]
+
+
 def test_upstreams_and_rate_limits_show_their_state(gateway: Gateway, browser: Browser) -> None:
     visit(browser, gateway, "upstreams", "Upstream dead")
     assert "concurrency limit " in browser.page.inner_text("#upstream-good h2")
     assert "breaker " in browser.page.inner_text("#upstream-dead h2")
-    assert rows(browser, "#upstream-good")[0][1] == "up"
     visit(browser, gateway, "limits", "Keys in use")
     browser.wait_for("Redis is unreachable")
     assert {row[0]: row[1:4] for row in rows(browser)} == {
@@ -148,6 +173,23 @@ def test_explainer_shows_the_selected_route_or_the_error(gateway: Gateway, brows
     audit(browser.page)
     browser.click("cached", "#explanation")
     browser.wait_for("Route cached")
+
+
+@pytest.mark.full
+def test_route_without_its_own_metrics_does_not_look_idle(
+    start_gateway: Callable[..., Gateway], browser: Browser
+) -> None:
+    routes = "".join(f"  - {{name: r{n}, exact: /{n}, respond: {{status: 200}}}}\n" for n in range(600))
+    gateway = start_gateway(f'access_log: "off"\nroutes:\n{routes}')
+    with gateway.connect() as client:
+        for number in range(600):
+            client.send(get(f"/{number}"))
+            client.read_response()
+    for view in "overview", "route/r599", "routes?search=r599":
+        visit(browser, gateway, view, "metric_series")
+    browser.wait_for("1 to 1 of 1")
+    assert "not measured" in rows(browser)[0][0] and set(rows(browser)[0][1:]) == {"\N{EN DASH}"}
+    audit(browser.page)
 
 
 @pytest.mark.full

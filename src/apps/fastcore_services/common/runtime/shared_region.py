@@ -5,18 +5,19 @@ Loading gunicorn's worker class creates the region, so the size must be set befo
 
 import os
 
-from fastcore.metrics import SLOTS_MAX, section_size
+from fastcore.metrics import SERIES_MAX, SLOTS_MAX, section_size
 from fastcore.shm import DEFAULT_SIZE
 
 # These environment variable names are copied from fastcore.worker. Importing that module would create the shared memory
 # region before its size has been set.
 REGION_BYTES = "FASTCORE_REGION_BYTES"
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
+REGION_SERIES = "FASTCORE_REGION_SERIES"
 
 SPAN_BYTES = 8 << 20  # Shared memory for the tracing span queue.
 
 
-def size_region(workers: int, tables: int) -> None:
+def size_region(workers: int, tables: int, series: int = SERIES_MAX) -> None:
     """Set the environment variables that size the workers' shared memory region, unless they are already set.
 
     A reload cannot resize the region, so it has space for the old and new workers that overlap during a reload, and
@@ -24,8 +25,10 @@ def size_region(workers: int, tables: int) -> None:
 
     Args:
         tables: The size of the service's own shared tables, in bytes.
+        series: The maximum number of metric series.
     """
     processes = 2 * max(SLOTS_MAX, workers)
-    size = DEFAULT_SIZE + section_size(slots_max=processes) - section_size() + tables
+    size = DEFAULT_SIZE + section_size(series_max=series, slots_max=processes) - section_size() + tables
     os.environ.setdefault(REGION_PROCESSES, str(processes))
+    os.environ.setdefault(REGION_SERIES, str(series))
     os.environ.setdefault(REGION_BYTES, str(size))

@@ -47,7 +47,7 @@ LIVE = frozenset(
 )
 # Settings that need a full restart: the sizes of the shared-memory tables, the location of the config history, and the
 # workers' account.
-RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "reload.directory", "user", "group")
+RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "metric_series", "reload.directory", "user", "group")
 
 
 def changes_needing_new_workers(old: Gateway, new: Gateway) -> list[str]:

@@ -66,12 +66,14 @@ class StatisticsViews:
     def series(self, req: falcon.Request, resp: falcon.Response) -> None:
         reject_unknown_parameters(req, SERIES_QUERY)
         history = self._service.history
-        span, label = requested_span(req, history), None
+        span, label, unknown = requested_span(req, history), None, set[str]()
         if (name := req.get_param("route")) is not None:
-            _find_route(self._service.settings, name)
-            history.counts.read()
+            settings = self._service.settings
+            route = settings.routes[_find_route(settings, name)]
+            unknown = self._unknown_columns(settings, name, route, history.counts.read())
             label = history.counts.id_of(name) or ""  # No step has the empty label, so the route appears idle.
-        resp.media = span.to_columns(COLUMNS, DIGITS, label)
+        columns = span.to_columns(COLUMNS, DIGITS, label)
+        resp.media = columns | {column: [None] * len(columns["at"]) for column in unknown}
 
     def routes(self, req: falcon.Request, resp: falcon.Response) -> None:
         reject_unknown_parameters(req, ROUTES_QUERY)
@@ -81,8 +83,6 @@ class StatisticsViews:
             raise falcon.HTTPBadRequest(description=f"the query parameter sort must be one of {', '.join(COLUMNS)}")
         settings, history = self._service.settings, self._service.history
         counts, latest = history.counts.read(), history.latest()
-        # A route without series has had no requests, unless the registry is full and some routes share their series.
-        is_full = counts.get(OTHER_ROUTES, history.counts.zero)[0] > 0
 
         def totals(values: Counts | None) -> dict[str, float | None]:
             row = dict(zip(COLUMNS, history.counts.row(values or history.counts.zero), strict=True))
@@ -92,13 +92,13 @@ class StatisticsViews:
             route = settings.routes[index]
             name = route_name(index, route)
             route_id = history.counts.id_of(name)
-            is_known = route_id is not None or not is_full
-            rates = latest.get(route_id or "", [0] * len(COUNTERS))
+            unknown = dict.fromkeys(self._unknown_columns(settings, name, route, counts))
+            rates = dict(zip(COUNTERS, map(_number, latest.get(route_id or "", history.counts.zero)), strict=False))
             return {
                 "route": describe_route(index, route),
                 "rate_limits": limits_of(settings, route),
-                "totals": totals(counts.get(name)) if is_known else None,
-                "rates": dict(zip(COUNTERS, map(_number, rates), strict=False)) if is_known else None,
+                "totals": None if "requests" in unknown else totals(counts.get(name)) | unknown,
+                "rates": None if "requests" in unknown else rates | unknown,
             }
 
         found = list(_search(settings, req.get_param("search", default="").lower()))
@@ -119,6 +119,17 @@ class StatisticsViews:
             "unrouted": totals(counts.get(UNROUTED)),
             "other": totals(counts.get(OTHER_ROUTES)),
         }
+
+    def _unknown_columns(self, settings: Gateway, name: str, route: Route, counts: dict[str, Counts]) -> set[str]:
+        """Return the columns in which the route may have been counted together with other routes."""
+        source = self._service.history.counts
+        # A missing series means zero, unless the registry is full and its substitute has counted something.
+        shared = {column for column, count in zip(COUNTERS, counts.get(OTHER_ROUTES, ()), strict=False) if count}
+        missing = shared - source.measured(name)
+        if "requests" in missing:
+            return set(COLUMNS)
+        applies = {"cache_hits": route.cache, "cache_misses": route.cache, "rate_limited": limits_of(settings, route)}
+        return {column for column in missing if applies.get(column)}
 
 
 def _number(value: float) -> float | None:

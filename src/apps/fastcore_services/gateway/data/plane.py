@@ -126,7 +126,7 @@ class DataPlane:
             own = by_address[assigned[sock]]
             context = self._tls.context if self._tls and own in settings.tls.listen else None
             self.proxy.listen(sock, context, name=own.name, https=own.behind_tls, proxy_protocol=own.proxy_protocol)
-        store = open_store(self._region)
+        store = open_store(self._region, self.metrics_registry.series_max)
         self._workers = WorkerReports(store, self.metrics_registry)
         self.started = self._workers.started
         self._publish()
@@ -265,7 +265,8 @@ class DataPlane:
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._publish()
-        return self.metrics_registry.exposition(accept)
+        content_type, text = self.metrics_registry.exposition(accept)
+        return content_type, self.history.counts.remove_unused_series(text)
 
     # --- Internals ---
 
@@ -395,6 +396,7 @@ class DataPlane:
             self.proxy.sweep()
             self._publish()
             self._engine_metrics.report(self.settings)
+            self.history.counts.warn_if_full()
 
     def _publish(self) -> None:
         """Copy the proxy engine's statistics to this worker's shared metrics."""

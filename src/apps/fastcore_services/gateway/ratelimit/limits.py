@@ -108,9 +108,9 @@ class RouteLimits:
         table = self.engine.table()
         return {"limits": limits, "table": {key: table[key] for key in ("capacity", "live", "in_flight")}}
 
-    def _request_count(self, name: str, outcome: str) -> int:
+    def _request_count(self, name: str, outcome: str) -> int | None:
         counter = self._metrics.counter(f"{self._prefix}_limit_requests", "", limit=name, outcome=outcome)
-        return int(counter.value)
+        return None if counter.overflowed else int(counter.value)  # An overflow series combines several limits.
 
     def reset(self, name: str, key: Mapping[str, str]) -> bool:
         """Clear the usage of `key` under rate limit `name` on this machine, and return whether there was any.

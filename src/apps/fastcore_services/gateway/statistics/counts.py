@@ -2,6 +2,7 @@
 
 import bisect
 import itertools
+import logging
 import math
 import operator
 from collections.abc import Iterable
@@ -9,6 +10,8 @@ from dataclasses import dataclass, field
 
 from fastcore.metrics import Counter, Histogram, Metrics
 from fastcore_services.common.runtime.time_slice import checkpoint
+
+log = logging.getLogger("fastcore.gateway")
 
 OTHER_ROUTES = "#other"
 """The name under which the proxy engine counts the routes whose series do not fit into the registry."""
@@ -47,6 +50,8 @@ class RouteCounts:
         self._routes: dict[str, _RouteSeries] = {}
         self._series_count = 0
         self._known: set[tuple[str, ...]] = set()
+        self._unused: list[bytes] = []  # The lines that `remove_unused_series` removes.
+        self._has_warned = False
         bounds = [bound for bound, _ in self._latency(UNROUTED).value.buckets()]
         self._bounds = [*bounds[:-1], bounds[-2]]  # The last bound is infinite, which JSON cannot express.
         self.zero: Counts = [0] * (len(COUNTERS) + len(bounds))
@@ -69,6 +74,37 @@ class RouteCounts:
     def id_of(self, route: str) -> str | None:
         """Return a short ID of `route` that is the same in all workers, or None if `read` has found no series of it."""
         return str(self._routes[route].latency.cell) if route in self._routes else None
+
+    def measured(self, route: str) -> set[str]:
+        """Return the COLUMNS for which `read` has found series of `route`."""
+        series = self._routes.get(route)
+        return {*QUANTILES, *(COUNTERS[column] for column, _ in series.counters)} if series else set()
+
+    def is_full(self) -> bool:
+        """Return whether the registry has run out of space for series."""
+        if self._metrics.series_count >= self._metrics.series_max:
+            return True
+        # Long labels can exhaust the registry before the number of series does.
+        return OTHER_ROUTES in self._routes and self._routes[OTHER_ROUTES].latency.value.count > 0
+
+    def warn_if_full(self) -> None:
+        """Log once, in one worker, that the registry is full."""
+        if not self._has_warned and self._metrics.is_leader() and self.is_full():
+            self._has_warned = True
+            log.warning(
+                'the metrics are full, so further routes are counted together as route="%s"; raise metric_series (%d) '
+                "and restart the gateway, which also frees the series of removed routes",
+                OTHER_ROUTES,
+                self._metrics.series_max,
+            )
+
+    def remove_unused_series(self, exposition: bytes) -> bytes:
+        """Remove the counters of a route whose histogram did not fit. They stay at zero, as if the route were idle."""
+        if self.is_full():
+            self._discover()
+            for line in self._unused:
+                exposition = exposition.replace(line, b"")
+        return exposition
 
     def total(self, routes: Iterable[Counts]) -> Counts:
         """Return the sum of the counts of several routes."""
@@ -100,6 +136,12 @@ class RouteCounts:
         for labels, _ in families["request_duration_seconds"]:
             if (route := labels.get("route")) is not None and route not in self._routes:
                 self._routes[route] = _RouteSeries(self._latency(route))
+            checkpoint()
+        self._unused = [
+            f'{self._prefix}_requests_total{{code="{labels["code"]}",route="{labels["route"]}"}} 0\n'.encode()
+            for labels, _ in families.get("requests", ())
+            if "route" in labels and labels["route"] not in self._routes
+        ]
         for metric, column in _METRIC_COLUMNS.items():
             for labels, _ in families.get(metric, ()):
                 key = (metric, *labels.values())

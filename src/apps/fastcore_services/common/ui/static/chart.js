@@ -1,6 +1,7 @@
 // Time series charts. All charts share one cursor, which the pointer or the arrow keys move.
 
 import { h } from "./dom.js";
+import { unit as unitOf } from "./format.js";
 
 const WIDTH = 600,
   HEIGHT = 100;
@@ -10,7 +11,7 @@ let cursor = null; // The cursor's position on the time axis, from 0 to 1.
 
 /**
  * Renders a line chart. `lines` is [{name, values, area}], `times` is in milliseconds and `span` in seconds.
- * `format` converts a value to text.
+ * `format` converts a value to text. A name may be [singular, plural].
  */
 export function chart({ title, times, span, lines, format, scale = linear }) {
   const end = times.length ? times[times.length - 1] : Date.now();
@@ -24,6 +25,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
     dispatchEvent(new Event("cursormove"));
   };
   const value = (line) => (index < 0 || line.values[index] === null ? "–" : format(line.values[index]));
+  const name = (line) => unitOf(value(line), line.name);
   return h(
     "figure",
     { class: "chart card" },
@@ -36,7 +38,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
     h(
       "ul",
       { class: "legend" },
-      lines.map((line, i) => h("li", { class: `line${i + 1}` }, h("b", {}, value(line)), " ", line.name)),
+      lines.map((line, i) => h("li", { class: `line${i + 1}` }, h("b", {}, value(line)), " ", name(line))),
     ),
     h(
       "div",
@@ -50,7 +52,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
           preserveAspectRatio: "none",
           tabindex: 0,
           role: "img",
-          "aria-label": `${title}: ${lines.map((line) => `${line.name} ${value(line)}`).join(", ")}`,
+          "aria-label": `${title}: ${lines.map((line) => `${value(line)} ${name(line)}`).join(", ")}`,
           onpointermove: (event) => point(event.offsetX / event.currentTarget.clientWidth),
           onpointerleave: () => point(null),
           onkeydown: (event) => {

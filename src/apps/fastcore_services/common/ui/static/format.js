@@ -2,7 +2,13 @@
 
 import { h } from "./dom.js";
 
-export const number = (n) => Math.round(n).toLocaleString("en");
+export const number = (n) => (n === null ? "–" : Math.round(n).toLocaleString("en"));
+
+/** Returns the form of `label` that agrees with the displayed `value`. A label is a string or [singular, plural]. */
+export const unit = (value, label) => (Array.isArray(label) ? label[String(value) === "1" ? 0 : 1] : label);
+
+/** Formats a count with its unit, such as "1 job" or "2 jobs". */
+export const quantity = (n, singular, plural = `${singular}s`) => `${number(n)} ${unit(n, [singular, plural])}`;
 
 const tenths = (value) => Math.round(value * 10) / 10;
 

@@ -7,7 +7,7 @@
 import { Problem, getFrom } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { duration } from "./format.js";
+import { duration, unit } from "./format.js";
 
 const SERVICES = { gateway: "API gateway", tasks: "Task queue", realtime: "Real-time server", kv: "Key-value store" };
 const SPAN_SECONDS = 300; // The default span of /statistics.
@@ -49,7 +49,7 @@ export function instancesOverview(instances, onChange) {
         "div",
         { class: "head" },
         h("h1", {}, "All services"),
-        h("span", { class: "soft" }, `${ready} of ${instances.length} instances are healthy`),
+        h("span", { class: "soft" }, `Healthy instances: ${ready} of ${instances.length}`),
       ),
       h(
         "div",
@@ -115,7 +115,7 @@ const card = (instance, { text, kind, reasons = [], release, numbers, options, n
     reasons.length > 0 && h("ul", { class: kind }, ...reasons.map((reason) => h("li", {}, reason))),
     note && h("p", { class: "soft" }, note),
     numbers && [
-      h("div", { class: "tiles" }, ...numbers.map(([value, label]) => h("div", { class: "tile" }, h("b", {}, value), label))),
+      h("div", { class: "tiles" }, ...numbers.map(([value, label]) => h("div", { class: "tile" }, h("b", {}, value), unit(value, label)))),
       chart(options),
     ],
   );

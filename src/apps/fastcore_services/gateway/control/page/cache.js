@@ -24,9 +24,9 @@ export async function cache({ query }) {
       : [
           tiles([
             ["cached", "cache hit ratio", hitRatio({ cache_hits: cache.hits, cache_misses: cache.misses })],
-            ["entries", "entries", number(cache.entries)],
+            ["entries", ["entry", "entries"], number(cache.entries)],
             ["memory", `used of ${size(cache.capacity)}`, size(cache.bytes)],
-            ["evictions", "evictions", number(cache.evictions)],
+            ["evictions", ["eviction", "evictions"], number(cache.evictions)],
           ]),
           charts(series, span, ["cache"]),
           h("div", { class: "buttons" }, Object.keys(SELECTORS).map(purgeButton), purgeAllButton()),

@@ -6,6 +6,19 @@ export const empty = (text) => h("p", { class: "card empty" }, text);
 export const section = (id, title, content) => h("section", { id, "data-key": id }, h("h2", { class: "title" }, title), content);
 export const routeLink = (name) => h("a", { href: `#/route/${encodeURIComponent(name)}` }, h("b", {}, name));
 
+const RECENT_SECONDS = 300;
+
+/** Returns what is known about a target. The API's `health` is "up" for every target that the gateway would try. */
+export function targetState({ health, check, connect_failed_ago: failedAgo }) {
+  if (health === "down") return "down";
+  if (check === "healthy") return "up";
+  return (failedAgo ?? Infinity) < RECENT_SECONDS ? "recently failed" : "not checked";
+}
+
+/** Returns the number of targets in `state`, given the /upstreams response. */
+export const countTargets = (upstreams, state) =>
+  upstreams.flatMap(({ targets }) => targets).filter((target) => targetState(target) === state).length;
+
 export const upstreamsOf = (route) => [route.upstream, route.mirror?.upstream, ...(route.split?.shares ?? []).map((share) => share.upstream)];
 
 export function matches(route) {

@@ -3,8 +3,8 @@
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
 import { duration, number } from "./format.js";
-import { section } from "./labels.js";
-import { routeTable } from "./routes.js";
+import { countTargets, section } from "./labels.js";
+import { combinedNote, routeTable } from "./routes.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
 import { charts, tiles, totalTiles } from "./traffic.js";
@@ -18,26 +18,30 @@ export async function overview({ query }) {
     get(["upstreams"]),
   ]);
   const targets = upstreams.flatMap((upstream) => upstream.targets);
-  const down = targets.filter((target) => target.health === "down").length;
   const open = upstreams.filter((upstream) => (upstream.breaker ?? "closed") !== "closed").length;
-  const alert = (text) => h("a", { class: "badge bad", href: "#/upstreams" }, text);
+  const alert = (text, kind = "bad") => h("a", { class: `badge ${kind}`, href: "#/upstreams" }, text);
+  const targetAlert = ([state, kind]) => {
+    const count = countTargets(upstreams, state);
+    return count > 0 && alert(`Targets ${state}: ${count} of ${targets.length}`, kind);
+  };
   return () => [
     h(
       "div",
       { class: "head" },
       h("h1", {}, "Overview"),
-      down > 0 && alert(`Targets down: ${down} of ${targets.length}`),
+      Object.entries({ down: "bad", "recently failed": "warn", "not checked": "" }).map(targetAlert),
       open > 0 && alert(`Open circuit breakers: ${open}`),
       spans("#/overview", span),
     ),
     (status.degraded ?? []).map((problem) => h("p", { class: "bad", role: "alert" }, problem)),
     tiles([
       ...totalTiles(busiest.totals),
-      ["workers", "workers", status.workers.filter((worker) => !worker.draining).length],
+      ["workers", ["worker", "workers"], status.workers.filter((worker) => !worker.draining).length],
       ["uptime", "uptime", duration(status.uptime_seconds)],
     ]),
     charts(series, span),
     busiest.configured > 0 && section("routes", "Busiest routes", routeTable(busiest.routes)),
+    combinedNote(busiest),
     section(
       "processes",
       "Workers",

@@ -1,7 +1,7 @@
 // The route list, which the server searches, sorts and pages, and the page of one route.
 
 import { get } from "./api.js";
-import { h } from "./dom.js";
+import { badge, h } from "./dom.js";
 import { duration, json, number, short } from "./format.js";
 import { destination, empty, features, matches, routeLink, section, upstreamsOf } from "./labels.js";
 import { searchForm } from "./search.js";
@@ -12,7 +12,14 @@ import { upstreamSection } from "./upstreams.js";
 
 const PAGE_SIZE = 50;
 const ORDERS = { "": "Default", requests: "Requests", errors: "5xx", p99: "p99", rate_limited: "Limited" };
-const COMBINED = "The metrics have no space for more routes, so the requests of the remaining routes are counted together.";
+const COMBINED =
+  "The metrics are full, so some routes are counted together and have no numbers of their own. " +
+  "To measure them, raise the metric_series setting and restart the gateway.";
+
+/** Renders the numbers that routes share in a /statistics/routes response, if there are any. */
+export const combinedNote = ({ other }) =>
+  Object.values(other).some(Boolean) &&
+  h("p", { class: "warn" }, `${COMBINED} Requests to those routes: ${number(other.requests)}; 5xx: ${number(other.errors)}.`);
 
 export async function routes({ query }) {
   const search = query.get("search") ?? "";
@@ -39,8 +46,7 @@ export async function routes({ query }) {
       end < page.matching && h("a", { class: "button", href: link({ offset: end }) }, "Next"),
     ),
     h("p", { class: "soft" }, `Requests that matched no route: ${number(page.unrouted.requests)}.`),
-    page.other.requests > 0 &&
-      h("p", { class: "soft" }, `${COMBINED} Requests: ${number(page.other.requests)}; 5xx: ${number(page.other.errors)}.`),
+    combinedNote(page),
   ];
 }
 
@@ -60,7 +66,7 @@ export function routeTable(items) {
     ["Route", ...titles],
     items.map((item) => ({
       key: item.route.name,
-      cells: [[routeLink(item.route.name), summary(item.route)], ...(item.totals ? numbers(item) : titles.map(() => "–"))],
+      cells: [[routeLink(item.route.name), !item.totals && badge("not measured", "warn"), summary(item.route)], ...(item.totals ? numbers(item) : titles.map(() => "–"))],
     })),
     "number",
   );

@@ -3,16 +3,16 @@
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
 import { duration, number } from "./format.js";
-import { empty, section } from "./labels.js";
+import { empty, section, targetState } from "./labels.js";
 import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
 const SHOWN_MAX = 50;
-const KINDS = { up: "good", healthy: "good", closed: "good", down: "bad", unhealthy: "bad", open: "bad" };
+const KINDS = { up: "good", healthy: "good", closed: "good", down: "bad", unhealthy: "bad", open: "bad", "not checked": "" };
 
 const state = (value, text = value) => (value === undefined ? "–" : badge(text.replace("_", "-"), KINDS[value] ?? "warn"));
-const count = (value) => (value === null ? "–" : number(value));
-const isFailing = ({ breaker = "closed", targets }) => breaker !== "closed" || targets.some(({ health }) => health === "down");
+const isFailing = ({ breaker = "closed", targets }) =>
+  breaker !== "closed" || targets.some((target) => ["down", "recently failed"].includes(targetState(target)));
 
 export async function upstreams({ query }) {
   const search = query.get("search") ?? "";
@@ -34,20 +34,21 @@ export function upstreamSection({ name, balance, breaker, adaptive, waiting, tar
     `Upstream ${name}`,
     badge(balance),
     breaker && state(breaker, `breaker ${breaker}`),
-    adaptive && badge(`concurrency limit ${count(adaptive.limit)}`),
+    adaptive && badge(`concurrency limit ${number(adaptive.limit)}`),
     waiting > 0 && badge(`${number(waiting)} queued`, "warn"),
   ];
   const rows = targets.map((target) => ({
     key: target.address,
     cells: [
       h("code", {}, target.address),
-      state(target.health, target.ejected_for ? `ejected for ${duration(target.ejected_for)}` : target.health),
+      state(targetState(target), target.ejected_for ? `ejected for ${duration(target.ejected_for)}` : undefined),
       state(target.check),
       state(target.breaker),
       target.weight,
-      ...[target.connections, target.in_use, target.requests, target.connect_failures].map(count),
+      ...[target.connections, target.in_use, target.requests, target.connect_failures].map(number),
+      target.connect_failed_ago === null ? "–" : `${duration(target.connect_failed_ago)} ago`,
     ],
   }));
-  const titles = ["Target", "Health", "Health check", "Breaker", "Weight", "Connections", "In use", "Requests", "Connect failures"];
+  const titles = ["Target", "Health", "Health check", "Breaker", "Weight", "Connections", "In use", "Requests", "Connect failures", "Last failure"];
   return section(`upstream-${name}`, title, rows.length ? table(titles, rows, "number") : empty("No address has been resolved."));
 }

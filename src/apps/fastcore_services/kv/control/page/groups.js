@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
-import { number } from "./format.js";
+import { number, quantity } from "./format.js";
 import { table } from "./table.js";
 
 const SHOWN = 10; // Maximum number of moving groups on the overview page.
@@ -18,7 +18,7 @@ const name = ({ number: n, slots }) => [
 
 function step({ goal, voters, learners }) {
   const learning = learners.filter((node) => goal.includes(node));
-  if (learning.length) return `${formatNodes(learning)} is catching up`;
+  if (learning.length) return `${formatNodes(learning)} ${learning.length === 1 ? "is" : "are"} catching up`;
   return learners.length ? "finishing" : "queued";
 }
 
@@ -26,7 +26,7 @@ export function moving({ groups, pending_moves: moves }) {
   const found = groups.filter(isMoving).sort((a, b) => b.learners.length - a.learners.length);
   if (!found.length) return groups.length > 0 && h("p", { class: "soft" }, "No replica moves are pending.");
   return [
-    h("div", { class: "head" }, h("h2", {}, moves ? `${number(moves)} pending replica moves` : "Removing replicas")),
+    h("div", { class: "head" }, h("h2", {}, moves ? quantity(moves, "pending replica move") : "Removing replicas")),
     table(
       ["Group", "From", "To", "Status"],
       found.slice(0, SHOWN).map((group) => ({
@@ -40,7 +40,7 @@ export function moving({ groups, pending_moves: moves }) {
       })),
     ),
     found.length > SHOWN &&
-      h("p", {}, h("a", { href: "#/groups?only=moving" }, `and ${found.length - SHOWN} more groups`)),
+      h("p", {}, h("a", { href: "#/groups?only=moving" }, `and ${quantity(found.length - SHOWN, "more group")}`)),
   ];
 }
 

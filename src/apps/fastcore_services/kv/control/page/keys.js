@@ -2,7 +2,7 @@
 
 import { dangerButton, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { duration, number, size } from "./format.js";
+import { duration, number, quantity, size } from "./format.js";
 import { send, userButtons } from "./store.js";
 import { table } from "./table.js";
 
@@ -21,7 +21,7 @@ const refresh = () => dispatchEvent(new Event("changed"));
 function length({ type, length }) {
   if (length === null) return "–";
   const [one, many] = { string: ["byte"], hash: ["field"], list: ["element"], stream: ["entry", "entries"] }[type] ?? ["member"];
-  return `${number(length)} ${length === 1 ? one : (many ?? `${one}s`)}`;
+  return quantity(length, one, many);
 }
 
 export async function keys({ query }, session) {
@@ -129,7 +129,7 @@ export async function key({ query }) {
 const cell = ({ text, is_escaped: isEscaped, omitted_bytes: omitted }) => [
   text === "" ? badge("empty") : h("span", { class: "data" }, text),
   isEscaped && badge("binary"),
-  omitted > 0 && badge(`${number(omitted)} more bytes`, "warn"),
+  omitted > 0 && badge(quantity(omitted, "more byte"), "warn"),
 ];
 
 function changeTtl(target, info) {

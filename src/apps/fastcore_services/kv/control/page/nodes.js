@@ -3,7 +3,7 @@
 import { post } from "./api.js";
 import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { number, size } from "./format.js";
+import { number, quantity, size } from "./format.js";
 import { table } from "./table.js";
 
 const KINDS = { up: "good", down: "bad", failed: "bad", draining: "warn", drained: "warn" };
@@ -122,5 +122,5 @@ export const replicasButton = ({ replicas }) =>
             ),
         }),
     },
-    `${replicas} ${replicas === 1 ? "replica" : "replicas"} of each key…`,
+    `${quantity(replicas, "replica")} of each key…`,
   );

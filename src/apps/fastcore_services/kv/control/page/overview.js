@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { duration, number, short, size } from "./format.js";
+import { duration, number, short, size, unit } from "./format.js";
 import { moving } from "./groups.js";
 import { nodes, replicasButton } from "./nodes.js";
 import { spanOf, spans } from "./spans.js";
@@ -40,13 +40,13 @@ const tiles = (status) =>
     "div",
     { class: "tiles" },
     [
-      [number(status.keys), status.mode === "sharded" ? "keys on this node" : "keys"],
-      ...(status.leaderless_keys ? [[number(status.leaderless_keys), "leaderless keys and tombstones"]] : []),
+      [number(status.keys), status.mode === "sharded" ? ["key on this node", "keys on this node"] : ["key", "keys"]],
+      ...(status.leaderless_keys ? [[number(status.leaderless_keys), ["leaderless key or tombstone", "leaderless keys and tombstones"]]] : []),
       [size(status.bytes), "memory used"],
       [size(status.log_bytes), "log since last snapshot"],
-      [number(status.blocked), "blocked clients"],
-      [number(status.subscribers), "subscribers"],
-    ].map(([value, text]) => h("div", { class: "tile card" }, h("b", {}, value), text)),
+      [number(status.blocked), ["blocked client", "blocked clients"]],
+      [number(status.subscribers), ["subscriber", "subscribers"]],
+    ].map(([value, text]) => h("div", { class: "tile card" }, h("b", {}, value), unit(value, text))),
   );
 
 function charts(history, span) {
@@ -56,7 +56,7 @@ function charts(history, span) {
     "div",
     { class: "charts" },
     draw("Commands per second", short, [
-      { name: "commands", values: history.commands, area: true },
+      { name: ["command", "commands"], values: history.commands, area: true },
       { name: "refused", values: history.refused_commands },
     ]),
     draw("Fsync latency", duration, [
@@ -69,6 +69,6 @@ function charts(history, span) {
     ]),
     draw("Memory used", size, [{ name: "keys and values", values: history.key_bytes, area: true }]),
     draw("Clients", number, [{ name: "connected", values: history.clients, area: true }]),
-    draw("Log entries per second", short, [{ name: "entries", values: history.log_entries, area: true }]),
+    draw("Log entries per second", short, [{ name: ["entry", "entries"], values: history.log_entries, area: true }]),
   );
 }

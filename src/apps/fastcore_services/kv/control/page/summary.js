@@ -6,19 +6,19 @@ export async function summary(get, status) {
   const [series, diagnostics] = await Promise.all([get(["statistics"]), get(["diagnostics"])]);
   return {
     numbers: [
-      [number(status.keys), status.mode === "sharded" ? "keys on this node" : "keys"],
+      [number(status.keys), status.mode === "sharded" ? ["key on this node", "keys on this node"] : ["key", "keys"]],
       [size(status.bytes), "memory used"],
-      [number(status.clients), "clients"],
+      [number(status.clients), ["client", "clients"]],
       "groups" in status
-        ? [`${status.led_groups} of ${status.groups}`, "groups led"]
-        : [number(status.subscribers), "subscribers"],
+        ? [`${status.led_groups} of ${status.groups}`, status.groups === 1 ? "group led" : "groups led"]
+        : [number(status.subscribers), ["subscriber", "subscribers"]],
     ],
     chart: {
       title: "Commands per second",
       at: series.at,
       format: short,
       lines: [
-        { name: "commands", values: series.commands, area: true },
+        { name: ["command", "commands"], values: series.commands, area: true },
         { name: "refused", values: series.refused_commands },
       ],
     },

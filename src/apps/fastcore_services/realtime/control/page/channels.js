@@ -3,7 +3,7 @@
 import { exact, page, post } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
-import { json, number, short } from "./format.js";
+import { json, number, short, unit } from "./format.js";
 import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
@@ -45,7 +45,7 @@ export async function channels({ query }) {
 
 export async function channel({ about }) {
   const one = await exact(["channels", about]);
-  const tile = (value, text) => h("div", { class: "tile card" }, h("b", {}, value), text);
+  const tile = (value, text) => h("div", { class: "tile card" }, h("b", {}, value), unit(value, text));
   const hasHistory = one.settings.history_size;
   return () => [
     h(
@@ -57,9 +57,9 @@ export async function channel({ about }) {
     h(
       "div",
       { class: "tiles" },
-      tile(number(one.clients), "subscribers"),
-      tile(short(readNumber(one.rate)), "publications per second"),
-      one.settings.presence && tile(number(one.presence_count), "clients in presence"),
+      tile(number(one.clients), ["subscriber", "subscribers"]),
+      tile(short(readNumber(one.rate)), ["publication per second", "publications per second"]),
+      one.settings.presence && tile(number(one.presence_count), ["client in presence", "clients in presence"]),
       hasHistory && tile(number(one.offset), `latest offset (epoch: ${one.epoch || "none"})`),
     ),
     hasHistory && one.publications.length > 0

@@ -61,12 +61,12 @@ function charts(series, span) {
       { name: "median", values: series.median },
     ]),
     draw("Connects and disconnects per second", short, [
-      { name: "connects", values: series.connects, area: true },
-      { name: "disconnects", values: series.disconnects },
+      { name: ["connect", "connects"], values: series.connects, area: true },
+      { name: ["disconnect", "disconnects"], values: series.disconnects },
     ]),
     draw("Commands per second", short, [
-      { name: "commands", values: series.commands, area: true },
-      { name: "errors", values: series.errors },
+      { name: ["command", "commands"], values: series.commands, area: true },
+      { name: ["error", "errors"], values: series.errors },
     ]),
     draw("Network traffic per second", size, [{ name: "sent", values: series.sent_bytes, area: true }]),
   );

@@ -7,10 +7,10 @@ export async function summary(get, { workers }) {
   const sum = (name) => number(workers.reduce((all, worker) => all + worker[name], 0));
   return {
     numbers: [
-      [sum("num_clients"), "connections"],
-      [sum("num_subs"), "subscriptions"],
+      [sum("num_clients"), ["connection", "connections"]],
+      [sum("num_subs"), ["subscription", "subscriptions"]],
       [sum("lagging"), "slow"],
-      [number(workers.length), "workers"],
+      [number(workers.length), ["worker", "workers"]],
     ],
     chart: {
       title: "Messages per second",

@@ -3,7 +3,7 @@
 import { exact } from "./api.js";
 import { badge, h } from "./dom.js";
 import { OUTCOMES } from "./finished.js";
-import { duration, json, moment } from "./format.js";
+import { duration, json, moment, quantity } from "./format.js";
 import { STATES, actions } from "./jobs.js";
 
 const STATE_BADGES = {
@@ -103,7 +103,7 @@ function detailRows(job) {
       job.outcome ? "Run time" : "Last run time",
       job.run_seconds !== undefined && duration(Number(json(job.run_seconds))),
     ],
-    ["Failures", job.failures !== undefined && `${job.failures}; ${job.retry < 0 ? 0 : job.retry} retries at most`],
+    ["Failures", job.failures !== undefined && `${job.failures}; ${quantity(job.retry < 0 ? 0 : job.retry, "retry", "retries")} at most`],
     ["Worker crashes", job.crashes || undefined],
     ["Worker", job.wid],
     ["Lease expires", job.reserve_until && moment(job.reserve_until)],

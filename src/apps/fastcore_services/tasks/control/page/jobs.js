@@ -3,7 +3,7 @@
 import { get, page, post, remove } from "./api.js";
 import { act, dangerButton, openDialog, showToast } from "./dialog.js";
 import { h } from "./dom.js";
-import { moment, number } from "./format.js";
+import { moment, number, quantity } from "./format.js";
 import { table } from "./table.js";
 
 export const STATES = {
@@ -230,7 +230,7 @@ function bulkButtons(state, filter) {
             danger,
             action: `${name} all`,
             text: `${which ? `Applies to jobs ${which}.` : "Applies to all queues."} ${text}`,
-            run: async () => `${number(await bulk(action, past, { state, ...filter }))} jobs ${past}.`,
+            run: async () => `${quantity(await bulk(action, past, { state, ...filter }), "job")} ${past}.`,
           }),
       },
       `${name} all…`,
@@ -252,7 +252,7 @@ async function bulk(action, past, filter) {
     const response = await post(["bulk", action], { ...filter, ...(after && { after }) });
     changed += response.changed;
     after = response.after;
-    showToast(`${number(changed)} jobs ${past} …`);
+    showToast(`${quantity(changed, "job")} ${past} …`);
   } while (after !== null);
   return changed;
 }

@@ -4,7 +4,7 @@ import { get, put, remove } from "./api.js";
 import { chart, logarithmic, spark } from "./chart.js";
 import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { duration, number, short } from "./format.js";
+import { duration, number, quantity, short, unit } from "./format.js";
 import { STATES, queueCounts } from "./jobs.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
@@ -49,7 +49,7 @@ export async function queue({ about, query }) {
   ]);
   const here = "#/queue/" + encodeURIComponent(about);
   const jobs = (state) => `#/jobs/${state}?queue=${encodeURIComponent(about)}`;
-  const tile = (value, text, href) => h(href ? "a" : "div", { class: "tile card", href }, h("b", {}, value), text);
+  const tile = (value, text, href) => h(href ? "a" : "div", { class: "tile card", href }, h("b", {}, value), unit(value, text));
   return () => [
     h(
       "div",
@@ -73,7 +73,7 @@ export async function queue({ about, query }) {
       ),
       tile(found.oldest_seconds ? duration(found.oldest_seconds) : "–", "oldest job age"),
       tile(found.service_seconds ? duration(found.service_seconds) : "–", "average run time"),
-      tile(number(found.workers), "workers", "#/workers"),
+      tile(number(found.workers), ["worker", "workers"], "#/workers"),
     ),
     series
       ? charts(series, span)
@@ -183,7 +183,7 @@ function drop(queue) {
     title: `Remove ${queue.name}?`,
     danger: true,
     action: "Remove",
-    text: `${number(queue.ready + queue.delayed + queue.held_back)} waiting jobs will be permanently deleted. Running jobs are not affected.`,
+    text: `${quantity(queue.ready + queue.delayed + queue.held_back, "waiting job")} will be permanently deleted. Running jobs are not affected.`,
     run: async () => {
       await remove(["queues", queue.name]);
       location.hash = "#/queues";

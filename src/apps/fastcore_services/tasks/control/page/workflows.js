@@ -3,7 +3,7 @@
 import { get, page, post } from "./api.js";
 import { act, dangerButton } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { moment, number } from "./format.js";
+import { moment, number, quantity } from "./format.js";
 import { STEP_STATES, countStates, graph, stepState } from "./graph.js";
 import { layOut } from "./layout.js";
 import { table } from "./table.js";
@@ -78,7 +78,7 @@ const workflowRow = (workflow) => ({
 function actions({ id, state, resumable }) {
   const resume = async () => {
     const { resumed } = await post(["workflows", id, "resume"]);
-    return `Resumed ${number(resumed)} ${resumed === 1 ? "step" : "steps"}.`;
+    return `Resumed ${quantity(resumed, "step")}.`;
   };
   return h(
     "div",
