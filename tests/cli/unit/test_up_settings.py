@@ -213,6 +213,23 @@ def test_gateway_keeps_the_shared_token_and_refuses_an_edit_of_it(
     assert "needs a restart of `fastcore up`" in str(problem)
 
 
+@pytest.mark.parametrize(("owner", "scraped"), [("gateway", "kv"), ("kv", "gateway")])
+def test_metrics_token_relies_on_the_control_token_of_another_service(
+    owner: str, scraped: str, start: Callable[..., stack.Stack], capsys: pytest.CaptureFixture[str]
+) -> None:
+    flags = "-c", "gateway", "--kv-config", "kv"
+    Path(scraped).write_text("{metrics_token: scraper, control: '127.0.0.1:7001'}\n")
+    for text, message in (("{}", "requires control_token"), ("control_token: scraper", "must differ")):
+        Path(owner).write_text(f"{text}\n")
+        assert main(["up", *flags]) == 78
+        assert message in capsys.readouterr().err
+    Path(owner).write_text("control_token: admin\n")
+    running = start(*flags)
+    settings = running._gateway if scraped == "gateway" else running._services.kv.settings
+    assert (settings.control_token, settings.metrics_token) == (SecretStr("admin"), SecretStr("scraper"))
+    running._check_reloadable()
+
+
 def test_restart_reads_the_accepted_files_until_a_hup_finds_the_service_down(start: Callable[..., stack.Stack]) -> None:
     def restart() -> tuple[str, int]:
         with accepted_files.restoring(), accepted_files.recording() as files:

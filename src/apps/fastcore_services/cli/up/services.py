@@ -7,6 +7,7 @@ settings that the user has left open.
 import functools
 import json
 import os
+import secrets
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
@@ -18,6 +19,7 @@ from fastcore_services.cli.supervisor import Child, passes_readyz
 from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.units import Address
+from fastcore_services.common.config.up_environment import TOKEN_KEYS
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CONFIG, CommandError
 from fastcore_services.common.runtime.helper_process import helper_command
@@ -83,14 +85,19 @@ class ServiceAddresses(NamedTuple):
 
 
 class Service:
-    """One service: the user's settings from `file` and the environment, and the defaults that have been added."""
+    """One service: the user's settings from `file` and the environment, and the defaults that have been added.
 
-    def __init__(self, name: str, file: str | None):
+    Args:
+        awaits_token: Whether the service may still receive the `control_token` of another one.
+    """
+
+    def __init__(self, name: str, file: str | None, *, awaits_token: bool = False):
         self.name, self._prefix = name, f"FASTCORE_{name.upper()}_"
         self.file = file or os.environ.get(f"{self._prefix}CONFIG")
         self.variables: dict[str, str] = {}
         self._default_keys: set[str] = set()
-        self._user_keys = set(self._load().data)
+        self._user_keys = set(LOADERS[name](self.file, environ=os.environ).data)
+        self._awaits_token = awaits_token
 
     def is_set(self, key: str) -> bool:
         """Return whether the user has set the top-level setting `key` or an alternative to it."""
@@ -104,6 +111,12 @@ class Service:
                 text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value)
                 self.variables[self._prefix + key.upper()] = text
         vars(self).pop("settings", None)
+
+    def validate(self) -> None:
+        """Raise InvalidSettingsError or CommandError unless the settings are valid with the defaults added so far."""
+        self._awaits_token = False
+        vars(self).pop("settings", None)
+        _ = self.settings
 
     def changes_needing_restart(self) -> list[str]:
         """Read the config file again, and return the changed settings that a reload of the service cannot apply."""
@@ -146,7 +159,8 @@ class Service:
         return Child(self.name, command, [control], environment, functools.partial(passes_readyz, control))
 
     def _load(self) -> Loaded[Any]:
-        return LOADERS[self.name](self.file, environ={**os.environ, **self.variables})
+        load, environ = functools.partial(LOADERS[self.name], self.file), {**os.environ, **self.variables}
+        return load_awaiting_token(load, self._prefix, environ) if self._awaits_token else load(environ=environ)
 
 
 class Services:
@@ -162,7 +176,8 @@ class Services:
     ):
         self._taken = list(taken)
         self.warnings: list[str] = []
-        self.all = self.tasks, self.realtime, self.kv = [Service(name, config_files[name]) for name in LOADERS]
+        self.all = [Service(name, config_files[name], awaits_token=True) for name in LOADERS]
+        self.tasks, self.realtime, self.kv = self.all
         self._token_secret = files.create_secrets(with_demo=with_demo)
         directory = files.directory.absolute()
         self.tasks.add_defaults(data=directory / "tasks")
@@ -225,6 +240,8 @@ class Services:
                     service.add_defaults(control_token=token.get_secret_value())
         if self.kv.settings.control_token is not None:
             self.kv.add_defaults(data_api={"access": "token"})
+        for service in self.all:
+            service.validate()
         return chosen
 
     def _assign_addresses(self) -> None:
@@ -236,6 +253,19 @@ class Services:
             for key, name in (("listen", service.name), ("control", f"{service.name}_control")):
                 if not service.is_set(key):
                     service.add_defaults(**{key: self.allocate(name)})
+
+
+def load_awaiting_token(load: Callable[..., Loaded[Any]], prefix: str, environ: Mapping[str, str]) -> Loaded[Any]:
+    """Call `load`, but accept settings such as `metrics_token` that require a `control_token` and do not have one yet.
+
+    The caller must validate them again after `Services.share_login`. `prefix` is that of the service's variables.
+    """
+    loaded = load(environ=environ)
+    if loaded.problems and loaded.data.keys().isdisjoint(TOKEN_KEYS):
+        loaded = load(environ={**environ, f"{prefix}CONTROL_TOKEN": secrets.token_hex()})
+        if loaded.settings is not None:
+            loaded.settings = loaded.settings.model_copy(update={"control_token": None})
+    return loaded
 
 
 def fastcore_command(*arguments: str) -> list[str]:

@@ -24,7 +24,14 @@ from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.application import DEMO_WORKER, Application, explain_missing_worker
 from fastcore_services.cli.up.banner import Banner, is_private
 from fastcore_services.cli.up.files import Files
-from fastcore_services.cli.up.services import LOADERS, ServiceAddresses, Services, fastcore_command, url
+from fastcore_services.cli.up.services import (
+    LOADERS,
+    ServiceAddresses,
+    Services,
+    fastcore_command,
+    load_awaiting_token,
+    url,
+)
 from fastcore_services.common.config import up_environment
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.units import Address, parse_address
@@ -32,6 +39,7 @@ from fastcore_services.common.runtime import accepted_files, listeners
 from fastcore_services.common.runtime.exits import CONFIG, USAGE, CommandError
 from fastcore_services.common.runtime.process_directory import create_process_directory, memory_directory
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config.loader import PREFIX
 from fastcore_services.gateway.config.model import Gateway
 
 START_SECONDS = 60.0
@@ -101,7 +109,12 @@ class Stack:
     def _load_gateway(self, variables: Mapping[str, str]) -> tuple[Gateway, str]:
         """Return the gateway's settings, and the `token_source` of its config file."""
         file = self._config or self._files.find_modified_gateway()
-        loaded = load_settings(file, flags=flags(self._arguments), environ={**os.environ, **variables})
+        load, environ = (
+            functools.partial(load_settings, file, flags=flags(self._arguments)),
+            {**os.environ, **variables},
+        )
+        is_final = up_environment.VARIABLE in variables
+        loaded = load(environ=environ) if is_final else load_awaiting_token(load, PREFIX, environ)
         if loaded.settings is None:
             raise InvalidSettingsError.of(loaded.problems)
         return loaded.settings, up_environment.token_source(loaded.document.data)
