@@ -17,7 +17,7 @@ from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.database import RESTORED, Database, Moved
-from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
+from fastcore_services.tasks.store.interface import Filter, JobStore, StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
@@ -174,6 +174,18 @@ def test_moved_store_behaves_like_the_original(server: PostgresServer, moving_st
     moved.restart()
     assert [table.name for table in TABLES if not server.run(f"SELECT 1 FROM fastcore.{table.name}")] == []  # noqa: S608
     assert observe(moved) == expected
+
+
+def test_jobs_moved_to_a_flushed_schema_enter_the_history(server: PostgresServer, moving_store: OpenStore) -> None:
+    with closing(PostgresStore(server.dsn)) as flushed:
+        server.run("SELECT setval('fastcore.arrivals', greatest(1000, nextval('fastcore.arrivals')))")
+        flushed.flush()
+    harness = StoreHarness(moving_store)
+    harness.push("a")
+    harness.restart()
+    assert harness.fetch("default")
+    harness.ack("a")
+    assert [job.jid for job in harness.store.history(Filter(), None, harness.now).jobs] == ["a"]
 
 
 def _restarts(test: Any) -> bool:

@@ -112,6 +112,8 @@ class Mover:
             ("pg_get_serial_sequence('fastcore.lanes', 'id')", counts["lanes"]),
         ):
             self._execute(f"SELECT setval({sequence}, greatest(%s, nextval({sequence})))", used)
+        # The moved jobs keep their ids, which an earlier FLUSH of this schema would exclude from the history.
+        self._execute("UPDATE fastcore.last_flush SET job_id = DEFAULT")
         self._execute(
             "INSERT INTO fastcore.turns (lane, line, key, due) SELECT lane, '', fairness_key, min(run_at)"
             " FROM fastcore.jobs WHERE fairness_key IS NOT NULL AND state = 'w' GROUP BY lane, fairness_key"
