@@ -166,6 +166,15 @@ routes:
     assert upstream.no_pending_connection()
 
 
+def test_header_names_from_variables_are_removed_and_renamed(explain, monkeypatch):
+    monkeypatch.setenv("REMOVED", "X-A")
+    monkeypatch.setenv("RENAMED", "X-C")
+    headers = "{remove: ['${REMOVED}'], rename: {X-B: '${RENAMED}'}}"
+    settings = f"upstreams: {{a: {{targets: 'a:1'}}}}\nroutes: [{{path: /, upstream: a, request_headers: {headers}}}]"
+    request = explain("GET", "/", "-H", "X-A: 1", "-H", "X-B: 2", settings=settings)["Request to upstream a"]
+    assert "X-A: 1" not in request and "X-C: 2" in request
+
+
 def test_body_of_an_error_is_shown_but_never_that_of_a_file(explain, tmp_path):
     (tmp_path / "private.txt").write_text("CANARY")
     echo = '{set: {X-Echo: "{header.x-echo}"}}'
