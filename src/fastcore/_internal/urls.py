@@ -4,10 +4,12 @@ import re
 from urllib.parse import urlsplit
 
 MASK = "**********"  # The text that is shown in place of a secret. pydantic uses the same text for a SecretStr.
-ENCODING_ADVICE = "check its host and port, and percent-encode special characters in its user name and password"
+ENCODING_ADVICE = "check its host and port, and percent-encode special characters in its user name, password and path"
 
 _SCHEME = re.compile(r"(?:[^:?@]*://)?")
 _HOST = re.compile(r"((\[[^]]*]|[^:/?@]+)(:\d+)?)?(/|$)")
+# An authority that is unlikely to be the start of a user name and password.
+_EVIDENT_HOST = re.compile(r"(localhost|[\w-]+(\.[\w-]+)+|\[[^]]*])(:\d+)?")
 _QUERY_VALUE = re.compile(r"(?:^|&)[^&=@]*=[^&]*")
 
 
@@ -37,9 +39,10 @@ def is_well_formed(url: str) -> bool:
     except ValueError:
         return False
     is_socket_path = parts.scheme == "unix" and not parts.netloc.rpartition("@")[2]
-    return not (
-        ("@" in parts.path and not is_socket_path) or "@" in parts.fragment or _has_at_outside_values(parts.query)
-    )
+    is_web_path = parts.scheme in ("http", "https") and _EVIDENT_HOST.fullmatch(parts.netloc)
+    if "@" in parts.path and not (is_socket_path or is_web_path):
+        return False
+    return "@" not in parts.fragment and not _has_at_outside_values(parts.query)
 
 
 def is_well_formed_http(url: str) -> bool:

@@ -92,6 +92,11 @@ def test_service_rejects_a_malformed_exporter_url_without_quoting_it(url: str) -
     assert not CANARY.search(problem.message)
 
 
+@pytest.mark.parametrize("url", ["https://otel.example/team@corp/v1/traces", "http://localhost:4318/@team/v1/traces"])
+def test_exporter_url_may_have_an_at_sign_in_its_path(url: str) -> None:
+    assert not load_settings(text=json.dumps({"tracing": {"export": url}}), environ={}).problems
+
+
 @pytest.mark.parametrize("url", [*MALFORMED, *OTHER[:4]])
 def test_clients_reject_a_malformed_url_without_quoting_credentials(url: str) -> None:
     with pytest.raises(ValueError, match="URL") as broker:
