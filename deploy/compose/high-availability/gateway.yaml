@@ -29,7 +29,7 @@ upstreams:
     targets: ["realtime-1:8000", "realtime-2:8000"]
     resolve_interval: 2s
     connect_timeout: 1s
-    health_check: {path: /, statuses: [404], interval: 2s}  # Any response shows that a worker is running.
+    health_check: {port: 8001, path: /readyz, interval: 2s}
 
 routes:
   # The real-time server's /api is only for backends, so it has no route.

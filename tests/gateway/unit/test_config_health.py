@@ -169,3 +169,9 @@ def test_reload_that_states_the_default_body_limit_applies_it_to_grpc_calls() ->
     factory, dependencies = RouteFactory(), RouteDependencies(lambda name: None)
     routes = [factory.make(each, dependencies, maybe_yield=no_yield)[0] for each in (implicit, explicit, implicit)]
     assert [route.grpc.unlimited_body for route in routes] == [True, False, True]
+
+
+def test_health_check_port_is_rejected_for_a_unix_socket() -> None:
+    text = "upstreams: {u: {targets: ['unix:/run/a.sock'], health_check: {port: 81}}}\nroutes: [{path: /, upstream: u}]"
+    (problem,) = load_settings("g.yaml", text=text, environ={}).problems
+    assert "health_check.port must not be set" in str(problem)

@@ -399,6 +399,7 @@ changes(
     "upstreams.main.health_check",
     type="tcp",
     path="/health",
+    port=Also(1, interval="1m"),
     host="a.test",
     statuses=["200"],
     interval="1m",

@@ -11,6 +11,10 @@ from typing import Any
 
 import pytest
 
+from fastcore.proxy import Endpoint
+from fastcore_services.gateway.config.health import HealthCheck
+from fastcore_services.gateway.upstreams.probe import probe_target
+from fastcore_services.gateway.upstreams.probe_common import CheckFailedError
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
@@ -315,6 +319,15 @@ def test_hanging_target_is_ejected_and_its_requests_are_retried_on_other_targets
     assert set(send_requests(gateway, 40)) == {200}, "retries must hide the slow target"
     assert len(slow.requests) == 3
     assert all(target_of(view, slow)["ejected_for"] for view in worker_views(gateway).values())
+
+
+def test_health_check_with_a_port_does_not_use_the_port_of_the_target(targets: Any) -> None:
+    target, admin = targets(2)
+    endpoint = Endpoint(("127.0.0.1", target.raw.port))
+    admin.check = "503 No"
+    with pytest.raises(CheckFailedError, match="503"):
+        probe_target(endpoint, HealthCheck(path=CHECK_PATH, port=admin.raw.port))
+    assert (target.checks, admin.checks) == (0, 1)
 
 
 def test_failed_health_check_removes_target_until_it_recovers(start_gateway: Start, targets: Any) -> None:

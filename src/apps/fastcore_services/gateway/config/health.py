@@ -103,6 +103,8 @@ class HealthCheck(Section):
     """
     path: RequestPath = "/"
     """Path of the health check request. It may include a query."""
+    port: Annotated[int, Field(ge=1, le=65_535), Whole] | None = None
+    """Port to check instead of the target's, such as an admin port. The upstream's `tls` and `http2` still apply."""
     host: HostText | None = None
     """Host header of the health check request. The default is the target's address."""
     statuses: Annotated[tuple[Status, ...], Listed, Field(min_length=1)] = ("2xx",)

@@ -28,7 +28,7 @@ def probe_target(
         with gevent.Timeout(check.timeout / 1000, CheckFailedError("the health check timed out")):
             family = socket.AF_UNIX if isinstance(endpoint.address, str) else _family(endpoint.address[0])
             with socket.socket(family) as sock:
-                sock.connect(endpoint.address)
+                sock.connect((endpoint.address[0], check.port) if check.port else endpoint.address)
                 stream = tls.wrap(sock, endpoint.host_name()) if tls else sock
                 if check.type == "tcp":
                     return
