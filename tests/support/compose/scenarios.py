@@ -42,6 +42,12 @@ PAIRS = ("tasks", "realtime", "worker", "app", "gateway")
 KV_NODES = ("kv-1", "kv-2", "kv-3")
 SURVIVORS = (*(f"{kind}-2" for kind in PAIRS), "kv-3")
 """The instances that are spared after the rolling restart. A leak shows only in a process that keeps running."""
+SMALL_BUFFERS = {
+    "realtime": {"FASTCORE_REALTIME_MEMORY_RING": "1MB"},
+    "kv": {"FASTCORE_KV_SNAPSHOT_LOG_SIZE": "2MB"},
+}
+"""With their default size of 64 MB, these buffers would still be filling at the end, which looks like a leak."""
+TCP_ESTABLISHED, TCP_LISTEN = "01", "0A"  # in /proc/net/tcp
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -51,6 +57,10 @@ class Usage(msgspec.Struct):
     megabytes: float
     """Anonymous and shared memory. Pages that several processes share are counted once."""
     descriptors: float
+    """Open descriptors, except `clients`."""
+    clients: float
+    """Established connections that the service has accepted. They move to a survivor when other instances are killed.
+    Each is counted in the `descriptors` of the side that opened it."""
 
 
 class Result(msgspec.Struct):
@@ -75,6 +85,8 @@ class Scenario:
         self.problems: list[str] = []
         self.samples: dict[str, list[Usage]] = defaultdict(list)
         self._pids: dict[str, set[int]] = {}
+        for instance, service in self.services.items():
+            service.definition.setdefault("environment", {}).update(SMALL_BUFFERS.get(instance.partition("-")[0], {}))
         self.deployment.up()
         if "kv-1" in self.services:
             bootstrap = self.deployment.execute("kv-1", "fastcore", "kv", "bootstrap", "--wait", "120")
@@ -203,13 +215,28 @@ class Scenario:
         return Result(self.faults, orders, self.problems, usage)
 
 
+def accepted_connections(pid: int) -> set[str]:
+    """Return the established connections to the listening ports of a process's network namespace, as `socket:[N]`."""
+    tables = (Path(f"/proc/{pid}/net", name) for name in ("tcp", "tcp6"))
+    rows = [line.split() for table in tables if table.exists() for line in table.read_text().splitlines()[1:]]
+    sockets = [(row[1].partition(":")[2], row[3], row[9]) for row in rows]
+    listening = {port for port, state, _ in sockets if state == TCP_LISTEN}
+    return {f"socket:[{inode}]" for port, state, inode in sockets if state == TCP_ESTABLISHED and port in listening}
+
+
 def measure(pids: Iterable[int]) -> Usage:
-    usage = Usage(0, 0)
+    usage = Usage(0, 0, 0)
     for pid in pids:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             sizes = re.findall(r"Pss_(?:Anon|Shmem): +(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text())
             usage.megabytes += sum(map(int, sizes)) / 1024
-            usage.descriptors += len(list(Path(f"/proc/{pid}/fd").iterdir()))
+            clients = accepted_connections(pid)
+            for link in Path(f"/proc/{pid}/fd").iterdir():
+                with contextlib.suppress(FileNotFoundError):
+                    if str(link.readlink()) in clients:
+                        usage.clients += 1
+                    else:
+                        usage.descriptors += 1
     return usage
 
 
@@ -219,6 +246,7 @@ def medians_by_quarter(samples: list[Usage]) -> list[Usage]:
         Usage(
             round(statistics.median(each.megabytes for each in quarter), 1),
             statistics.median(each.descriptors for each in quarter),
+            statistics.median(each.clients for each in quarter),
         )
         for quarter in quarters
     ]
