@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from fastcore_services.common.runtime.exits import UNAVAILABLE
 from tests.support.compose import project
 from tests.support.postgres_server import binary
 from tests.support.processes import ROOT, children
@@ -186,19 +187,26 @@ class Deployment:
             self.wait_for_command(name, *command)
 
     def wait_for_command(self, name: str, *command: str) -> None:
-        """Repeat a command in a service until it succeeds."""
-        process = self.services[name].process
-        assert process is not None
+        """Repeat a command in a service until it succeeds.
+
+        A service that exits because a dependency is still starting is started again, as its restart policy demands.
+        """
+        service = self.services[name]
 
         def succeeds() -> bool:
+            assert service.process is not None
             if self.execute(name, *command).returncode == 0:
                 return True
             # Each attempt starts a program, so frequent attempts would take the CPU from the starting services.
             try:
-                status = process.wait(0.5)
+                status = service.process.wait(0.5)
             except subprocess.TimeoutExpired:
                 return False
-            raise AssertionError(f"{name} exited with status {status}; see {self.services[name].log}")
+            assert status == UNAVAILABLE, f"{name} exited with status {status}; see {service.log}"
+            assert service.definition["restart"] == "unless-stopped", f"Compose would not restart {name}"
+            self._remove(service, 0)
+            self.start(name)
+            return False
 
         eventually(succeeds, f"{' '.join(command)} to succeed in {name}", START_SECONDS)
 

@@ -164,7 +164,8 @@ class Scenario:
         if ended := self._pids.get(name, set()) - pids:
             self.problems.append(f"the processes {sorted(ended)} of {name} ended without a fault")
         self._pids[name] = pids
-        self.samples[name].append(measure(pids))
+        self.samples[name].append(usage := measure(pids))
+        progress(f"{name} uses {usage.megabytes:.1f} MB, {usage.descriptors} + {usage.clients} descriptors")
 
     def get(self, url: str, variable: str = "CONTROL_TOKEN") -> Any:
         headers = {"Authorization": f"Bearer {self.deployment.secrets[variable]}"}
