@@ -142,6 +142,8 @@ def test_gateway_serves_http2_and_brotli_and_verifies_upstreams_with_the_cas_of_
     )
     port = serve("gateway", settings)
     context = ssl.create_default_context(cafile=ca_file)
+    # The threaded websockets client occasionally fails if a TLS 1.3 session ticket arrives while it sends its request.
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
     with connect(f"wss://127.0.0.1:{port}/connection/websocket", ssl=context, proxy=None) as client:
         client.send('{"id": 1, "connect": {}}')
         assert '"client"' in client.recv(SECONDS)
