@@ -104,3 +104,8 @@ def test_clients_reject_a_malformed_url_without_quoting_credentials(url: str) ->
     with pytest.raises(ValueError, match="URL") as limiter:
         _client(url.replace("http", "redis"), {})
     assert not CANARY.search(f"{broker.value} {limiter.value}")
+
+
+@pytest.mark.parametrize("text", ["script: line?break 1", "no key matches user:?a*", "was it reloaded?"])
+def test_question_mark_outside_a_url_is_not_masked(text: str) -> None:
+    assert mask_text(text) == text

@@ -27,8 +27,12 @@ matches the end of a longer name, so "token" covers "access_token".
 """
 
 _WORD = re.compile(r'[^\s"]+')
-# A scheme, a query, or a user name and password without a scheme.
-_URL_SYNTAX = re.compile(r"://|\?[\w%.~\[\]-]{1,128}[=&]|[\w/]\?[\w%=&~./+-]|^['(]?[\w%-]*:[^@]+@")
+_URL_SYNTAX = re.compile(
+    r"://"
+    r"|\?[\w%.~\[\]-]{1,128}[=&]"  # a query with parameters
+    r"|(?:^[^?/]*/[^?]*|:\d{1,5})\?[\w%=&~./+-]"  # any query after a path or a port
+    r"|^['(]?[\w%-]*:[^@]+@"  # a user name and password without a scheme
+)
 _CREDENTIAL = re.compile(r"""((?i:password) ?= ?|\b(?:Bearer|Basic) (?=[\w.~+/=-]{8}))('(?:[^'\\]|\\.)*'|[^\s"'&]+)""")
 # Redis's "unknown command" error echoes the arguments, including a password. This happens for HELLO before Redis 6, and
 # if AUTH or HELLO has been renamed.
