@@ -7,6 +7,7 @@ import math
 import os
 import socket
 import ssl
+import weakref
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -142,6 +143,8 @@ class BaseConnection:
             sock.close()
             raise
         self._sock = sock
+        # In a reference cycle, the socket could be finalized before `__del__` runs, and emit a ResourceWarning.
+        weakref.finalize(self, sock.close).atexit = False  # Other exit handlers may still enqueue jobs.
 
     def _start_tls_op(self, sock: socket.socket, tls: TlsSession) -> Operation[None]:
         data = b""

@@ -7,6 +7,7 @@ import sys
 import threading
 from collections.abc import Callable
 
+from fastcore.tasks._internal.connection import Connection
 from fastcore.tasks.client import Client
 from tests.support.forks import run_in_child
 from tests.support.tasks.fake_broker import (
@@ -81,3 +82,20 @@ def test_garbage_collected_client_closes_its_connection(serve: Callable[..., Fak
     Client(serve(note).url).call("PUSH")
     gc.collect()
     assert ended.wait(SECONDS)
+
+
+def test_connection_in_a_reference_cycle_is_collected_without_a_resource_warning(
+    serve: Callable[..., FakeBroker],
+) -> None:
+    def reply_once(connection: ServerConnection) -> None:
+        connection.greet()
+        connection.reply()
+
+    (address,) = Client(serve(reply_once).url).addresses
+    gc.collect()
+    connection = Connection(address, {"v": 2}, SECONDS)
+    gc.collect(0)  # The socket is now in a younger generation, which a full collection finalizes first.
+    connection.request(b"PUSH\r\n")
+    connection.error = ValueError(connection)  # The traceback of a real error refers to the connection as well.
+    del connection
+    gc.collect()  # pytest fails the test if this emits a warning.
