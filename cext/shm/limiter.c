@@ -290,28 +290,45 @@ void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t finge
     } while (e && state > charge && !swap_state(e, state, state - charge));
 }
 
+void fc_limiter_limit_hit(fc_limiter_limit *limit, uint64_t now_ns)
+{
+    uint64_t key = limit->fingerprint;
+    limit->full = limit->windows
+                      ? !fc_windows_hit(limit->windows, limit->window, key, now_ns, limit->cost, &limit->result)
+                      : !fc_limiter_hit(limit->limiter, limit->quota, key, now_ns, limit->cost, &limit->result);
+}
+
+void fc_limiter_limit_peek(fc_limiter_limit *limit, uint64_t now_ns)
+{
+    if (limit->windows)
+        fc_windows_peek(limit->windows, limit->window, limit->fingerprint, now_ns, limit->cost, &limit->result);
+    else
+        fc_limiter_peek(limit->limiter, limit->quota, limit->fingerprint, now_ns, limit->cost, &limit->result);
+}
+
+void fc_limiter_limit_refund(const fc_limiter_limit *limit, uint64_t charged_ns)
+{
+    if (limit->windows)
+        fc_windows_refund(limit->windows, limit->window, limit->fingerprint, charged_ns, limit->cost);
+    else
+        fc_limiter_refund(limit->limiter, limit->quota, limit->fingerprint, limit->cost);
+}
+
 bool fc_limiter_hit_all(fc_limiter_limit *limits, uint32_t n, uint64_t now_ns)
 {
     bool allowed = true;
-    for (uint32_t i = 0; i < n; i++) {
-        fc_limiter_limit *limit = &limits[i];
-        fc_limiter_peek(limit->limiter, limit->quota, limit->fingerprint, now_ns, limit->cost, &limit->result);
-        limit->full = false;
-        allowed = allowed && limit->result.allowed;
+    for (uint32_t i = 0; n > 1 && i < n; i++) {
+        fc_limiter_limit_peek(&limits[i], now_ns);
+        limits[i].full = false;
+        allowed = allowed && limits[i].result.allowed;
     }
     for (uint32_t i = 0; allowed && i < n; i++) {
-        fc_limiter_limit *limit = &limits[i];
-        limit->full =
-            !fc_limiter_hit(limit->limiter, limit->quota, limit->fingerprint, now_ns, limit->cost, &limit->result);
-        if (limit->result.allowed)
-            continue;
-        allowed = false;
-        for (uint32_t k = 0; k < i; k++) {
-            fc_limiter_limit *charged = &limits[k];
-            if (!charged->full)
-                fc_limiter_refund(charged->limiter, charged->quota, charged->fingerprint, charged->cost);
-            fc_limiter_peek(charged->limiter, charged->quota, charged->fingerprint, now_ns, charged->cost,
-                            &charged->result);
+        fc_limiter_limit_hit(&limits[i], now_ns);
+        allowed = limits[i].result.allowed;
+        for (uint32_t k = 0; !allowed && k < i; k++) {
+            if (!limits[k].full)
+                fc_limiter_limit_refund(&limits[k], now_ns);
+            fc_limiter_limit_peek(&limits[k], now_ns);
         }
     }
     return allowed;

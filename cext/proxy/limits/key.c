@@ -31,6 +31,14 @@ static bool is_reported(const fc_limit_use *use, bool all)
 
 static uint64_t ceil_seconds(uint64_t ns) { return ns / FC_NS_PER_S + (ns % FC_NS_PER_S != 0); }
 
+/* Return a rejected request's wait in seconds. A sliding window's wait ends one nanosecond after an entry expires. That
+ * nanosecond passes before the response arrives, and rounding it up would report a wait longer than the period. */
+static uint64_t retry_seconds(const fc_limit_use *use)
+{
+    uint64_t ns = use->result.retry_ns;
+    return ceil_seconds(use->limit->windows && ns > 1 ? ns - 1 : ns);
+}
+
 static uint64_t clamp_integer(uint64_t v) { return v < FC_LIMIT_INT_MAX ? v : FC_LIMIT_INT_MAX; }
 
 static void put_state(fc_text *out, const fc_limit_use *use)
@@ -43,7 +51,7 @@ static void put_state(fc_text *out, const fc_limit_use *use)
     fc_text_u64(out, clamp_integer(a->remaining));
     if (use->limit->table && until != FC_GCRA_NEVER) { /* Concurrency limits have no reset time. */
         FC_TEXT_LIT(out, ";t=");
-        fc_text_u64(out, clamp_integer(ceil_seconds(until)));
+        fc_text_u64(out, clamp_integer(a->allowed ? ceil_seconds(until) : retry_seconds(use)));
     }
 }
 
@@ -85,7 +93,7 @@ uint64_t fc_limit_retry_after(const fc_limit_use *uses, uint32_t n)
         const fc_limit_use *use = &uses[i];
         if (use->limit->dry_run || use->result.allowed || use->result.retry_ns == FC_GCRA_NEVER)
             continue;
-        uint64_t seconds = ceil_seconds(use->result.retry_ns);
+        uint64_t seconds = retry_seconds(use);
         wait = seconds > wait ? seconds : wait;
     }
     return wait;

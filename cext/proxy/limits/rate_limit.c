@@ -88,6 +88,24 @@ static uint64_t key_fingerprint(const fc_exchange *ex, const fc_limit *limit)
 
 /* --- charging ----------------------------------------------------------------------------------------------------- */
 
+static fc_limiter_limit rate_of(const fc_limit_use *use)
+{
+    const fc_limit *limit = use->limit;
+    return (fc_limiter_limit){.limiter = limit->table,
+                              .quota = &limit->quota,
+                              .windows = limit->windows,
+                              .window = &limit->window,
+                              .fingerprint = use->fingerprint,
+                              .cost = limit->cost};
+}
+
+static void peek(fc_limit_use *use, uint64_t now_ns)
+{
+    fc_limiter_limit rate = rate_of(use);
+    fc_limiter_limit_peek(&rate, now_ns);
+    use->result = rate.result;
+}
+
 static void acquire_permit(fc_limit_use *use)
 {
     const fc_limit *limit = use->limit;
@@ -106,9 +124,8 @@ static void acquire_permit(fc_limit_use *use)
 /* Fill in the result of a distributed limit from its last known state, for the RateLimit headers. */
 static void fill_distributed_result(fc_limit_use *use, uint64_t now_ns, bool allowed, uint64_t left, uint64_t until_ns)
 {
-    const fc_limit *limit = use->limit;
     fc_gcra_result *a = &use->result;
-    fc_limiter_peek(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, a);
+    peek(use, now_ns);
     a->remaining = a->remaining + left < a->limit ? a->remaining + left : a->limit;
     if (!allowed && a->retry_ns == 0)
         a->retry_ns = until_ns > now_ns ? until_ns - now_ns : 1;
@@ -125,11 +142,15 @@ static void refund(fc_limit_use *use, uint64_t now_ns)
         use->permit = -1;
     }
     if (use->charged) {
-        if (use->allowance)
+        fc_limiter_limit rate = rate_of(use);
+        if (!use->allowance)
+            fc_limiter_limit_refund(&rate, use->charged_ns);
+        else if (!limit->windows)
             fc_allowance_refund(limit->allowances, use->fingerprint, now_ns, limit->cost);
-        else
-            fc_limiter_refund(limit->table, &limit->quota, use->fingerprint, limit->cost);
-        fc_limiter_peek(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, &use->result);
+        peek(use, now_ns);
+        /* The summary of a distributed sliding window does not show the refund until Redis has replied. */
+        if (use->allowance && limit->windows && use->result.remaining + limit->cost <= use->result.limit)
+            use->result.remaining += limit->cost;
         /* The peek tested whether a further request would pass. This request did pass the limit, so report it as
          * allowed. */
         use->result.allowed = true;
@@ -180,8 +201,7 @@ static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state,
         } else if (use->charged || limit->dry_run) {
             continue;
         } else if (limit->table) {
-            rates[len] = (fc_limiter_limit){
-                .limiter = limit->table, .quota = &limit->quota, .fingerprint = use->fingerprint, .cost = limit->cost};
+            rates[len] = rate_of(use);
             by_rate[len++] = use;
         } else if (use->permit < 0) {
             acquire_permit(use);
@@ -192,13 +212,13 @@ static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state,
         allowed = fc_limiter_hit_all(rates, len, now_ns);
     else
         for (uint32_t i = 0; i < len; i++) {
-            fc_limiter_peek(rates[i].limiter, rates[i].quota, rates[i].fingerprint, now_ns, rates[i].cost,
-                            &rates[i].result);
+            fc_limiter_limit_peek(&rates[i], now_ns);
             allowed = allowed && rates[i].result.allowed;
         }
     for (uint32_t i = 0; i < len; i++) {
         by_rate[i]->result = rates[i].result;
         by_rate[i]->charged = allowed && !needs_fetch && !rates[i].full;
+        by_rate[i]->charged_ns = now_ns;
     }
     return !allowed ? REFUSED : needs_fetch ? NEEDS_FETCH : CHARGED;
 }
@@ -206,14 +226,17 @@ static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state,
 static void check_dry_run(struct fc_limit_state *state, fc_limit_use *use, uint64_t now_ns)
 {
     const fc_limit *limit = use->limit;
-    if (use->decided)
+    if (use->decided) {
         use->decided = false;
-    else if (limit->table)
-        use->charged =
-            fc_limiter_hit(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, &use->result) &&
-            use->result.allowed;
-    else
+    } else if (limit->table) {
+        fc_limiter_limit rate = rate_of(use);
+        fc_limiter_limit_hit(&rate, now_ns);
+        use->result = rate.result;
+        use->charged = !rate.full && rate.result.allowed;
+        use->charged_ns = now_ns;
+    } else {
         acquire_permit(use);
+    }
     if (!use->result.allowed && !state->dry_run_exceeded)
         state->dry_run_exceeded = limit;
 }
@@ -262,6 +285,10 @@ static bool add_quota_request(fc_quota_wait *wait, const fc_exchange *ex, const 
                                   .cost = limit->cost,
                                   .lease_ns = limit->lease_ns,
                                   .quota = limit->quota,
+                                  .window_limit = limit->window.limit,
+                                  .window_ns = limit->window.period_ns,
+                                  .charged_ns = use->charged_ns,
+                                  .refund = use->charged,
                                   .reject_when_full = limit->reject_when_full,
                                   .name_at = (uint32_t)wait->text.len,
                                   .name_len = (uint32_t)limit->shared_name.n};
@@ -274,6 +301,23 @@ static bool add_quota_request(fc_quota_wait *wait, const fc_exchange *ex, const 
     }
     request->text_len = (uint32_t)(wait->text.len - request->text_at);
     return ok;
+}
+
+/* Refund all limits of a request that will not be served. If the queue is full, the units of distributed sliding
+ * windows stay charged. */
+static void refund_all(fc_exchange *ex, struct fc_limit_state *state, uint64_t now_ns)
+{
+    for (uint32_t i = 0; i < state->n; i++) {
+        fc_limit_use *use = &state->uses[i];
+        fc_quota_wait *wait = NULL;
+        if (use->charged && use->allowance && use->limit->windows)
+            wait = fc_quota_wait_new(proxy_of(ex->req)->quotas, NULL, NULL);
+        if (wait && add_quota_request(wait, ex, use))
+            fc_quota_submit(wait);
+        else if (wait)
+            fc_quota_cancel(wait, false);
+        refund(use, now_ns);
+    }
 }
 
 static void on_complete(fc_quota_wait *wait);
@@ -289,8 +333,7 @@ static void wait_for_quota(fc_exchange *ex, struct fc_limit_state *state)
     if (!ok) {
         if (wait)
             fc_quota_cancel(wait, false);
-        for (uint32_t i = 0; i < state->n; i++)
-            refund(&state->uses[i], exchange_loop(ex)->now_ns);
+        refund_all(ex, state, exchange_loop(ex)->now_ns);
         proxy_send_error(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a distributed rate limit check",
                          "Retry-After: 1\r\n");
         return;
@@ -317,8 +360,7 @@ static bool decide(fc_exchange *ex, struct fc_limit_state *state)
             if (use->limit->allowances && !use->result.limit)
                 fill_distributed_result(use, now_ns, true, 0, now_ns);
         }
-        for (uint32_t i = 0; i < state->n; i++)
-            refund(&state->uses[i], now_ns);
+        refund_all(ex, state, now_ns);
         reject(ex, state);
         return false;
     case NEEDS_FETCH:
@@ -335,11 +377,12 @@ static bool decide(fc_exchange *ex, struct fc_limit_state *state)
 
 /* Mark a limit as charged with units that Redis granted to this request. They bypass the allowance, where they could
  * expire, or be taken by another request, before this one resumes. */
-static void accept_grant(fc_limit_use *use, uint64_t now_ns)
+static void accept_grant(fc_limit_use *use, const fc_quota_request *request, uint64_t now_ns)
 {
     uint64_t left, until_ns;
     fc_allowance_take(use->limit->allowances, use->fingerprint, now_ns, 0, &left, &until_ns);
     use->charged = use->allowance = use->decided = true;
+    use->charged_ns = request->charged_ns;
     fill_distributed_result(use, now_ns, true, left, now_ns);
 }
 
@@ -350,7 +393,7 @@ static void on_complete(fc_quota_wait *wait)
     const fc_quota_request *request = wait->requests;
     for (uint32_t i = state->first; i < state->n; i++)
         if (needs_quota(&state->uses[i]) && request++->granted)
-            accept_grant(&state->uses[i], exchange_loop(ex)->now_ns);
+            accept_grant(&state->uses[i], request - 1, exchange_loop(ex)->now_ns);
     state->wait = NULL;
     ex->state = EX_ROUTE;
     if (!decide(ex, state))

@@ -1,7 +1,7 @@
 """Rate limiters and concurrency limiters.
 
-Rate limits use the generic cell rate algorithm (GCRA), which keeps one 64-bit timestamp per key. With a shared Region,
-limits are exact across processes. See fc/shm/gcra.h for the algorithm and fc/shm/limiter.h for the table.
+A rate limit is a sliding window log (fc/shm/window.h) or, if it has a burst, uses the generic cell rate algorithm
+(GCRA; fc/shm/gcra.h and fc/shm/limiter.h). With a shared Region, limits are exact across processes.
 """
 
 from fastcore.limiter._limiter import CAPACITY, Counts, Gcra, RateLimiter, RateLimitResult, RateLimitResults, RateLimits

@@ -29,6 +29,34 @@ cdef extern from "fc/shm/gcra.h" nogil:
     void fc_gcra_peek(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_result *a)
 
 
+cdef extern from "fc/shm/window.h" nogil:
+    enum:
+        FC_WINDOW_VERSION
+    ctypedef struct fc_window:
+        uint64_t limit
+        uint64_t period_ns
+        bint monotonic
+        bint admit_when_full
+    ctypedef struct fc_windows:
+        void *head
+        uint32_t capacity
+        fc_hash_key key
+        uint64_t full
+        uint64_t reclaimed
+    ctypedef struct fc_window_usage:
+        uint64_t used, oldest_units, oldest_ns, newest_ns
+        bint charged
+    uint64_t fc_windows_size(uint64_t keys, uint64_t spare)
+    int fc_windows_open(fc_windows *t, void *base, uint64_t keys, uint64_t spare, const fc_hash_key *key)
+    bint fc_windows_hit(
+        fc_windows *t, const fc_window *w, uint64_t key, uint64_t now_ns, uint64_t cost, fc_gcra_result *a
+    )
+    bint fc_windows_reset(fc_windows *t, uint64_t key, uint64_t now_ns)
+    uint64_t fc_windows_count(const fc_windows *t, uint64_t now_ns)
+    void fc_windows_get(fc_windows *t, uint64_t key, uint64_t now_ns, fc_window_usage *usage)
+    void fc_windows_set(fc_windows *t, uint64_t key, uint64_t now_ns, const fc_window_usage *usage)
+
+
 cdef extern from "fc/shm/limiter.h" nogil:
     enum:
         FC_LIMITER_EBUSY
@@ -49,6 +77,8 @@ cdef extern from "fc/shm/limiter.h" nogil:
     ctypedef struct fc_limiter_limit:
         fc_limiter *limiter
         const fc_gcra *quota
+        fc_windows *windows
+        const fc_window *window
         uint64_t fingerprint
         uint64_t cost
         fc_gcra_result result
@@ -63,6 +93,7 @@ cdef extern from "fc/shm/limiter.h" nogil:
     void fc_limiter_peek(
         const fc_limiter *l, const fc_gcra *quota, uint64_t key, uint64_t now_ns, uint64_t cost, fc_gcra_result *a
     )
+    void fc_limiter_limit_peek(fc_limiter_limit *limit, uint64_t now_ns)
     bint fc_limiter_hit_all(fc_limiter_limit *limits, uint32_t n, uint64_t now_ns)
     bint fc_limiter_update(
         fc_limiter *l, uint64_t key, uint64_t now_ns,
@@ -86,6 +117,11 @@ cdef class RateLimiter:
     # Rate and burst parameters for calls that pass the current time as `now`. Unlike the monotonic clock, such times
     # may go backwards between calls.
     cdef fc_gcra explicit_gcra
+    # A sliding window uses these three instead of the three above. `windows.head` is NULL for GCRA.
+    cdef fc_windows windows
+    cdef fc_window monotonic_window
+    cdef fc_window explicit_window
+    cdef uint64_t next_warning_ns  # The monotonic time before which a full table is not logged again.
     cdef fc_hash_key keys[4]  # Random hash seeds, one for each type of rate limit key: str, bytes, int, tuple.
     cdef char *base
     cdef uint64_t size

@@ -1,6 +1,6 @@
 """The implementation of `fastcore.limiter`. Import these names from that package."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Coroutine, Iterable, Iterator
 from typing import Any, Final, Literal, NamedTuple, Never, Self, final
 
 from fastcore.limiter.quota import Quota
@@ -41,7 +41,7 @@ class RateLimitResult:
         """Whether the request was allowed."""
     @property
     def limit(self) -> int:
-        """The burst size: the maximum number of units allowed at once."""
+        """The maximum number of units allowed at once: the size of the window or of the burst."""
     @property
     def remaining(self) -> int:
         """The quota that is still available to the key, in the same units as a request's `cost`."""
@@ -50,7 +50,7 @@ class RateLimitResult:
         """Seconds until the request would be allowed: 0.0 if it was, inf if its cost exceeds `limit`."""
     @property
     def reset_after(self) -> float:
-        """Seconds until the quota is fully replenished."""
+        """Seconds until the oldest request leaves the sliding window or, with a burst, until the quota is full."""
     @property
     def enforced(self) -> bool: ...
     def __bool__(self) -> bool: ...
@@ -60,6 +60,11 @@ class RateLimitResult:
     def __eq__(self, other: object, /) -> bool: ...
     def __ne__(self, other: object, /) -> bool: ...
     def __hash__(self) -> int: ...
+
+def result_from_ns(
+    allowed: bool, limit: int, remaining: int, retry_ns: int, reset_ns: int, enforced: bool = True
+) -> RateLimitResult:
+    """Create a RateLimitResult from durations in nanoseconds. A `retry_ns` of 2**64 - 1 means never."""
 
 @final
 class Gcra:
@@ -98,19 +103,26 @@ class Gcra:
 class RateLimiter:
     """A rate limiter that allows each key `rate` units per `period` seconds.
 
+    Without `burst`, it is a sliding window: no interval of `period` seconds admits more than `rate` units.
+
     Keys are str, bytes, int or tuples of these. "1", b"1", 1 and ("1",) are distinct, but True equals 1. Only a 64-bit
     hash of each is stored, computed with a random key.
 
     Args:
-        burst: Maximum number of units allowed at once. Defaults to `rate`.
+        burst: Selects GCRA, a token bucket, which allows this many units at once and replenishes them evenly. An
+            interval of `period` seconds can then admit `burst + rate` units.
         region: Shared memory, to enforce the limit across processes. The limit holds even if a process is killed during
-            a call. By default the state is private to this object.
-        name: Limiters with the same section and name share their state, even if the quota changes. Unnamed limiters
-            share it only if their quotas are equal.
+            a call. By default the state is private to this object, and a forked child continues with its own copy.
+        name: Limiters with the same section, name and algorithm share their state, even if the quota changes. Unnamed
+            limiters share it only if their quotas are equal.
         section: Name of the section in `region`.
-        capacity: Number of active keys that the table can hold, at 32 bytes each. Keys with a fully replenished quota
-            need no space. All users of a section must pass the same value.
-        on_table_full: Whether new keys are allowed ("open") or rejected ("closed") while the table is full.
+        capacity: Number of active keys that the table can hold, at 92 bytes each, or 32 with `burst`. Keys with a fully
+            replenished quota need no space. The default is 65,536, or 1,048,576 for a private sliding window. All
+            users of a section must pass the same value.
+        log_entries: Number of requests that the sliding windows of all keys can record, beyond two per key, at 24 bytes
+            each. Further requests count for up to one period too long. Defaults to `capacity`, and at least 16,384.
+        on_table_full: Whether new keys are rejected ("closed") or allowed without a limit ("open") while the table is
+            full. Both are logged, at most once a minute.
 
     Raises:
         ValueError: An argument is out of range.
@@ -125,8 +137,9 @@ class RateLimiter:
         *,
         name: str = "",
         section: str = "limiter",
-        capacity: int = ...,
-        on_table_full: Literal["open", "closed"] = "open",
+        capacity: int | None = None,
+        log_entries: int | None = None,
+        on_table_full: Literal["open", "closed"] = "closed",
     ) -> RateLimiter: ...
     @property
     def quota(self) -> Quota: ...
@@ -134,14 +147,14 @@ class RateLimiter:
     def name(self) -> str: ...
     @classmethod
     def parse(cls, text: str, **options: Any) -> Self:
-        """Create a limiter from a quota such as "100/minute burst 200". `options` are passed to the constructor."""
+        """Create a limiter from a quota such as "100/minute". `options` are passed to the constructor."""
     def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResult:
         """Charge `cost` units to `key` if the limit allows it.
 
         Args:
-            cost: A non-negative int. A cost of 0 is always allowed, and a cost above the burst never is.
+            cost: A non-negative int. A cost of 0 is always allowed, and a cost above the limit never is.
             now: The current time in seconds. Defaults to the monotonic clock. Use one clock per table. If it steps back
-                by more than a minute, affected keys are treated as just exhausted at the new time.
+                by more than a minute, the usage of affected keys counts from the new time.
 
         Returns:
             A RateLimitResult, which is truthy if the request was allowed.
@@ -155,6 +168,15 @@ class RateLimiter:
         """Return whether `hit` would be allowed, without charging the key."""
     def reset(self, key: _Key, now: float | None = None) -> bool:
         """Restore the key's full quota. Return True if the key had used any of it."""
+    def wait(self, key: _Key, cost: int = 1, timeout: float | None = None) -> RateLimitResult:
+        """Sleep until `hit` allows the request, and return its result.
+
+        Returns the rejection at once if the request cannot be allowed within `timeout` seconds (None means no limit).
+        """
+    def wait_async(
+        self, key: _Key, cost: int = 1, timeout: float | None = None
+    ) -> Coroutine[Any, Any, RateLimitResult]:
+        """Return a coroutine that does the same as `wait` without blocking asyncio. Cancelling it charges nothing."""
     def counts(self, now: float | None = None) -> Counts:
         """Return statistics on the keys that the limiter tracks. This scans its hash table, at about 1 ms per 10 MB."""
 
@@ -174,6 +196,8 @@ class RateLimitResults:
     def __len__(self) -> int: ...
     def __getitem__(self, index: Any, /) -> Any: ...
     def __iter__(self) -> Iterator[RateLimitResult]: ...
+    def __eq__(self, other: object, /) -> bool: ...
+    def __hash__(self) -> int: ...
 
 @final
 class RateLimits:
@@ -203,3 +227,12 @@ class RateLimits:
         """Return whether `hit` would be allowed, without charging the key."""
     def reset(self, key: _Key, now: float | None = None) -> bool:
         """Restore the key's full quota in every limit. Return True if the key had used any of it."""
+    def wait(self, key: _Key, cost: int = 1, timeout: float | None = None) -> RateLimitResults:
+        """Sleep until `hit` allows the request, and return its result.
+
+        Returns the rejection at once if the request cannot be allowed within `timeout` seconds (None means no limit).
+        """
+    def wait_async(
+        self, key: _Key, cost: int = 1, timeout: float | None = None
+    ) -> Coroutine[Any, Any, RateLimitResults]:
+        """Return a coroutine that does the same as `wait` without blocking asyncio. Cancelling it charges nothing."""

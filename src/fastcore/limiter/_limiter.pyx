@@ -1,5 +1,6 @@
 """The implementation of `fastcore.limiter`. Import these names from that package."""
 
+import logging
 import os
 from collections import namedtuple
 
@@ -13,12 +14,18 @@ from libc.string cimport memcpy
 from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_PRIVATE, PROT_READ, PROT_WRITE, mmap, munmap
 
 from fastcore._internal.cbase cimport fc_monotonic_ns
+from fastcore.limiter import waiting
 from fastcore.limiter.quota import Quota
 from fastcore.shm import RegionError
 
-# Default number of keys that a rate limiter can track at once. A table of this size reserves 2 MB of address space, but
-# its pages use memory only once they are touched.
+# Default number of keys that a rate limiter can track at once. Pages use memory only once they are touched.
 CAPACITY = 65536
+# A sliding window touches its pages in order, so a private one can reserve more. It grows to at most 122 MB.
+cdef uint64_t PRIVATE_WINDOW_CAPACITY = 1 << 20
+cdef uint64_t LOG_ENTRIES_MIN = 16384
+cdef uint64_t WARNING_INTERVAL_NS = 60_000_000_000
+
+cdef object log = logging.getLogger("fastcore.limiter")
 
 cdef enum:
     # Maximum number of limiters in one RateLimits object, which keeps their state in a stack array of this size.
@@ -29,7 +36,7 @@ cdef uint64_t USE_MONOTONIC = <uint64_t>-1
 cdef double NS = 1e9
 cdef object INFINITE = float("inf")
 
-Counts = namedtuple("Counts", ["capacity", "live", "full", "reclaimed"])
+Counts = namedtuple("Counts", ["capacity", "live", "full", "reclaimed"], module="fastcore.limiter")
 Counts.__doc__ = """Usage statistics of a rate limiter's table.
 
 Attributes:
@@ -65,7 +72,7 @@ cdef class RateLimitResult:
 
     @property
     def limit(self):
-        """The burst size: the maximum number of units allowed at once."""
+        """The maximum number of units allowed at once: the size of the window or of the burst."""
         return self.a.limit
 
     @property
@@ -80,7 +87,7 @@ cdef class RateLimitResult:
 
     @property
     def reset_after(self):
-        """Seconds until the quota is fully replenished."""
+        """Seconds until the oldest request leaves the sliding window or, with a burst, until the quota is full."""
         return seconds(self.a.reset_ns)
 
     def __bool__(self):
@@ -107,6 +114,10 @@ cdef class RateLimitResult:
     def __hash__(self):
         return hash(as_tuple(self))
 
+    def __reduce__(self):
+        cdef const fc_gcra_result *a = &self.a
+        return result_from_ns, (self.allowed, self.limit, self.remaining, a.retry_ns, a.reset_ns, self.enforced)
+
     def __repr__(self):
         return (
             f"RateLimitResult(allowed={self.allowed}, limit={self.limit}, remaining={self.remaining}, "
@@ -130,6 +141,13 @@ cdef inline RateLimitResult make_result(const fc_gcra_result *a, bint enforced):
     result.a = a[0]
     result.enforced = enforced
     return result
+
+
+def result_from_ns(bint allowed, uint64_t limit, uint64_t remaining, uint64_t retry_ns, uint64_t reset_ns,
+                   bint enforced=True):
+    """Create a RateLimitResult from durations in nanoseconds. A `retry_ns` of 2**64 - 1 means never."""
+    cdef fc_gcra_result a = fc_gcra_result(limit, remaining, retry_ns, reset_ns, allowed, False)
+    return make_result(&a, enforced)
 
 
 cdef inline uint64_t cost_of(object cost) except? 0:
@@ -162,9 +180,9 @@ cdef uint64_t time_of(object now) except? 0:
 cdef int init_gcra(fc_gcra *gcra, quota) except -1:
     rate, period_ns = quota.as_ratio()
     too_long = f"quota {quota}: the period and burst refill time must be 1 to {FC_GCRA_TIME_MAX} ns (146 years)"
-    if not (0 < period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64):
+    if not (0 < period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.limit < 1 << 64):
         raise ValueError(too_long)
-    if not fc_gcra_init(gcra, rate, period_ns, quota.burst):
+    if not fc_gcra_init(gcra, rate, period_ns, quota.limit):
         raise ValueError(too_long)
     return 0
 
@@ -188,6 +206,9 @@ cdef class Gcra:
     def __cinit__(self, quota):
         init_gcra(&self.gcra, quota)
         self.quota = quota
+
+    def __reduce__(self):
+        return Gcra, (self.quota,)
 
     @property
     def span_ns(self):
@@ -277,19 +298,26 @@ cdef object encode_part(object o, Part *part):
 cdef class RateLimiter:
     """A rate limiter that allows each key `rate` units per `period` seconds.
 
+    Without `burst`, it is a sliding window: no interval of `period` seconds admits more than `rate` units.
+
     Keys are str, bytes, int or tuples of these. "1", b"1", 1 and ("1",) are distinct, but True equals 1. Only a 64-bit
     hash of each is stored, computed with a random key.
 
     Args:
-        burst: Maximum number of units allowed at once. Defaults to `rate`.
+        burst: Selects GCRA, a token bucket, which allows this many units at once and replenishes them evenly. An
+            interval of `period` seconds can then admit `burst + rate` units.
         region: Shared memory, to enforce the limit across processes. The limit holds even if a process is killed during
-            a call. By default the state is private to this object.
-        name: Limiters with the same section and name share their state, even if the quota changes. Unnamed limiters
-            share it only if their quotas are equal.
+            a call. By default the state is private to this object, and a forked child continues with its own copy.
+        name: Limiters with the same section, name and algorithm share their state, even if the quota changes. Unnamed
+            limiters share it only if their quotas are equal.
         section: Name of the section in `region`.
-        capacity: Number of active keys that the table can hold, at 32 bytes each. Keys with a fully replenished quota
-            need no space. All users of a section must pass the same value.
-        on_table_full: Whether new keys are allowed ("open") or rejected ("closed") while the table is full.
+        capacity: Number of active keys that the table can hold, at 92 bytes each, or 32 with `burst`. Keys with a fully
+            replenished quota need no space. The default is 65,536, or 1,048,576 for a private sliding window. All
+            users of a section must pass the same value.
+        log_entries: Number of requests that the sliding windows of all keys can record, beyond two per key, at 24 bytes
+            each. Further requests count for up to one period too long. Defaults to `capacity`, and at least 16,384.
+        on_table_full: Whether new keys are rejected ("closed") or allowed without a limit ("open") while the table is
+            full. Both are logged, at most once a minute.
 
     Raises:
         ValueError: An argument is out of range.
@@ -305,8 +333,9 @@ cdef class RateLimiter:
         *,
         str name not None="",
         str section not None="limiter",
-        uint64_t capacity=CAPACITY,
-        str on_table_full not None="open",
+        capacity=None,
+        log_entries=None,
+        str on_table_full not None="closed",
     ):
         cdef fc_hash_key random
         cdef bytes seed = os.urandom(16), scope
@@ -314,12 +343,33 @@ cdef class RateLimiter:
             raise ValueError(f"burst must be at least 1, not {burst!r}")
         self.quota = Quota(rate, period, 0 if burst is None else burst)
         self.name = name
-        init_gcra(&self.explicit_gcra, self.quota)
-        self.monotonic_gcra = self.explicit_gcra
-        self.monotonic_gcra.back_ns = <uint64_t>-1
-        self.size = fc_limiter_size(capacity)
-        if self.size == 0:
+        cdef bint is_window = burst is None
+        cdef uint64_t keys = PRIVATE_WINDOW_CAPACITY if is_window and region is None else CAPACITY
+        if capacity is not None:
+            keys = capacity
+        cdef uint64_t spare = max(keys, LOG_ENTRIES_MIN)
+        if not 1 <= keys <= FC_LIMITER_KEYS_MAX:
             raise ValueError(f"capacity must be between 1 and {FC_LIMITER_KEYS_MAX}, not {capacity}")
+        if log_entries is not None:
+            if not is_window:
+                raise ValueError("log_entries applies only to a sliding window, so it must not be combined with burst")
+            if not 0 <= log_entries <= FC_LIMITER_KEYS_MAX:
+                raise ValueError(f"log_entries must be between 0 and {FC_LIMITER_KEYS_MAX}, not {log_entries}")
+            spare = log_entries
+        if is_window:
+            limit, period_ns = self.quota.as_window()
+            self.explicit_window = fc_window(limit, period_ns, False, on_table_full == "open")
+            self.monotonic_window = self.explicit_window
+            self.monotonic_window.monotonic = True
+            self.size = fc_windows_size(keys, spare)
+            section += ".window"
+            quota = f"{limit} {period_ns}"
+        else:
+            init_gcra(&self.explicit_gcra, self.quota)
+            self.monotonic_gcra = self.explicit_gcra
+            self.monotonic_gcra.back_ns = <uint64_t>-1
+            self.size = fc_limiter_size(keys)
+            quota = f"{self.monotonic_gcra.interval} {self.monotonic_gcra.shift} {self.monotonic_gcra.burst}"
         if on_table_full not in ON_TABLE_FULL:
             raise ValueError(f"on_table_full must be 'open' or 'closed', not {on_table_full!r}")
         if region is None:
@@ -333,9 +383,13 @@ cdef class RateLimiter:
             self.base = region.address(section, self.size, 0)
             self.region = region
         memcpy(&random, PyBytes_AS_STRING(seed), 16)
-        cdef int error = fc_limiter_open(
-            &self.table, self.base, self.size, capacity, &random, ON_TABLE_FULL[on_table_full]
-        )
+        cdef int error
+        if is_window:
+            error = fc_windows_open(&self.windows, self.base, keys, spare, &random)
+            random = self.windows.key
+        else:
+            error = fc_limiter_open(&self.table, self.base, self.size, keys, &random, ON_TABLE_FULL[on_table_full])
+            random = self.table.key
         if error == FC_LIMITER_EBUSY:
             raise TimeoutError(
                 f"timed out waiting for another process to unlock the rate limiter in shared memory section {section!r}"
@@ -345,14 +399,11 @@ cdef class RateLimiter:
                 f"cannot open the rate limiter: shared memory section {section!r} has an incompatible layout or "
                 "capacity"
             )
-        scope = (
-            name and f"name {name}"
-            or f"quota {self.monotonic_gcra.interval} {self.monotonic_gcra.shift} {self.monotonic_gcra.burst}"
-        ).encode()
+        scope = (f"name {name}" if name else f"quota {quota}").encode()
         for kind in range(4):
             first, second = bytes([kind, 0]) + scope, bytes([kind, 1]) + scope
-            self.keys[kind].k0 = fc_hash(&self.table.key, PyBytes_AS_STRING(first), len(first))
-            self.keys[kind].k1 = fc_hash(&self.table.key, PyBytes_AS_STRING(second), len(second))
+            self.keys[kind].k0 = fc_hash(&random, PyBytes_AS_STRING(first), len(first))
+            self.keys[kind].k1 = fc_hash(&random, PyBytes_AS_STRING(second), len(second))
 
     def __dealloc__(self):
         if self.region is not None:
@@ -362,9 +413,9 @@ cdef class RateLimiter:
 
     @classmethod
     def parse(cls, str text not None, **options):
-        """Create a limiter from a quota such as "100/minute burst 200". `options` are passed to the constructor."""
+        """Create a limiter from a quota such as "100/minute". `options` are passed to the constructor."""
         quota = Quota.parse(text)
-        return cls(quota.rate, quota.period, quota.burst, **options)
+        return cls(quota.rate, quota.period, quota.burst or None, **options)
 
     cdef uint64_t fingerprint_of(self, object key) except 0:
         cdef Part part
@@ -374,6 +425,10 @@ cdef class RateLimiter:
         return fc_hash(&self.keys[part.kind], part.p, part.n) or 1
 
     cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *result) noexcept nogil:
+        if self.windows.head != NULL:
+            if now_ns == USE_MONOTONIC:
+                return fc_windows_hit(&self.windows, &self.monotonic_window, key, fc_monotonic_ns(), cost, result)
+            return fc_windows_hit(&self.windows, &self.explicit_window, key, now_ns, cost, result)
         if now_ns == USE_MONOTONIC:
             return fc_limiter_hit(&self.table, &self.monotonic_gcra, key, fc_monotonic_ns(), cost, result)
         return fc_limiter_hit(&self.table, &self.explicit_gcra, key, now_ns, cost, result)
@@ -382,9 +437,9 @@ cdef class RateLimiter:
         """Charge `cost` units to `key` if the limit allows it.
 
         Args:
-            cost: A non-negative int. A cost of 0 is always allowed, and a cost above the burst never is.
+            cost: A non-negative int. A cost of 0 is always allowed, and a cost above the limit never is.
             now: The current time in seconds. Defaults to the monotonic clock. Use one clock per table. If it steps back
-                by more than a minute, affected keys are treated as just exhausted at the new time.
+                by more than a minute, the usage of affected keys counts from the new time.
 
         Returns:
             A RateLimitResult, which is truthy if the request was allowed.
@@ -393,6 +448,8 @@ cdef class RateLimiter:
         cdef bint enforced = self.check(
             self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &a
         )
+        if not enforced:
+            warn_table_full(self)
         return make_result(&a, enforced)
 
     def peek(self, key, cost=1, now=None):
@@ -400,13 +457,10 @@ cdef class RateLimiter:
 
         Returns a RateLimitResult whose `remaining` and `reset_after` describe the quota as it is now.
         """
-        cdef fc_gcra_result a
-        cdef uint64_t fingerprint = self.fingerprint_of(key), units = cost_of(cost)
-        if now is None:
-            fc_limiter_peek(&self.table, &self.monotonic_gcra, fingerprint, fc_monotonic_ns(), units, &a)
-        else:
-            fc_limiter_peek(&self.table, &self.explicit_gcra, fingerprint, time_of(now), units, &a)
-        return make_result(&a, True)
+        cdef fc_limiter_limit limit
+        describe_request(self, &limit, key, cost_of(cost), now is not None)
+        fc_limiter_limit_peek(&limit, fc_monotonic_ns() if now is None else time_of(now))
+        return make_result(&limit.result, True)
 
     def test(self, key, cost=1, now=None):
         """Return whether `hit` would be allowed, without charging the key."""
@@ -414,18 +468,63 @@ cdef class RateLimiter:
 
     def reset(self, key, now=None):
         """Restore the key's full quota. Return True if the key had used any of it."""
-        return fc_limiter_reset(
-            &self.table, self.fingerprint_of(key), fc_monotonic_ns() if now is None else time_of(now)
+        cdef uint64_t fingerprint = self.fingerprint_of(key)
+        cdef uint64_t now_ns = fc_monotonic_ns() if now is None else time_of(now)
+        if self.windows.head != NULL:
+            return fc_windows_reset(&self.windows, fingerprint, now_ns)
+        return fc_limiter_reset(&self.table, fingerprint, now_ns)
+
+    def wait(self, key, cost=1, timeout=None):
+        """Sleep until `hit` allows the request, and return its result.
+
+        Returns the rejection at once if the request cannot be allowed within `timeout` seconds (None means no limit).
+        """
+        return waiting.wait_for_quota(self.hit, key, cost, timeout)
+
+    def wait_async(self, key, cost=1, timeout=None):
+        """Return a coroutine that does the same as `wait` without blocking asyncio. Cancelling it charges nothing."""
+        return waiting.await_quota(self.hit, key, cost, timeout)
+
+    def __reduce__(self):
+        raise TypeError(
+            "cannot pickle or copy a RateLimiter, because the copy would count requests separately; to share a "
+            "limit between processes, pass a Region or use fastcore.limiter.redis"
         )
 
     def counts(self, now=None):
         """Return statistics on the keys that the limiter tracks. This scans its hash table, at about 1 ms per 10 MB."""
         cdef fc_limiter_counts found
-        fc_limiter_count(&self.table, fc_monotonic_ns() if now is None else time_of(now), &found)
+        cdef uint64_t now_ns = fc_monotonic_ns() if now is None else time_of(now)
+        if self.windows.head != NULL:
+            live = fc_windows_count(&self.windows, now_ns)
+            return Counts(self.windows.capacity, live, self.windows.full, self.windows.reclaimed)
+        fc_limiter_count(&self.table, now_ns, &found)
         return Counts(self.table.keys, found.live, self.table.full, self.table.reclaimed)
 
     def __repr__(self):
         return f"<RateLimiter {self.name or 'unnamed'}: {self.quota}>"
+
+
+cdef int describe_request(RateLimiter limiter, fc_limiter_limit *limit, key, uint64_t cost,
+                          bint explicit_time) except -1:
+    limit.limiter = &limiter.table
+    limit.quota = &limiter.explicit_gcra if explicit_time else &limiter.monotonic_gcra
+    limit.windows = &limiter.windows if limiter.windows.head != NULL else NULL
+    limit.window = &limiter.explicit_window if explicit_time else &limiter.monotonic_window
+    limit.fingerprint = limiter.fingerprint_of(key)
+    limit.cost = cost
+    return 0
+
+
+cdef int warn_table_full(RateLimiter limiter) except -1:
+    cdef uint64_t now_ns = fc_monotonic_ns()
+    if now_ns >= limiter.next_warning_ns:
+        limiter.next_warning_ns = now_ns + WARNING_INTERVAL_NS
+        log.warning(
+            "the table of %r is full, so on_table_full has decided %d requests; raise its capacity of %d keys",
+            limiter, limiter.table.full + limiter.windows.full, limiter.table.keys + limiter.windows.capacity,
+        )
+    return 0
 
 
 cdef uint64_t fingerprint_tuple(const fc_hash_key *key, tuple parts) except 0:
@@ -511,6 +610,15 @@ cdef class RateLimitResults:
     def __iter__(self):
         return iter(self.results)
 
+    def __eq__(self, other):
+        return self.results == other.results if isinstance(other, RateLimitResults) else NotImplemented
+
+    def __hash__(self):
+        return hash(self.results)
+
+    def __reduce__(self):
+        return RateLimitResults, (self.results,)
+
     def __repr__(self):
         return f"RateLimitResults{self.results!r}"
 
@@ -539,7 +647,7 @@ cdef class RateLimits:
             one = limiter
             for previous in limiters[:i]:
                 other = previous
-                if other.table.entries == one.table.entries and other.keys[0].k0 == one.keys[0].k0:
+                if other.base == one.base and other.keys[0].k0 == one.keys[0].k0:
                     raise ValueError(
                         f"the rate limiters {other!r} and {one!r} share their state; give them different names"
                     )
@@ -549,9 +657,10 @@ cdef class RateLimits:
     def parse(cls, str text not None, **options):
         """Create limits from quotas such as "10/s; 1000/hour". `options` are passed to each RateLimiter."""
         name = options.pop("name", "")
-        quotas = Quota.parse_all(text)
+        quotas = dict.fromkeys(Quota.parse_all(text))
         return cls(*(
-            RateLimiter(q.rate, q.period, q.burst, name=name and f"{name} {i}", **options) for i, q in enumerate(quotas)
+            RateLimiter(q.rate, q.period, q.burst or None, name=name and f"{name} {i}", **options)
+            for i, q in enumerate(quotas)
         ))
 
     def hit(self, key, cost=1, now=None):
@@ -561,8 +670,13 @@ cdef class RateLimits:
         """
         cdef fc_limiter_limit[LIMITS_MAX] limits
         cdef uint64_t units = cost_of(cost)
-        cdef uint32_t n = self.prepare(limits, key, units, now is not None)
+        cdef uint32_t i, n = len(self.limiters)
+        for i in range(n):
+            describe_request(self.limiters[i], &limits[i], key, units, now is not None)
         fc_limiter_hit_all(limits, n, fc_monotonic_ns() if now is None else time_of(now))
+        for i in range(n):
+            if limits[i].full:
+                warn_table_full(self.limiters[i])
         return RateLimitResults([make_result(&limits[i].result, not limits[i].full) for i in range(n)])
 
     def peek(self, key, cost=1, now=None):
@@ -577,13 +691,19 @@ cdef class RateLimits:
         """Restore the key's full quota in every limit. Return True if the key had used any of it."""
         return any([limiter.reset(key, now) for limiter in self.limiters])
 
-    cdef uint32_t prepare(self, fc_limiter_limit *limits, object key, uint64_t cost, bint explicit_time) except 0:
-        cdef RateLimiter limiter
-        cdef uint32_t n = 0
-        for limiter in self.limiters:
-            limits[n].limiter = &limiter.table
-            limits[n].quota = &limiter.explicit_gcra if explicit_time else &limiter.monotonic_gcra
-            limits[n].fingerprint = limiter.fingerprint_of(key)
-            limits[n].cost = cost
-            n += 1
-        return n
+    def wait(self, key, cost=1, timeout=None):
+        """Sleep until `hit` allows the request, and return its result.
+
+        Returns the rejection at once if the request cannot be allowed within `timeout` seconds (None means no limit).
+        """
+        return waiting.wait_for_quota(self.hit, key, cost, timeout)
+
+    def wait_async(self, key, cost=1, timeout=None):
+        """Return a coroutine that does the same as `wait` without blocking asyncio. Cancelling it charges nothing."""
+        return waiting.await_quota(self.hit, key, cost, timeout)
+
+    def __reduce__(self):
+        raise TypeError(
+            "cannot pickle or copy RateLimits, because the copy would count requests separately; to share a "
+            "limit between processes, pass a Region or use fastcore.limiter.redis"
+        )

@@ -1,10 +1,11 @@
-"""Non-blocking concurrency limiters, with a fixed limit or one that adapts to latency.
+"""Concurrency limiters, with a fixed limit or one that adapts to latency.
 
 See fc/shm/concurrency.h and fc/base/adaptive.h for the algorithms.
 """
 
 from types import TracebackType
-from typing import Final, Self, final
+from collections.abc import Coroutine
+from typing import Any, Final, Self, final
 
 from fastcore.shm import Region
 
@@ -17,11 +18,11 @@ class LimitExceededError(RuntimeError):
 
 @final
 class ConcurrencyLimiter:
-    """A non-blocking semaphore that allows at most `limit` concurrent operations.
+    """A semaphore that allows at most `limit` concurrent operations.
 
-    Call `acquire()` and `release()`, or use `with limiter:`, which raises LimitExceededError at the limit. A forked
-    child does not inherit its parent's permits. Permits of dead processes are reclaimed by `release_dead`, or
-    automatically when an acquisition fails.
+    Call `acquire()` and `release()`, or use `with limiter:` or `async with limiter:`, which raise LimitExceededError at
+    the limit. Only `wait` and `wait_async` wait for a permit. A forked child does not inherit its parent's permits.
+    Permits of dead processes are reclaimed by `release_dead`, or automatically when an acquisition fails.
 
     Args:
         limit: Between 1 and `max_permits`. It can be changed later and is a per-process setting.
@@ -54,10 +55,19 @@ class ConcurrencyLimiter:
         """The number of permits held by all processes, including unreclaimed permits of dead ones."""
     def acquire(self) -> bool:
         """Acquire a permit without blocking. Return False if none is available."""
+    def wait(self, timeout: float | None = None) -> bool:
+        """Acquire a permit, waiting at most `timeout` seconds (None means no limit). Return False on a timeout.
+
+        Waiters poll, at least every 20 ms, so they are not served in order.
+        """
+    def wait_async(self, timeout: float | None = None) -> Coroutine[Any, Any, bool]:
+        """Return a coroutine that does the same as `wait` without blocking asyncio. Cancelling it leaks no permit."""
     def release(self) -> None:
         """Release one permit. Raises RuntimeError if this process holds none through this object."""
     def release_dead(self, pid: int) -> int:
         """Reclaim the permits of the dead process `pid` and return their number. Call from gunicorn's child_exit."""
+    async def __aenter__(self) -> Self: ...
+    async def __aexit__(self, *exc: object) -> None: ...
     def __enter__(self) -> Self: ...
     def __exit__(
         self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None, /

@@ -1,4 +1,4 @@
-"""Non-blocking concurrency limiters, with a fixed limit or one that adapts to latency.
+"""Concurrency limiters, with a fixed limit or one that adapts to latency.
 
 See fc/shm/concurrency.h and fc/base/adaptive.h for the algorithms.
 """
@@ -9,6 +9,7 @@ cimport cython
 from libc.stdlib cimport calloc, free
 
 from fastcore._internal.cbase cimport fc_monotonic_ns
+from fastcore.limiter import waiting
 from fastcore.shm import RegionError
 
 __all__ = ["MAX_PERMITS", "AdaptiveLimiter", "ConcurrencyLimiter", "LimitExceededError"]
@@ -46,11 +47,11 @@ cdef uint64_t ns_of(object seconds, str what) except? 0:
 # __dealloc__ releases permits in shared memory, so the garbage collector must not clear self.region first.
 @cython.no_gc_clear
 cdef class ConcurrencyLimiter:
-    """A non-blocking semaphore that allows at most `limit` concurrent operations.
+    """A semaphore that allows at most `limit` concurrent operations.
 
-    Call `acquire()` and `release()`, or use `with limiter:`, which raises LimitExceededError at the limit. A forked
-    child does not inherit its parent's permits. Permits of dead processes are reclaimed by `release_dead`, or
-    automatically when an acquisition fails.
+    Call `acquire()` and `release()`, or use `with limiter:` or `async with limiter:`, which raise LimitExceededError at
+    the limit. Only `wait` and `wait_async` wait for a permit. A forked child does not inherit its parent's permits.
+    Permits of dead processes are reclaimed by `release_dead`, or automatically when an acquisition fails.
 
     Args:
         limit: Between 1 and `max_permits`. It can be changed later and is a per-process setting.
@@ -178,6 +179,17 @@ cdef class ConcurrencyLimiter:
         """Acquire a permit without blocking. Return False if none is available."""
         return self.try_acquire()
 
+    def wait(self, timeout=None):
+        """Acquire a permit, waiting at most `timeout` seconds (None means no limit). Return False on a timeout.
+
+        Waiters poll, at least every 20 ms, so they are not served in order.
+        """
+        return waiting.wait_for_permit(self.acquire, timeout)
+
+    def wait_async(self, timeout=None):
+        """Return a coroutine that does the same as `wait` without blocking asyncio. Cancelling it leaks no permit."""
+        return waiting.await_permit(self.acquire, timeout)
+
     def release(self):
         """Release one permit. Raises RuntimeError if this process holds none through this object."""
         if not self.try_release():
@@ -196,6 +208,18 @@ cdef class ConcurrencyLimiter:
 
     def __exit__(self, *exc):
         self.try_release()
+
+    async def __aenter__(self):
+        return self.__enter__()
+
+    async def __aexit__(self, *exc):
+        self.try_release()
+
+    def __reduce__(self):
+        raise TypeError(
+            "cannot pickle or copy a ConcurrencyLimiter, because the copy would count permits separately; to share a "
+            "limit between processes, pass a Region"
+        )
 
     def __repr__(self):
         return f"<ConcurrencyLimiter {self.in_use} of {self.maximum}>"
@@ -291,6 +315,9 @@ cdef class AdaptiveLimiter:
         if self.a.inflight == 0:
             raise RuntimeError("the limiter was released more often than acquired")
         fc_adaptive_cancel(&self.a)
+
+    def __reduce__(self):
+        raise TypeError("cannot pickle or copy an AdaptiveLimiter, because it counts this process's requests in flight")
 
     def __repr__(self):
         return f"<AdaptiveLimiter {self.a.inflight} of {self.limit}>"

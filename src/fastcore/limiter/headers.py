@@ -1,13 +1,13 @@
 """HTTP response headers for rate limits.
 
 Builds RateLimit-Policy and RateLimit (draft-ietf-httpapi-ratelimit-headers-11, structured fields per RFC 9651) and
-Retry-After (RFC 9110, section 10.2.3). GCRA has no fixed windows, so the parameters are defined as follows.
+Retry-After (RFC 9110, section 10.2.3). The parameters are defined as follows.
 
 `w` is the period, rounded up to whole seconds, and `q` is the number of units in that time, rounded down. A burst that
 differs from `q` is added as `fastcore-burst`.
 
-`r` is the number of units available now. `t` is the time until the quota is fully replenished. For a rejected request
-it is the time until the request would be allowed, because Retry-After should not be earlier than `t` (section 6).
+`r` is the number of units available now. `t` is the result's `reset_after`. For a rejected request it is the time until
+the request would be allowed, because Retry-After should not be earlier than `t` (section 6).
 """
 
 import base64
@@ -53,7 +53,7 @@ def ratelimit_policy(policies: Iterable[Policy], *, partition_key: bytes | None 
     for policy in policies:
         q, w = _window(policy.quota)
         unit = f";qu={_string(policy.unit)}" if policy.unit else ""
-        burst = "" if policy.quota.burst == q else f";fastcore-burst={_integer(policy.quota.burst)}"
+        burst = "" if policy.quota.limit == q else f";fastcore-burst={_integer(policy.quota.limit)}"
         items.append(f"{_string(policy.name)};q={_integer(q)}{unit};w={_integer(w)}{burst}{_partition(partition_key)}")
     return _list(items)
 
@@ -69,7 +69,7 @@ def ratelimit(results: Iterable[tuple[Policy | str, RateLimitResult]], *, partit
     for policy, result in results:
         name = policy if isinstance(policy, str) else policy.name
         until = result.reset_after if result.allowed else result.retry_after
-        window = f";t={_integer(math.ceil(until))}" if until < math.inf else ""
+        window = f";t={_integer(_whole_seconds(until))}" if until < math.inf else ""
         items.append(f"{_string(name)};r={_integer(result.remaining)}{window}{_partition(partition_key)}")
     return _list(items)
 
@@ -77,12 +77,12 @@ def ratelimit(results: Iterable[tuple[Policy | str, RateLimitResult]], *, partit
 def retry_after(results: Iterable[RateLimitResult]) -> str | None:
     """Return the Retry-After header value for a rejected request, in seconds.
 
-    Returns None if the request was allowed, or if waiting cannot help because its cost exceeds the burst size.
+    Returns None if the request was allowed, or if waiting cannot help because its cost exceeds the limit.
     """
     waits = [result.retry_after for result in results if not result.allowed]
     if not waits or max(waits) == math.inf:
         return None
-    return str(max(1, math.ceil(max(waits))))
+    return str(_whole_seconds(max(waits)))
 
 
 def headers(
@@ -102,8 +102,18 @@ def headers(
 
 
 def _window(quota: Quota) -> tuple[int, int]:
-    w = max(1, math.ceil(quota.period))
-    return math.floor(Fraction(quota.rate) * w / Fraction(quota.period)), w
+    if quota.burst:
+        units, period = Fraction(quota.rate), Fraction(quota.period)
+    else:
+        limit, period_ns = quota.as_window()
+        units, period = Fraction(limit), Fraction(period_ns, 1_000_000_000)
+    w = math.ceil(period)
+    return math.floor(units * w / period), w
+
+
+def _whole_seconds(seconds: float) -> int:
+    """Round a wait up, but ignore the one nanosecond by which that of a sliding window can exceed its period."""
+    return max(1, math.ceil(seconds - 1.5e-9)) if seconds else 0
 
 
 def _integer(value: int) -> int:

@@ -17,13 +17,21 @@ _UNITS = {
     **dict.fromkeys(("hr", "hour", "hours"), _SECONDS["h"]),
     **dict.fromkeys(("day", "days"), _SECONDS["d"]),
     **dict.fromkeys(("week", "weeks"), _SECONDS["w"]),
+    **dict.fromkeys(("month", "months"), 30 * _SECONDS["d"]),
+    **dict.fromkeys(("year", "years"), 360 * _SECONDS["d"]),
 }
 _NUMBER = r"[0-9][0-9_]*(?:\.[0-9]+)?"
 _parse = re.compile(
-    rf"\s*(?P<rate>{_NUMBER})\s*(?:/|per\b)\s*(?P<count>{_NUMBER})?\s*(?P<unit>[a-z]+)"
+    rf"\s*(?P<rate>{_NUMBER})\s*(?:/|per)\s*(?P<count>{_NUMBER})?\s*(?P<unit>[a-z]+)"
     rf"(?:\s*,?\s*burst\s*[:=]?\s*(?P<burst>[0-9][0-9_]*))?\s*",
     re.IGNORECASE,
 ).fullmatch
+# The `limits` package allows a colon before a separator.
+_split = re.compile(r":?[,;|](?!\s*burst)", re.IGNORECASE).split
+
+# Larger windows are clamped to what Lua's doubles and the limiter's clock can represent (146 years).
+_WINDOW_LIMIT_MAX = 1 << 52
+_WINDOW_NS_MAX = 1 << 62
 
 # Float rates are approximated by simple fractions, so that 0.1 per second is exactly one per ten seconds.
 _DENOMINATOR_MAX = 1_000_000
@@ -31,13 +39,15 @@ _DENOMINATOR_MAX = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Quota:
-    """An allowance of `rate` units per `period` seconds, replenished evenly.
+    """An allowance of `rate` units per `period` seconds.
 
     Attributes:
-        burst: Maximum number of units allowed at once. 0 selects `rate`, rounded up.
+        rate: 0 rejects every request.
+        burst: 0 selects a sliding window, in which no interval of `period` seconds admits more than `rate` units. Any
+            other value selects GCRA, which allows `burst` units at once and replenishes them evenly.
 
     Raises:
-        ValueError: `rate` or `period` is not positive and finite, or `burst` is negative.
+        ValueError: A value is negative or not finite, `period` is 0, or `rate` is 0 although there is a burst.
     """
 
     rate: float
@@ -49,21 +59,41 @@ class Quota:
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int | float):
                 raise TypeError(f"{name} must be a number, not {type(value).__name__}")
-            if not 0 < value < math.inf:
-                raise ValueError(f"{name} must be positive and finite, not {value}")
+        if not 0 <= self.rate < math.inf:
+            raise ValueError(f"rate must be finite and at least 0, not {self.rate}")
+        if not 0 < self.period < math.inf:
+            raise ValueError(f"period must be positive and finite, not {self.period}")
         if isinstance(self.burst, bool) or not isinstance(self.burst, int):
             raise TypeError(f"burst must be an int, not {type(self.burst).__name__}")
         if self.burst < 0:
             raise ValueError(f"burst must be at least 1, not {self.burst}")
-        if self.burst == 0:
-            object.__setattr__(self, "burst", max(1, math.ceil(self.rate)))
+        if self.burst and not self.rate:
+            raise ValueError(f"rate must be positive if there is a burst ({self.burst}), not 0")
+
+    @property
+    def limit(self) -> int:
+        """The maximum number of units allowed at once."""
+        return self.burst or self.as_window()[0]
+
+    def as_window(self) -> tuple[int, int]:
+        """Return the sliding window as (units, nanoseconds).
+
+        A fractional rate is rounded down, except that a rate below 1 means one unit per `period / rate` seconds.
+        """
+        limit, period_ns = math.floor(self.rate), round(self.period * 1_000_000_000)
+        if 0 < self.rate < 1:
+            units, ratio_ns = self.as_ratio()
+            limit, period_ns = 1, -(-ratio_ns // units)
+        if period_ns == 0:
+            raise ValueError(f"period must be at least one nanosecond, not {self.period} seconds")
+        return min(limit, _WINDOW_LIMIT_MAX), min(period_ns, _WINDOW_NS_MAX)
 
     def as_ratio(self) -> tuple[int, int]:
         """Return the rate as a pair of ints (units, nanoseconds), meaning that many units per that many nanoseconds."""
         rate = Fraction(self.rate)
         if isinstance(self.rate, float):
             rate = rate.limit_denominator(_DENOMINATOR_MAX)
-        if rate == 0:
+        if rate == 0 and self.rate:
             raise ValueError(f"rate must be at least 1/{_DENOMINATOR_MAX} per period, not {self.rate}")
         return rate.numerator, round(self.period * 1_000_000_000) * rate.denominator
 
@@ -71,13 +101,15 @@ class Quota:
     def parse(cls, text: str) -> Self:
         """Parse a quota such as "100/s", "100/minute burst 200", "10 per hour", "5/15 minutes" or "0.5/s".
 
-        The units are ms, s, m, h, d and w, or their full names. Months and years have no fixed length and are not
-        supported.
+        The units are ms, s, m, h, d and w or their full names, and month and year. As in the `limits` package, a month
+        has 30 days, a year has 360, and "per 0 hours" means per hour.
 
         Raises:
-            ValueError: The text is not a valid quota.
+            ValueError: The text is not exactly one valid quota.
         """
         found = _parse(text)
+        if found is None and len(_split(text)) > 1:
+            raise ValueError(f"invalid quota {text!r}; to apply several, use Quota.parse_all or RateLimits.parse")
         if found is None:
             raise ValueError(
                 f"invalid quota {text!r}; expected a value like '100/minute burst 200' or '10 per 15 minutes'"
@@ -85,22 +117,23 @@ class Quota:
         unit = found["unit"].lower()
         if unit not in _UNITS:
             raise ValueError(
-                f"quota {text!r} has unknown unit {found['unit']!r}; use {', '.join(_SECONDS)} or their full names"
+                f"quota {text!r} has unknown unit {found['unit']!r}; use {', '.join(_SECONDS)}, their full names, "
+                "month or year"
             )
         rate, count = (_number(found[name] or "1") for name in ("rate", "count"))
         burst = int(found["burst"]) if found["burst"] else 0
         if found["burst"] and burst == 0:
             raise ValueError(f"quota {text!r}: burst must be at least 1")
-        return cls(rate, count * _UNITS[unit], burst)
+        return cls(rate, (count or 1) * _UNITS[unit], burst)
 
     @classmethod
     def parse_all(cls, text: str) -> list[Self]:
-        """Parse semicolon-separated quotas, such as "10/s; 1000/hour"."""
-        return [cls.parse(part) for part in text.split(";")]
+        """Parse quotas that are separated by ";", "," or "|", such as "10/s; 1000/hour"."""
+        return [cls.parse(part) for part in _split(text)]
 
     def __str__(self) -> str:
         """Format the quota in the syntax that `parse` accepts."""
-        return f"{self.rate:.15g}/{self.period:.15g}s burst {self.burst}"
+        return f"{self.rate:.15g}/{self.period:.15g}s" + (f" burst {self.burst}" if self.burst else "")
 
 
 def _number(text: str) -> float:

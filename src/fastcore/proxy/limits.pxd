@@ -4,7 +4,7 @@ from cpython.ref cimport PyObject
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from fastcore.limiter cimport fc_gcra, fc_hash_key, fc_limiter
+from fastcore.limiter cimport fc_gcra, fc_hash_key, fc_limiter, fc_window, fc_windows
 from fastcore.metrics cimport Metrics
 from fastcore._internal.pikevm cimport fc_slice
 from fastcore._internal.cnet cimport fc_addr, fc_addr_parse, fc_loop
@@ -45,7 +45,8 @@ cdef extern from "fc/proxy/quota_queue.h" nogil:
         uint64_t fingerprint
         uint64_t cost, lease_ns
         fc_gcra quota
-        bint reject_when_full, granted
+        uint64_t window_limit, window_ns, charged_ns
+        bint refund, reject_when_full, granted
         uint32_t name_at, name_len, text_at, text_len
     ctypedef struct fc_quota_wait:
         fc_quota_wait *next
@@ -98,6 +99,8 @@ cdef extern from "fc/proxy/limit.h" nogil:
         const fc_hash_key *key
         fc_limiter *table
         fc_gcra quota
+        fc_windows *windows
+        fc_window window
         uint64_t cost
         fc_limiter *allowances
         fc_slice shared_name
@@ -116,6 +119,7 @@ cdef extern from "fc/proxy/limit.h" nogil:
 cdef struct tables:
     fc_limiter rates[2]    # Two handles to the rate limit table. If it is full, [0] admits new keys; [1] rejects them.
     fc_limiter allowances
+    fc_windows windows
 
 
 cdef struct owned_queue:
@@ -133,6 +137,9 @@ cdef class QuotaRequest:
     cdef bint reject_when_full
     cdef readonly bytes name, key
     cdef readonly uint64_t cost, interval, span, burst, lease, debt
+    cdef readonly uint64_t window, used, refund
+    cdef readonly bint charged_locally
+    cdef uint64_t charged_ns
     cdef public uint64_t waiting
     cdef uint64_t admitted     # The number of waiting HTTP requests for which Redis has granted quota.
 

@@ -28,6 +28,7 @@ __all__ = [
     "Limits",
     "QuotaQueue",
     "QuotaRequest",
+    "window_table_size",
 ]
 
 CAPACITY: int
@@ -39,6 +40,9 @@ SHARED_RATE_MAX: int
 SOURCES: dict[str, bool]
 OUTCOMES: tuple[str, ...]
 
+def window_table_size(capacity: int) -> int:
+    """Return the bytes of shared memory that the sliding windows of `capacity` keys need."""
+
 @dataclass(frozen=True)
 class Limit:
     """A rate limit, or a concurrency limit if `max_concurrent` is set.
@@ -47,7 +51,7 @@ class Limit:
 
     Attributes:
         rate: Units allowed per `period` seconds.
-        burst: Maximum units in a burst. 0 means the same as `rate`.
+        burst: Maximum units in a burst, which selects GCRA. 0 selects a sliding window. See `Quota`.
         max_concurrent: Maximum number of requests in flight.
         by: Request attributes that make up the key, such as "ip" or "header:X-Api-Key". If empty, all requests share
             one key.
@@ -58,7 +62,7 @@ class Limit:
         send_headers: Add the RateLimit headers to the responses of admitted requests too.
         on_table_full: Whether to "admit" or "refuse" a new key when no more keys can be tracked.
         shared: Distribute the limit across machines through Redis; see QuotaQueue.
-        lease: Maximum seconds for which a machine may use units that it has reserved from Redis in advance.
+        lease: With `burst`, the maximum seconds for which a machine may use units that it has reserved from Redis.
         on_redis_error: Policy while Redis is unreachable: "local" (count per machine), "admit" or "refuse".
     """
 
@@ -73,7 +77,7 @@ class Limit:
     cost: int = 1
     dry_run: bool = False
     send_headers: bool = False
-    on_table_full: str = "admit"
+    on_table_full: str = "refuse"
     shared: bool = False
     lease: float = 0.1
     on_redis_error: str = "local"
@@ -91,8 +95,8 @@ class Limit:
         Redis refills, so clients could exceed the configured burst. To prevent that, the returned burst is reduced by
         the amount that refills during one lease. The lease is shortened if necessary to keep half of the burst.
 
-        A lease of 0 means that nothing is reserved in advance. That happens if the limit is not distributed, if the
-        lease would be under 5 ms, or if the reduced burst would be too small for one request.
+        A lease of 0 means that nothing is reserved in advance. That happens if the limit is not distributed or has no
+        burst, if the lease would be under 5 ms, or if the reduced burst would be too small for one request.
         """
     def shared_name(self) -> str:
         """Return the limit's name in Redis. It includes a hash of the settings, so changing them resets the usage."""
@@ -103,7 +107,7 @@ class Limit:
 class QuotaRequest:
     """A request to reserve quota from Redis for one key, such as a client IP, of a distributed rate limit.
 
-    Quota is counted in units. Pass Redis's decision to `grant` or `refuse`.
+    Quota is counted in units. Pass Redis's decision to `grant` or `refuse`, or for a sliding window to `settle`.
 
     Attributes:
         name: The limit's `shared_name()`, which is the same on all machines.
@@ -114,6 +118,11 @@ class QuotaRequest:
         span: Nanoseconds to replenish the whole burst.
         lease: Nanoseconds for which reserved units may be used.
         debt: The key's last known usage, as nanoseconds until it is fully replenished.
+        burst: The maximum number of units at once.
+        window: The period of a sliding window in nanoseconds, or 0 for GCRA.
+        used: The last known number of units in the sliding window.
+        charged_locally: Whether `used` includes requests that were admitted while Redis was unreachable.
+        refund: If not 0, Redis must refund the units that it charged to the sliding window at this time.
     """
 
     name: bytes
@@ -126,6 +135,24 @@ class QuotaRequest:
     debt: int
     waiting: int
 
+    @property
+    def window(self) -> int: ...
+    @property
+    def used(self) -> int: ...
+    @property
+    def refund(self) -> int: ...
+    @property
+    def charged_locally(self) -> bool: ...
+    def settle(self, units: int, charged_ns: int, refuse_until: int, usage: tuple[int, int, int, int]) -> None:
+        """Record Redis's reply for a sliding window.
+
+        Args:
+            units: The units that Redis charged for the waiting requests.
+            charged_ns: The time of that charge by the clock of Redis, which identifies it in a refund.
+            refuse_until: The `time.monotonic_ns` value until which this machine rejects further requests, or 0.
+            usage: The units in the window, the units of its oldest entry, and the nanoseconds until its oldest and its
+                newest entry expire.
+        """
     def grant(self, units: int, until: int, debt: int) -> bool:
         """Record that Redis granted this machine `units` of quota for the rate limit key `self.key`.
 
@@ -150,7 +177,7 @@ class QuotaRequest:
 class Batch:
     """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
-    `requests` has one QuotaRequest per key and cost. Call `grant` or `refuse` on each, and then `done`.
+    `requests` has one QuotaRequest per key and cost, after any refunds. Pass Redis's reply to each, then call `done`.
     """
 
     requests: list[QuotaRequest]
@@ -242,7 +269,7 @@ class Limits:
         """Return the data that is needed to reset a rate limit key in Redis. Arguments and errors are those of `reset`.
 
         Returns:
-            (the limit's name in Redis, the encoded key, nanoseconds to replenish the whole burst), or None if the limit
+            (the limit's name in Redis, the encoded key, nanoseconds to replenish the whole quota), or None if the limit
             is not distributed.
         """
     def reset(self, name: str, values: Mapping[str, str]) -> bool:

@@ -26,6 +26,7 @@ from fastcore.limiter cimport (
     FC_LIMITER_EBUSY,
     FC_LIMITER_FULL_CLOSED,
     FC_LIMITER_FULL_OPEN,
+    FC_WINDOW_VERSION,
     fc_gcra_result,
     fc_gcra_init,
     fc_hash,
@@ -36,6 +37,13 @@ from fastcore.limiter cimport (
     fc_limiter_reset,
     fc_limiter_size,
     fc_limiter_update,
+    fc_window_usage,
+    fc_windows_count,
+    fc_windows_get,
+    fc_windows_open,
+    fc_windows_reset,
+    fc_windows_set,
+    fc_windows_size,
 )
 from fastcore.metrics cimport Counter, Metrics
 
@@ -45,12 +53,12 @@ from fastcore.shm import RegionError
 
 __all__ = [
     "CONCURRENT_MAX", "CAPACITY", "CAPACITY_MAX", "LIMITS_MAX", "PARTS_MAX", "SHARED_RATE_MAX", "SOURCES", "Limit",
-    "Limits", "QuotaRequest", "QuotaQueue",
+    "Limits", "QuotaRequest", "QuotaQueue", "window_table_size",
 ]
 
-# Default number of rate limit keys that can be tracked at once. Each takes 32 bytes; untouched pages use no memory.
+# Default number of rate limit keys that can be tracked at once, for each algorithm. Untouched pages use no memory.
 CAPACITY = 65536
-CAPACITY_MAX = 524288  # A table of this many keys takes 16 MB of the 64 MB shared memory region.
+CAPACITY_MAX = 524288  # A GCRA table of this many keys takes 16 MB of the 64 MB shared memory region.
 CONCURRENT_MAX = FC_INFLIGHT_WAYS
 LIMITS_MAX = FC_LIMITS_MAX
 # Maximum rate of a distributed rate limit, in tokens per second. The interval between tokens is stored in whole
@@ -61,6 +69,7 @@ PARTS_MAX = FC_LIMIT_PARTS_MAX
 cdef enum:
     HEAD_BYTES = 128     # Size of the limiter table's header, and also of one bucket.
     KEYS_PER_BUCKET = 4
+    LOG_ENTRIES_PER_KEY = 8  # The spare entries of the sliding window table.
 
 # The request attributes by which a limit can group requests. Those marked True take a name, as in "header:X-Api-Key".
 SOURCES = {
@@ -92,7 +101,7 @@ class Limit:
 
     Attributes:
         rate: Units allowed per `period` seconds.
-        burst: Maximum units in a burst. 0 means the same as `rate`.
+        burst: Maximum units in a burst, which selects GCRA. 0 selects a sliding window. See `Quota`.
         max_concurrent: Maximum number of requests in flight.
         by: Request attributes that make up the key, such as "ip" or "header:X-Api-Key". If empty, all requests share
             one key.
@@ -103,7 +112,7 @@ class Limit:
         send_headers: Add the RateLimit headers to the responses of admitted requests too.
         on_table_full: Whether to "admit" or "refuse" a new key when no more keys can be tracked.
         shared: Distribute the limit across machines through Redis; see QuotaQueue.
-        lease: Maximum seconds for which a machine may use units that it has reserved from Redis in advance.
+        lease: With `burst`, the maximum seconds for which a machine may use units that it has reserved from Redis.
         on_redis_error: Policy while Redis is unreachable: "local" (count per machine), "admit" or "refuse".
     """
 
@@ -118,7 +127,7 @@ class Limit:
     cost: int = 1
     dry_run: bool = False
     send_headers: bool = False
-    on_table_full: str = "admit"
+    on_table_full: str = "refuse"
     shared: bool = False
     lease: float = 0.1
     on_redis_error: str = "local"
@@ -143,10 +152,12 @@ class Limit:
         Redis refills, so clients could exceed the configured burst. To prevent that, the returned burst is reduced by
         the amount that refills during one lease. The lease is shortened if necessary to keep half of the burst.
 
-        A lease of 0 means that nothing is reserved in advance. That happens if the limit is not distributed, if the
-        lease would be under 5 ms, or if the reduced burst would be too small for one request.
+        A lease of 0 means that nothing is reserved in advance. That happens if the limit is not distributed or has no
+        burst, if the lease would be under 5 ms, or if the reduced burst would be too small for one request.
         """
         quota = Quota(self.rate, self.period, self.burst)
+        if not quota.burst:
+            return quota, 0
         rate, period_ns = quota.as_ratio()
         interval = -(-period_ns // rate)
         units = min(int(self.lease * 1e9) // interval, quota.burst // 2) if self.shared else 0
@@ -165,6 +176,12 @@ class Limit:
         return ratelimit_policy([Policy(self.name, self.quota_and_lease()[0])])
 
 
+def window_table_size(uint64_t capacity):
+    """Return the bytes of shared memory that the sliding windows of `capacity` keys need."""
+    capacity = (fc_limiter_size(capacity) - HEAD_BYTES) // HEAD_BYTES * KEYS_PER_BUCKET
+    return fc_windows_size(capacity, LOG_ENTRIES_PER_KEY * capacity)
+
+
 cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint has_shared) except 0:
     """Open the rate limit tables in the shared memory `region`, and store their handles in `held`.
 
@@ -179,9 +196,8 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint h
     cdef int error = 0
     if not 0 < capacity <= CAPACITY_MAX:
         raise ValueError(f"capacity must be between 1 and {CAPACITY_MAX}, not {capacity}")
-    if size:
-        capacity = (size - HEAD_BYTES) // HEAD_BYTES * KEYS_PER_BUCKET
-    size = fc_limiter_size(capacity)
+    size = size or fc_limiter_size(capacity)
+    capacity = (size - HEAD_BYTES) // HEAD_BYTES * KEYS_PER_BUCKET
     memcpy(&random, PyBytes_AS_STRING(seed), sizeof(random))
     base = region.address(section, size, 0)
     error = fc_limiter_open(&held.rates[0], base, size, capacity, &random, FC_LIMITER_FULL_OPEN)
@@ -200,6 +216,17 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint h
     return 1 + has_shared
 
 
+cdef uint32_t open_windows(tables *held, Region region) except 0:
+    """Open the sliding window table, with the capacity of the tables in `held`. Returns the number of pins."""
+    cdef uint64_t keys = held.rates[0].keys
+    cdef str section = f"limits.windows.{FC_WINDOW_VERSION}"
+    cdef char *base = region.address(section, window_table_size(keys), 0)
+    if fc_windows_open(&held.windows, base, keys, LOG_ENTRIES_PER_KEY * keys, &held.rates[0].key):
+        region.unpin()
+        raise RegionError(f"cannot open shared memory section {section!r}: it is locked or has an incompatible layout")
+    return 1
+
+
 cdef void _wake_queue(fc_quota_queue *queue) noexcept with gil:
     cdef QuotaQueue owner = <QuotaQueue>(<owned_queue *>queue).owner
     try:
@@ -212,7 +239,7 @@ cdef void _wake_queue(fc_quota_queue *queue) noexcept with gil:
 cdef class QuotaRequest:
     """A request to reserve quota from Redis for one key, such as a client IP, of a distributed rate limit.
 
-    Quota is counted in units. Pass Redis's decision to `grant` or `refuse`.
+    Quota is counted in units. Pass Redis's decision to `grant` or `refuse`, or for a sliding window to `settle`.
 
     Attributes:
         name: The limit's `shared_name()`, which is the same on all machines.
@@ -223,7 +250,32 @@ cdef class QuotaRequest:
         span: Nanoseconds to replenish the whole burst.
         lease: Nanoseconds for which reserved units may be used.
         debt: The key's last known usage, as nanoseconds until it is fully replenished.
+        burst: The maximum number of units at once.
+        window: The period of a sliding window in nanoseconds, or 0 for GCRA.
+        used: The last known number of units in the sliding window.
+        charged_locally: Whether `used` includes requests that were admitted while Redis was unreachable.
+        refund: If not 0, Redis must refund the units that it charged to the sliding window at this time.
     """
+
+    def settle(self, uint64_t units, uint64_t charged_ns, uint64_t refuse_until, usage):
+        """Record Redis's reply for a sliding window.
+
+        Args:
+            units: The units that Redis charged for the waiting requests.
+            charged_ns: The time of that charge by the clock of Redis, which identifies it in a refund.
+            refuse_until: The `time.monotonic_ns` value until which this machine rejects further requests, or 0.
+            usage: The units in the window, the units of its oldest entry, and the nanoseconds until its oldest and its
+                newest entry expire.
+        """
+        cdef uint64_t now = fc_monotonic_ns()
+        cdef fc_window_usage summary
+        summary.used, summary.oldest_units, summary.oldest_ns, summary.newest_ns = usage
+        fc_windows_set(&self.queue.held.windows, self.fingerprint, now, &summary)
+        self.admitted, self.charged_ns = min(units // self.cost, self.waiting), charged_ns
+        if refuse_until:
+            fc_allowance_refuse(&self.queue.held.allowances, self.fingerprint, now, refuse_until)
+        else:
+            fc_limiter_reset(&self.queue.held.allowances, self.fingerprint, now)
 
     def grant(self, uint64_t units, uint64_t until, uint64_t debt):
         """Record that Redis granted this machine `units` of quota for the rate limit key `self.key`.
@@ -270,7 +322,7 @@ cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
 cdef class Batch:
     """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
-    `requests` has one QuotaRequest per key and cost. Call `grant` or `refuse` on each, and then `done`.
+    `requests` has one QuotaRequest per key and cost, after any refunds. Pass Redis's reply to each, then call `done`.
     """
 
     cdef fc_quota_wait *waits
@@ -295,6 +347,7 @@ cdef class Batch:
                 if request is not None and request.admitted:
                     request.admitted -= 1
                     wait.requests[i].granted = True
+                    wait.requests[i].charged_ns = request.charged_ns
             after = wait.next
             fc_quota_complete(wait)
             wait = after
@@ -352,9 +405,12 @@ cdef class QuotaQueue:
         cdef fc_quota_wait *wait = fc_quota_dequeue_all(&self.owned.queue)
         cdef QuotaRequest request
         cdef dict found = {}
+        cdef list refunds = []
         cdef uint32_t i
         batch.queue, batch.waits, batch.by_key = self, wait, found
         while wait is not NULL:
+            if wait.n and wait.requests[0].refund:
+                refunds.append(self._wrap_request(wait, &wait.requests[0]))
             for i in range(wait.n if wait.owner is not NULL else 0):
                 at = (wait.requests[i].fingerprint, wait.requests[i].cost)
                 request = found.get(at)
@@ -362,17 +418,26 @@ cdef class QuotaQueue:
                     found[at] = request = self._wrap_request(wait, &wait.requests[i])
                 request.waiting += 1
             wait = wait.next
-        batch.requests = list(found.values())
+        batch.requests = refunds + list(found.values())
         return batch
 
     cdef QuotaRequest _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw):
         cdef QuotaRequest request = QuotaRequest.__new__(QuotaRequest)
         cdef fc_gcra_result known
-        fc_limiter_peek(&self.held.rates[0], &raw.quota, raw.fingerprint, fc_monotonic_ns(), 1, &known)
+        cdef fc_window_usage usage
         request.queue, request.fingerprint, request.reject_when_full = self, raw.fingerprint, raw.reject_when_full
         request.name = wait.text.p[raw.name_at:raw.name_at + raw.name_len]
         request.key = wait.text.p[raw.text_at:raw.text_at + raw.text_len] if raw.text_len else b""
-        request.cost, request.lease, request.debt = raw.cost, raw.lease_ns, known.reset_ns
+        request.cost, request.lease, request.window = raw.cost, raw.lease_ns, raw.window_ns
+        if raw.window_ns:
+            if self.held.windows.head is NULL:
+                self.pinned += open_windows(&self.held, self.region)
+            fc_windows_get(&self.held.windows, raw.fingerprint, fc_monotonic_ns(), &usage)
+            request.used, request.debt, request.charged_locally = usage.used, usage.newest_ns, usage.charged
+            request.burst, request.refund = raw.window_limit, raw.charged_ns if raw.refund else 0
+            return request
+        fc_limiter_peek(&self.held.rates[0], &raw.quota, raw.fingerprint, fc_monotonic_ns(), 1, &known)
+        request.debt = known.reset_ns
         request.interval, request.span, request.burst = raw.quota.interval, raw.quota.span, raw.quota.burst
         return request
 
@@ -533,8 +598,17 @@ cdef class Limits:
             limit.lease_ns = lease
             limit.shared_name = self.slice(spec.shared_name())
             limit.on_redis_error = <fc_limit_fallback><int>FALLBACKS[spec.on_redis_error]
-        if not 0 < spec.cost <= quota.burst:
-            raise ValueError(f"{spec.name}: cost must be between 1 and the burst of {quota.burst}, not {spec.cost}")
+        if not 0 < spec.cost <= quota.limit:
+            raise ValueError(f"{spec.name}: cost must be between 1 and the limit of {quota.limit}, not {spec.cost}")
+        limit.cost = spec.cost
+        limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
+        if not quota.burst:
+            if self.held.windows.head is NULL:
+                self.pinned += open_windows(&self.held, self.region)
+            limit.windows = &self.held.windows
+            limit.window.limit, limit.window.period_ns = quota.as_window()
+            limit.window.monotonic, limit.window.admit_when_full = True, not limit.reject_when_full
+            return 0
         if not (period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64
                 and fc_gcra_init(&limit.quota, rate, period_ns, quota.burst)):
             raise ValueError(
@@ -543,8 +617,6 @@ cdef class Limits:
             )
         # Turn off the rate limiter's check for a clock that jumped backwards, because it uses the monotonic clock here.
         limit.quota.back_ns = <uint64_t>-1
-        limit.cost = spec.cost
-        limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
         return 0
 
     cdef int _count(self, fc_limit *limit, str name, Metrics metrics, str prefix) except -1:
@@ -600,13 +672,15 @@ cdef class Limits:
         key = fc_limit_fingerprint(limit, hashes)
         if limit.allowances is not NULL:
             fc_limiter_reset(limit.allowances, key, fc_monotonic_ns())
+        if limit.windows is not NULL:
+            return fc_windows_reset(limit.windows, key, fc_monotonic_ns())
         return fc_limiter_reset(limit.table, key, fc_monotonic_ns())
 
     def shared_key(self, str name, values):
         """Return the data that is needed to reset a rate limit key in Redis. Arguments and errors are those of `reset`.
 
         Returns:
-            (the limit's name in Redis, the encoded key, nanoseconds to replenish the whole burst), or None if the limit
+            (the limit's name in Redis, the encoded key, nanoseconds to replenish the whole quota), or None if the limit
             is not distributed.
         """
         cdef fc_limit *limit = &self.limits[<uint32_t>self.indexes[name]]
@@ -614,7 +688,7 @@ cdef class Limits:
             return None
         spec = self.specs[self.indexes[name]]
         key = b"".join(struct.pack("=I", len(value)) + value for value in self._values(limit, spec, values))
-        return limit.shared_name.p[:limit.shared_name.n], key, limit.quota.span
+        return limit.shared_name.p[:limit.shared_name.n], key, limit.window.period_ns or limit.quota.span
 
     cdef list _values(self, const fc_limit *limit, spec, values):
         cdef fc_addr address
@@ -659,6 +733,8 @@ cdef class Limits:
         cdef fc_limiter_counts counts
         with nogil:
             fc_limiter_count(&self.held.rates[0], fc_monotonic_ns(), &counts)
+            if self.held.windows.head is not NULL:
+                counts.live += fc_windows_count(&self.held.windows, fc_monotonic_ns())
         return {
             "capacity": self.held.rates[0].keys,
             "live": counts.live,
@@ -672,7 +748,7 @@ cdef class Limits:
 
         That happens when the limit's table in shared memory has no free entry for the request.
         """
-        return self.held.rates[0].full + self.held.rates[1].full + self.inflight.full
+        return self.held.rates[0].full + self.held.rates[1].full + self.held.windows.full + self.inflight.full
 
     def reclaim(self):
         """Free the concurrency limit slots that dead processes still occupy, and return the number of slots freed."""

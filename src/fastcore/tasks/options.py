@@ -233,7 +233,9 @@ def parse_rate(rate: float | str) -> tuple[int, float]:
     Raises ValueError if the rate is invalid or specifies a burst.
     """
     quota = Quota.parse(rate) if isinstance(rate, str) else Quota(rate)
-    if quota.burst != Quota(quota.rate).burst:
+    if not quota.rate:
+        raise ValueError(f"the task's rate limit must be positive, not {rate!r}")
+    if quota.burst not in (0, quota.rate):
         raise ValueError(
             f"the task's rate limit {rate!r} must not specify a burst size; give only the number of jobs per period, "
             "such as '5/s'"

@@ -59,6 +59,8 @@ def test_invalid_shared_limit_settings_are_rejected() -> None:
     assert "redis: {url: ...}" in missing
     redis = "redis: {url: redis://:secret@127.0.0.1/0}"
     assert messages("  a: {rate: 1, shared: true, lease: 0, on_redis_error: refuse}", redis) == []
+    (leased,) = messages("  a: {rate: 1, shared: true, lease: 1s}", redis)
+    assert "lease requires `burst`" in leased
     (fast,) = messages("  a: {rate: 1000001, shared: true}", redis)
     assert "at most 1,000,000 per second" in fast
     lease, on_error = messages("  a: {rate: 1, lease: 1s, on_redis_error: admit}", redis)
@@ -154,7 +156,7 @@ routes:
         "11:20: rate_limits.twice.by: ip is listed twice",
         "12:31: rate_limits.prefix.ipv4_prefix: must be at most 32, not 33",
         "13:34: rate_limits.useless.ipv6_prefix: ipv6_prefix has no effect without `by: [ip]`",
-        "14:19: rate_limits.dear.cost: cost 6 must not exceed the burst of 5",
+        "14:19: rate_limits.dear.cost: cost 6 must not exceed the limit of 5",
         "15:19: rate_limits.year.period: the duration '400d' must not be longer than a year",
         "16:19: rate_limits.full.on_table_full: 'wait' is not one of admit, refuse; did you mean admit?",
         "17:3: rate_limits['bad name']: 'bad name' is not a valid name: it must have 1 to 64 letters, digits, '_', '-' or '.', and start",
@@ -213,9 +215,9 @@ def test_limits_constructor_raises_value_error_for_invalid_rate_limit_definition
         (Limit("a", rate=1, by=("header",)), "invalid key source"),
         (Limit("a", rate=1, by=("ip",) * 9), "at most 8 parts"),
         (Limit("a", rate=1, by=("ip",), ipv4_prefix=33), "prefix"),
-        (Limit("a", rate=1, cost=2), "cost must be between 1 and the burst"),
+        (Limit("a", rate=1, cost=2), "cost must be between 1 and the limit"),
         (Limit("a", max_concurrent=CONCURRENT_MAX + 1), "max_concurrent"),
-        (Limit("a", rate=1, period=1e11), "146 years"),
+        (Limit("a", rate=1, period=1e11, burst=1), "146 years"),
     ]:
         with pytest.raises(ValueError, match=match):
             Limits(region, [invalid])

@@ -192,9 +192,9 @@ changes(
     cost=2,
     dry_run=True,
     send_headers="always",
-    on_table_full="refuse",
+    on_table_full="admit",
     shared=True,
-    lease=Also("200ms", shared=True),
+    lease=Also("200ms", shared=True, burst=500_000),
     on_redis_error=Also("admit", shared=True),
 )
 changes(

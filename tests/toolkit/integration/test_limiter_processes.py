@@ -131,6 +131,31 @@ def test_rate_limit_is_never_exceeded_when_workers_are_killed(capacity: int, rat
         assert sum(totals) >= KEYS * (burst + 0.2 * elapsed * rate)
 
 
+@pytest.mark.full
+@pytest.mark.timeout(2 * SOAK_SECONDS + 60)
+def test_sliding_window_is_never_exceeded_when_workers_are_killed() -> None:
+    region = Region(1 << 22)
+    counts = worker_counters(region, "admitted")
+    limiter = RateLimiter(5, 0.1, region=region, capacity=KEYS // 2, log_entries=KEYS)
+    begin = time.monotonic()
+
+    def work(number: int) -> None:
+        rng = random.Random(os.getpid())
+        while True:
+            key = rng.randrange(KEYS)
+            counts[number][key] += limiter.hit(key).allowed
+
+    pool = WorkerPool(work)
+    while time.monotonic() - begin < SOAK_SECONDS:
+        time.sleep(RNG.uniform(0.002, 0.01))
+        pool.kill_one()
+    pool.end()
+    totals = [sum(column) for column in zip(*counts, strict=True)]
+    assert 5 < max(totals) <= 5 * ((time.monotonic() - begin) // 0.1 + 1)
+    later = time.monotonic() + 1
+    assert all(limiter.hit(("new", key), 5, later) for key in range(KEYS * 45 // 100)), "no record may have leaked"
+
+
 @pytest.mark.timeout(2 * SOAK_SECONDS + 60)
 def test_permits_of_killed_processes_are_reclaimed() -> None:
     region = Region(1 << 20)

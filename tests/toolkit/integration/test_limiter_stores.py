@@ -40,13 +40,13 @@ class LocalBackend:
         return RateLimiter(*quota, **self.options, **options)
 
     def limits(self, *quotas: Quota) -> Any:
-        return RateLimits(*(self.limiter(quota.rate, quota.period, quota.burst) for quota in quotas))
+        return RateLimits(*(self.limiter(quota.rate, quota.period, quota.burst or None) for quota in quotas))
 
 
 class SharedMemoryBackend(LocalBackend):
     def __init__(self, server: RedisServer) -> None:
         super().__init__(server)
-        self.options = {"region": Region(1 << 20), "capacity": 1000}
+        self.options = {"region": Region(1 << 21), "capacity": 1000}
 
 
 class RedisBackend(LocalBackend):
@@ -259,11 +259,11 @@ def test_redis_clients_share_one_limit(server: RedisServer) -> None:
 def test_redis_keys_have_documented_names_and_ttl(server: RedisServer) -> None:
     client = server.client()
     client.flushall()
-    RedisRateLimiter(client, 10, 1.0, name="n").hit("k")
+    RedisRateLimiter(client, 10, 1.0, 10, name="n").hit("k")
     assert client.keys() == [b"fastcore:limit:{s:k}:n"]
     assert client.ttl("fastcore:limit:{s:k}:n") in (0, 1)
     RedisRateLimits(client, Quota(1, 1), Quota(1, 60), name="n", prefix="p:").hit(("a", 1))
-    assert sorted(client.keys("p:*")) == [b"p:{t:s1:ai1:1}:n", b"p:{t:s1:ai1:1}:n 1"]
+    assert sorted(client.keys("p:*")) == [b"p:{t:s1:ai1:1}:n 1:window", b"p:{t:s1:ai1:1}:n:window"]
 
 
 def test_script_is_reloaded_after_script_flush(server: RedisServer) -> None:
@@ -281,7 +281,7 @@ def test_redis_key_of_wrong_type_raises(server: RedisServer) -> None:
     client.flushall()
     client.lpush("fastcore:limit:{s:k}:n", "x")
     with pytest.raises(redis.ResponseError):
-        RedisRateLimiter(client, 10, name="n").hit("k")
+        RedisRateLimiter(client, 10, 1.0, 10, name="n").hit("k")
 
 
 class FakeClock:
@@ -377,7 +377,7 @@ assert time.monotonic() - begin < 10 and ticks > 5, ticks
         ({"prefix": "{x}"}, "braces"),
         ({"burst": 0}, "burst"),
         ({"burst": -1}, "burst"),
-        ({"rate": 0}, "rate"),
+        ({"rate": -1}, "rate"),
     ],
 )
 def test_redis_limiter_rejects_invalid_options(options: dict[str, Any], message: str) -> None:

@@ -1,4 +1,4 @@
-/* Per-route rate limits (fc/shm/limiter.h) and concurrency limits (fc/shm/inflight.h).
+/* Per-route rate limits (fc/shm/limiter.h, fc/shm/window.h) and concurrency limits (fc/shm/inflight.h).
  *
  * A limit is keyed by any combination of client address, user, route, host, header, query parameter and cookie; with no
  * key parts it is global. A request must pass every limit of its route, and a rejected request is charged to none of
@@ -18,6 +18,9 @@
  * Redis reported, for response headers, for the local fallback, and for restoring state that Redis has lost. Leased
  * units may be spent late, together with units that have accrued since. To keep that total within the configured burst,
  * the burst is reduced by the units that accrue during one lease.
+ *
+ * A distributed sliding window leases nothing, because an unused unit would count for a whole period. Redis charges
+ * each request, and refunds it if another limit rejects the request. `windows` holds a summary of the log in Redis.
  *
  * Thread and process safety: limits are immutable and process-local; their tables are shared. */
 #ifndef FC_PROXY_LIMIT_H
@@ -78,6 +81,8 @@ typedef struct fc_limit {
     const fc_hash_key *key; /* Secret key for hashing the request values that the limit is keyed by. */
     fc_limiter *table;      /* Rate limiter state; NULL for a concurrency limit. */
     fc_gcra quota;
+    fc_windows *windows; /* If not NULL, the rate limit is `window`, and its state is here instead of in `table`. */
+    fc_window window;
     uint64_t cost;
     fc_limiter *allowances; /* Quota that this machine has leased from Redis; NULL unless the limit is distributed. */
     /* The name under which Redis stores this limit. It changes with the configured name, key definition and quota. */
@@ -104,6 +109,7 @@ typedef struct fc_limit_use {
     /* The permit that the request holds in a concurrency limit (from fc_inflight_acquire); negative if it holds
      * none. */
     int64_t permit;
+    uint64_t charged_ns; /* When the rate limit was charged, by the clock of Redis if `allowance` is set. */
     bool charged;
     bool allowance; /* The request's cost was deducted from the quota that this machine has leased from Redis. */
     /* This distributed limit has already admitted or rejected the request (see `result`), so it must not be checked a

@@ -33,6 +33,10 @@ typedef struct fc_quota_wait fc_quota_wait;
 typedef struct fc_quota_request {
     uint64_t fingerprint, cost, lease_ns;
     fc_gcra quota;
+    uint64_t window_limit, window_ns; /* If not 0, the limit is a sliding window, and `quota` is unused. */
+    /* For a sliding window, the time at which Redis charged the request. The Redis client sets it with `granted`. */
+    uint64_t charged_ns;
+    bool refund; /* Return the units that were charged at `charged_ns`. The waiter has no owner. */
     bool reject_when_full;
     bool granted;               /* Set by the Redis client if Redis has charged `cost` for this request. */
     uint32_t name_at, name_len; /* Span of the limit's Redis name in fc_quota_wait.text. */

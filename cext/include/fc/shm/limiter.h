@@ -35,6 +35,7 @@
 
 #include "fc/base/hash.h"
 #include "fc/shm/gcra.h"
+#include "fc/shm/window.h"
 
 #define FC_LIMITER_VERSION 1
 #define FC_LIMITER_KEYS_MAX (1ull << 30)
@@ -72,10 +73,12 @@ typedef struct fc_limiter_counts {
     uint64_t entries, live, claims;
 } fc_limiter_counts;
 
-/* One of the limits passed to fc_limiter_hit_all, which fills in `result` and `full`. */
+/* One request's use of a limit of either algorithm. The functions that take it fill in `result` and `full`. */
 typedef struct fc_limiter_limit {
     fc_limiter *limiter;
     const fc_gcra *quota;
+    fc_windows *windows; /* If not NULL, the limit is a sliding window, and `limiter` and `quota` are unused. */
+    const fc_window *window;
     uint64_t fingerprint, cost;
     fc_gcra_result result;
     bool full;
@@ -95,6 +98,10 @@ bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, u
 /* Evaluate a request without charging it. */
 void fc_limiter_peek(const fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
                      fc_gcra_result *result);
+/* Charge, evaluate or refund a limit with the functions of its algorithm. */
+void fc_limiter_limit_hit(fc_limiter_limit *limit, uint64_t now_ns);
+void fc_limiter_limit_peek(fc_limiter_limit *limit, uint64_t now_ns);
+void fc_limiter_limit_refund(const fc_limiter_limit *limit, uint64_t charged_ns);
 /* Charge all limits or none, and return whether the request is allowed.
  *
  * The limits are checked first and then charged in order. If one fails because of a race, the earlier charges are

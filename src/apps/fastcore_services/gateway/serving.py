@@ -10,6 +10,7 @@ from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit
+from fastcore.proxy.limits import window_table_size
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error, file_version, root_only_files
 from fastcore_services.common.config.settings_file import read_settings
@@ -37,11 +38,12 @@ CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 
 
 def table_bytes(settings: Gateway) -> int:
-    """Return the bytes of shared memory to reserve for the response cache, auth caches, statistics and span queue.
+    """Return the bytes of shared memory to reserve for the caches, statistics, sliding windows and span queue.
 
     Cache sizes are doubled to allow for overhead. Disabled features count too, because a reload may enable them.
     """
-    return 2 * (settings.cache.memory + settings.auth.memory + store_bytes(settings.metric_series)) + SPAN_BYTES
+    caches = settings.cache.memory + settings.auth.memory + store_bytes(settings.metric_series)
+    return 2 * caches + window_table_size(settings.rate_limit_keys) + SPAN_BYTES
 
 
 def plan(launch: Launch) -> Plan:

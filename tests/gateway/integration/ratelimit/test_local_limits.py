@@ -91,9 +91,7 @@ def test_admitted_and_rejected_responses_have_ratelimit_headers(gateway: Gateway
             assert parsed(admitted, "RateLimit-Policy") == {"basic": {"q": 3, "w": 60}}
             state = parsed(admitted, "RateLimit")["basic"]
             assert state["r"] == remaining
-            assert 20 * (3 - remaining) - 2 <= state["t"] <= 20 * (3 - remaining), (
-                "t must be the time until the quota is full"
-            )
+            assert 50 <= state["t"] <= 60, "t must be the time until the first request leaves the window"
             assert admitted["Retry-After"] is None
         client.send(get("/basic"))
         refused = client.read_response()
@@ -101,7 +99,7 @@ def test_admitted_and_rejected_responses_have_ratelimit_headers(gateway: Gateway
     assert parsed(refused, "RateLimit-Policy") == {"basic": {"q": 3, "w": 60}}
     state = parsed(refused, "RateLimit")["basic"]
     assert state["r"] == 0
-    assert 17 <= state["t"] <= 20
+    assert 50 <= state["t"] <= 60
     assert refused["Retry-After"] == str(state["t"])
     assert refused["Cache-Control"] == "no-store"
     problem = refused.problem
@@ -375,11 +373,14 @@ def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gate
 # --- A full table -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("policy", ["admit", "refuse"])
+@pytest.mark.parametrize(
+    "options",
+    ["", "on_table_full: admit", pytest.param("burst: 2", marks=pytest.mark.full)],
+)
 def test_full_rate_limit_table_admits_or_rejects_requests_with_new_keys_as_configured(
-    start_gateway: Callable[..., Gateway], serving: RawUpstream, policy: str
+    start_gateway: Callable[..., Gateway], serving: RawUpstream, options: str
 ) -> None:
-    limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', on_table_full: {policy}}}"
+    limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', {options}}}"
     routes = "  - {path: /, upstream: u, rate_limits: keyed}"
     gateway = start_gateway(settings(serving, limit, routes, "rate_limit_keys: 1024"))
     found: collections.Counter[int] = collections.Counter()
@@ -390,12 +391,13 @@ def test_full_rate_limit_table_admits_or_rejects_requests_with_new_keys_as_confi
         gateway.get("/metrics")
         full = gateway.metrics()["limit_table_full_total"]
         assert full > 1000, "4000 keys must overflow a table of 2048 slots"
-        assert found == ({200: 4000} if policy == "admit" else {200: 4000 - full, 429: full})
+        assert found == ({200: 4000} if "admit" in options else {200: 4000 - full, 429: full})
         client.send(get("/", "k: 0"))
         client.read_response()
         client.send(get("/", "k: 0"))
         assert client.read_response().status == 429, "a key that is already in the table must still be limited"
     assert gateway.get("/limits")[1]["table"]["live"] == 4000 - full
+    eventually(lambda: any("the table is full" in line for line in gateway.log), "the full table is logged")
 
 
 # --- Accuracy across workers ------------------------------------------------------------------------------------------

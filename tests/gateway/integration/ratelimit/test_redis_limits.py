@@ -14,6 +14,7 @@ import pytest
 from tests.support.gateway.process import Gateway
 from tests.support.gateway.rate_limits import check_bound, count, parsed, post_control, statuses
 from tests.support.http1 import get
+from tests.support.kv.process import KvProcess
 from tests.support.redis_server import RedisServer
 from tests.support.relay import Relay
 from tests.support.upstream import RawUpstream, respond_ok_forever
@@ -69,8 +70,9 @@ def redis_unreachable(gateway: Gateway) -> bool:
     return bool(gateway.get("/limits")[1]["redis"]["unreachable"])
 
 
-def test_two_gateways_share_one_quota(gateways: Callable[..., Gateway]) -> None:
-    limits = "k: {rate: 5, period: 1h, by: 'header:k', send_headers: always, shared: true}"
+@pytest.mark.parametrize(("burst", "wait"), [("", 3600), pytest.param("burst: 5", 720, marks=pytest.mark.full)])
+def test_two_gateways_share_one_quota(gateways: Callable[..., Gateway], burst: str, wait: int) -> None:
+    limits = f"k: {{rate: 5, period: 1h, by: 'header:k', send_headers: always, shared: true, {burst}}}"
     one, other = gateways(limits), gateways(limits)
     remaining = []
     for gateway in (one, other, one, other, one):
@@ -83,9 +85,27 @@ def test_two_gateways_share_one_quota(gateways: Callable[..., Gateway]) -> None:
         assert refused.status == 429
         state = parsed(refused, "RateLimit")["k"]
         assert state["r"] == 0
-        assert 600 < state["t"] <= 720
+        assert wait - 120 < state["t"] <= wait
         assert refused["Retry-After"] == str(state["t"])
         assert gateway.request(get("/", "k: b")).status == 200, "another key must have its own quota"
+
+
+@pytest.mark.full
+def test_shared_sliding_window_in_the_kv_server_admits_at_most_the_rate_in_any_period(
+    gateways: Callable[..., Gateway], tmp_path: Path
+) -> None:
+    node = KvProcess(tmp_path)
+    try:
+        gateway = gateways("k: {rate: 5, period: 300ms, shared: true}", url=f"redis://127.0.0.1:{node.port}")
+        admitted: list[tuple[float, float]] = []
+        while len(admitted) < 16:
+            sent = time.monotonic()
+            if gateway.request(get("/")).status == 200:
+                admitted.append((sent, time.monotonic()))
+        assert all(last[1] - first[0] > 0.3 for first, last in zip(admitted, admitted[5:], strict=False))
+        assert gateway.metrics()["limit_redis_failures_total"] == 0
+    finally:
+        node.stop()
 
 
 def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[..., Gateway]) -> None:
@@ -95,7 +115,7 @@ def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[...,
 
 
 def test_quota_reserved_in_advance_admits_many_requests_per_redis_query(gateways: Callable[..., Gateway]) -> None:
-    gateway = gateways("k: {rate: 100000, shared: true, lease: 1s}")
+    gateway = gateways("k: {rate: 100000, burst: 100000, shared: true, lease: 1s}")
     assert set(statuses(gateway, *[get("/")] * 1000)) == {200}
     assert gateway.metrics()["limit_redis_requests_total"] < 100
 
@@ -105,7 +125,8 @@ def test_requests_within_the_limit_are_admitted_if_redis_replies_after_the_lease
 ) -> None:
     with contextlib.closing(Relay(redis_server.port, latency=0.01)) as slow:
         limits = (
-            "k: {rate: 1000, shared: true, lease: 10ms}, trial: {rate: 1000, shared: true, lease: 10ms, dry_run: true}"
+            "k: {rate: 1000, burst: 1000, shared: true, lease: 10ms}, "
+            "trial: {rate: 1000, burst: 1000, shared: true, lease: 10ms, dry_run: true}"
         )
         gateway = gateways(limits, "k, trial", url=f"redis://127.0.0.1:{slow.port}")
         assert statuses(gateway, *[get("/")] * 5) == [200] * 5
@@ -128,7 +149,8 @@ def test_request_rejected_by_one_shared_limit_is_not_charged_to_others(gateways:
     assert gateway.request(get("/", "h: 1")).status == 200
     refused = [gateway.request(get("/", f"h: {i}")) for i in range(2, 8)]
     assert [response.status for response in refused] == [429] * 6
-    assert parsed(refused[-1], "RateLimit")["wide"]["r"] >= 98, "at most one token may be leased"
+    assert parsed(refused[-1], "RateLimit")["wide"]["r"] >= 98, "another worker's refund may be under way"
+    eventually(lambda: parsed(gateway.request(get("/", "h: 1")), "RateLimit")["wide"]["r"] == 99, "Redis refunds")
     assert gateway.request(get("/", "h: 1")).problem["violated-policies"] == ["narrow", "here"]
 
 
@@ -174,7 +196,15 @@ def test_limit_reset_reaches_all_gateways(gateways: Callable[..., Gateway], redi
     assert (status, "this machine only" in response["detail"]) == (503, True)
 
 
-@pytest.mark.parametrize(("policy", "during_outage"), [("local", [200, 429]), ("admit", [200] * 9), ("refuse", [429])])
+@pytest.mark.parametrize(
+    ("policy", "during_outage"),
+    [
+        ("local", [200, 429]),
+        pytest.param("local, burst: 3", [200, 429], marks=pytest.mark.full),
+        ("admit", [200] * 9),
+        ("refuse", [429]),
+    ],
+)
 def test_redis_outage_applies_the_on_redis_error_setting(
     gateways: Callable[..., Gateway], redis_server: RedisServer, policy: str, during_outage: list[int]
 ) -> None:
@@ -188,7 +218,7 @@ def test_redis_outage_applies_the_on_redis_error_setting(
     assert gateway.metrics()["limit_redis_unreachable"] == 1
     redis_server.start()
     eventually(lambda: not redis_unreachable(gateway), "the gateway has reconnected to Redis")
-    assert statuses(gateway, key, key) == [200 if policy != "local" else 429, 429], (
+    assert statuses(gateway, key, key) == [429 if "local" in policy else 200, 429], (
         "local usage must be restored to an empty Redis"
     )
     assert statuses(gateway, *[get("/", "k: new")] * 4) == [200, 200, 200, 429]

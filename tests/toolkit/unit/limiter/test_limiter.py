@@ -2,11 +2,9 @@
 
 import collections.abc
 import contextlib
-import copy
 import gc
 import math
 import os
-import pickle
 import threading
 
 import pytest
@@ -45,7 +43,7 @@ def test_rate_limit_result_is_truthy_only_if_allowed() -> None:
     assert not limiter.hit("k", now=5)
 
 
-def test_results_cannot_be_constructed_copied_or_pickled() -> None:
+def test_results_cannot_be_constructed_directly() -> None:
     for make in (
         RateLimitResult,
         lambda: RateLimitResults([]),
@@ -54,11 +52,6 @@ def test_results_cannot_be_constructed_copied_or_pickled() -> None:
     ):
         with pytest.raises(TypeError):
             make()
-    for thing in (RateLimiter(1), RateLimiter(1).hit("k"), RateLimits(RateLimiter(1))):
-        with pytest.raises(TypeError):
-            pickle.dumps(thing)
-        with pytest.raises(TypeError):
-            copy.copy(thing)
 
 
 def test_combining_rate_limit_results_returns_the_most_restrictive_one() -> None:
@@ -83,18 +76,18 @@ def test_combining_rate_limit_results_returns_the_most_restrictive_one() -> None
 @pytest.mark.parametrize(
     ("text", "quota"),
     [
-        ("100/s", Quota(100, 1, 100)),
+        ("100/s", Quota(100, 1)),
         ("100/minute burst 200", Quota(100, 60, 200)),
-        ("10 per hour", Quota(10, 3600, 10)),
-        ("10 PER Hour", Quota(10, 3600, 10)),
-        ("5/15 minutes", Quota(5, 900, 5)),
+        ("10 per hour", Quota(10, 3600)),
+        ("10 PER Hour", Quota(10, 3600)),
+        ("5/15 minutes", Quota(5, 900)),
         ("5 per 15m, burst: 3", Quota(5, 900, 3)),
-        ("1000/1h", Quota(1000, 3600, 1000)),
-        (" 0.5 / sec ", Quota(0.5, 1, 1)),
+        ("1000/1h", Quota(1000, 3600)),
+        (" 0.5 / sec ", Quota(0.5, 1)),
         ("1_000/day burst=10", Quota(1000, 86400, 10)),
-        ("1/w", Quota(1, 604800, 1)),
-        ("1/1.5s", Quota(1, 1.5, 1)),
-        ("3/250ms", Quota(3, 0.25, 3)),
+        ("1/w", Quota(1, 604800)),
+        ("1/1.5s", Quota(1, 1.5)),
+        ("3/250ms", Quota(3, 0.25)),
     ],
 )
 def test_valid_quota_strings_parse_and_round_trip(text: str, quota: Quota) -> None:
@@ -110,13 +103,11 @@ def test_valid_quota_strings_parse_and_round_trip(text: str, quota: Quota) -> No
         ("100", "invalid quota"),
         ("/s", "invalid quota"),
         ("100/fortnight", "unknown unit 'fortnight'"),
-        ("1/month", "unknown unit 'month'"),
         ("-1/s", "invalid quota"),
-        ("0/s", "rate must be positive"),
-        ("1/0s", "period must be positive"),
+        ("0/s burst 1", "rate must be positive"),
         ("1/s burst 0", "burst must be at least 1"),
         ("1/s burst", "invalid quota"),
-        ("1/s; 2/m", "invalid quota"),
+        ("1/s; 2/m", "RateLimits.parse"),
         ("1/s burst 1.5", "invalid quota"),
         ("1per s", None),
         ("\u0661/s", "invalid quota"),
@@ -133,14 +124,14 @@ def test_invalid_quota_strings_are_rejected(text: str, message: str | None) -> N
 def test_semicolon_separated_quotas_are_parsed() -> None:
     assert Quota.parse_all("10/s; 1000/hour burst 50") == [Quota(10), Quota(1000, 3600, 50)]
     limits = RateLimits.parse("10/s; 1000/hour", region=Region(1 << 23), name="api")
-    assert [(limiter.quota.burst, limiter.name) for limiter in limits.limiters] == [(10, "api 0"), (1000, "api 1")]
+    assert [(limiter.quota.limit, limiter.name) for limiter in limits.limiters] == [(10, "api 0"), (1000, "api 1")]
 
 
 def test_quota_converts_to_a_whole_number_of_requests_per_whole_number_of_nanoseconds() -> None:
     assert Quota(100, 60).as_ratio() == (100, 60 * 10**9)
     assert Quota(0.1).as_ratio() == (1, 10**10)
     assert Quota(2.5, 0.5).as_ratio() == (5, 10**9)
-    assert Quota(0.1).burst == 1 and Quota(2.5).burst == 3
+    assert Quota(0.1).as_window() == (1, 10**10) and Quota(2.5).as_window() == (2, 10**9)
     with pytest.raises(ValueError, match="rate must be at least 1/"):
         Quota(1e-9).as_ratio()
     with pytest.raises(AttributeError):
@@ -150,7 +141,7 @@ def test_quota_converts_to_a_whole_number_of_requests_per_whole_number_of_nanose
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        ((0,), ValueError),
+        ((0, 1.0, 1), ValueError),
         ((-1,), ValueError),
         ((math.nan,), ValueError),
         ((math.inf,), ValueError),
@@ -160,8 +151,8 @@ def test_quota_converts_to_a_whole_number_of_requests_per_whole_number_of_nanose
         ((1, 1.0, 0), ValueError),
         ((1, 1.0, -1), ValueError),
         ((1, 3600, 2**63), ValueError),
-        ((1, 1e11), ValueError),
-        ((2**64, 1), ValueError),
+        ((1, 1e11, 1), ValueError),
+        ((2**64, 1, 1), ValueError),
         (("1",), TypeError),
         ((True,), TypeError),
         ((1, 1.0, 1.5), TypeError),
@@ -176,8 +167,8 @@ def test_invalid_rate_period_or_burst_is_rejected(arguments: tuple, error: type[
 
 
 def test_invalid_keyword_options_are_rejected() -> None:
-    for options in ({"capacity": 0}, {"capacity": 2**31}, {"on_table_full": "maybe"}):
-        with pytest.raises(ValueError, match=r"capacity|on_table_full"):
+    for options in ({"capacity": 0}, {"capacity": 2**31}, {"on_table_full": "maybe"}, {"log_entries": -1}):
+        with pytest.raises(ValueError, match=r"capacity|on_table_full|log_entries"):
             RateLimiter(1, **options)
     with pytest.raises(OverflowError):
         RateLimiter(1, capacity=-1)
@@ -243,10 +234,13 @@ def test_processes_share_a_limit() -> None:
 
 def test_named_limiter_keeps_state_when_quota_changes() -> None:
     region = Region(1 << 23)
-    before = RateLimiter(10, 60, region=region, name="api")
+    before = RateLimiter(10, 60, 10, region, name="api")
     assert before.hit("k", 10, now=100)
-    assert RateLimiter(20, 60, region=region, name="api").hit("k", now=100).remaining == 0
-    assert RateLimiter(20, 60, region=region).hit("k", now=100).remaining == 19
+    assert RateLimiter(20, 60, 20, region, name="api").hit("k", now=100).remaining == 0
+    assert RateLimiter(20, 60, 20, region).hit("k", now=100).remaining == 19
+    region = Region(1 << 23)
+    assert RateLimiter(10, 60, region=region, name="api").hit("k", 10, now=100)
+    assert RateLimiter(20, 60, region=region, name="api").hit("k", now=100).remaining == 9
 
 
 def test_limiters_share_state_only_if_their_shared_memory_section_name_and_size_match() -> None:
@@ -258,7 +252,7 @@ def test_limiters_share_state_only_if_their_shared_memory_section_name_and_size_
     assert RateLimiter(1, 60, region=region, capacity=100, section="other").hit("k", now=5)
     with pytest.raises(RegionError, match="different size"):
         RateLimiter(1, region=region, capacity=1000, section="small")
-    region.section("junk", len(region.section("small")))[:8] = b"whatever"
+    region.section("junk.window", len(region.section("small.window")))[:8] = b"whatever"
     with pytest.raises(RegionError, match="incompatible layout or capacity"):
         RateLimiter(1, region=region, capacity=100, section="junk")
     with pytest.raises(RegionError, match="not enough free space"):
@@ -354,7 +348,7 @@ def test_concurrent_threads_together_are_allowed_exactly_as_many_requests_as_the
 
 def test_limiter_exposes_repr_name_and_docstring() -> None:
     limiter = RateLimiter(10, 60, name="api")
-    assert repr(limiter) == "<RateLimiter api: 10/60s burst 10>"
+    assert repr(limiter) == "<RateLimiter api: 10/60s>"
     assert limiter.name == "api" and isinstance(limiter.counts(), Counts)
     assert not isinstance(limiter, collections.abc.Sequence)
     assert "redis-cell" in RateLimitResult.__doc__ and "random key" in RateLimiter.__doc__
@@ -362,7 +356,7 @@ def test_limiter_exposes_repr_name_and_docstring() -> None:
 
 @NOT_SANITIZED
 def test_operations_do_not_leak_memory() -> None:
-    limiter, limits = RateLimiter(10, 1.0, capacity=1000), RateLimits.parse("10/s; 20/m")
+    limiter, limits = RateLimiter(10, 1.0, capacity=1000), RateLimits.parse("10/s; 20/m", capacity=1000)
 
     def use(operations: int) -> None:
         for i in range(operations // 10):

@@ -102,7 +102,7 @@ class _NanosecondQuota:
     """A quota given in whole nanoseconds, which no float could express."""
 
     def __init__(self, rate: int, period_ns: int, burst: int) -> None:
-        self.burst = burst
+        self.limit = burst
         self.as_ratio = lambda: (rate, period_ns)
 
     def __str__(self) -> str:

@@ -44,11 +44,13 @@ class RateLimit(Section):
     renamed_keys = {"fields": "send_headers", "when_full": "on_table_full", "when_gone": "on_redis_error"}
 
     rate: Annotated[float, Field(gt=0, le=1e9)] | None = None
-    """Requests (or units of `cost`) allowed per `period`, replenished evenly."""
+    """Requests (or units of `cost`) allowed per `period`. Without `burst`, no interval of that length admits more."""
     period: Annotated[Duration, Field(ge=1, le=366 * 86_400_000)] = 1000
     """The period to which `rate` applies. At most one year."""
     burst: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] | None = None
-    """Maximum burst size; the default is `rate`. Any interval t admits at most burst + t * rate / period units."""
+    """Selects a token bucket (GCRA) of this size instead of a sliding window. Any interval t then admits at most
+    burst + t * rate / period units.
+    """
     concurrent: Annotated[int, Field(ge=1, le=CONCURRENT_MAX), Whole] | None = None
     """Maximum number of requests in flight. Use it instead of `rate`."""
     by: Annotated[tuple[Source, ...], Listed, Field(max_length=PARTS_MAX)] = ()
@@ -65,14 +67,16 @@ class RateLimit(Section):
     """Count and log the requests that exceed the limit, but do not reject them."""
     send_headers: Literal["refused", "always"] = "refused"
     """When to send the `RateLimit-Policy` and `RateLimit` headers: only on `refused` requests, or `always`."""
-    on_table_full: Literal["admit", "refuse"] = "admit"
+    on_table_full: Literal["admit", "refuse"] = "refuse"
     """Whether to admit or refuse a request from a new client when `rate_limit_keys` keys are already being tracked."""
     shared: bool = False
-    """Enforce the rate across all gateways that use the same `redis`. Workers reserve quota from Redis in batches."""
+    """Enforce the rate across all gateways that use the same `redis`. With `burst`, workers reserve quota from Redis in
+    batches. Without it, Redis counts every request.
+    """
     lease: Annotated[Duration, Field(ge=0, le=60_000)] = 100
-    """With `shared`: how long a worker may use quota that it has reserved from Redis in advance. Reserved quota may be
-    spent late, so `burst` is reduced (at most by half) to keep the total within the limit. With a lease shorter than
-    5ms or than `period` / `rate`, nothing is reserved and every request queries Redis.
+    """With `shared` and `burst`: how long a worker may use quota that it has reserved from Redis in advance. Reserved
+    quota may be spent late, so `burst` is reduced (at most by half) to keep the total within the limit. With a lease
+    shorter than 5ms or than `period` / `rate`, nothing is reserved and every request queries Redis.
     """
     on_redis_error: Literal["local", "admit", "refuse"] = "local"
     """With `shared`: the policy while Redis is unreachable. `local` enforces the limit on each machine separately,
@@ -129,9 +133,11 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
     assert limit.rate is not None
     if limit.shared and limit.rate * 1000 > SHARED_RATE_MAX * limit.period:
         yield (*at, "rate"), f"the rate of a shared limit must be at most {SHARED_RATE_MAX:,} per second"
-    burst = Quota(limit.rate, limit.period / 1000, limit.burst or 0).burst
-    if limit.cost > burst:
-        yield (*at, "cost"), f"cost {limit.cost} must not exceed the burst of {burst}"
+    if limit.shared and limit.lease and "lease" in given and not limit.burst:
+        yield (*at, "lease"), "lease requires `burst`, because a sliding window reserves no quota in advance"
+    most = Quota(limit.rate, limit.period / 1000, limit.burst or 0).limit
+    if limit.cost > most:
+        yield (*at, "cost"), f"cost {limit.cost} must not exceed the {'burst' if limit.burst else 'limit'} of {most}"
 
 
 def check_limit_names(at: Path, names: Sequence[str], known: Collection[str]) -> Iterator[Finding]:

@@ -502,8 +502,8 @@ class Gateway(ProcessSettings):
     redis: Annotated[Redis, short_for("url")] | None = None
     """The Redis through which gateways share purges, revocations, `shared` rate limits and the `shared` cache."""
     rate_limit_keys: TableKeys = DEFAULT_KEYS
-    """Maximum number of keys, such as client addresses or users, that all rate limits together can track. A key with
-    its full quota available needs no entry. Changing it requires a restart.
+    """Maximum number of keys, such as client addresses or users, that the rate limits of each algorithm can track. A
+    key with its full quota available needs no entry. Changing it requires a restart.
     """
     metric_series: Annotated[int, Field(ge=4096, le=32_768), Whole] = 4096
     """Maximum number of metric series. A route needs seven to ten, so the default is enough for about 500 routes,

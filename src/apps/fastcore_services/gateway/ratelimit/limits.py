@@ -5,6 +5,7 @@ its counts across configuration reloads and live upgrades.
 """
 
 import logging
+import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -18,6 +19,8 @@ from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.data.routing import limits_of
 
 log = logging.getLogger("fastcore.gateway")
+
+FULL_WARNING_SECONDS = 60.0
 
 
 def describe_limits(settings: Gateway) -> list[dict[str, Any]]:
@@ -52,6 +55,7 @@ class RouteLimits:
         self._metrics = metrics
         self._prefix = prefix
         self._seen_full = 0
+        self._next_warning: float = previous._next_warning if previous else 0.0
         self.engine: Limits | None = None
         if not settings.rate_limits:
             return
@@ -96,6 +100,14 @@ class RouteLimits:
         if self.engine is not None:
             full = self.engine.full
             self._full.inc(full - self._seen_full)
+            if full > self._seen_full and time.monotonic() >= self._next_warning:
+                self._next_warning = time.monotonic() + FULL_WARNING_SECONDS
+                log.warning(
+                    "rate limits: the table is full, so on_table_full has decided %d requests in this worker; raise "
+                    "rate_limit_keys (%d)",
+                    full,
+                    self.engine.capacity,
+                )
             self._seen_full = full
 
     def view(self) -> dict[str, Any]:
@@ -123,15 +135,17 @@ class RouteLimits:
             raise KeyError(name)
         return self.engine.reset(name, _normalize_key(key))
 
-    def shared_key(self, name: str, key: Mapping[str, str]) -> tuple[bytes, bytes, int] | None:
+    def shared_key(self, name: str, key: Mapping[str, str]) -> tuple[bytes, bytes, int, bool] | None:
         """Return the arguments for `QuotaClient.reset`, or None if rate limit `name` is not shared through Redis.
 
-        They are the encoded name, the encoded key, and the nanoseconds that a full burst takes to refill. Raises
-        KeyError for an unknown limit, and ValueError if `key` does not match the limit's `by` setting.
+        They are the encoded name, the encoded key, the nanoseconds that a full quota takes to refill, and whether the
+        limit is a sliding window. Raises KeyError for an unknown limit, and ValueError if `key` does not match the
+        limit's `by` setting.
         """
         if self.engine is None:
             raise KeyError(name)
-        return self.engine.shared_key(name, _normalize_key(key))
+        found = self.engine.shared_key(name, _normalize_key(key))
+        return None if found is None else (*found, not self._settings.rate_limits[name].burst)
 
 
 def _normalize_key(key: Mapping[str, str]) -> dict[str, str]:

@@ -3,7 +3,7 @@
 One round trip serves all waiting requests of a worker. It also reserves extra quota, which later requests can use for a
 short time (a lease) without calling Redis. The extra amount doubles if a rate limit key uses it up before the lease
 expires, and halves otherwise. A busy key therefore costs about one Redis call per lease, and a quiet key wastes no
-quota.
+quota. A sliding window reserves no extra quota.
 
 While Redis is unreachable, requests do not wait: `on_redis_error` applies, and one greenlet tries to reconnect.
 """
@@ -25,7 +25,7 @@ from fastcore.shm import Region
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.redis_connection import Client, Deployment, RedisUnavailableError
 from fastcore_services.gateway.config.redis import Redis
-from fastcore_services.gateway.ratelimit.quota_script import GRANT, NS, reset_key
+from fastcore_services.gateway.ratelimit.quota_script import GRANT, GRANT_WINDOW, NS, reset_key
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -70,13 +70,13 @@ class QuotaClient:
     def stop(self) -> None:
         self._greenlet.kill(block=False)
 
-    def reset(self, name: bytes, key: bytes, span: int) -> bool:
+    def reset(self, name: bytes, key: bytes, span: int, is_window: bool) -> bool:
         """Clear the usage of `key` under rate limit `name` in Redis, and return whether there was any.
 
-        `span` is the time in nanoseconds that a full burst takes to refill. Raises OSError if Redis is unreachable.
+        `span` is the time in nanoseconds that a full quota takes to refill. Raises OSError if Redis is unreachable.
         """
         try:
-            return reset_key(self._client, self._key(name, key), span)
+            return reset_key(self._client, self._key(name, key), span, is_window)
         except RedisUnavailableError as error:
             raise OSError(f"cannot reset the rate limit in Redis: {error}") from None
 
@@ -112,9 +112,15 @@ class QuotaClient:
         calls = []
         for request in requests:
             arguments = [self._units_to_request(request, started), request.cost]
-            for duration in (request.interval, request.span, request.debt, timeout_ns):
-                arguments += divmod(duration, NS)
-            calls.append(("EVAL", GRANT, 1, self._key(request.name, request.key), *arguments))
+            if request.window:
+                # The key outlives this machine's summary of it, so that it is missing only if Redis has lost it.
+                arguments += request.burst, request.used, int(request.charged_locally), timeout_ns // NS + 2
+                script, times = GRANT_WINDOW, [request.window, request.debt, request.refund]
+            else:
+                script, times = GRANT, [request.interval, request.span, request.debt, timeout_ns]
+            for nanoseconds in times:
+                arguments += divmod(nanoseconds, NS)
+            calls.append(("EVAL", script, 1, self._key(request.name, request.key), *arguments))
         try:
             replies = self._client.execute(*calls, deadline=self._timeout)
         except RedisUnavailableError as error:
@@ -124,7 +130,10 @@ class QuotaClient:
             # Discard the replies: during the call, another worker marked Redis unreachable, so they may be out of date.
             return
         for request, reply in zip(requests, replies, strict=True):
-            apply_reply(request, reply, started, timeout_ns)
+            if request.window:
+                apply_window_reply(request, reply, started)
+            else:
+                apply_reply(request, reply, started, timeout_ns)
 
     def _units_to_request(self, request: QuotaRequest, now: int) -> int:
         needed = request.waiting * request.cost
@@ -163,6 +172,14 @@ class QuotaClient:
                 self.queue.mark_reachable(epoch)
         self._unreachable.set(0)
         log.info("rate limits: Redis is reachable again")
+
+
+def apply_window_reply(request: QuotaRequest, reply: list[int], started: int) -> None:
+    """Record the reply of `GRANT_WINDOW`. `started` is the monotonic time of the call in nanoseconds."""
+    units, used, oldest_units = reply[:3]
+    stamp, oldest, newest, wait = (s * NS + n for s, n in zip(reply[3::2], reply[4::2], strict=True))
+    refuse_until = started + min(wait, REJECTION_TTL_NS) if wait else 0
+    request.settle(units, stamp, refuse_until, (used, oldest_units, oldest, newest))
 
 
 def apply_reply(request: QuotaRequest, reply: list[int], started: int, timeout: int) -> None:

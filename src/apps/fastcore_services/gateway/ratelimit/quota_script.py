@@ -1,6 +1,6 @@
-"""The Lua script that grants quota in Redis for rate limits that are shared between gateways.
+"""The Lua scripts that grant quota in Redis for rate limits that are shared between gateways.
 
-The script implements the generic cell rate algorithm (GCRA) on Redis's clock. A Redis key holds GCRA's theoretical
+`GRANT` implements the generic cell rate algorithm (GCRA) on Redis's clock. A Redis key holds GCRA's theoretical
 arrival time as "seconds:nanoseconds", and expires shortly after that time. Times are split into two numbers because
 Lua's doubles are not precise enough for nanosecond timestamps.
 
@@ -8,9 +8,12 @@ With each call, the gateway reports how much quota it knows to be used, and the 
 and reported values. This restores the state after Redis loses its data or was unreachable. A report is slightly out of
 date when it arrives, so if the key exists, the gateway's Redis timeout is subtracted from it. Otherwise, network delay
 would be counted as usage. Reports are ignored if the stored value ends in "r", which marks an operator's reset.
+
+`GRANT_WINDOW` implements the sliding window log. It raises the log to the reported usage only if the key is missing or
+the gateway has admitted requests without Redis. An operator's reset leaves an empty log, so that the key exists.
 """
 
-from fastcore.limiter.redis_time import LUA_FUNCTIONS
+from fastcore.limiter.redis_scripts import LUA_FUNCTIONS, WINDOW_FUNCTIONS
 from fastcore_services.common.runtime.redis_connection import Client
 
 # The Lua script that takes quota from one rate limit key. Quota is counted in units, like the tokens of a token bucket.
@@ -64,16 +67,64 @@ if units > 0 or s > 0 or n > 0 then
 end
 return {units, s, n, wait_s, wait_n}
 """
+
+# The Lua script that charges waiting requests to a sliding window, or refunds one request.
+#
+# Arguments: the number of units to take, the cost of one request, the limit, the units that the gateway knows to be
+# used, 1 if it admitted some of them without Redis, and the extra TTL in seconds. Then the period, the time until the
+# reported units expire, and the expiry of the request to refund (or 0).
+#
+# Reply: the number of units granted, the units in the window, and the units of its oldest entry. Then the expiry of the
+# granted units, and the times until the oldest entry expires, the newest expires, and the next request can be admitted.
+GRANT_WINDOW = LUA_FUNCTIONS + "local now_s, now_n = server_time()" + WINDOW_FUNCTIONS
+GRANT_WINDOW += """
+local want, cost = arg(1)
+local limit, reported = arg(3)
+local charged_locally, extra_ttl = arg(5)
+local w = window_load(KEYS[1], arg(7))
+local reported_s, reported_n = arg(9)
+local refund_s, refund_n = arg(11)
+if reported > w.used and (charged_locally == 1 or not w.exists) then
+  window_add(w, reported - w.used, pair(now_s + reported_s, now_n + reported_n))
+end
+if refund_s > 0 and not above(now_s, now_n, refund_s, refund_n) then
+  -- The request is in the oldest entry that does not expire before it.
+  local own = w.last + 1
+  while own > w.first and not above(refund_s, refund_n, window_entry(w, own - 1)) do own = own - 1 end
+  if own <= w.last then
+    local s, n, units = window_entry(w, own)
+    local left = math.max(0, units - cost)
+    if own == w.last then w.units = left else redis.call('LSET', w.key, own, string.format('%d:%d:%d', s, n, left)) end
+    w.used, w.changed = w.used - units + left, true
+  end
+end
+local units = math.max(0, math.min(want, math.floor((limit - w.used) / cost) * cost))
+if units > 0 then window_add(w, units, w.end_s, w.end_n) end
+window_store(w, extra_ttl)
+local oldest_s, oldest_n, oldest_units = window_expiry(w, 1)
+local newest_s, newest_n, wait_s, wait_n = 0, 0, 0, 0
+if w.used > 0 then newest_s, newest_n = w.s - now_s, w.n - now_n end
+if units < want then wait_s, wait_n = window_expiry(w, w.used + cost - limit) end
+return {units, w.used, oldest_units, w.s, w.n, oldest_s, oldest_n, newest_s, newest_n, wait_s, wait_n}
+"""
+
 _RESET = "return redis.call('SET', KEYS[1], '0:0r', 'EX', ARGV[1], 'GET')"
+_RESET_WINDOW = """
+local before = redis.call('LINDEX', KEYS[1], -1)
+redis.call('DEL', KEYS[1])
+redis.call('RPUSH', KEYS[1], '0:0:0:0:0:0')
+redis.call('EXPIRE', KEYS[1], ARGV[1])
+return before
+"""
 
 NS = 1_000_000_000
 
 
-def reset_key(client: Client, key: bytes, span_ns: int) -> bool:
+def reset_key(client: Client, key: bytes, span_ns: int, is_window: bool) -> bool:
     """Clear a rate limit key in Redis for all gateways, and return whether any of its quota had been used.
 
     Gateways normally write the usage that they remember back to Redis, which would undo the reset. That is disabled for
     this key for at least `span_ns`, the nanoseconds that a fully used quota takes to refill.
     """
-    (before,) = client.execute(("EVAL", _RESET, 1, key, span_ns // NS + 2))
-    return before not in (None, b"0:0r")
+    (before,) = client.execute(("EVAL", _RESET_WINDOW if is_window else _RESET, 1, key, span_ns // NS + 2))
+    return before not in (None, b"0:0r", b"0:0:0:0:0:0")

@@ -1,0 +1,78 @@
+"""The loops behind the limiters' `wait` and `wait_async` methods.
+
+They poll, because another process or machine can use up or release the quota. A waiter holds nothing while it sleeps,
+so it can be cancelled, killed or forked at any time.
+"""
+
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any, TypeVar
+
+Result = TypeVar("Result")
+
+_POLL_MIN_SECONDS = 0.0005
+_POLL_MAX_SECONDS = 0.02
+
+
+def _deadline(timeout: float | None) -> float:
+    if timeout is not None and not timeout >= 0:
+        raise ValueError(f"timeout must be None or at least 0 seconds, not {timeout!r}")
+    return math.inf if timeout is None else time.monotonic() + timeout
+
+
+def _retry_delay(result: Any, deadline: float) -> float | None:
+    """Return the seconds to sleep before the next attempt, or None if `result` is final."""
+    if result:
+        return None
+    delay: float = getattr(result, "worst", result).retry_after
+    return delay if time.monotonic() + delay < deadline else None
+
+
+def wait_for_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, timeout: float | None) -> Result:
+    """Call `hit` until it allows the request or cannot do so within `timeout` seconds, and return its last result."""
+    deadline = _deadline(timeout)
+    while (delay := _retry_delay(result := hit(key, cost), deadline)) is not None:
+        time.sleep(delay)
+    return result
+
+
+async def await_quota(hit: Callable[[Any, int], Any], key: Any, cost: int, timeout: float | None) -> Any:
+    """Do the same as `wait_for_quota` under asyncio. `hit` may be a coroutine function."""
+    import asyncio  # Importing asyncio is slow, and most users of the limiters do not need it.
+
+    deadline = _deadline(timeout)
+    while True:
+        result = hit(key, cost)
+        if isinstance(result, Awaitable):
+            result = await result
+        if (delay := _retry_delay(result, deadline)) is None:
+            return result
+        await asyncio.sleep(delay)
+
+
+def _poll_delays(deadline: float) -> Iterator[float]:
+    delay = _POLL_MIN_SECONDS
+    while (left := deadline - time.monotonic()) > 0:
+        yield min(delay, left)
+        delay = min(2 * delay, _POLL_MAX_SECONDS)
+
+
+def wait_for_permit(acquire: Callable[[], bool], timeout: float | None) -> bool:
+    """Call `acquire` until it succeeds or `timeout` seconds have passed, and return its last result."""
+    for delay in _poll_delays(_deadline(timeout)):
+        if acquire():
+            return True
+        time.sleep(delay)
+    return acquire()
+
+
+async def await_permit(acquire: Callable[[], bool], timeout: float | None) -> bool:
+    """Do the same as `wait_for_permit` under asyncio."""
+    import asyncio
+
+    for delay in _poll_delays(_deadline(timeout)):
+        if acquire():
+            return True
+        await asyncio.sleep(delay)
+    return acquire()

@@ -1,0 +1,139 @@
+"""The limiters behave like the `limits` package: rate strings, full tables, pickle, fork and waiting."""
+
+import asyncio
+import copy
+import itertools
+import logging
+import math
+import os
+import pickle
+import threading
+from typing import Any
+
+import limits
+import pytest
+
+from fastcore.limiter import (
+    AdaptiveLimiter,
+    ConcurrencyLimiter,
+    Gcra,
+    LimitExceededError,
+    Quota,
+    RateLimiter,
+    RateLimits,
+)
+from fastcore.limiter.headers import Policy, headers
+from fastcore.shm import Region
+
+
+def test_every_rate_string_of_limits_has_the_same_meaning() -> None:
+    units = ["second", "MINUTES", "Hour", "days", "month", "years"]
+    parts = itertools.product(["0", "007", " 1000"], ["/", " / ", "per", "\tPER "], ["", "0", "2 ", "15"], units)
+    texts = ["".join(part) for part in parts]
+    texts += [f"1/second{separator}5 per 2 hours\n" for separator in (";", ",", "|", " ; ", ":;")]
+    for text in texts:
+        expected = [(item.amount, item.get_expiry() * 10**9) for item in limits.parse_many(text)]
+        assert [quota.as_window() for quota in Quota.parse_all(text)] == expected, text
+    for text in ("1000/month", "0/second", "1/year;1/year", f"{10**30} per 1000 years"):
+        assert RateLimits.parse(text, region=Region(8 << 20)).hit("k").allowed == (text != "0/second")
+    assert RateLimiter.parse("0/second").hit("k") == (False, 0, 0, math.inf, 0.0)
+
+
+@pytest.mark.parametrize(("rate", "admitted"), [(100, 100), (2.5, 2), (0.5, 1)])
+def test_first_minute_admits_no_more_than_the_rate(rate: float, admitted: int) -> None:
+    limiter = RateLimiter(rate, 60)
+    assert sum(limiter.hit("k", now=100 + i / 100).allowed for i in range(6001)) == admitted
+
+
+def test_headers_of_a_window_never_report_more_than_its_period() -> None:
+    limiter, policy = RateLimiter(1, 60), Policy("p", Quota(1, 60))
+    assert headers([(policy, limiter.hit("k", now=5))])[1] == ("RateLimit", '"p";r=0;t=60')
+    assert dict(headers([(policy, limiter.hit("k", now=5))])) == {
+        "RateLimit-Policy": '"p";q=1;w=60',
+        "RateLimit": '"p";r=0;t=60',
+        "Retry-After": "60",
+    }
+
+
+def test_private_limiter_still_limits_a_new_key_after_200_000_others() -> None:
+    limiter = RateLimiter(5, 3600)
+    assert all(limiter.hit(key) for key in range(200_000))
+    assert sum(limiter.hit("new").allowed for _ in range(100)) == 5
+
+
+@pytest.mark.parametrize("burst", [None, 5])
+def test_flood_of_keys_neither_bypasses_nor_resets_a_limit(burst: int | None, caplog: pytest.LogCaptureFixture) -> None:
+    limiter = RateLimiter(5, 3600, burst, Region(1 << 20), capacity=2000)
+    assert limiter.hit("victim", 3, now=1)
+    with caplog.at_level(logging.WARNING, "fastcore.limiter"):
+        for key in range(20_000):
+            limiter.hit(key, now=2)
+    assert len(caplog.records) == 1 and "is full" in caplog.text
+    assert not any(limiter.hit("new", now=3) for _ in range(100))
+    assert sum(limiter.hit("victim", now=3).allowed for _ in range(100)) == 2
+    assert all(limiter.hit(("later", key), now=9000) for key in range(1500)), "expired keys must make space"
+
+
+def test_window_without_spare_log_entries_errs_on_the_strict_side() -> None:
+    limiter = RateLimiter(10, 10, log_entries=0)
+    assert all(limiter.hit("slow", now=now) for now in range(0, 300, 3)), "half of the rate must still be available"
+    admitted = [now for now in range(3000, 9000, 3) if limiter.hit("fast", now=now / 10)]
+    assert all(later - earlier > 100 for earlier, later in zip(admitted, admitted[10:], strict=False))
+    assert len(admitted) >= 300
+
+
+def test_values_can_be_pickled_and_copied() -> None:
+    limiter = RateLimiter(1, 60, capacity=1)
+    values: list[Any] = [limiter.hit("k"), limiter.hit("k"), limiter.hit("k", 2), limiter.hit("no space")]
+    values += [RateLimits(limiter).hit("k"), limiter.counts(), limiter.quota, Policy("p", limiter.quota)]
+    for clone in (copy.copy, copy.deepcopy, lambda value: pickle.loads(pickle.dumps(value))):  # noqa: S301
+        for value in values:
+            assert clone(value) == value and type(clone(value)).__module__.startswith("fastcore.limiter")
+        assert not clone(values[3]).enforced
+        assert clone(LimitExceededError("full")).args == ("full",)
+        assert clone(Gcra(Quota(1, 2, 3))).quota == Quota(1, 2, 3)
+        for stateful in (limiter, RateLimits(limiter), ConcurrencyLimiter(1), AdaptiveLimiter()):
+            with pytest.raises(TypeError, match="cannot pickle or copy"):
+                clone(stateful)
+
+
+def test_forked_child_continues_with_its_own_copy_of_a_private_window() -> None:
+    limiter = RateLimiter(5, 3600)
+    assert limiter.hit("k", 2)
+    if (pid := os.fork()) == 0:
+        os._exit(sum(limiter.hit("k").allowed for _ in range(9)))
+    assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3 == limiter.peek("k").remaining
+
+
+@pytest.mark.parametrize("parse", [RateLimiter.parse, RateLimits.parse])
+def test_wait_returns_once_the_request_is_allowed_or_cannot_be_in_time(parse: Any) -> None:
+    fast, slow = parse("1/20ms"), parse("1/hour")
+    assert fast.wait("k") and fast.wait("k") and asyncio.run(fast.wait_async("k"))
+    assert slow.wait("k") and not slow.wait("k", timeout=3000) and not slow.wait("k", 2)
+    assert not asyncio.run(slow.wait_async("k", timeout=3000))
+    with pytest.raises(ValueError, match="timeout"):
+        fast.wait("k", timeout=math.nan)
+
+
+def test_thread_waits_for_a_concurrency_permit() -> None:
+    limiter = ConcurrencyLimiter(1)
+    assert limiter.wait() and not limiter.wait(0.002)
+    waiter = threading.Thread(target=limiter.wait)
+    waiter.start()
+    limiter.release()
+    waiter.join()
+    assert limiter.held == 1
+
+
+def test_cancelled_task_leaks_no_concurrency_permit() -> None:
+    limiter = ConcurrencyLimiter(1)
+
+    async def run() -> None:
+        async with limiter:
+            cancelled, served = (asyncio.create_task(limiter.wait_async()) for _ in range(2))
+            assert not await limiter.wait_async(0.002)
+            cancelled.cancel()
+        assert await served and cancelled.cancelled()
+
+    asyncio.run(run())
+    assert limiter.held == 1
