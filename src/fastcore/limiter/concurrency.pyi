@@ -3,8 +3,8 @@
 See fc/shm/concurrency.h and fc/base/adaptive.h for the algorithms.
 """
 
-from types import TracebackType
 from collections.abc import Coroutine
+from types import TracebackType
 from typing import Any, Final, Self, final
 
 from fastcore.shm import Region

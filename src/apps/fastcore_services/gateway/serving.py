@@ -9,8 +9,8 @@ from pathlib import Path as FilePath
 from typing import Any
 
 from fastcore.cpus import available_cpus
-from fastcore.reactor import connection_limit
 from fastcore.proxy.limits import window_table_size
+from fastcore.reactor import connection_limit
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error, file_version, root_only_files
 from fastcore_services.common.config.settings_file import read_settings
