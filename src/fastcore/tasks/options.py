@@ -234,7 +234,7 @@ def parse_rate(rate: float | str) -> tuple[int, float]:
     """
     quota = Quota.parse(rate) if isinstance(rate, str) else Quota(rate)
     if not quota.rate:
-        raise ValueError(f"the task's rate limit must be positive, not {rate!r}")
+        raise ValueError(f"the task's rate must be positive, not {rate!r}")
     if quota.burst not in (0, quota.rate):
         raise ValueError(
             f"the task's rate limit {rate!r} must not specify a burst size; give only the number of jobs per period, "
