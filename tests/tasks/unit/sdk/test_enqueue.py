@@ -189,7 +189,7 @@ def test_keyword_arguments_affect_unique_key(app: App, transport: RecordingTrans
         ({"timeout": 0}, "timeout"),
         ({"unique_for": 0}, "unique_for"),
         ({"unique_until": "now"}, "unique_until"),
-        ({"rate": "5/year"}, "year"),
+        ({"rate": "5/fortnight"}, "fortnight"),
         ({"rate": 0}, "rate must be positive"),
         ({"rate": "5/s burst 9"}, "must not specify a burst"),
         ({"codec": "pickle"}, "codecs"),
