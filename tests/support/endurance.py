@@ -65,3 +65,9 @@ def peak_memory_growth(work: Callable[[], object]) -> int:
     found = re.search(r"^VmHWM:\s+(\d+) kB", Path("/proc/self/status").read_text(), re.MULTILINE)
     assert found
     return int(found[1]) * 1024 - before
+
+
+# AddressSanitizer puts red zones in our stack frames and reports an error when greenlet copies them.
+USES_GREENLETS = pytest.mark.skipif(
+    "ASAN_OPTIONS" in os.environ, reason="greenlets copy stacks, which AddressSanitizer forbids"
+)

@@ -29,6 +29,9 @@ cdef struct Entry:  # Sized and aligned to 64 bytes, so that an item occupies on
 cdef struct Cursor:  # The range of entries that an active iterator has yet to visit.
     uint32_t at  # Index of the iterator's next entry, or 0 if the iterator is exhausted.
     uint32_t last  # Index of the last entry that the iterator will visit.
+    uint32_t current  # Index of the entry that the iterator returned last, or 0. See `is_current`.
+    uint64_t thread  # The thread that last used the iterator.
+    int64_t growth  # The number of items that this thread has added since the iterator's creation, minus those removed.
     Cursor *next
     # Address of the pointer that leads to this cursor in the table's linked list of cursors, which allows unlinking in
     # O(1). NULL if the cursor is not in the list.
@@ -66,15 +69,22 @@ cdef struct Table:
     bint sized, timed
 
 
+cdef class _FrozenTime:  # The time that one thread sees inside a `with cache.timer` block.
+    cdef uint64_t thread
+    cdef Py_ssize_t nesting
+    cdef object value
+    cdef double number
+    cdef _FrozenTime next
+
+
 cdef class Timer:
     cdef object timer  # The wrapped timer function.
     # The first value that the timer function returned, if its values do not fit exactly in a double (datetimes, for
     # example). The cache then stores all times as offsets from this value. Otherwise None.
     cdef object origin
-    cdef object frozen_value
-    cdef double frozen
-    cdef Py_ssize_t nesting
+    cdef _FrozenTime frozen  # A linked list with one node for each thread that has frozen the time.
     cdef bint native, plain
+    cdef _FrozenTime find_frozen(self)
     cdef double read(self) except? -1.0
     cdef double number(self, object instant) except? -1.0
     cdef bint passed(self, double deadline) noexcept
@@ -94,6 +104,7 @@ cdef class Cache:
     # type of value that the timer function returns.
     cdef double default_ttl
     cdef SingleFlight flights
+    cdef dict computing  # Maps a key's hash to the list of running computations (Flight objects) with that hash.
     cdef uint64_t hits, misses, insertions, evictions, expirations
     cdef dict __dict__
     cdef object __weakref__
@@ -111,9 +122,7 @@ cdef class Cache:
     cdef double ttl_units(self, object ttl) except? -1.0
     cdef int evict_via_overrides(self, object key, Py_hash_t hash, double size) except -1
     cdef int assign(self, object key, object value) except -1
-    cdef object compute(self, object key, object fn, object ttl)
-    cdef object compute_and_store(self, Flight flight, object key, object fn, object ttl)
-    cdef void empty(self) noexcept
+    cdef int empty(self) except -1
     cdef int expire_now(self, double now, list into=*) except -1
     cdef int purge_expired(self) except -1
     cdef int release_removed(self, Chain *expired, Chain *evicted) except -1

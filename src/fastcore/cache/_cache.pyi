@@ -1,6 +1,6 @@
 """The implementation of `fastcore.cache`. Import these names from that package."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, MutableMapping
 from types import GenericAlias
 from typing import Any, NamedTuple, Self, TypeVar, final, overload
 
@@ -31,7 +31,7 @@ class CacheStats(NamedTuple):
 class Timer:
     """The timer of a TTLCache. Call it for the current time, or use it in a `with` block to freeze the time.
 
-    Blocks may be nested. Other attributes are delegated to the wrapped function.
+    Blocks may be nested, and affect only the calling thread. Other attributes are delegated to the wrapped function.
     """
     def __init__(self, timer: Callable[[], Any]) -> None: ...
     def __call__(self) -> Any: ...
@@ -53,6 +53,8 @@ class Cache(MutableMapping[_K, _V]):
     def __len__(self) -> int: ...
     __reversed__: None
     def __copy__(self) -> Self: ...
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self: ...
+    def __setstate__(self, state: Any) -> None: ...
     @overload
     def get(self, key: _K, default: None = None) -> _V | None:
         """Return the value for `key`, or `default` if the key is missing."""
@@ -121,10 +123,16 @@ class LRUCache(Cache[_K, _V]):
         If several threads or greenlets miss at the same time, one calls `fn` and the others wait for its result or
         exception. Exceptions are not cached. If that caller is interrupted (GreenletExit, gevent.Timeout,
         KeyboardInterrupt), one of the waiters calls its own `fn` instead. A value too large for the cache is returned
-        without being stored.
+        without being stored. So is a value whose key was set, deleted or cleared while `fn` was running.
 
         Raises:
             RuntimeError: `fn` directly or indirectly requests the key that it is computing.
+            TypeError: `fn` returned a coroutine. Use `aget_or_compute`.
+        """
+    def aget_or_compute(self, key: _K, fn: Callable[[], Awaitable[_V]]) -> Coroutine[Any, Any, _V]:
+        """Return a coroutine that works like `get_or_compute`, but awaits `fn()` and does not block the event loop.
+
+        `fn` runs in the caller's task. If that task is cancelled, one of the waiters calls its own `fn` instead.
         """
 
 class TTLCache(Cache[_K, _V]):
@@ -168,5 +176,7 @@ class TTLCache(Cache[_K, _V]):
 
         `ttl` overrides the default time to live. Concurrent callers share one call; see `LRUCache.get_or_compute`.
         """
+    def aget_or_compute(self, key: _K, fn: Callable[[], Awaitable[_V]], ttl: Any = None) -> Coroutine[Any, Any, _V]:
+        """Return a coroutine that works like `get_or_compute`. See `LRUCache.aget_or_compute`."""
     def expire(self, time: Any = None) -> list[tuple[_K, _V]]:
         """Remove the items that have expired by `time` (default: now) and return them as pairs, in expiry order."""

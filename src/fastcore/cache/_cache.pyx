@@ -13,7 +13,7 @@ from contextlib import nullcontext
 from copy import deepcopy
 from copyreg import __newobj__ as new_object
 from datetime import timedelta
-from types import GenericAlias
+from types import CoroutineType, GenericAlias
 
 cimport cython
 from cpython.exc cimport PyErr_SetObject, PyErr_WriteUnraisable
@@ -25,9 +25,9 @@ from libc.math cimport INFINITY, NAN, floor, isnan
 from libc.stdint cimport uintptr_t
 from libc.string cimport memcpy, memset
 
-from fastcore.cache.singleflight cimport FAILED, SUCCEEDED, Flight, SingleFlight
+from fastcore.cache.singleflight cimport Flight, SingleFlight
 
-CacheStats = namedtuple("CacheStats", ["hits", "misses", "insertions", "evictions", "expirations"])
+CacheStats = namedtuple("CacheStats", ["hits", "misses", "insertions", "evictions", "expirations"], module=__name__)
 CacheStats.__doc__ = """Counters since the cache was created.
 
 Attributes:
@@ -48,7 +48,9 @@ include "table.pxi"
 include "timer.pxi"
 include "iterator.pxi"
 include "store.pxi"
+include "compute.pxi"
 include "base.pxi"
+include "pickling.pxi"
 
 
 @cython.collection_type("mapping")
@@ -82,12 +84,20 @@ cdef class LRUCache(Cache):
         If several threads or greenlets miss at the same time, one calls `fn` and the others wait for its result or
         exception. Exceptions are not cached. If that caller is interrupted (GreenletExit, gevent.Timeout,
         KeyboardInterrupt), one of the waiters calls its own `fn` instead. A value too large for the cache is returned
-        without being stored.
+        without being stored. So is a value whose key was set, deleted or cleared while `fn` was running.
 
         Raises:
             RuntimeError: `fn` directly or indirectly requests the key that it is computing.
+            TypeError: `fn` returned a coroutine. Use `aget_or_compute`.
         """
-        return self.compute(key, fn, None)
+        return compute(self, key, fn, None)
+
+    def aget_or_compute(self, key, fn):
+        """Return a coroutine that works like `get_or_compute`, but awaits `fn()` and does not block the event loop.
+
+        `fn` runs in the caller's task. If that task is cancelled, one of the waiters calls its own `fn` instead.
+        """
+        return _compute_async(self, key, fn, None)
 
 
 @cython.collection_type("mapping")
@@ -144,7 +154,11 @@ cdef class TTLCache(Cache):
 
         `ttl` overrides the default time to live. Concurrent callers share one call; see `LRUCache.get_or_compute`.
         """
-        return self.compute(key, fn, ttl)
+        return compute(self, key, fn, ttl)
+
+    def aget_or_compute(self, key, fn, ttl=None):
+        """Return a coroutine that works like `get_or_compute`. See `LRUCache.aget_or_compute`."""
+        return _compute_async(self, key, fn, ttl)
 
     def expire(self, time=None):
         """Remove the items that have expired by `time` (default: now) and return them as pairs, in expiry order."""

@@ -8,13 +8,14 @@ cdef enum:                    # Flags for the methods that a Python subclass ove
     CONTAINS = 16
     POPITEM = 32
     EXPIRE = 64
+    ITER = 128
 
 # A context manager that does nothing. `frozen_time()` returns it for an LRUCache, which has no clock to stop.
 cdef object NULL_CONTEXT = nullcontext()
 
 cdef dict OVERRIDABLE = {
     "__missing__": MISSING, "__getitem__": GETITEM, "__setitem__": SETITEM, "__delitem__": DELITEM,
-    "__contains__": CONTAINS, "popitem": POPITEM, "expire": EXPIRE,
+    "__contains__": CONTAINS, "popitem": POPITEM, "expire": EXPIRE, "__iter__": ITER,
 }
 
 
@@ -120,8 +121,9 @@ cdef class Cache:
         cdef dict many = {}
         for key in keys:
             if self.overrides & (GETITEM | CONTAINS):
-                if key in self:
-                    many[key] = self[key]
+                found_value = self.get_via_overrides(key, NO_DEFAULT)
+                if found_value is not NO_DEFAULT:
+                    many[key] = found_value
             else:
                 found = lookup(self, key)
                 if found != NULL:
@@ -202,7 +204,7 @@ cdef class Cache:
 
     def update(self, other=(), /, **named):
         """Store items from a mapping, an iterable of pairs or keyword arguments, like `dict.update`."""
-        if isinstance(other, dict):
+        if isinstance(other, (dict, Cache)):
             pairs = other.items()
         elif isinstance(other, Mapping):
             pairs = ((key, other[key]) for key in other)
@@ -222,55 +224,6 @@ cdef class Cache:
             store(self, key, value, None, 0, NULL)
         return 0
 
-    cdef object compute(self, object key, object fn, object ttl):
-        cdef PyObject *found = lookup(self, key)
-        cdef Flight flight
-        cdef bint first = False
-        if found != NULL:
-            return <object>found
-        if self.flights is None:
-            self.flights = SingleFlight()
-        while True:
-            flight = self.flights.join(key, &first)
-            if first:
-                return self.compute_and_store(flight, key, fn, ttl)
-            flight.wait()
-            if flight.state == SUCCEEDED:
-                return flight.value
-            if flight.state == FAILED:
-                raise flight.error
-
-    cdef object compute_and_store(self, Flight flight, object key, object fn, object ttl):
-        """Call `fn`, cache its result under `key` and return it.
-
-        `flight` tracks the concurrent callers that wait for the same key. They receive the result even if caching
-        fails.
-        """
-        cdef int64_t i
-        try:
-            i = seek(self, key)   # Another caller may have stored the value since the first lookup.
-            if i != 0:
-                value = <object>self.t.entries[i].value
-            else:
-                value = fn()
-        except BaseException as error:
-            self.flights.fail(key, flight, error)
-            raise
-        try:
-            if i != 0:
-                return value
-            if self.overrides & SETITEM and ttl is None:
-                try:
-                    self[key] = value
-                except ValueError:
-                    # ValueError means that the value is too large to cache. Ignore it, as cachetools.cached does.
-                    pass
-            else:
-                self.put(key, value, ttl, LENIENT)
-        finally:
-            self.flights.succeed(key, flight, value)
-        return value
-
     def __setitem__(self, key, value):
         store(self, key, value, None, 0, NULL)
 
@@ -280,9 +233,11 @@ cdef class Cache:
         cdef Py_hash_t hash = hash_of(<PyObject *>key)
         cdef int64_t i = find(&self.t, <PyObject *>key, hash)
         cdef bint late
+        if self.computing:
+            invalidate(self, key, hash)
         if i == 0:
             raise KeyError(key)
-        late = self.t.timed and not now < self.t.entries[i].at
+        late = self.t.timed and has_expired(&self.t, <uint32_t>i, now)
         remove(&self.t, <uint32_t>i, &removed)
         if not late:
             discard(&self.t, &removed)
@@ -295,6 +250,8 @@ cdef class Cache:
         """Remove `key` and return its value. If it is missing, return `default` if given, or raise KeyError."""
         cdef Chain removed = Chain(0, 0)
         cdef int64_t i
+        if self.computing:
+            invalidate(self, key, hash_of(<PyObject *>key))
         if self.overrides & (GETITEM | DELITEM | CONTAINS):
             with self.frozen_time():
                 if key in self:
@@ -334,11 +291,14 @@ cdef class Cache:
         """Remove all items without calling `on_evict`."""
         self.empty()
 
-    cdef void empty(self) noexcept:
+    cdef int empty(self) except -1:
+        if self.computing:
+            invalidate_all(self)
         discard_all(&self.t)
         self.fractional = self.fractional and self.t.used > 0
         if self.t.used == 0 and self.t.held_chains == 0:
             free_arrays(&self.t)
+        return 0
 
     cdef int expire_now(self, double now, list into=None) except -1:
         """Remove all expired items and append their (key, value) pairs to `into`, if given."""
@@ -422,19 +382,19 @@ cdef class Cache:
         return self.t.used
 
     def __iter__(self):
-        return _KeyIterator(self, not self.t.timed)
+        return _Iterator(self, KEYS)
 
     def keys(self):
         """Return a view of the keys."""
-        return KeysView(self)
+        return _KeysView(self)
 
     def values(self):
         """Return a view of the values. Iterating over it marks each item as recently used."""
-        return ValuesView(self)
+        return _ValuesView(self)
 
     def items(self):
         """Return a view of the (key, value) pairs. Iterating over it marks each item as recently used."""
-        return ItemsView(self)
+        return _ItemsView(self)
 
     def __eq__(self, other):
         if not isinstance(other, Mapping):
@@ -448,10 +408,10 @@ cdef class Cache:
             return f"{type(self).__name__}({{...}})"
         try:
             with self.frozen_time():
-                self.purge_expired()
+                size = self.currsize
                 flat = self.flat()
                 pairs = ", ".join([f"{key!r}: {value!r}" for key, value in zip(flat[::2], flat[1::2])])
-                return f"{type(self).__name__}({{{pairs}}}, maxsize={self.bound!r}, currsize={self.currsize!r})"
+                return f"{type(self).__name__}({{{pairs}}}, maxsize={self.bound!r}, currsize={size!r})"
         finally:
             Py_ReprLeave(self)
 
@@ -518,79 +478,17 @@ cdef class Cache:
         copy_table(&copy.t, &self.t)
         return copy
 
+    def __deepcopy__(self, memo):
+        copy = memo[id(self)] = new_object(type(self))
+        _restore(copy, deepcopy(save(self), memo))
+        return copy
+
     def __reduce__(self):
-        cdef Table *t = &self.t
-        cdef uint64_t version
-        cdef uint32_t i
-        cdef Py_ssize_t n = 0
-        cdef list flat, order, sizes, times
-        while True:
-            version = t.version
-            flat = self.flat()
-            order = PyList_New(t.used)
-            sizes = PyList_New(t.used)
-            times = PyList_New(t.used)
-            if version == t.version:
-                break
-        cdef uint32_t *number = <uint32_t *>PyMem_RawMalloc((t.filled + 1) * sizeof(uint32_t))
-        if number == NULL:
-            raise MemoryError
-        try:
-            i = t.entries[END].after if t.used > 0 else END
-            while i != END:
-                number[i] = <uint32_t>n
-                put_item(sizes, n, t.sizes[i] if t.sized else None)
-                put_item(times, n, t.entries[i].at if t.timed else None)
-                n += 1
-                i = t.entries[i].after
-            n = 0
-            i = t.entries[END].newer if t.used > 0 else END
-            while i != END:
-                put_item(order, n, number[i])
-                n += 1
-                i = t.entries[i].newer
-        finally:
-            PyMem_RawFree(number)
-        settings = self.bound, t.sized, self.fractional, self.on_evict, self.clock, self.lifetime
-        return new_object, (type(self),), (settings, flat, sizes, times, order, vars(self))
+        # `_restore` loads the items, so a subclass's __getstate__ and __setstate__ handle only instance attributes.
+        return new_object, (type(self),), save(self), None, None, _restore
 
     def __setstate__(self, state):
-        cdef Table *t = &self.t
-        cdef Py_hash_t hash
-        cdef double at = 0, number = 0
-        cdef uint32_t i
-        settings, flat, sizes, times, order, attributes = state
-        maxsize, sized, fractional, on_evict, clock, lifetime = settings
-        if t.timed != isinstance(clock, Timer):
-            raise TypeError(
-                f"cannot unpickle {type(self).__name__}: the pickle state is from a different type of cache"
-            )
-        vars(self).update(attributes)
-        self.initialize(maxsize, None, on_evict)
-        t.sized = sized
-        self.fractional = fractional
-        self.clock = clock
-        self.lifetime = lifetime
-        self.default_ttl = NAN
-        for key, value, size, time in zip(flat[::2], flat[1::2], sizes, times):
-            if t.sized:
-                number = size
-            if t.timed:
-                at = time
-            hash = hash_of(<PyObject *>key)
-            if find(t, <PyObject *>key, hash) == 0:
-                reserve(t)
-                i = add(t, <PyObject *>key, hash, <PyObject *>value, number)
-                if t.timed:
-                    schedule(t, i, at, False)
-        for key in [flat[2 * position] for position in order]:
-            hash = hash_of(<PyObject *>key)
-            i = <uint32_t>find(t, <PyObject *>key, hash)
-            if i != 0:
-                touch(t, i)
-        self.purge_expired()
-
-
-cdef inline void put_item(list into, Py_ssize_t n, object item) noexcept:
-    Py_INCREF(item)
-    PyList_SET_ITEM(into, n, item)
+        attributes, slots = state if isinstance(state, tuple) else (state, {})
+        vars(self).update(attributes or {})
+        for name, value in slots.items():
+            setattr(self, name, value)

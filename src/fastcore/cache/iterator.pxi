@@ -1,23 +1,29 @@
-# The iterator over the keys of an LRUCache or TTLCache.
+# The iterators and views of an LRUCache or TTLCache.
+
+cdef enum:
+    KEYS
+    VALUES
+    ITEMS
 
 
 @cython.final
-cdef class _KeyIterator:
-    """Key iterator that tolerates changes to the cache. Keys added or removed after its creation are skipped.
+cdef class _Iterator:
+    """Iterator that tolerates changes to the cache. Keys added or removed after its creation are skipped.
 
-    If `fixed` is true, a change in the number of items raises RuntimeError, as with dict.
+    In an LRUCache, as in a dict, it raises RuntimeError if its own thread has changed the number of items.
     """
 
     cdef Cache cache
     cdef Cursor cursor
     cdef uint32_t used
-    cdef bint fixed
+    cdef int yield_kind
 
-    def __cinit__(self, Cache cache not None, bint fixed):
+    def __cinit__(self, Cache cache not None, int yield_kind):
         cdef Table *t = &cache.t
         self.cache = cache
-        self.fixed = fixed
+        self.yield_kind = yield_kind
         self.used = t.used
+        self.cursor.thread = thread_id()
         if t.used == 0:
             return
         self.cursor.at = t.entries[END].after
@@ -42,26 +48,79 @@ cdef class _KeyIterator:
         return self
 
     def __next__(self):
+        cdef Table *t = &self.cache.t
         cdef double now = 0
         cdef uint32_t i
         if self.cursor.link == NULL:
             raise StopIteration
-        if self.fixed and self.used != self.cache.t.used:
+        if t.timed:
+            now = self.cache.clock.read()
+        elif self.cursor.growth != 0:
             self.unregister()
             raise RuntimeError("cache changed size during iteration")
-        if self.cache.t.timed:
-            now = self.cache.clock.read()
         while True:
             i = self.cursor.at
             if i == 0:
                 self.unregister()
                 raise StopIteration
-            self.cursor.at = 0 if i == self.cursor.last else self.cache.t.entries[i].after
-            if not self.cache.t.timed or now < self.cache.t.entries[i].at:
-                return <object>self.cache.t.entries[i].key
+            self.cursor.at = 0 if i == self.cursor.last else t.entries[i].after
+            if not t.timed or not has_expired(t, i, now):
+                break
+        self.cursor.current = i
+        self.cursor.thread = thread_id()
+        key = <object>t.entries[i].key
+        if self.yield_kind == KEYS:
+            return key
+        value = <object>t.entries[i].value
+        self.cache.hits += 1
+        touch(t, i)
+        return value if self.yield_kind == VALUES else (key, value)
 
     def __length_hint__(self):
         return self.used
+
+
+def _iterate_via_overrides(cache, int yield_kind):
+    for key in cache:
+        try:
+            value = cache[key]
+        except KeyError:
+            if key in cache:
+                raise
+            continue   # Another thread has removed the item.
+        yield value if yield_kind == VALUES else (key, value)
+
+
+cdef object iterate_values(Cache cache, int yield_kind):
+    if cache.overrides & (GETITEM | ITER):
+        return _iterate_via_overrides(cache, yield_kind)
+    return _Iterator(cache, yield_kind)
+
+
+# The views of collections.abc look up each key after they have received it, when another thread may have removed it.
+
+class _KeysView(KeysView):
+    __slots__ = ()
+
+    def __iter__(self):
+        return iter(self._mapping)
+
+
+class _ValuesView(ValuesView):
+    __slots__ = ()
+
+    def __iter__(self):
+        return iterate_values(self._mapping, VALUES)
+
+    def __contains__(self, value):
+        return value in iter(self)
+
+
+class _ItemsView(ItemsView):
+    __slots__ = ()
+
+    def __iter__(self):
+        return iterate_values(self._mapping, ITEMS)
 
 
 cdef void cursors_detach(Table *t) noexcept:

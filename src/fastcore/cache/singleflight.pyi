@@ -2,8 +2,8 @@
 
 A waiting thread blocks on a native lock with the GIL released. In a greenlet, that would block the hub and possibly the
 computing greenlet. Threads that have a gevent hub therefore wait through the hub, with or without monkey-patching. They
-are woken by `run_callback_threadsafe`, because the computation may run in another thread. Threads and greenlets can
-wait for the same computation.
+are woken by `run_callback_threadsafe`, because the computation may run in another thread. Threads, greenlets and
+asyncio tasks of any event loop can wait for the same computation.
 """
 
 from collections.abc import Callable, Hashable

@@ -2,11 +2,13 @@
 
 A waiting thread blocks on a native lock with the GIL released. In a greenlet, that would block the hub and possibly the
 computing greenlet. Threads that have a gevent hub therefore wait through the hub, with or without monkey-patching. They
-are woken by `run_callback_threadsafe`, because the computation may run in another thread. Threads and greenlets can
-wait for the same computation.
+are woken by `run_callback_threadsafe`, because the computation may run in another thread. Threads, greenlets and
+asyncio tasks of any event loop can wait for the same computation.
 """
 
+import os
 import sys
+from contextvars import ContextVar
 
 from cpython.exc cimport PyErr_CheckSignals, PyErr_SetObject, PyErr_WriteUnraisable
 from cpython.pythread cimport (
@@ -26,7 +28,10 @@ cdef extern from "pythread.h" nogil:
         PY_LOCK_INTR
     PyLockStatus PyThread_acquire_lock_timed(PyThread_type_lock lock, long long timeout, int interruptible) noexcept
 
-# Maps each blocked thread or greenlet to the computation (Flight) that it waits for. Used to detect deadlocks.
+# The innermost computation (Flight) whose function is running, which is used to detect deadlocks. An asyncio task
+# inherits it, so the detection also covers a function that waits through `gather` or `wait_for`.
+cdef object innermost = ContextVar("fastcore.cache.singleflight", default=None)
+# Maps each waiter to the computation that it waits for.
 cdef dict waiting = {}
 
 
@@ -89,42 +94,143 @@ cdef class _HubWaiter:
         self.hub.loop.run_callback_threadsafe(self.waiter.switch, None)
 
 
+cdef class _TaskWaiter:
+    """Suspends an asyncio task."""
+
+    cdef object loop, event
+
+    def __cinit__(self):
+        import asyncio
+        self.loop = asyncio.get_running_loop()
+        self.event = asyncio.Event()
+
+    def wake(self):
+        if not self.loop.is_closed():
+            self.loop.call_soon_threadsafe(self.event.set)
+
+
 @cython.final
 cdef class Flight:
     """One running computation of a SingleFlight, with its result and the callers that wait for it."""
 
-    def __cinit__(self):
+    def __cinit__(self, key, loop):
+        self.key = key
+        self.loop = loop
         self.owner = current()
         self.thread = PyThread_get_thread_ident()
         self.process = getpid()
         self.waiters = []
+        self.awaited = []
+        self.parent = innermost.get()
+        while self.parent is not None and self.parent.state != RUNNING:
+            self.parent = self.parent.parent
 
-    cdef int wait(self) except -1:
-        """Block until the computation finishes. Raises RuntimeError if waiting would deadlock."""
-        caller = current()
-        hub = current_hub()
-        cdef Flight flight = self
-        cdef Py_ssize_t steps = len(waiting)
-        while flight is not None and steps >= 0:
-            if flight.owner == caller or (hub is None and flight.thread == PyThread_get_thread_ident()):
+    cdef bint is_owner(self) except -1:
+        """Return whether the computation runs in the calling greenlet or thread."""
+        return self.owner == (PyThread_get_thread_ident() if type(self.owner) is int else current())
+
+    cdef bint can_join(self, Flight caller) except -1:
+        """Return whether a caller can wait for this computation instead of running its own, which is `caller`."""
+        if self.process != caller.process:   # The computation was inherited through fork.
+            return False
+        # A coroutine makes no progress if its event loop has stopped, or if a synchronous caller blocks that loop.
+        if self.loop is not None and (not self.loop.is_running() or (caller.loop is None and self.is_owner())):
+            return False
+        # A finished computation stays registered if the key's `__eq__` raised during its removal.
+        return self.state == RUNNING and not self.stale
+
+    cdef list add_waiter(self, object waiter):
+        """Register `waiter`, and return the computations that enclose the caller and therefore wait too.
+
+        Raises RuntimeError if waiting would deadlock.
+        """
+        cdef list enclosing = [], pending = [self]
+        cdef set seen = set()
+        cdef Flight flight = innermost.get()
+        while flight is not None:
+            enclosing.append(flight)
+            flight = flight.parent
+        while pending:
+            flight = pending.pop()
+            if flight.state != RUNNING or flight in seen:
+                continue
+            if (
+                flight in enclosing
+                or (isinstance(waiter, _HubWaiter) and flight.is_owner())
+                or (isinstance(waiter, _ThreadWaiter) and flight.thread == PyThread_get_thread_ident())
+            ):
                 raise RuntimeError(
                     "deadlock: the computation of this key cannot finish while the caller waits for it; a function "
                     "must not request the key that it is computing"
                 )
-            flight = waiting.get(flight.owner)
-            steps -= 1
-        waiter = _ThreadWaiter() if hub is None else _HubWaiter(hub)
-        if self.state != RUNNING:
-            return 0
+            seen.add(flight)
+            pending += flight.awaited
+        for flight in enclosing:
+            flight.awaited.append(self)
         self.waiters.append(waiter)
-        waiting[caller] = self
-        try:
-            waiter.sleep()
-        finally:
-            waiting.pop(caller, None)
-            if self.state == RUNNING:   # The wait was interrupted or timed out.
-                self.waiters.remove(waiter)
+        waiting[waiter] = self
+        return enclosing
+
+    cdef int remove_waiter(self, object waiter, list enclosing) except -1:
+        cdef Flight flight
+        for flight in enclosing:
+            flight.awaited.remove(self)
+        waiting.pop(waiter, None)
+        if self.state == RUNNING:   # The wait was interrupted, was cancelled or timed out.
+            self.waiters.remove(waiter)
         return 0
+
+    cdef int wake_waiters(self) except -1:
+        waiters, self.waiters = self.waiters, []
+        for waiter in waiters:
+            try:
+                waiter.wake()
+            except Exception as error:
+                # Waking fails if the waiter's gevent hub was destroyed. Report the error and wake the other waiters.
+                PyErr_SetObject(type(error), error)
+                PyErr_WriteUnraisable(waiter)
+        return 0
+
+    cdef bint succeeded(self) except -1:
+        """Return True if `value` holds the result, or False if the caller must retry. Raise the function's error."""
+        if self.state == FAILED:
+            raise self.error
+        return self.state == SUCCEEDED
+
+    cdef bint wait(self) except -1:
+        """Block until the computation finishes. See `succeeded` for the result."""
+        hub = current_hub()
+        waiter = _ThreadWaiter() if hub is None else _HubWaiter(hub)
+        enclosing = self.add_waiter(waiter)
+        try:
+            if self.state == RUNNING:
+                waiter.sleep()
+        finally:
+            self.remove_waiter(waiter, enclosing)
+        return self.succeeded()
+
+    async def wait_async(self):
+        """Suspend the current task until the computation finishes. See `succeeded` for the result."""
+        cdef _TaskWaiter waiter = _TaskWaiter()
+        enclosing = self.add_waiter(waiter)
+        try:
+            if self.state == RUNNING:
+                await waiter.event.wait()
+        finally:
+            self.remove_waiter(waiter, enclosing)
+        return self.succeeded()
+
+
+def _after_fork():
+    """Let the greenlets that survive a fork take over from the threads that do not."""
+    cdef Flight flight
+    for flight in list(waiting.values()):
+        if flight.state == RUNNING and flight.thread != PyThread_get_thread_ident():
+            flight.state = ABANDONED
+            flight.wake_waiters()
+
+
+os.register_at_fork(after_in_child=_after_fork)
 
 
 @cython.final
@@ -134,43 +240,36 @@ cdef class SingleFlight:
     def __cinit__(self):
         self.in_flight = {}
 
-    cdef Flight join(self, object key, bint *first):
+    cdef Flight join(self, object key, object loop, bint *first):
         """Return the running computation for `key`, or register and return a new one.
 
         For a new computation, `first[0]` is set to true. The caller must then compute the value and report the outcome
-        with `succeed` or `fail`.
+        with `succeed` or `fail`. `loop` is the caller's event loop if the caller is a coroutine, and otherwise None.
         """
-        cdef Flight new_flight = Flight(), flight = None
+        cdef Flight new_flight = Flight(key, loop), flight = None
         while True:
             flight = self.in_flight.setdefault(key, new_flight)
-            # Use the computation that was just registered, or join one that is still running in this process. Otherwise
-            # replace the dict entry, because it would never wake a waiter: it was either inherited through fork, or has
-            # finished but could not be removed because the key's `__eq__` raised.
-            if flight is new_flight or (flight.state == RUNNING and flight.process == new_flight.process):
+            if flight is new_flight or flight.can_join(new_flight):
                 break
             self.in_flight[key] = new_flight
         first[0] = flight is new_flight
+        if first[0]:
+            innermost.set(flight)
         return flight
 
     cdef int finish(self, object key, Flight flight) except -1:
         cdef Flight found
-        waiters = flight.waiters
-        flight.waiters = []
         try:
+            # The garbage collector closes an abandoned coroutine in an unrelated context, which must not be changed.
+            if innermost.get() is flight:
+                innermost.set(flight.parent)
             # Unregister the finished computation. Another thread may already have registered a new one for the same
             # key; if pop() removed that one, put it back.
             found = self.in_flight.pop(key, None)
             if found is not None and found is not flight and found.state == RUNNING:
                 self.in_flight.setdefault(key, found)
         finally:
-            for waiter in waiters:
-                try:
-                    waiter.wake()
-                except Exception as error:
-                    # Waking fails if the waiter's gevent hub was destroyed. Report the error and wake the remaining
-                    # waiters.
-                    PyErr_SetObject(type(error), error)
-                    PyErr_WriteUnraisable(waiter)
+            flight.wake_waiters()
         return 0
 
     cdef int succeed(self, object key, Flight flight, object value) except -1:
@@ -198,7 +297,7 @@ cdef class SingleFlight:
         cdef bint first = False
         cdef Flight flight
         while True:
-            flight = self.join(key, &first)
+            flight = self.join(key, None, &first)
             if first:
                 try:
                     value = fn()
@@ -207,11 +306,8 @@ cdef class SingleFlight:
                     raise
                 self.succeed(key, flight, value)
                 return value
-            flight.wait()
-            if flight.state == SUCCEEDED:
+            if flight.wait():
                 return flight.value
-            if flight.state == FAILED:
-                raise flight.error
 
     def waiting(self):
         """Return the number of callers that are waiting for a result."""

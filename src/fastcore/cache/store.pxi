@@ -25,7 +25,7 @@ cdef inline int64_t seek(Cache self, object key) except -1:
     i = find(&self.t, <PyObject *>key, hash)
     if i != 0 and self.t.timed:
         if self.clock.passed(self.t.entries[i].at) if late else not now < self.t.entries[i].at:
-            return 0
+            return i if is_current(&self.t, <uint32_t>i) else 0
     return i
 
 
@@ -50,6 +50,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     cdef PyObject *old_key = NULL
     cdef PyObject *old_value = NULL
     if not (self.measure(value, &size) if t.sized else t.limit >= 1):
+        self.purge_expired()   # cachetools calls `expire` before it checks the size.
         if flags & LENIENT:
             return 0
         raise ValueError("value too large")
@@ -65,10 +66,12 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         self.evict_via_overrides(key, hash, size)
     i = <uint32_t>find(t, <PyObject *>key, hash)
     reserve(t)
+    if self.computing and not admit_write(self, key, hash):
+        return 0
     # The code below modifies the table in several steps. It must not run Python code, such as finalizers or callbacks,
     # which could see a half-updated table.
     if t.timed:
-        if i != 0 and not now < t.entries[i].at:
+        if i != 0 and has_expired(t, i, now):
             self.expirations += 1
             remove(t, i, &expired)
             i = 0

@@ -70,7 +70,11 @@ cdef extern from *:
         struct timespec tick;
         return clock_getres(CLOCK_MONOTONIC_COARSE, &tick) == 0 ? (double)tick.tv_sec + (double)tick.tv_nsec * 1e-9 : 1;
     }
+
+    /* Identify the calling thread. Unlike a pthread_t, the ID is not reused, not even in a forked child. */
+    static inline uint64_t thread_id(void) { return PyThreadState_GetID(PyThreadState_Get()); }
     """
+    uint64_t thread_id() noexcept
     Py_hash_t hash_of(PyObject *key) except -1
     int keys_equal(PyObject *a, PyObject *b) noexcept
     double monotonic() noexcept
@@ -180,10 +184,39 @@ cdef inline void touch(Table *t, uint32_t i) noexcept:
         lru_append(t.entries, i)
 
 
+cdef void cursors_count(Table *t, int64_t growth) noexcept:
+    """Record a change in the number of items in the calling thread's iterators."""
+    cdef Cursor *cursor = t.cursors
+    while cursor != NULL:
+        if cursor.thread == thread_id():
+            cursor.growth += growth
+        cursor = cursor.next
+
+
+cdef bint is_current(Table *t, uint32_t i) noexcept:
+    """Return whether an iterator of the calling thread is positioned on entry `i`.
+
+    Such an entry does not expire for that thread, so that the body of a loop can use the key that it has just received.
+    """
+    cdef Cursor *cursor = t.cursors
+    while cursor != NULL:
+        if cursor.current == i and cursor.thread == thread_id():
+            return True
+        cursor = cursor.next
+    return False
+
+
+cdef inline bint has_expired(Table *t, uint32_t i, double now) noexcept:
+    return not now < t.entries[i].at and not is_current(t, i)
+
+
 cdef void cursors_skip(Table *t, uint32_t i) noexcept:
     """Move all iterator cursors off entry `i`, which is being removed."""
     cdef Cursor *cursor = t.cursors
+    cursors_count(t, -1)
     while cursor != NULL:
+        if cursor.current == i:
+            cursor.current = 0
         if cursor.at == i:
             cursor.at = 0 if cursor.last == i else t.entries[i].after
         elif cursor.last == i:
@@ -193,8 +226,9 @@ cdef void cursors_skip(Table *t, uint32_t i) noexcept:
 
 cdef void cursors_finish(Table *t) noexcept:
     cdef Cursor *cursor = t.cursors
+    cursors_count(t, -<int64_t>t.used)
     while cursor != NULL:
-        cursor.at = 0
+        cursor.at = cursor.current = 0
         cursor = cursor.next
 
 
@@ -206,8 +240,11 @@ cdef inline void order_unlink(Table *t, uint32_t i) noexcept:
     t.entries[after].before = before
 
 
-cdef inline void order_append(Entry *entries, uint32_t i) noexcept:
+cdef inline void order_append(Table *t, uint32_t i) noexcept:
+    cdef Entry *entries = t.entries
     cdef uint32_t last = entries[END].before
+    if t.cursors != NULL:
+        cursors_count(t, 1)
     entries[i].before = last
     entries[i].after = END
     entries[last].after = i
@@ -331,13 +368,25 @@ cdef void discard_all(Table *t) noexcept:
 cdef uint64_t drop_expired(Table *t, double now, uint64_t max_count, Chain *chain) noexcept:
     """Move up to `max_count` expired entries from the table to the list `chain`, earliest first. Return how many."""
     cdef uint64_t n = 0
-    cdef uint32_t i
+    cdef uint32_t i, skipped = 0
     while n < max_count:
         i = first_expired(t, now)
         if i == 0:
             break
-        remove(t, i, chain)
-        n += 1
+        if is_current(t, i):
+            unschedule(t, i)
+            t.entries[i].later = skipped
+            skipped = i
+        else:
+            remove(t, i, chain)
+            n += 1
+    while skipped != 0:   # These entries have the earliest deadlines, so they go to the front of the expiry list.
+        i = skipped
+        skipped = t.entries[i].later
+        t.entries[i].sooner = END
+        t.entries[i].later = t.entries[END].later
+        t.entries[t.entries[i].later].sooner = i
+        t.entries[END].later = i
     return n
 
 
@@ -359,7 +408,7 @@ cdef uint32_t add(Table *t, PyObject *key, Py_hash_t hash, PyObject *value, doub
     t.entries[i].key = key
     t.entries[i].value = value
     lru_append(t.entries, i)
-    order_append(t.entries, i)
+    order_append(t, i)
     if t.sized:
         t.sizes[i] = size
         t.current += size
@@ -378,7 +427,7 @@ cdef inline void reuse(Table *t, uint32_t i, PyObject *key, Py_hash_t hash, PyOb
     index_remove(t, i)
     touch(t, i)
     order_unlink(t, i)
-    order_append(t.entries, i)
+    order_append(t, i)
     if t.timed:
         unschedule(t, i)
     Py_INCREF(<object>key)

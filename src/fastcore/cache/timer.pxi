@@ -11,10 +11,17 @@ cdef double COARSE_LAG = 4 * coarse_tick()
 
 
 @cython.final
+@cython.internal
+@cython.freelist(8)
+cdef class _FrozenTime:
+    pass
+
+
+@cython.final
 cdef class Timer:
     """The timer of a TTLCache. Call it for the current time, or use it in a `with` block to freeze the time.
 
-    Blocks may be nested. Other attributes are delegated to the wrapped function.
+    Blocks may be nested, and affect only the calling thread. Other attributes are delegated to the wrapped function.
     """
 
     # The cache stores times as doubles, but a timer function may return datetimes, or ints that are too large for a
@@ -26,9 +33,19 @@ cdef class Timer:
         self.native = timer is SYSTEM_MONOTONIC
         self.plain = self.native
 
+    cdef _FrozenTime find_frozen(self):
+        """Return the calling thread's frozen time, or None."""
+        cdef _FrozenTime frozen = self.frozen
+        while frozen is not None and frozen.thread != thread_id():
+            frozen = frozen.next
+        return frozen
+
     cdef double read(self) except? -1.0:
-        if self.nesting > 0:
-            return self.frozen
+        cdef _FrozenTime frozen
+        if self.frozen is not None:
+            frozen = self.find_frozen()
+            if frozen is not None:
+                return frozen.number
         return monotonic() if self.native else self.number(self.timer())
 
     cdef double number(self, object instant) except? -1.0:
@@ -68,23 +85,41 @@ cdef class Timer:
         CLOCK_MONOTONIC_COARSE is checked first, because reading it takes 5 ns instead of 25. The precise clock is read
         only if the deadline is near or past.
         """
-        if self.nesting > 0:
-            return not self.frozen < deadline
+        if self.frozen is not None:
+            return not self.read() < deadline
         return not monotonic_coarse() + COARSE_LAG < deadline and not monotonic() < deadline
 
     def __call__(self):
-        return self.frozen_value if self.nesting > 0 else self.timer()
+        cdef _FrozenTime frozen = self.find_frozen()
+        return self.timer() if frozen is None else frozen.value
 
     def __enter__(self):
-        if self.nesting == 0:
-            value = self.timer()
-            self.frozen = self.number(value)
-            self.frozen_value = value
-        self.nesting += 1
-        return self.frozen_value
+        cdef _FrozenTime frozen = self.find_frozen()
+        if frozen is None:
+            frozen = _FrozenTime.__new__(_FrozenTime)
+            frozen.thread = thread_id()
+            frozen.value = self.timer()
+            frozen.number = self.number(frozen.value)
+            frozen.next = self.frozen
+            self.frozen = frozen
+        frozen.nesting += 1
+        return frozen.value
 
     def __exit__(self, *exc):
-        self.nesting -= 1
+        cdef _FrozenTime frozen = self.find_frozen(), previous = self.frozen
+        if frozen is None:   # A generator can enter the block in one thread and leave it in another.
+            frozen = self.frozen
+        if frozen is None:
+            raise RuntimeError("the timer is not frozen; __exit__ must follow __enter__")
+        frozen.nesting -= 1
+        if frozen.nesting > 0:
+            return
+        if frozen is previous:
+            self.frozen = frozen.next
+            return
+        while previous.next is not frozen:
+            previous = previous.next
+        previous.next = frozen.next
 
     def __getattr__(self, name):
         return getattr(self.timer, name)

@@ -710,6 +710,20 @@ class TTLContract(CacheContract):
         assert list(other) == [2]
         assert list(cache) == [1, 2], "the unpickled cache should have its own clock"
 
+    def test_unpickled_items_with_equal_deadlines_expire_in_lru_order(self):
+        cache = self.timed()
+        cache.update({1: 1, 2: 2})
+        assert cache[1] == 1
+        assert pickle_round_trip(cache).expire(3) == [(2, 2), (1, 1)]
+
+    def test_rejected_write_removes_expired_items(self):
+        cache = self.timed(getsizeof=abs)
+        cache[1] = 1
+        cache.timer.tick(3)
+        with pytest.raises(ValueError, match="value too large"):
+            cache[2] = 9
+        assert cache.expire() == []
+
     def test_set_and_len_call_overridden_expire(self):
         expired = []
 

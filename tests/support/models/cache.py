@@ -50,11 +50,11 @@ class CacheModel:
 
     def set(self, key: Any, value: Any, ttl: float | None = None) -> None:
         size = value if self.sized else 1
+        self.expire()
         if size > self.maxsize:
             raise ValueError("value too large")
         if size < 0:
             raise ValueError("value size must be non-negative")
-        self.expire()
         item = self.find(key)
         while self.currsize() + size - (item.size if item else 0) > self.maxsize:
             oldest = min(self.items, key=lambda other: other.used)

@@ -625,18 +625,20 @@ def test_base_class_cannot_be_instantiated():
 @pytest.mark.parametrize(
     "state", [None, (), (1, 2, 3, 4, 5, 6), ((5, False, False, None, None, 1), [1, 1], [None], ["x"], [0], {})]
 )
-def test_setstate_rejects_malformed_state(state):
+def test_unpickling_rejects_malformed_state(state):
     cache = TTLCache(5, 5)
     with pytest.raises((TypeError, ValueError)):
-        cache.__setstate__(state)
+        cache.__reduce__()[-1](cache, state)
     assert len(cache) == 0
 
 
 @pytest.mark.parametrize("order", [[0, 0], [5], [-3], []])
-def test_setstate_with_invalid_lru_order_leaves_cache_consistent(order):
+def test_unpickling_with_invalid_lru_order_leaves_cache_consistent(order):
     cache = LRUCache(5)
     with contextlib.suppress(IndexError):
-        cache.__setstate__(((5, False, False, None, None, None), [1, 1, 1, 1], [None, None], [None, None], order, {}))
+        cache.__reduce__()[-1](
+            cache, ((5, False, False, None, None, None), [1, 1, 1, 1], [None, None], [None, None], order, {})
+        )
     assert is_consistent(cache)
 
 

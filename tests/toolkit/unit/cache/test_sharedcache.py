@@ -15,7 +15,9 @@ from fastcore import sharedcache
 from fastcore.sharedcache import Entry, SharedCache, section_size
 from fastcore.shm import Region
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
+from tests.support.forks import run_in_child
 from tests.support.seeds import fixed_hash_keys
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -421,6 +423,23 @@ def test_cache_operations_do_not_hang_while_a_process_suspended_by_sigstop_holds
     assert cache.set(b"k", b"new")
     assert cache.get(b"k") == b"new"
     assert cache.stats().repairs == 1
+
+
+def test_child_forked_while_another_thread_writes_can_write(cache: SharedCache) -> None:
+    done = threading.Event()
+
+    def write() -> None:
+        while not done.is_set():
+            cache.set(b"k", bytes(70_000))  # A value of this size is written without the GIL.
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        for _ in range(5):
+            assert run_in_child(lambda: eventually(lambda: cache.set(b"k", b"child"))) == 0
+    finally:
+        done.set()
+        thread.join()
 
 
 def test_concurrent_threads_never_read_torn_values(cache: SharedCache) -> None:

@@ -15,13 +15,9 @@ from gevent.pool import Pool
 
 from fastcore.cache import LRUCache, TTLCache
 from fastcore.cache.singleflight import SingleFlight
-from tests.support.endurance import SOAK_SECONDS
+from tests.support.endurance import SOAK_SECONDS, USES_GREENLETS
 
 N = 16
-# AddressSanitizer puts red zones in our stack frames and reports an error when greenlet copies them.
-greenlets = pytest.mark.skipif(
-    "ASAN_OPTIONS" in os.environ, reason="greenlets copy stacks, which AddressSanitizer forbids"
-)
 
 
 def wait_for_waiters(flights, count):
@@ -70,7 +66,7 @@ def test_concurrent_threads_share_one_call():
     assert (work.calls, len(flights), flights.waiting()) == (1, 0, 0)
 
 
-@greenlets
+@USES_GREENLETS
 def test_greenlets_requesting_the_same_key_share_one_call_without_blocking_the_event_loop():
     flights, work = SingleFlight(), BlockingCall(Event)
     greenlets = [gevent.spawn(flights.run, "a", work) for _ in range(N)]
@@ -86,7 +82,7 @@ def test_greenlets_requesting_the_same_key_share_one_call_without_blocking_the_e
     assert work.calls == 1
 
 
-@greenlets
+@USES_GREENLETS
 def test_greenlets_receive_result_computed_in_another_thread():
     flights, work = SingleFlight(), BlockingCall()
     with ThreadPoolExecutor(N) as pool:
@@ -102,7 +98,7 @@ def test_greenlets_receive_result_computed_in_another_thread():
     assert work.calls == 1
 
 
-@greenlets
+@USES_GREENLETS
 def test_threads_receive_result_computed_in_greenlet():
     flights, work = SingleFlight(), BlockingCall(Event)
     greenlet = gevent.spawn(flights.run, "a", work)
@@ -126,7 +122,7 @@ def test_exception_propagates_to_all_waiters():
     assert flights.run("a", lambda: "again") == "again", "the exception should not be cached"
 
 
-@greenlets
+@USES_GREENLETS
 def test_waiter_takes_over_when_computing_greenlet_is_killed():
     flights, work = SingleFlight(), BlockingCall(Event)
     first = gevent.spawn(flights.run, "a", work)
@@ -141,7 +137,7 @@ def test_waiter_takes_over_when_computing_greenlet_is_killed():
     assert isinstance(first.value, gevent.GreenletExit)
 
 
-@greenlets
+@USES_GREENLETS
 def test_waiter_timeout_does_not_affect_computation():
     flights, work = SingleFlight(), BlockingCall(Event)
     first = gevent.spawn(flights.run, "a", work)
@@ -200,7 +196,7 @@ def pool():
         yield threads
 
 
-@pytest.mark.parametrize("kind", ["threads", pytest.param("greenlets", marks=greenlets)])
+@pytest.mark.parametrize("kind", ["threads", pytest.param("greenlets", marks=USES_GREENLETS)])
 def test_deadlock_between_two_computations_raises(kind, pool):
     event, spawn = (threading.Event, pool.submit) if kind == "threads" else (Event, gevent.spawn)
     one, two = SingleFlight(), SingleFlight()
@@ -276,7 +272,7 @@ def test_get_or_compute_calls_function_once_for_concurrent_threads(make):
     assert cache.get_or_compute("a", work) == "value 1"
 
 
-@greenlets
+@USES_GREENLETS
 @both_cache_types
 def test_get_or_compute_calls_function_once_for_concurrent_greenlets(make):
     cache, work = make(4), BlockingCall(Event)
