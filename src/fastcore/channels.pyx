@@ -22,7 +22,7 @@ __all__ = ["CHANNELS", "RING", "Channels", "ChannelsError", "Position", "section
 RING = 64 << 20
 CHANNELS = 1 << 16
 
-Position = namedtuple("Position", ["offset", "epoch", "ring", "slot"])
+Position = namedtuple("Position", ["offset", "epoch", "ring", "slot"], module=__name__)
 Position.__doc__ = """A channel's current stream position.
 
 Attributes:

@@ -24,7 +24,7 @@ cdef extern from "fc/storage/disk_posix.h" nogil:
 
 __all__ = ["Disk", "File", "SimDisk", "SimStats"]
 
-SimStats = namedtuple("SimStats", ["steps", "writes", "written_bytes", "syncs", "dir_syncs", "faults"])
+SimStats = namedtuple("SimStats", ["steps", "writes", "written_bytes", "syncs", "dir_syncs", "faults"], module=__name__)
 SimStats.__doc__ = """Counters of a simulated disk. All except `steps` count from its creation.
 
 Attributes:

@@ -5,8 +5,10 @@ every machine, in every process and in every version of this package.
 """
 
 import os
+import struct
 from collections import namedtuple
 from collections.abc import Mapping
+from functools import partial
 from libc.math cimport isfinite
 from libc.stdlib cimport calloc, free, malloc
 
@@ -42,7 +44,7 @@ POINTS_MAX = FC_RING_POINTS_MAX
 SLOTS = FC_MAGLEV_SLOTS
 cdef str NO_NODES_MESSAGE = "cannot look up a key: consistent hashing has no nodes; add a node first"
 
-PlacementStats = namedtuple("PlacementStats", ["nodes", "points", "bytes", "lowest", "highest"])
+PlacementStats = namedtuple("PlacementStats", ["nodes", "points", "bytes", "lowest", "highest"], module=__name__)
 PlacementStats.__doc__ = """The size and balance of a Placement.
 
 Attributes:
@@ -192,6 +194,13 @@ cdef class Placement:
 
     def _current(self):
         return {name: (self.names[i], self.weights[i]) for name, i in self.index_by_name.items()}
+
+    def _options(self):
+        """Return the constructor's keyword arguments."""
+        return {"key": struct.pack("<QQ", self.key.k0, self.key.k1)}
+
+    def __reduce__(self):
+        return partial(type(self), **self._options()), (self.nodes,)
 
     def lookup(self, key):
         """Return the node that owns `key`. Raises LookupError if there are no nodes."""
@@ -371,6 +380,10 @@ cdef class Ring(Placement):
     cdef size_t table_bytes(self) noexcept:
         return fc_ring_bytes(self.ring)
 
+    def _options(self):
+        ketama = self.options.placement == FC_RING_KETAMA
+        return {**Placement._options(self), "points": self.options.points, "ketama": ketama}
+
     def ring_points(self):
         """Return all virtual nodes as sorted (position, node) pairs. Positions have 64 bits, or 32 with ketama."""
         cdef uint32_t i, number = 0
@@ -498,6 +511,9 @@ cdef class Maglev(Placement):
 
     cdef size_t table_bytes(self) noexcept:
         return self.size * sizeof(uint16_t)
+
+    def _options(self):
+        return {**Placement._options(self), "slots": self.size}
 
 
 @cython.final
@@ -670,5 +686,15 @@ cdef class BoundedLoad:
         self.sync_nodes()
         return self.bounds.total
 
+    def __reduce__(self):
+        loads = {encoded_name(node): load for node, load in self.loads().items() if load > 0}
+        return _restore_bounded_load, (self.placement, self.bounds.factor, loads | self.removed_loads)
+
     def __repr__(self):
         return f"<fastcore.hashing.BoundedLoad of {self.total} over {self.placement!r}, factor {self.factor}>"
+
+
+def _restore_bounded_load(placement, factor, loads):
+    cdef BoundedLoad bounded = BoundedLoad(placement, factor)
+    bounded.removed_loads = dict(loads)   # The first `sync_nodes` moves the loads of current nodes to their counters.
+    return bounded

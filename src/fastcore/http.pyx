@@ -21,6 +21,8 @@ from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.tuple cimport PyTuple_New, PyTuple_SET_ITEM
 from libc.string cimport memcmp, memcpy
 
+from fastcore._internal.pickling import reduce_exception
+
 __all__ = [
     "Data",
     "EndOfMessage",
@@ -54,6 +56,8 @@ class ProtocolError(Exception):
         self.status = status
         self.offset = offset
         self.events = []
+
+    __reduce__ = reduce_exception
 
 
 class RemoteProtocolError(ProtocolError):

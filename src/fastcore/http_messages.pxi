@@ -37,6 +37,9 @@ cdef class Headers:
         for i in range(self.count):
             yield name_bytes(self.text, self.fields[i].name), span_bytes(self.text, self.fields[i].value)
 
+    def __reduce__(self):
+        return _restore_headers, (self.buffer or b"", [self.fields[i] for i in range(self.count)])
+
     def __repr__(self):
         return f"<Headers {self.items()!r}>"
 
@@ -138,6 +141,15 @@ cdef class Message:
 
     def __init__(self):
         raise TypeError("HTTP messages cannot be instantiated directly; use RequestParser or ResponseParser")
+
+    def __reduce__(self):
+        cdef fc_http1_head *h = &self.head
+        return _restore_message, (
+            type(self), self.headers, (h.method, h.target, h.path, h.query, h.authority, h.reason),
+            (h.content_length, h.status, h.method_id, h.target_form, h.minor, h.framing),
+            (h.has_query, h.has_length, h.keep_alive, h.expect_continue, h.te_trailers, h.has_upgrade,
+             h.connection_names),
+        )
 
     # An object created directly with __new__ has `headers` set to None. Raise an exception for it instead of crashing.
     @cython.nonecheck(True)
@@ -260,6 +272,9 @@ cdef class Data:
     def __init__(self, bytes data not None):
         self.data = data
 
+    def __reduce__(self):
+        return Data, (self.data,)
+
     def __repr__(self):
         return f"Data({self.data!r})"
 
@@ -274,8 +289,56 @@ cdef class EndOfMessage:
 
     cdef readonly Headers trailers
 
+    def __reduce__(self):
+        return _restore_end, (self.trailers,)
+
     def __repr__(self):
         return f"<EndOfMessage {self.trailers!r}>"
+
+
+# Pickling and copying. The parser's results are restored as they are, because they depend on the parser's options.
+
+cdef int check_span(fc_span span, bytes buffer) except -1:
+    if <uint64_t>span.off + span.len > <uint64_t>len(buffer):
+        raise ValueError("cannot unpickle an HTTP message: each offset must be within the message head")
+    return 0
+
+
+def _restore_headers(bytes buffer not None, list fields not None):
+    cdef Headers headers = Headers.__new__(Headers)
+    headers.buffer = buffer
+    headers.text = PyBytes_AS_STRING(buffer)
+    headers.fields = <fc_http1_field *>PyMem_Malloc(len(fields) * sizeof(fc_http1_field))
+    if headers.fields == NULL:
+        raise MemoryError
+    for field in tuple(fields):
+        headers.fields[headers.count] = field
+        check_span(headers.fields[headers.count].name, buffer)
+        check_span(headers.fields[headers.count].value, buffer)
+        headers.count += 1
+    return headers
+
+
+def _restore_message(cls, Headers headers not None, tuple spans, numbers, flags):
+    cdef Message message = cls.__new__(cls)
+    cdef fc_http1_head *h = &message.head
+    h.method, h.target, h.path, h.query, h.authority, h.reason = spans
+    h.content_length, h.status, h.method_id, h.target_form, h.minor, h.framing = numbers
+    h.has_query, h.has_length, h.keep_alive, h.expect_continue, h.te_trailers, h.has_upgrade, h.connection_names = flags
+    for span in spans:
+        check_span(span, headers.buffer)
+    if h.method_id >= len(METHODS) or h.target_form >= len(TARGET_FORMS) or h.framing >= len(FRAMINGS):
+        raise ValueError("cannot unpickle an HTTP message: its method, target form and framing must be known values")
+    h.fields, h.fields_len = headers.fields, headers.count
+    message.headers = headers
+    message.head_bytes = len(headers.buffer)
+    return message
+
+
+def _restore_end(Headers trailers):
+    cdef EndOfMessage end = EndOfMessage.__new__(EndOfMessage)
+    end.trailers = trailers
+    return end
 
 
 cdef EndOfMessage END = EndOfMessage.__new__(EndOfMessage)  # Shared instance for the common case of no trailers.

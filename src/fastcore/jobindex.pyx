@@ -2,6 +2,7 @@
 
 import os
 from collections import namedtuple
+from functools import partial
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -27,9 +28,9 @@ PRIORITY_MAX = FC_JOB_PRIORITY_MAX
 RUN_AT_MAX = FC_JOB_RUN_AT_MAX
 WEIGHT_MAX = FC_JOB_WEIGHT_MAX
 
-Job = namedtuple("Job", ["id", "queue", "priority", "run_at"])
+Job = namedtuple("Job", ["id", "queue", "priority", "run_at"], module=__name__)
 Job.__doc__ = "An indexed job: its ID, queue name, priority (0 to 255) and due time in milliseconds."
-Depth = namedtuple("Depth", ["ready", "delayed"])
+Depth = namedtuple("Depth", ["ready", "delayed"], module=__name__)
 Depth.__doc__ = "The numbers of jobs in a queue that are due (`ready`) and not yet due (`delayed`)."
 
 cdef object job_type = Job
@@ -568,6 +569,22 @@ cdef class JobIndex:
     def nbytes(self):
         """The memory in use, in bytes. Limited by `max_bytes`."""
         return fc_jobindex_bytes(self.index)
+
+    def __reduce__(self):
+        options = {"max_jobs": self.options.max_jobs, "max_queues": self.options.max_queues,
+                   "max_bytes": self.options.max_bytes, "oldest_every": self.options.oldest_every}
+        queues = [
+            (name, self.weight(name), self.paused(name), self.page(name, limit=len(self))[0]) for name in self.queues()
+        ]
+        return partial(JobIndex, **options), (), queues
+
+    def __setstate__(self, queues):
+        for name, weight, paused, jobs in queues:
+            self.set_weight(name, weight)
+            if paused:
+                self.pause(name)
+            for job in jobs:
+                self.add(*job)
 
     def __repr__(self):
         return f"<JobIndex: {len(self)} jobs in {fc_jobindex_queues(self.index)} queues>"

@@ -15,7 +15,7 @@ from fastcore._internal.cbase cimport slice_of
 
 __all__ = ["Keyspace", "KeyspaceStats"]
 
-KeyspaceStats = namedtuple("KeyspaceStats", ["keys", "expires", "bytes", "hits", "misses", "expired"])
+KeyspaceStats = namedtuple("KeyspaceStats", ["keys", "expires", "bytes", "hits", "misses", "expired"], module=__name__)
 KeyspaceStats.__doc__ = """Statistics for a Keyspace.
 
 Attributes:

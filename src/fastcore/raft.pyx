@@ -20,6 +20,8 @@ cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 
+from fastcore._internal.pickling import reduce_exception
+
 __all__ = [
     "LEARNER", "OLD_VOTER", "VOTER", "BusyError", "Entry", "FullError", "Member", "NotLeaderError", "Peer", "RaftError",
     "ReadIndex", "Save", "Snapshot", "State", "Status",
@@ -31,34 +33,34 @@ LEARNER = FC_RAFT_LEARNER      # Receives the log but does not vote.
 
 ROLES = ("follower", "follower", "candidate", "leader")
 
-Entry = namedtuple("Entry", ["index", "term", "kind", "data"])
+Entry = namedtuple("Entry", ["index", "term", "kind", "data"], module=__name__)
 Entry.__doc__ = """A log entry. `kind` is 0 for proposed data, 1 for a leader's no-op, or 2 for a configuration."""
 
 State = namedtuple("State", ["current_term", "voted_for", "commit_index", "snapshot_index", "snapshot_term",
-                             "members", "promise_ms"], defaults=[0])
+                             "members", "promise_ms"], defaults=[0], module=__name__)
 State.__doc__ = """A member's persistent state, other than its log entries. Save every field.
 
 `members` maps IDs to roles as of `snapshot_index`. `promise_ms` is how long the member must withhold its vote after a
 restart, because a leader's lease may depend on it."""
 
-Save = namedtuple("Save", ["number", "state", "first", "entries"])
+Save = namedtuple("Save", ["number", "state", "first", "entries"], module=__name__)
 Save.__doc__ = """A change to persist: store `state`, and replace the log from index `first` onwards with `entries`."""
 
-Snapshot = namedtuple("Snapshot", ["index"])
+Snapshot = namedtuple("Snapshot", ["index"], module=__name__)
 Snapshot.__doc__ = """A request to send a snapshot, because the recipient needs compacted entries.
 
 Send a snapshot taken at `index` or later with its `Member.snapshot_meta`, then call `Member.snapshot_done`."""
 
 Status = namedtuple("Status", ["id", "role", "term", "leader", "commit_index", "last_log_index", "snapshot_index",
-                               "durable_index"])
+                               "durable_index"], module=__name__)
 Status.__doc__ = """A member's role ("leader", "candidate" or "follower"), term, known leader and log indexes.
 
 `durable_index` is the last index synced to the local disk. Do not persist applied state beyond it."""
 
-Peer = namedtuple("Peer", ["match_index", "next_index", "since_contact", "needs_snapshot"])
+Peer = namedtuple("Peer", ["match_index", "next_index", "since_contact", "needs_snapshot"], module=__name__)
 Peer.__doc__ = """A follower's replication progress. `since_contact` is the number of seconds since its last message."""
 
-ReadIndex = namedtuple("ReadIndex", ["term", "round", "index"])
+ReadIndex = namedtuple("ReadIndex", ["term", "round", "index"], module=__name__)
 ReadIndex.__doc__ = """A pending linearizable read. Once confirmed, it can be served when `index` has been applied."""
 
 
@@ -72,6 +74,8 @@ class NotLeaderError(RaftError):
     def __init__(self, leader):
         super().__init__(f"not the leader; the leader is member {leader}" if leader else "no leader is known")
         self.leader = leader
+
+    __reduce__ = reduce_exception
 
 
 class BusyError(RaftError):

@@ -29,7 +29,7 @@ BLOCK = 256
 TAG_SLOTS = 4096
 WAIT = 0.01
 
-Entry = namedtuple("Entry", ["value", "meta", "flags", "fresh", "age", "ttl", "keep"])
+Entry = namedtuple("Entry", ["value", "meta", "flags", "fresh", "age", "ttl", "keep"], module=__name__)
 Entry.__doc__ = """A cache entry, as returned by `SharedCache.find`.
 
 Attributes:
@@ -45,6 +45,7 @@ Attributes:
 Stats = namedtuple(
     "Stats",
     ["hits", "misses", "stored", "evictions", "expirations", "repairs", "entries", "bytes", "pending", "capacity"],
+    module=__name__,
 )
 Stats.__doc__ = """Statistics of a SharedCache, aggregated over all processes.
 

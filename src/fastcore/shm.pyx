@@ -12,7 +12,7 @@ __all__ = ["DEFAULT_SIZE", "Region", "RegionError", "SectionInfo"]
 # The default size of a shared memory region. Pages use physical memory only once they are accessed.
 DEFAULT_SIZE = 64 << 20
 
-SectionInfo = namedtuple("SectionInfo", ["offset", "size"])
+SectionInfo = namedtuple("SectionInfo", ["offset", "size"], module=__name__)
 SectionInfo.__doc__ = "A section's offset from the start of its region and its size, both in bytes."
 
 

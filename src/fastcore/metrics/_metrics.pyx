@@ -19,7 +19,7 @@ SLOTS_MAX = 32
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
-Layout = namedtuple("Layout", ["sub", "min_log2", "max_log2"])
+Layout = namedtuple("Layout", ["sub", "min_log2", "max_log2"], module=__name__)
 Layout.__doc__ = """The log-linear bucket layout of a histogram, in stored units.
 
 Attributes:
@@ -31,10 +31,10 @@ Attributes:
 LATENCY = Layout(2, 0, 26)  # Histogram buckets for latencies in microseconds, from 1 us to 67 s.
 SIZE = Layout(1, 6, 32)  # Histogram buckets for sizes in bytes, from 64 B to 4 GB.
 
-Sample = namedtuple("Sample", ["labels", "value"])
+Sample = namedtuple("Sample", ["labels", "value"], module=__name__)
 Sample.__doc__ = "One series: a dict of labels and its value, which is an int or a HistogramValue."
 
-Family = namedtuple("Family", ["name", "type", "unit", "help", "samples"])
+Family = namedtuple("Family", ["name", "type", "unit", "help", "samples"], module=__name__)
 Family.__doc__ = """All series of one metric.
 
 Attributes:
@@ -448,6 +448,9 @@ cdef class HistogramValue:
     def __init__(self, *args, **kwargs):
         raise TypeError("HistogramValue must be created by Metrics.collect() or Histogram.value")
 
+    def __reduce__(self):
+        return _restore_histogram_value, (self.layout, self.scale, self.cells)
+
     @property
     def count(self) -> int:
         """The number of observations."""
@@ -498,3 +501,11 @@ cdef class HistogramValue:
         for i in range(fc_hist_cells(self.layout)):
             cells[i] = current[i] - previous[i]
         return result
+
+
+def _restore_histogram_value(fc_hist_layout layout, uint32_t scale, bytes cells not None):
+    cdef HistogramValue value = HistogramValue.__new__(HistogramValue)
+    if <size_t>len(cells) != fc_hist_cells(layout) * sizeof(uint64_t):
+        raise ValueError("cannot unpickle a HistogramValue: the number of buckets must match its layout")
+    value.layout, value.scale, value.cells = layout, scale, cells
+    return value

@@ -34,6 +34,9 @@ class WithAttributes:
         self.value = value
         self.attributes = attributes
 
+    def __reduce__(self):
+        return type(self), (self.value, self.attributes)
+
 
 cdef class Encoding:
     """The output buffer and settings of one `encode` call."""

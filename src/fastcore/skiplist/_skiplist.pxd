@@ -110,7 +110,7 @@ cdef class SharedSkipList:
     cdef fc_skiplist list
     cdef KeyCodec codec
     cdef Region region
-    cdef str name
+    cdef tuple lock_id  # Identifies the list within this process, as (region inode, section name).
     # Records that this object holds the write lock: the process's fork count plus 1 if it does, and 0 otherwise. A
     # plain flag would make a forked child believe that it holds its parent's lock.
     cdef unsigned int writing

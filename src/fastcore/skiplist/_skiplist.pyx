@@ -1,8 +1,10 @@
 """The implementation of `fastcore.skiplist`. Import these names from that package."""
 
 import os
+import time
 import types
 from collections.abc import ItemsView, KeysView, Mapping, MutableMapping, ValuesView
+from functools import partial
 
 cimport cython
 from cpython.object cimport PyObject, PyTypeObject, inquiry, traverseproc
@@ -256,6 +258,10 @@ cdef class SkipList:
     def copy(self):
         """Return a shallow copy with the same `max_bytes`."""
         return SkipList(self, key=self.codec.spec() if self.codec.declared else None, max_bytes=self.list.max)
+
+    def __reduce__(self):
+        create = partial(SkipList, key=self.codec.spec() if self.codec.declared else None, max_bytes=self.list.max)
+        return create, (), None, None, iter(list(self.items()))
 
     def keys(self):
         """Return a view of the keys in ascending order."""

@@ -53,7 +53,7 @@ cdef class SharedSkipList:
         cdef uint64_t tag = self.codec.tag()
         cdef char *memory = region.address(name, size, 4096)
         self.region = region
-        self.name = name
+        self.lock_id = os.fstat(region.fd).st_ino, name
         cdef int error = fc_skiplist_share(&self.list, memory, size, tag)
         if error:
             self.list.size = 0
@@ -70,7 +70,7 @@ cdef class SharedSkipList:
     cdef void unlock(self) noexcept:
         if self.list.size and self.writing == forks + 1:
             fc_skiplist_unlock(&self.list)
-            _held_write_locks.discard((os.fstat(self.region.fd).st_ino, self.name))
+            _held_write_locks.discard(self.lock_id)
         self.writing = 0
 
     cdef int check_open(self) except -1:
@@ -91,22 +91,27 @@ cdef class SharedSkipList:
             TimeoutError: Another live process still holds the lock after `timeout` seconds.
             RuntimeError: Another object in this process holds the lock.
         """
-        self.check_open()
-        if self.writing == forks + 1:
-            return
+        cdef int error
         if not 0 <= timeout <= 1e6:
             raise ValueError(f"timeout must be between 0 and 1e6 seconds, not {timeout}")
-        list_id = os.fstat(self.region.fd).st_ino, self.name
-        if list_id in _held_write_locks:
-            raise RuntimeError(
-                "the write lock is already held by another object in this process; call release_writer() on "
-                "that SharedSkipList first"
-            )
-        cdef int error = fc_skiplist_lock(&self.list, <uint64_t>(timeout * 1e9))
-        if error:
-            fail(error, self.list.size)
+        deadline = time.monotonic() + timeout
+        while True:
+            self.check_open()
+            if self.writing == forks + 1:
+                return
+            if self.lock_id in _held_write_locks:
+                raise RuntimeError(
+                    "the write lock is already held by another object in this process; call release_writer() on "
+                    "that SharedSkipList first"
+                )
+            error = fc_skiplist_lock(&self.list, 0)
+            if not error:
+                break
+            if error != FC_SKIPLIST_EBUSY or time.monotonic() >= deadline:
+                fail(error, self.list.size)
+            time.sleep(0.001)   # Waiting in C would hold the GIL and stop all other threads.
         self.writing = forks + 1
-        _held_write_locks.add(list_id)
+        _held_write_locks.add(self.lock_id)
 
     def release_writer(self):
         """Release the write lock, so that another process can become the writer."""

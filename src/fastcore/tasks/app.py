@@ -113,6 +113,9 @@ class App:
         """The schedules that the code declares, by name."""
         add_shared_tasks(self, self._owns_shared_tasks)
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle 'App' object: it holds connections to the broker")
+
     @staticmethod
     def load(target: str) -> "App":
         """Import an App, with the working directory on `sys.path`. Errors during the import propagate.

@@ -11,7 +11,7 @@ import time
 import weakref
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from fastcore.tasks._internal.address import Address, Brokers, describe, read_addresses
 from fastcore.tasks._internal.async_connection import AsyncConnection
@@ -94,6 +94,9 @@ class Client(Commands):
         self._watchers = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, Watcher]()
         weakref.finalize(self, _shut_down, self._async_connections).atexit = False
         _clients.add(self)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle 'Client' object: it holds connections to the broker")
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
         """Send a command and return its reply. If the broker or its database is down, retry until the timeout.

@@ -5,6 +5,7 @@ import time
 from contextvars import ContextVar, Token
 from typing import TYPE_CHECKING
 
+from fastcore._internal.pickling import reduce_exception
 from fastcore.tasks._internal.durations import Duration, to_seconds
 from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks.errors import TasksError
@@ -40,6 +41,8 @@ class Snooze(Exception):
     def __init__(self, seconds: Duration):
         self.seconds = max(0.0, to_seconds(seconds, "the snooze delay"))
         super().__init__(f"{self.seconds:g} s")
+
+    __reduce__ = reduce_exception
 
 
 class Context:

@@ -1,5 +1,7 @@
 """Exceptions of the task SDK."""
 
+from fastcore._internal.pickling import reduce_exception
+
 
 class TasksError(Exception):
     """Base class for broker errors and job failures."""
@@ -72,6 +74,8 @@ class BulkEnqueueError(RejectedError):
         """The error for each rejected job, by job id."""
         self.code = first.code
 
+    __reduce__ = reduce_exception
+
 
 class JobFailedError(TasksError):
     """A job has no result because it failed permanently, was cancelled, or is unknown to the broker.
@@ -87,6 +91,8 @@ class JobFailedError(TasksError):
         super().__init__(f"{errtype}: {message}" if errtype else message)
         self.state, self.errtype, self.message, self.backtrace = state, errtype, message, backtrace
 
+    __reduce__ = reduce_exception
+
 
 class SerializationError(TypeError):
     """An argument or result cannot be serialized without loss, or does not match its annotation."""
@@ -101,3 +107,5 @@ class SoftTimeLimitError(Exception):
 
     def __init__(self) -> None:
         super().__init__("the job exceeded its timeout")
+
+    __reduce__ = reduce_exception

@@ -3,6 +3,7 @@
 import functools
 import hashlib
 import inspect
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import repeat
@@ -70,6 +71,13 @@ class Task(Generic[P, R]):
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"
+
+    def __reduce__(self) -> str:
+        """Pickle the task by name, like the function that it replaces in its module."""
+        name: str = vars(self).get("__qualname__", "")
+        if getattr(sys.modules.get(self.__module__), name, None) is not self:
+            raise TypeError(f"cannot pickle 'Task' object: {self!r} must be defined at the top level of a module")
+        return name
 
     def options(self, **options: Unpack[OptionArgs]) -> "Task[P, R]":
         """Return a copy of the task with some options replaced, as in `send.options(priority=200).enqueue(...)`."""

@@ -1,6 +1,7 @@
 """The implementation of `fastcore.websocket`. Import these names from that package."""
 
 import enum
+from functools import partial
 import os
 
 cimport cython
@@ -9,6 +10,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
 
 from fastcore.websocket.handshake import Deflate
+from fastcore._internal.pickling import reduce_exception
 
 cdef extern from "Python.h":
     object PyUnicode_New(Py_ssize_t size, Py_UCS4 maxchar)

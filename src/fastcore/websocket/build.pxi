@@ -409,6 +409,11 @@ cdef class PreparedMessage:
         self.level = level
         self.mem_level = mem_level
 
+    def __reduce__(self):
+        options = {"compress_min_bytes": self.compress_min, "level": self.level, "mem_level": self.mem_level}
+        data = self.payload.decode() if self.opcode == FC_WS_TEXT else self.payload
+        return partial(type(self), **options), (data,)
+
     cpdef bytes frame(self, Negotiated deflate=None):
         """Return the message as a cached, unmasked server frame.
 

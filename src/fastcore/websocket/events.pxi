@@ -28,6 +28,8 @@ class ProtocolError(Exception):
         self.offset = offset
         self.events = []
 
+    __reduce__ = reduce_exception
+
 
 class RemoteProtocolError(ProtocolError):
     """The peer violated the protocol or exceeded a limit. Send a Close frame with `code`, then disconnect."""
@@ -71,6 +73,10 @@ cdef class Message:
                 == (other.data, other.first, other.last, other.frame_last))
 
     __hash__ = None
+
+    def __reduce__(self):
+        flags = {"first": self.first, "last": self.last, "frame_last": self.frame_last}
+        return partial(type(self), **flags), (self.payload,)
 
     def __repr__(self):
         marks = "" if self.first and self.last else f", first={self.first}, last={self.last}"
@@ -116,6 +122,9 @@ cdef class Ping:
 
     __hash__ = None
 
+    def __reduce__(self):
+        return Ping, (self.data,)
+
     def __repr__(self):
         return f"Ping({self.data!r})"
 
@@ -135,6 +144,9 @@ cdef class Pong:
         return self.data == other.data if isinstance(other, Pong) else NotImplemented
 
     __hash__ = None
+
+    def __reduce__(self):
+        return Pong, (self.data,)
 
     def __repr__(self):
         return f"Pong({self.data!r})"
@@ -156,6 +168,9 @@ cdef class Close:
         return (self.code, self.reason) == (other.code, other.reason) if isinstance(other, Close) else NotImplemented
 
     __hash__ = None
+
+    def __reduce__(self):
+        return Close, (self.code, self.reason)
 
     def __repr__(self):
         return f"Close({self.code}, {self.reason!r})"

@@ -6,8 +6,12 @@ bytes. The caller is responsible for checking Origin and Host.
 
 import os
 
+from functools import partial
+
 cimport cython
 from libc.stdlib cimport free, malloc
+
+from fastcore._internal.pickling import reduce_exception
 
 __all__ = [
     "Deflate",
@@ -69,6 +73,11 @@ cdef class Deflate:
     def __hash__(self):
         return hash(self._values())
 
+    def __reduce__(self):
+        names = ("server_no_context_takeover", "client_no_context_takeover", "server_max_window_bits",
+                 "client_max_window_bits")
+        return partial(Deflate, **dict(zip(names, self._values()))), ()
+
     def __repr__(self):
         return ("Deflate(server_no_context_takeover={}, client_no_context_takeover={}, server_max_window_bits={}, "
                 "client_max_window_bits={})".format(*self._values()))
@@ -99,8 +108,17 @@ cdef class Handshake:
     def __init__(self):
         raise TypeError("Handshake cannot be instantiated directly; use server_handshake or client_handshake")
 
+    def __reduce__(self):
+        return _restore_handshake, (self.headers, self.protocol, self.deflate)
+
     def __repr__(self):
         return f"<Handshake protocol={self.protocol!r} deflate={self.deflate!r}>"
+
+
+def _restore_handshake(headers, protocol, deflate):
+    cdef Handshake handshake = Handshake.__new__(Handshake)
+    handshake.headers, handshake.protocol, handshake.deflate = headers, protocol, deflate
+    return handshake
 
 
 class HandshakeError(Exception):
@@ -116,6 +134,8 @@ class HandshakeError(Exception):
         self.name = name
         self.status = status
         self.headers = headers
+
+    __reduce__ = reduce_exception
 
 
 cdef object handshake_error(fc_ws_handshake_error code):

@@ -7,6 +7,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -185,6 +186,20 @@ def test_forked_child_does_not_inherit_write_lock(region: Region) -> None:
         assert shared["new", 1] == b"by the child"
         shared.become_writer()
         assert shared.pop(("new", 1)) == b"by the child"
+
+
+def test_other_threads_run_while_become_writer_waits(region: Region) -> None:
+    with SharedSkipList(region, "list", SIZE, key=(str, int), writer=True) as shared:
+
+        def close_while_waiting() -> None:
+            sys.setswitchinterval(1000)  # The main thread then runs only when the waiting thread releases the GIL.
+            with ThreadPoolExecutor(1) as pool:
+                waiter = pool.submit(shared.become_writer, timeout=20)
+                shared.close()
+                with pytest.raises(ValueError, match="the list is closed"):
+                    waiter.result()
+
+        assert reap(start(close_while_waiting)) == 0
 
 
 def test_writer_collected_in_reference_cycle_releases_write_lock(region: Region) -> None:
