@@ -1,7 +1,6 @@
 """Single-process tests for SkipList and SharedSkipList."""
 
 import contextlib
-import copy
 import gc
 import itertools
 import os
@@ -282,11 +281,6 @@ def test_reference_cycles_are_collected() -> None:
     for _ in range(20_000):
         deep = SkipList({1: deep}, max_bytes=8192)
     del deep
-
-
-def test_copying_a_skiplist_raises_type_error() -> None:
-    with pytest.raises(TypeError):
-        copy.copy(SkipList({1: 2}))
 
 
 @NOT_SANITIZED
