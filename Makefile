@@ -130,8 +130,9 @@ fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new
 	$(CEXT) fuzzers
 	$(MAKE) -C cext fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
 
-bench: dev $(VENV)/.installed-bench ## run the benchmarks against the peers (BENCH="cache kv" selects some)
+bench: dev $(VENV)/.installed-bench ## run the benchmarks and write build/benchmarks/index.html (BENCH="cache kv" selects some)
 	@tools/system-packages bench
+	@tools/benchmark-peers
 	$(PY) -m perf.run $(BENCH)
 
 flame: dev ## draw a flame graph of a service under load (SERVICE=gateway, tasks, realtime or kv)
