@@ -62,7 +62,7 @@ def parse_arguments() -> argparse.Namespace:
 def draw(arguments: argparse.Namespace) -> None:
     profiler = PROFILERS[arguments.profiler]()
     subject = f"fastcore {arguments.service}" if arguments.service else f"process {arguments.pid}"
-    output = arguments.output or loadlib.RESULTS / f"{arguments.service or arguments.pid}.svg"
+    output = arguments.output or loadlib.ROOT / "build/results" / f"{arguments.service or arguments.pid}.svg"
     output.parent.mkdir(parents=True, exist_ok=True)
     print(f"Profiling {subject} for {arguments.seconds} s with {arguments.profiler}", file=sys.stderr)
     with under_load(arguments.service) if arguments.service else nullcontext(arguments.pid) as pid:

@@ -91,7 +91,7 @@ def make_caches(size: int) -> tuple[dict[str, Any], dict[str, Any]]:
 
 def main() -> None:
     packages = ("cachetools", "lru-dict", "cachebox")
-    bench = microbench.start("cache", __doc__.splitlines()[0], {name: version(name) for name in packages}, rounds=9)
+    bench = microbench.start("cache", __doc__.splitlines()[0], {name: version(name) for name in packages})
     count = 5_000 if bench.quick else 200_000
     for load, (size, keys, exponent) in LOADS.items():
         lookups = zipf(keys, exponent, count)

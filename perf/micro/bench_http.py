@@ -10,7 +10,6 @@ Python results are medians of runs interleaved with httptools.
 
 import argparse
 import shlex
-import statistics
 import subprocess
 import sys
 import tarfile
@@ -24,7 +23,6 @@ import httptools
 from fastcore.http import RequestParser
 from perf.support import cprogram, loadlib
 
-PICO_NS = 145.0
 LOOPS = 20_000
 BROWSER = (
     b"GET /media/gallery/2024/11/northern-lights-over-the-fjord.jpg HTTP/1.1\r\n"
@@ -125,10 +123,10 @@ def ns_per_call(call: Callable[[], None]) -> float:
     return (time.perf_counter_ns() - begin) / LOOPS
 
 
-def interleave(ours: Callable[[], None], peer: Callable[[], None], rounds: int) -> tuple[float, float]:
-    """Return the median nanoseconds per call of both functions. Runs alternate so that machine noise affects both."""
-    pairs = [(ns_per_call(ours), ns_per_call(peer)) for _ in range(rounds)]
-    return statistics.median(a for a, _ in pairs), statistics.median(b for _, b in pairs)
+def compare(label: str, ours: Callable[[], None], peer: Callable[[], None], rounds: int) -> loadlib.Row:
+    """Compare the time per call of two functions. Runs alternate so that machine noise affects both."""
+    pairs = [(ns_per_call(ours) / 1000, ns_per_call(peer) / 1000) for _ in range(rounds)]
+    return loadlib.row(label, "us", *zip(*pairs, strict=True), less_is_better=True)
 
 
 def picohttpparser(directory: Path) -> Path | None:
@@ -168,19 +166,26 @@ def c_results(cflags: str) -> dict[str, tuple[float, int]]:
 
 def main() -> None:
     options = argparse.ArgumentParser(description="benchmark the HTTP/1.1 parser")
-    options.add_argument("--rounds", type=int, default=7, help="pairs of runs to take the median of")
+    options.add_argument("--rounds", type=int, default=loadlib.PAIRS, help="pairs of runs to take the median of")
     options.add_argument("--cflags", default="", help="additional compiler flags for the C benchmark")
     args = options.parse_args()
 
     print(loadlib.HEADER)
     results = c_results(args.cflags)
     ns, size = results["browser"]
-    pico, peer = (results["pico"][0], "picohttpparser") if "pico" in results else (PICO_NS, "picohttpparser, published")
-    print(f"C, {size}-byte head, ns (peer: {peer}) | {ns:.0f} | {pico:.0f} | {pico / ns:.2f}")
     plain, _ = results["browser-plain"]
-    print(f"C, same head with SIMD (peer: without SIMD), ns | {ns:.0f} | {plain:.0f} | {plain / ns:.2f}")
-    small, size = results["small"]
-    print(f"C, {size}-byte head, ns | {small:.0f} | - | -")
+    small, small_size = results["small"]
+    label = f"C, {size}-byte head"
+    rows = [
+        loadlib.row(f"{label} (baseline: without SIMD)", "ns", [ns], [plain], less_is_better=True, kind="baseline"),
+        loadlib.Row(f"C, {small_size}-byte head", "ns", small),
+    ]
+    if "pico" in results:
+        rows.append(
+            loadlib.row(f"{label} (peer: picohttpparser)", "ns", [ns], results["pico"][:1], less_is_better=True)
+        )
+    else:
+        loadlib.note("picohttpparser is not available, so the C parser has no peer")
     for label, ours, peer in (
         ("method, path, Host (peer: URL and header callbacks)", ours_route, peer_all),
         ("method, target (peer: URL callback only)", ours_url, peer_url),
@@ -188,8 +193,9 @@ def main() -> None:
         ("one parser per connection: method, path, Host (peer: all headers)", ours_feed_route, peer_feed),
         ("one parser per connection: method, target, every header", ours_feed, peer_feed),
     ):
-        our_ns, peer_ns = interleave(ours, peer, args.rounds)
-        print(f"Python, {label}, us | {our_ns / 1000:.2f} | {peer_ns / 1000:.2f} | {peer_ns / our_ns:.2f}")
+        rows.append(compare(f"Python, {label}", ours, peer, args.rounds))
+    print(*rows, sep="\n")
+    loadlib.write_results("parser", rows, results, {"httptools": httptools.__version__})
 
 
 if __name__ == "__main__":

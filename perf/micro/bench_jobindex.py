@@ -274,7 +274,7 @@ def c_rows(bench: microbench.Bench, jobs: int) -> None:
 
 def main() -> int:
     versions = {"sortedcontainers": sortedcontainers.__version__}
-    bench = microbench.start("jobindex", __doc__.splitlines()[0], versions, rounds=5)
+    bench = microbench.start("jobindex", __doc__.splitlines()[0], versions)
     jobs = 20_000 if bench.quick else 1_000_000
     index_rows(bench, jobs, jobs // 10)
     timer_rows(bench, jobs)

@@ -33,7 +33,7 @@ ROWS = {
 
 
 def main() -> None:
-    bench = microbench.start("keyspace", "benchmark keyspace commands", {}, rounds=5)
+    bench = microbench.start("keyspace", "benchmark keyspace commands", {})
     keys = 1000 if bench.quick else 1_000_000
     with cprogram.compiled("micro/bench_keyspace", *SOURCES) as program:
         runs = [{name: float(value) for name, value in program(keys)} for _ in range(bench.rounds)]

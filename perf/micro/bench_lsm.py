@@ -322,7 +322,10 @@ def durable(bench: Bench, directory: Path, keys: list[bytes]) -> None:
         "sync_seconds": {name: [sorted(found.items()) for found in syncs[name]] for name in (one, many_ours, few_ours)},
     }
     for peer in (one, *peers):
-        bench.add(loadlib.row(f"durable puts, {many_ours} (peer: {peer})", "/s", rates[many_ours], rates[peer]))
+        kind = "baseline" if peer == one else "peer"
+        bench.add(
+            loadlib.row(f"durable puts, {many_ours} ({kind}: {peer})", "/s", rates[many_ours], rates[peer], kind=kind)
+        )
     for name in (one, many_ours):
         per_run = len(few) if name == one else len(many)
         bench.report(f"syncs per put, {name}", "", sum(found.total() for found in syncs[name]) / per_run / bench.rounds)
@@ -366,7 +369,7 @@ def main() -> None:
     args, rest = parser.parse_known_args()
     sys.argv[1:] = rest
     versions = {name: version(name) for name in ("plyvel", "rocksdict", "lmdb")}
-    bench = microbench.start("lsm", __doc__ or "", versions, rounds=5)
+    bench = microbench.start("lsm", __doc__ or "", versions)
     rng = random.Random(1)
     n = 20_000 if bench.quick else 1_000_000
     keys = [rng.randbytes(16) for _ in range(n)]

@@ -127,7 +127,7 @@ def c_results(bench: Bench) -> None:
 
 def main() -> None:
     assert __doc__
-    bench = microbench.start("resp", __doc__.splitlines()[0], {"hiredis": hiredis.__version__}, rounds=9)
+    bench = microbench.start("resp", __doc__.splitlines()[0], {"hiredis": hiredis.__version__})
     budget = 20_000 if bench.quick else 2_000_000  # Input bytes per run.
     for name, (wire, options) in REPLIES.items():
         times = max(budget // (len(wire) + 40), 1)

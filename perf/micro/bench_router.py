@@ -2,8 +2,7 @@
 
     python -m perf.micro.bench_router
 
-Prints `table | ns per match with 10 routes | with 10,000 | ratio`. Each table matches 10,000 distinct request objects
-in random order, 20 times. Rounds are interleaved and the fastest is reported, because noise only adds time. Requests
+Each table matches 10,000 distinct request objects in random order, 20 times per round. Requests
 are spread uniformly over the routes, so the large table has more CPU cache misses than with real, skewed traffic. Each
 result includes about 2 ns of loop overhead. For scale, a whole proxied request takes about 20,000 ns.
 """
@@ -12,8 +11,8 @@ import random
 from collections.abc import Callable
 
 from fastcore.proxy.router import Router, RouterBuilder
+from perf.support import loadlib
 
-ROUNDS = 9
 Shape = Callable[[int], tuple[dict, tuple]]
 
 SHAPES: dict[str, Shape] = {
@@ -57,12 +56,16 @@ def prepare(shape: Shape, routes: int) -> tuple[Router, list[tuple]]:
 
 
 def main() -> None:
-    print(f"{'table':24} | {'10':>6} | {'10,000':>6} | ratio")
+    print(loadlib.HEADER)
+    rows = []
     for name, shape in SHAPES.items():
         tables = [prepare(shape, routes) for routes in (10, 10_000)]
-        rounds = [[router.measure(requests, 20) for router, requests in tables] for _ in range(ROUNDS)]
-        small, large = map(min, zip(*rounds, strict=True))
-        print(f"{name:24} | {small:6.0f} | {large:6.0f} | {large / small:.2f}")
+        rounds = [[router.measure(requests, 20) for router, requests in tables] for _ in range(loadlib.PAIRS)]
+        small, large = zip(*rounds, strict=True)
+        label = f"{name}, 10,000 routes (baseline: 10 routes)"
+        rows.append(loadlib.row(label, "ns per match", large, small, less_is_better=True, kind="baseline"))
+        print(rows[-1], flush=True)
+    loadlib.write_results("router", rows, {}, {})
 
 
 if __name__ == "__main__":

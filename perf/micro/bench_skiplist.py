@@ -82,9 +82,7 @@ def ranges(s: SkipList[int, None] | SortedDict, pairs: list[tuple[int, int]]) ->
 
 
 def main() -> None:
-    bench = microbench.start(
-        "skiplist", __doc__.splitlines()[0], {"sortedcontainers": version("sortedcontainers")}, rounds=5
-    )
+    bench = microbench.start("skiplist", __doc__.splitlines()[0], {"sortedcontainers": version("sortedcontainers")})
     n = 20_000 if bench.quick else 1_000_000
     few = n // 5
     rng = random.Random(1)

@@ -96,7 +96,7 @@ def durable(bench: Bench, directory: Path) -> None:
     one, many = list(contenders)[1:]
     bench.add(loadlib.row(f"durable appends, {one} (peer: bare fdatasync)", "/s", rates[one], rates["raw"]))
     bench.add(loadlib.row(f"durable appends, {many} (peer: bare fdatasync)", "/s", rates[many], rates["raw"]))
-    bench.add(loadlib.row(f"durable appends, {many} (peer: {one})", "/s", rates[many], rates[one]))
+    bench.add(loadlib.row(f"durable appends, {many} (baseline: {one})", "/s", rates[many], rates[one], kind="baseline"))
     for quantile, label in ((0.5, "p50"), (0.99, "p99")):
         for name in (one, many):
             ours, peer = percentile_us(calls[name], quantile), percentile_us(calls["raw"], quantile)
@@ -147,7 +147,7 @@ def main() -> None:
     parser.add_argument("--directory", type=Path, default=ROOT / "build")
     args, rest = parser.parse_known_args()
     sys.argv[1:] = rest
-    bench = microbench.start("wal", __doc__ or "", {}, rounds=5)
+    bench = microbench.start("wal", __doc__ or "", {})
     args.directory.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=args.directory) as name:
         durable(bench, Path(name))

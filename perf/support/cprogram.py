@@ -18,12 +18,13 @@ Program = Callable[..., list[list[str]]]
 
 
 @contextmanager
-def built(name: str, *sources: str, flags: Sequence[str | Path] = ()) -> Iterator[Path]:
+def built(name: str, *sources: str, flags: Sequence[str | Path] = (), libraries: Sequence[str] = ()) -> Iterator[Path]:
     """Compile perf/<name>.c and yield the path of the temporary executable.
 
     Args:
         sources: Glob patterns relative to cext/. A pattern without a match raises ValueError.
         flags: Additional compiler flags or source files.
+        libraries: Additional linker flags, such as -lnghttp2.
     """
     files = [ROOT / f"perf/{name}.c"]
     for pattern in sources:
@@ -43,6 +44,7 @@ def built(name: str, *sources: str, flags: Sequence[str | Path] = ()) -> Iterato
             *flags,
             *files,
             *LIBRARIES,
+            *libraries,
             "-o",
             program,
         ]

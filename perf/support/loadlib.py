@@ -1,29 +1,37 @@
-"""Process control, load generators and result tables for the load tests.
+"""Process control and load generators for the load tests.
 
 The server runs on one core, and the backend and the load generator on another. The main result is requests per server
 CPU-second, because machine noise and a slow generator affect it little.
 """
 
-import datetime
+import argparse
 import json
 import os
-import platform
 import re
-import shutil
+import resource
+import selectors
 import socket
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
-ROOT = Path(__file__).resolve().parents[2]
-RESULTS = ROOT / "build/results"  # Copy a file to perf/results when the documentation cites it.
+from perf.support import programs
+from perf.support.programs import ROOT as ROOT
+from perf.support.programs import version as version
+from perf.support.results import HEADER as HEADER
+from perf.support.results import PAIRS as PAIRS
+from perf.support.results import Row as Row
+from perf.support.results import format_number as format_number
+from perf.support.results import note as note
+from perf.support.results import row as row
+from perf.support.results import write_results as write_results
+
 TICKS = os.sysconf("SC_CLK_TCK")
 CORES = sorted(os.sched_getaffinity(0))
 SERVER_CORE = CORES[0]
@@ -39,6 +47,17 @@ class Named(Protocol):
 
 
 _Named = TypeVar("_Named", bound=Named)
+
+
+def add_only_option(parser: argparse.ArgumentParser, scenarios: Collection[str]) -> None:
+    """Add the option --only, whose value is a list of scenario names. The default is all of them."""
+
+    def names(text: str) -> list[str]:
+        if unknown := set(text.split(",")) - set(scenarios):
+            raise argparse.ArgumentTypeError(f"unknown {', '.join(sorted(unknown))}; choose from {' '.join(scenarios)}")
+        return text.split(",")
+
+    parser.add_argument("--only", type=names, default=",".join(scenarios), metavar="NAMES", help="(%(default)s)")
 
 
 # --- processes -------------------------------------------------------------------------------------------------------
@@ -83,6 +102,13 @@ def memory_bytes(pid: int) -> int:
     return total
 
 
+def raise_file_limit() -> int:
+    """Raise the limit on open files to the hard limit, and return it. Servers and generators inherit it."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    return hard
+
+
 def free_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port: int = free.getsockname()[1]
@@ -97,7 +123,8 @@ class Service:
     command: list[str]
     port: int
     path: str = "/"
-    core: int = SERVER_CORE
+    core: int | str = SERVER_CORE
+    """A core, or a list of cores in the format of taskset."""
     environ: Mapping[str, str] = field(default_factory=dict)
     process: "subprocess.Popen[bytes] | None" = None
 
@@ -106,25 +133,29 @@ class Service:
         return f"http://127.0.0.1:{self.port}{self.path}"
 
     @property
+    def is_fastcore(self) -> bool:
+        return self.command[: len(fastcore_command())] == fastcore_command()
+
+    @property
     def pid(self) -> int:
         assert self.process is not None, f"{self.name} is not running"
         return self.process.pid
 
 
 @contextmanager
-def running(service: Service, directory: Path) -> Iterator[Service]:
+def running(service: Service, directory: Path, start_seconds: float = START_SECONDS) -> Iterator[Service]:
     """Start the service on its core, wait until it listens, and stop it when the block exits."""
     log = directory / f"{service.name.replace('/', '-')}.log"
     with log.open("wb") as out:
         service.process = subprocess.Popen(
-            ["taskset", "-c", str(service.core), *service.command],
+            ["taskset", "-c", str(service.core), programs.resolve(service.command[0]), *service.command[1:]],
             cwd=directory,
             env={**os.environ, **service.environ},
             stdout=out,
             stderr=subprocess.STDOUT,
         )
     try:
-        _wait_for(service, log)
+        _wait_for(service, log, start_seconds)
         yield service
     finally:
         service.process.terminate()
@@ -135,22 +166,32 @@ def running(service: Service, directory: Path) -> Iterator[Service]:
 
 
 def kill(service: Service) -> None:
-    """Kill the service's whole process tree. The parent dies first, so that it cannot restart a child."""
+    """Kill the service's whole process tree, and wait until it has exited and released its ports.
+
+    The parent dies first, so that it cannot restart a child.
+    """
     assert service.process is not None
+    handles = []
     for pid in tree(service.process.pid):
         with suppress(ProcessLookupError):
+            handles.append(os.pidfd_open(pid))
             os.kill(pid, 9)
+    for handle in handles:
+        with selectors.DefaultSelector() as selector:
+            selector.register(handle, selectors.EVENT_READ)
+            selector.select()
+        os.close(handle)
     service.process.wait()
 
 
-def _wait_for(service: Service, log: Path) -> None:
+def _wait_for(service: Service, log: Path, seconds: float) -> None:
     assert service.process is not None
-    until = time.monotonic() + START_SECONDS
+    until = time.monotonic() + seconds
     while time.monotonic() < until and service.process.poll() is None:
         with socket.socket() as client:
             if client.connect_ex(("127.0.0.1", service.port)) == 0:
                 return
-        time.sleep(0.05)
+        time.sleep(0.01)
     raise RuntimeError(f"{service.name} does not listen on {service.port}:\n{log.read_text(errors='replace')[-2000:]}")
 
 
@@ -221,12 +262,20 @@ def parse_wrk(text: str) -> Load:
     return Load(int(total[1]), _ms(total[2]) / 1000, failed, quantiles["50"], quantiles["99"])
 
 
-def wrk(url: str, connections: int, seconds: float, *, keepalive: bool = True, headers: Sequence[str] = ()) -> Load:
+def wrk(
+    url: str,
+    connections: int,
+    seconds: float,
+    *,
+    keepalive: bool = True,
+    headers: Sequence[str] = (),
+    script: Path | None = None,
+) -> Load:
     """Run a closed-loop test with one wrk thread. Each header has the form `Name: value`."""
     command = ["wrk", "-t1", f"-c{connections}", f"-d{max(1, round(seconds))}s", "--latency", "--timeout", "5s", url]
     for header in headers if keepalive else (*headers, "Connection: close"):
         command += ["-H", header]
-    return parse_wrk(on_load_core(command))
+    return parse_wrk(on_load_core([*command, "-s", str(script)] if script else command))
 
 
 def parse_h2load(text: str) -> Load:
@@ -286,75 +335,3 @@ def interleave(services: Sequence[_Named], pairs: int, measure: Callable[[_Named
         for service in services if round_number % 2 == 0 else reversed(services):
             measured[service.name].append(measure(service))
     return measured
-
-
-# --- results ---------------------------------------------------------------------------------------------------------
-
-
-@dataclass
-class Row:
-    """One table row: both medians, and the median ratio over all pairs. Above 1, fastcore is better."""
-
-    what: str
-    unit: str
-    ours: float
-    peer: float
-    ratio: float
-
-    def __str__(self) -> str:
-        what = f"{self.what}, {self.unit}" if self.unit else self.what
-        return f"{what} | {format_number(self.ours)} | {format_number(self.peer)} | {self.ratio:.2f}"
-
-
-HEADER = "what | ours | peer | ratio"
-
-
-def row(what: str, unit: str, ours: Sequence[float], peer: Sequence[float], *, less_is_better: bool = False) -> Row:
-    ratios = [_ratio(b, a) if less_is_better else _ratio(a, b) for a, b in zip(ours, peer, strict=True)]
-    return Row(what, unit, statistics.median(ours), statistics.median(peer), statistics.median(ratios))
-
-
-def _ratio(over: float, under: float) -> float:
-    return over / under if under else float("inf")
-
-
-def format_number(value: float) -> str:
-    """Format a number with at least three significant digits: 41234, 85.2, 1.27."""
-    return f"{value:.0f}" if abs(value) >= 1000 else f"{value:.3g}"
-
-
-def cpu_model() -> str:
-    found = re.search(r"^model name\s*:\s*(.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    return found[1] if found else platform.machine()
-
-
-def machine_name() -> str:
-    """Return the CPU model and count for use in a file name. It does not identify the host."""
-    words = re.findall(r"[a-z0-9.]+", cpu_model().lower().replace("(r)", "").replace("(tm)", ""))
-    return "-".join([*words[:4], f"{len(CORES)}cpu"])
-
-
-def version(*command: str) -> str:
-    """Return the first line of a version command's output, or "not installed"."""
-    if not shutil.which(command[0]):
-        return "not installed"
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    lines = (done.stdout + done.stderr).strip().splitlines()
-    return lines[0] if lines else "unknown"
-
-
-def write_results(name: str, rows: Sequence[Row], raw: Any, versions: Mapping[str, str]) -> Path:
-    """Add this benchmark's results to today's file in RESULTS, and return the file's path."""
-    RESULTS.mkdir(parents=True, exist_ok=True)
-    file = RESULTS / f"{datetime.date.today().isoformat()}-{machine_name()}.json"
-    everything = json.loads(file.read_text()) if file.exists() else {}
-    everything[name] = {
-        "at": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-        "command": ["python", "-m", getattr(sys.modules["__main__"].__spec__, "name", sys.argv[0]), *sys.argv[1:]],
-        "machine": {"cpu": cpu_model(), "cpus": len(CORES), "kernel": platform.release(), "load": os.getloadavg()},
-        "versions": {"python": platform.python_version(), **versions},
-        "rows": [vars(line) for line in rows],
-        "raw": raw,
-    }
-    file.write_text(json.dumps(everything, indent=1, default=vars) + "\n")
-    return file

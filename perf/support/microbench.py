@@ -6,6 +6,7 @@ and every second round runs in reverse order, so that machine noise affects all 
 
 import argparse
 import gc
+import os
 import statistics
 import sys
 import time
@@ -13,7 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from perf.support import loadlib
+from perf.support import loadlib, results
 from perf.support.loadlib import Row
 
 Contender = Callable[[], object]
@@ -69,24 +70,24 @@ class Bench:
         before: Mapping[str, Contender] | None = None,
     ) -> None:
         """Measure millions of operations per second, and add a row that compares the first contender with each other
-        one.
+        one. A name that starts with "ours" or "fastcore" is a baseline, and not a peer.
         """
         durations = time_interleaved(contenders, self.rounds, before)
         self.raw[label] = {"operations": operations, "ns": durations}
         rates = {name: [operations * 1e3 / ns for ns in runs] for name, runs in durations.items()}
         (_, ours), *peers = rates.items()
         for name, peer_values in peers:
-            self.add(loadlib.row(f"{label} (peer: {name})", "M/s", ours, peer_values))
+            kind = "baseline" if name.startswith(("ours", "fastcore")) else "peer"
+            self.add(loadlib.row(f"{label} ({kind}: {name})", "M/s", ours, peer_values, kind=kind))
         if not peers:
             self.report(label, "M/s", statistics.median(ours))
 
     def report(self, label: str, unit: str, value: float) -> None:
         """Report a result that has no peer to compare with."""
-        print(f"{label}, {unit} | {loadlib.format_number(value)} | - | -", flush=True)
-        self.raw[label] = {"unit": unit, "value": value}
+        self.add(Row(label, unit, value))
 
 
-def start(name: str, description: str, versions: Mapping[str, str], rounds: int = 7) -> Bench:
+def start(name: str, description: str, versions: Mapping[str, str], rounds: int = loadlib.PAIRS) -> Bench:
     """Parse the common command-line options and print the table header."""
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument(
@@ -96,12 +97,13 @@ def start(name: str, description: str, versions: Mapping[str, str], rounds: int 
         "--quick", action="store_true", help="smoke test with the shortest runs; the results are not meaningful"
     )
     args = parser.parse_args()
+    if args.quick:
+        os.environ.setdefault(results.DIRECTORY_VARIABLE, str(results.QUICK_DIRECTORY))
     print(loadlib.HEADER)
     return Bench(name, 1 if args.quick else args.rounds, args.quick, versions)
 
 
 def finish(bench: Bench) -> None:
-    """Save the raw results, unless this was a `--quick` run."""
-    if not bench.quick:
-        file = loadlib.write_results(bench.name, bench.rows, bench.raw, bench.versions)
-        print(f"raw results: {file.relative_to(loadlib.ROOT)}", file=sys.stderr)
+    """Save the results for the report."""
+    file = loadlib.write_results(bench.name, bench.rows, bench.raw, bench.versions)
+    print(f"raw results: {file.relative_to(loadlib.ROOT)}", file=sys.stderr)

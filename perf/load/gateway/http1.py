@@ -4,15 +4,13 @@ usage: python -m perf.load.gateway.http1 [--seconds S] [--pairs N] [--only NAMES
 
 Each proxy has one worker on one core; the backend and load generator share another. The peers are tuned: upstream
 keep-alive pools, unlimited requests per connection, and no added headers. The gateway keeps its defaults, which add Via
-and X-Forwarded-* and record metrics.
+and X-Forwarded-* and record metrics. The backend sends a small response in one TCP segment, except in `two-segments`.
 
 Not covered: TLS, multiple workers, real networks, machines where the generator is the bottleneck (see `rate` in the raw
 results), and memory that a server preallocates for connections (nginx: its whole connection table).
 """
 
 import argparse
-import resource
-import shutil
 import socket
 import sys
 import time
@@ -23,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from perf.load.gateway import proxies
-from perf.support import loadlib
+from perf.support import loadlib, programs
 from perf.support.loadlib import Cost, Row, Service
 
 IDLE_CONNECTIONS = 10_000
@@ -60,12 +58,13 @@ class Bench:
         ours = [run.per_cpu_second for run in measured[services[0].name]]
         for peer in services[1:]:
             peers = [run.per_cpu_second for run in measured[peer.name]]
-            self.add(loadlib.row(f"{title} (peer: {peer.name})", "requests per CPU-second", ours, peers))
+            kind = "baseline" if peer.is_fastcore else "peer" if services[0].is_fastcore else "control"
+            self.add(loadlib.row(f"{title} ({kind}: {peer.name})", "requests per CPU-second", ours, peers, kind=kind))
 
     def _warn_of_failures(self, title: str, measured: dict[str, list[Cost]]) -> None:
         for name, runs in measured.items():
             if failed := sum(run.load.failed for run in runs):
-                print(f"note: {title}: {failed} requests failed at {name}", file=sys.stderr)
+                loadlib.note(f"{title}: {failed} requests failed at {name}")
 
 
 # --- Scenarios ------------------------------------------------------------------------------------------------------
@@ -141,10 +140,12 @@ class Scenario:
     path: str
     label: str
     access_log: bool = False
+    two_segments: bool = False
 
 
 SCENARIOS = (
     Scenario("small", keepalive, "/", "99 bytes"),
+    Scenario("two-segments", keepalive, "/", "99 bytes in two upstream segments", two_segments=True),
     Scenario("10k", keepalive, "/10k", "10 KB"),
     Scenario("small-logged", keepalive, "/", "99 bytes, access log on", access_log=True),
     Scenario("10k-logged", keepalive, "/10k", "10 KB, access log on", access_log=True),
@@ -156,7 +157,8 @@ SCENARIOS = (
 
 def run(bench: Bench, scenario: Scenario, peers: list[str]) -> None:
     with loadlib.temp_directory() as directory, ExitStack() as stack:
-        backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
+        backend = proxies.backend(directory, two_segments=scenario.two_segments)
+        stack.enter_context(loadlib.running(backend, directory))
         services = []
         for name in ("fastcore", *peers):
             if scenario.access_log and name == "caddy":
@@ -170,8 +172,8 @@ def run(bench: Bench, scenario: Scenario, peers: list[str]) -> None:
 
 def options(argv: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="compare the gateway with nginx, haproxy and caddy")
-    parser.add_argument("--seconds", type=float, default=10, help="length of one run (10)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--seconds", type=float, default=3, help="length of one run (3)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
     parser.add_argument("--idle", type=int, default=IDLE_CONNECTIONS, help="idle connections (10000)")
     parser.add_argument(
         "--only", default="", metavar="NAMES", help="scenarios and peers to run, such as small,p99,nginx"
@@ -192,18 +194,16 @@ def main(argv: list[str] | None = None) -> None:
             f"--only: unknown name {', '.join(sorted(unknown))}; choose from {' '.join([*names, *proxies.PEERS])}"
         )
     peers = [peer for peer in proxies.PEERS if peer in selected or not set(selected) & set(proxies.PEERS)]
-    missing = [peer for peer in peers if not shutil.which(peer)]
+    missing = [peer for peer in peers if not programs.find(peer)]
     for peer in missing:
-        print(f"note: skipping {peer}, which is not installed", file=sys.stderr)
+        loadlib.note(f"skipping {peer}, which is not installed")
     peers = [peer for peer in peers if peer not in missing]
-    if not shutil.which("nginx") or not shutil.which("wrk"):
-        raise SystemExit("needs nginx (it is the backend, too) and wrk: tools/system-packages bench")
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))  # The servers inherit the limit.
+    programs.require("nginx", "wrk")
+    hard = loadlib.raise_file_limit()
     # haproxy reserves two descriptors per connection.
     bench = Bench(args.seconds, args.pairs, min(args.idle, hard // 2 - 200))
     if loadlib.SERVER_CORE == loadlib.LOAD_CORE:
-        print("note: only one core is available, so the server and the generator share it", file=sys.stderr)
+        loadlib.note("only one core is available, so the server and the generator share it")
     print(loadlib.HEADER)
     for scenario in SCENARIOS:
         if scenario.name in selected or not set(selected) & set(names):

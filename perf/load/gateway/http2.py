@@ -23,8 +23,8 @@ BODIES = {"/": "99 bytes", "/10k": "10 KB"}
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="compare the gateway with nghttpx over HTTP/2")
-    parser.add_argument("--seconds", type=float, default=10, help="length of one run (10)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--seconds", type=float, default=3, help="length of one run (3)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
     args = parser.parse_args(argv)
     if missing := [name for name in ("nginx", "nghttpx", "h2load") if not shutil.which(name)]:
         raise SystemExit(f"needs {', '.join(missing)}: tools/system-packages bench")
@@ -50,7 +50,7 @@ def main(argv: list[str] | None = None) -> None:
             raw[title] = {name: [{**vars(run.load), "cpu": run.cpu} for run in costs] for name, costs in runs.items()}
             for name, costs in runs.items():
                 if failed := sum(run.load.failed for run in costs):
-                    print(f"note: {title}: {failed} requests failed at {name}", file=sys.stderr)
+                    loadlib.note(f"{title}: {failed} requests failed at {name}")
             our_values, peer_values = ([run.per_cpu_second for run in runs[name]] for name in (ours.name, "nghttpx"))
             rows.append(loadlib.row(title, "requests per CPU-second", our_values, peer_values))
             print(rows[-1], flush=True)

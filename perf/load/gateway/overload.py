@@ -98,7 +98,7 @@ def report(process: "subprocess.Popen[str]") -> tuple[float, float]:
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="measure the gateway with an overloaded upstream")
     parser.add_argument("--seconds", type=float, default=10, help="length of one run (10)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
     parser.add_argument(
         "--load-factor", type=float, default=3, help="offered load as a multiple of the upstream's peak rate (3)"
     )
@@ -132,10 +132,10 @@ def main(argv: list[str] | None = None) -> None:
                 goodput[service.name].append(good + rest)
                 important[service.name].append(p99)
     for name in goodput:
-        title = f"{name}: {args.load_factor:g} times the peak (peer: the peak)"
-        rows.append(loadlib.row(title, "2xx responses/s", goodput[name], peaks))
-        title = f"{name}: important requests during overload (peer: without load)"
-        rows.append(loadlib.row(title, "p99 in ms", important[name], baseline, less_is_better=True))
+        title = f"{name}: {args.load_factor:g} times the peak (baseline: the peak)"
+        rows.append(loadlib.row(title, "2xx responses/s", goodput[name], peaks, kind="baseline"))
+        title = f"{name}: important requests during overload (baseline: without load)"
+        rows.append(loadlib.row(title, "p99 in ms", important[name], baseline, less_is_better=True, kind="baseline"))
     print(loadlib.HEADER)
     for row in rows:
         print(row)

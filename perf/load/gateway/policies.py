@@ -17,6 +17,7 @@ import json
 import secrets
 import shutil
 import socket
+import statistics
 import subprocess
 import sys
 import time
@@ -118,11 +119,11 @@ def tokens(bench: Bench, options: argparse.Namespace) -> None:
                 report = json.loads(stream.communicate()[0])
             admitted.append(report["admitted"] / report["seconds"])
             if report["refused"]:
-                print(f"note: {report['refused']} new tokens were refused", file=sys.stderr)
+                loadlib.note(f"{report['refused']} new tokens were refused")
     bench.raw["tokens"] = {"baseline": baseline, "loaded": loaded, "admitted": admitted, "offered": options.tokens}
-    title = f"{BACKGROUND_RATE} requests/s with {options.tokens} new JWTs/s (peer: without them)"
-    bench.add(loadlib.row(title, "p99 in ms", loaded, baseline, less_is_better=True))
-    bench.add(loadlib.row("new JWTs admitted (peer: offered)", "tokens/s", admitted, [options.tokens] * bench.pairs))
+    title = f"{BACKGROUND_RATE} requests/s with {options.tokens} new JWTs/s (baseline: without them)"
+    bench.add(loadlib.row(title, "p99 in ms", loaded, baseline, less_is_better=True, kind="baseline"))
+    bench.add(loadlib.Row(f"new JWTs admitted of {options.tokens} offered", "tokens/s", statistics.median(admitted)))
 
 
 def _stream(directory: Path, service: Service, rate: int, new_tokens: str) -> "subprocess.Popen[str]":
@@ -178,7 +179,7 @@ def cached(bench: Bench, _: argparse.Namespace) -> None:
             for service in services:
                 loadlib.wrk(f"http://127.0.0.1:{service.port}{path}", 8, 1)
             bench.per_cpu_second(f"cache hits, {size}, 64 connections", services, load)
-            title = f"cache hits, {size} (one core; the generator has another)"
+            title = f"cache hits, {size} on one core (peer: nginx)"
             bench.add(loadlib.row(title, "requests/s", rates[ours.name], rates[services[1].name]))
 
 
@@ -187,8 +188,8 @@ SCENARIOS = {"all-on": all_on, "tokens": tokens, "cached": cached}
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="measure the overhead of the gateway's policies")
-    parser.add_argument("--seconds", type=float, default=10, help="length of one run (10)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--seconds", type=float, default=3, help="length of one run (3)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
     parser.add_argument("--tokens", type=int, default=500, help="new JWTs per second (500)")
     parser.add_argument(
         "--only", default="", metavar="NAMES", help=f"comma-separated scenarios: {', '.join(SCENARIOS)}"

@@ -1,6 +1,6 @@
 """Tuned configurations of the gateway and its peers as reverse proxies for one backend."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from perf.support.loadlib import LOAD_CORE, SOURCES, Service, fastcore_command, free_port, version
@@ -33,11 +33,19 @@ def _nginx(directory: Path, name: str, rest: str, log: str = "off", core: int | 
     return service
 
 
-def backend(directory: Path) -> Service:
-    """Configure an nginx backend on the generator's core. It serves 99 bytes at / and 10 KB at /10k from memory."""
+def backend(directory: Path, *, two_segments: bool = False) -> Service:
+    """Configure an nginx backend on the generator's core. It serves 99 bytes at /, 10 KB at /10k and 1 MB at /1m.
+
+    Args:
+        two_segments: Send a response's header and body in separate TCP segments, as many application servers do.
+    """
+    directory.chmod(0o755)  # If root starts nginx, its worker runs as an unprivileged user.
+    (directory / "1m").write_bytes(b"x" * 2**20)
     rest = f"""\
     server {{
         listen 127.0.0.1:PORT backlog=4096;
+        {"postpone_output 0;" if two_segments else ""}
+        location /1m {{ root {directory}; sendfile on; }}
         location / {{ return 200 "{"x" * SMALL_BYTES}"; }}
         location /10k {{ return 200 "{"x" * 1024}{"$kb" * (LARGE_BYTES // 1024 - 1)}"; }}
         set $kb "{"x" * 1024}";
@@ -45,21 +53,32 @@ def backend(directory: Path) -> Service:
     return _nginx(directory, "backend", rest, core=LOAD_CORE)
 
 
-def nginx(directory: Path, target: int, *, access_log: bool, bulk: int | None = None) -> Service:
-    """Configure nginx. `bulk` is the port of a second upstream at /bulk, with unbuffered bodies of any size."""
+def nginx(
+    directory: Path, target: int, *, access_log: bool, bulk: int | None = None, name: str = "nginx", tls: str = ""
+) -> Service:
+    """Configure nginx.
+
+    Args:
+        bulk: The port of a second upstream at /bulk, with unbuffered bodies of any size.
+        tls: The ssl_* directives. With them, the listener uses TLS and offers HTTP/2.
+    """
     streamed = "proxy_buffering off; proxy_request_buffering off; client_max_body_size 0;"
     location = f"location /bulk {{ proxy_pass http://127.0.0.1:{bulk}; {streamed} }}" if bulk else ""
     rest = f"""\
     upstream backend {{ server 127.0.0.1:{target}; keepalive 256; keepalive_requests 1000000000; }}
     server {{
-        listen 127.0.0.1:PORT backlog=4096;
+        listen 127.0.0.1:PORT backlog=4096{" ssl http2" if tls else ""};
+        {tls}
         proxy_http_version 1.1;
         proxy_set_header Connection "";
         location / {{ proxy_pass http://backend; }}
         {location}
         location /10k {{ proxy_pass http://backend; proxy_buffer_size 16k; proxy_buffers 4 16k; }}
+        location /1m {{
+            proxy_pass http://backend; proxy_buffer_size 256k; proxy_buffers 8 256k; proxy_max_temp_file_size 0;
+        }}
     }}"""
-    return _nginx(directory, "nginx", rest, "nginx-access.log combined buffer=64k flush=1s" if access_log else "off")
+    return _nginx(directory, name, rest, f"{name}-access.log combined buffer=64k flush=1s" if access_log else "off")
 
 
 def nginx_cache(directory: Path, target: int) -> Service:
@@ -165,6 +184,10 @@ def gateway(
     upstreams: str = "",
     settings: str = "",
     backend: str = "",
+    timeouts: str = "idle: 10m",
+    workers: int = 1,
+    more_ports: Sequence[int] = (),
+    tls: str = "",
 ) -> Service:
     """Configure the gateway from YAML fragments.
 
@@ -173,15 +196,20 @@ def gateway(
         upstreams: Additional indented entries of `upstreams`.
         settings: Additional top-level settings.
         backend: Additional keys of the upstream "backend", each preceded by a comma.
+        more_ports: Additional ports to listen on.
+        tls: The keys of the `tls` setting other than `listen`. With them, the listeners use TLS.
     """
     port, control = free_port(), free_port()
     file = directory / f"{name}.yaml"
+    listen = f"listen: {[f'127.0.0.1:{each}' for each in (port, *more_ports)]}"
+    if tls:
+        listen = f"listen: []\ntls: {{{listen}, {tls}}}"
     file.write_text(f"""\
-listen: ["127.0.0.1:{port}"]
+{listen}
 control: "127.0.0.1:{control}"
-workers: 1
+workers: {workers}
 access_log: "{directory / f"{name}-access.log" if access_log else "off"}"
-timeouts: {{idle: 10m}}
+timeouts: {{{timeouts}}}
 limits: {{body_bytes: 0}}
 {settings}
 upstreams:
@@ -204,5 +232,6 @@ def versions() -> dict[str, str]:
         "haproxy": version("haproxy", "-v"),
         "caddy": version("caddy", "version"),
         "wrk": version("wrk", "-v"),
+        "h2load": version("h2load", "--version"),
         "nghttpx": version("nghttpx", "--version"),
     }

@@ -152,7 +152,7 @@ class Reloader:
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description="measure p99 latency during configuration reloads")
     parser.add_argument("--seconds", type=float, default=60, help="length of one run with reloads (60)")
-    parser.add_argument("--pairs", type=int, default=10, help="interleaved runs with and without reloads (10)")
+    parser.add_argument("--pairs", type=int, default=11, help="interleaved runs with and without reloads (11)")
     parser.add_argument("--reloads", type=int, default=50, help="reloads per run (50)")
     parser.add_argument("--routes", type=int, default=5000, help="number of routes (5000)")
     parser.add_argument("--sockets", type=int, default=1000, help="open WebSockets (1000)")
@@ -191,11 +191,12 @@ def main(argv: list[str] | None = None) -> int:
         closed = sum(not still_open(sock) for sock in sockets)
         errors += [f"{closed} sockets closed"] if closed else []
     row = loadlib.row(
-        f"{args.rate} requests/s during reloads of {args.routes} routes (peer: no reloads)",
+        f"{args.rate} requests/s during reloads of {args.routes} routes (baseline: no reloads)",
         "p99 in ms",
         loaded,
         baseline,
         less_is_better=True,
+        kind="baseline",
     )
     print(loadlib.HEADER)
     print(row)

@@ -25,7 +25,7 @@ PEERS = {"nginx": "sendfile on; tcp_nopush on;", "nginx-without-sendfile": "outp
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="compare the gateway with nginx on static files")
     parser.add_argument("--seconds", type=float, default=3, help="length of one run (3)")
-    parser.add_argument("--pairs", type=int, default=11, help="interleaved runs of each contender (11)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
     args = parser.parse_args(argv)
     if missing := [name for name in ("nginx", "wrk") if not shutil.which(name)]:
         raise SystemExit(f"needs {', '.join(missing)}: tools/system-packages bench")

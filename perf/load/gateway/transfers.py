@@ -136,7 +136,9 @@ class Transfers:
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="measure the p99 latency of small requests during large transfers")
     parser.add_argument("--seconds", type=float, default=8, help="length of one run (8)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs with and without transfers (5)")
+    parser.add_argument(
+        "--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs with and without transfers (11)"
+    )
     parser.add_argument("--rate", type=int, default=2000, help="small requests per second (2000)")
     args = parser.parse_args(argv)
     os.sched_setaffinity(0, {loadlib.LOAD_CORE})  # Pin the transfer threads. Servers are pinned separately.
@@ -157,9 +159,9 @@ def main(argv: list[str] | None = None) -> None:
                     with Transfers(service):
                         loaded.append(loadlib.bench(service.url, *options))
                 raw[name] = {"loaded": loaded, "baseline": baseline}
-                title = f"{name}: {args.rate} requests/s during transfers (peer: no transfers)"
+                title = f"{name}: {args.rate} requests/s during transfers (baseline: no transfers)"
                 results = [[run.p99_ms for run in runs] for runs in (loaded, baseline)]
-                rows.append(loadlib.row(title, "p99 in ms", *results, less_is_better=True))
+                rows.append(loadlib.row(title, "p99 in ms", *results, less_is_better=True, kind="baseline"))
                 print(rows[-1], flush=True)
     file = loadlib.write_results("transfers", rows, raw, proxies.versions())
     print(f"raw results: {file.relative_to(loadlib.ROOT)}", file=sys.stderr)

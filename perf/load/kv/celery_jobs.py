@@ -1,4 +1,4 @@
-"""The Celery application of job_failover.py, with default settings. Run as a program, it is the producer."""
+"""The Celery application of the job benchmarks, with default settings. Run as a program, it is the producer."""
 
 import json
 import os
@@ -41,7 +41,8 @@ def enqueue(number: int) -> None:
 
 
 if __name__ == "__main__":
-    redis.Redis.lpush = push_and_record
+    if "--no-ledger" not in sys.argv:
+        redis.Redis.lpush = push_and_record
     for line in sys.stdin:
         began = time.monotonic()
         enqueue(int(line))

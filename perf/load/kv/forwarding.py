@@ -64,7 +64,7 @@ def measure(nodes: list[Kv], options: list[str], role: Role) -> float:
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--requests", type=int, default=200_000, help="requests per run (200000)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs through each node (5)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs through each node (11)")
     parser.add_argument("--clients", type=int, default=64)
     parser.add_argument(
         "--directory", type=Path, default=ROOT / "build", metavar="DIR", help="parent of the data directories"
@@ -82,7 +82,9 @@ def main(argv: list[str] | None = None) -> None:
                 options = ["-n", str(args.requests), "-c", str(args.clients), *workload]
                 roles = [Role("follower", False), Role("leader", True)]
                 raw[label] = rates = loadlib.interleave(roles, args.pairs, partial(measure, nodes, options))
-                rows.append(loadlib.row(f"{label} (peer: the leader)", "requests/s", *rates.values()))
+                rows.append(
+                    loadlib.row(f"{label} (baseline: the leader)", "requests/s", *rates.values(), kind="baseline")
+                )
                 print(rows[-1], flush=True)
     file = loadlib.write_results("kv-forwarding", rows, raw, {})
     print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)

@@ -37,6 +37,12 @@ def execute(port: int, command: bytes) -> bytes:
         return connection.recv(1 << 16)
 
 
+def fill(port: int, keys: int, value_bytes: int) -> None:
+    """Wait until the node serves, and write each key once."""
+    execute(port, b"PING")
+    respload.run("127.0.0.1", port, clients=8, pipeline=128, keys=keys, value_bytes=value_bytes, duration=0.1, warmup=0)
+
+
 def memory(port: int) -> int:
     line = next(line for line in execute(port, b"INFO memory").splitlines() if line.startswith(b"used_memory:"))
     return int(line.partition(b":")[2])
@@ -54,18 +60,7 @@ def main(argv: list[str] | None = None) -> None:
     with tempfile.TemporaryDirectory(prefix="restart-kv-", dir=args.directory) as name:
         directory = Path(name)
         with running(service(directory), directory) as first:
-            execute(first.port, b"PING")
-            respload.run(
-                "127.0.0.1",
-                first.port,
-                clients=8,
-                pipeline=128,
-                keys=args.keys,
-                value_bytes=args.value,
-                fill=True,
-                duration=0.1,
-                warmup=0,
-            )
+            fill(first.port, args.keys, args.value)
             used_memory = memory(first.port)
             kill(first)
         began = time.monotonic()

@@ -1,11 +1,11 @@
-"""Compare the key-value server with redis-server under redis-benchmark. A ratio above 1 favors fastcore.
+"""Compare the key-value server with Redis and Valkey under redis-benchmark. A ratio above 1 favors fastcore.
 
-usage: python -m perf.load.kv.standalone [--requests N] [--pairs N] [--only NAMES] [--directory DIR]
+usage: python -m perf.load.kv.standalone [--requests N] [--pairs N] [--only NAMES] [--slower-ms N,N] [--directory DIR]
 
 The server runs on one core and the clients on another. There are a million keys with 100-byte values.
 
   memory   Commands per CPU-second for GET and SET without persistence, unpipelined and in pipelines of 16.
-  durable  Synced SETs per second from 64 clients (redis-server: appendfsync always).
+  durable  Synced SETs per second from 50 clients (the peers: appendfsync always).
   mixed    p99 of GET, with 45 clients reading and 5 sending synced SETs.
 
 The last two are repeated with syncs delayed by 1 and 4 ms (slow_disk.c), because a virtual disk syncs so fast that
@@ -18,20 +18,18 @@ import argparse
 import csv
 import io
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from perf.load.tasks import servers
-from perf.support import cprogram, loadlib
+from perf.support import cprogram, loadlib, programs
 from perf.support.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, free_port, version
 
 KEYS = 1_000_000
-SLOWER_MS = (0, 1, 4)
 
 
 @dataclass
@@ -52,6 +50,7 @@ class Bench:
     requests: int
     pairs: int
     directory: Path
+    slower_ms: Sequence[int]
     rows: list[Row] = field(default_factory=list)
     raw: dict[str, Any] = field(default_factory=dict)
 
@@ -65,9 +64,10 @@ class Bench:
         less_is_better: bool = False,
     ) -> None:
         self.raw[label] = measured
-        ours, peer = ([metric(run) for run in runs] for runs in measured.values())
-        self.rows.append(loadlib.row(f"{label} (peer: redis-server)", unit, ours, peer, less_is_better=less_is_better))
-        print(self.rows[-1], flush=True)
+        (_, ours), *peers = ((name, [metric(run) for run in runs]) for name, runs in measured.items())
+        for name, values in peers:
+            self.rows.append(loadlib.row(f"{label} (peer: {name})", unit, ours, values, less_is_better=less_is_better))
+            print(self.rows[-1], flush=True)
 
 
 def ours(directory: Path, *, durable: bool) -> Service:
@@ -82,10 +82,16 @@ def ours(directory: Path, *, durable: bool) -> Service:
 
 @contextmanager
 def start_servers(bench: Bench, *, durable: bool, slower_ms: int = 0) -> Iterator[Sequence[Service]]:
-    """Start fastcore and redis-server, with each sync delayed by `slower_ms`."""
+    """Start fastcore, Redis and, if it is installed, Valkey, with each sync delayed by `slower_ms`."""
     with tempfile.TemporaryDirectory(dir=bench.directory) as name, ExitStack() as stack:
         directory = Path(name)
         services = [ours(directory, durable=durable), servers.redis(directory, synced=durable)]
+        if programs.find("valkey-server"):
+            (directory / "valkey").mkdir()
+            valkey = servers.redis(directory / "valkey", synced=durable)
+            services.append(replace(valkey, name="valkey", command=["valkey-server", *valkey.command[1:]]))
+        else:
+            loadlib.note("skipping Valkey, which is not installed")
         if slower_ms:
             disk = stack.enter_context(cprogram.built("load/kv/slow_disk", flags=["-shared", "-fPIC"]))
             for service in services:
@@ -98,8 +104,8 @@ def start_servers(bench: Bench, *, durable: bool, slower_ms: int = 0) -> Iterato
 def command(service: Service, operation: str, requests: int, clients: int, pipeline: int) -> list[str]:
     return [
         "taskset", "-c", str(loadlib.LOAD_CORE),
-        "redis-benchmark", "-p", str(service.port), "-t", operation, "-n", str(requests), "-c", str(clients),
-        "-P", str(pipeline), "-r", str(KEYS), "-d", "100", "--csv",
+        programs.resolve("redis-benchmark"), "-p", str(service.port), "-t", operation, "-n", str(requests),
+        "-c", str(clients), "-P", str(pipeline), "-r", str(KEYS), "-d", "100", "--csv",
     ]  # fmt: skip
 
 
@@ -141,13 +147,13 @@ def slowed(label: str, ms: int) -> str:
 
 
 def durable(bench: Bench) -> None:
-    for ms in SLOWER_MS:
+    for ms in bench.slower_ms:
         requests = bench.requests // 2 // (1 + ms)
         with start_servers(bench, durable=True, slower_ms=ms) as services:
             measured = loadlib.interleave(
-                services, bench.pairs, lambda s, n=requests: run_once(s, "set", n, clients=64)
+                services, bench.pairs, lambda s, n=requests: run_once(s, "set", n, clients=50)
             )
-        label = slowed("SET, synced", ms)
+        label = slowed("SET, synced, 50 clients", ms)
         bench.compare(label, "commands/s", measured, lambda run: run.rate)
         bench.compare(label, "p99 in ms", measured, lambda run: run.p99_ms, less_is_better=True)
 
@@ -161,7 +167,7 @@ def mixed(bench: Bench) -> None:
             finally:
                 writing.terminate()
 
-    for ms in SLOWER_MS:
+    for ms in bench.slower_ms:
         with start_servers(bench, durable=True, slower_ms=ms) as services:
             measured = loadlib.interleave(services, bench.pairs, lambda s, n=bench.requests // (1 + ms): both(s, n))
         label = slowed("GET during synced SETs", ms)
@@ -176,26 +182,27 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument(
         "--requests", type=int, default=300_000, help="requests per run; pipelined runs use eight times as many"
     )
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
+    loadlib.add_only_option(parser, SCENARIOS)
     parser.add_argument(
-        "--only", default=",".join(SCENARIOS), metavar="NAMES", help="scenarios to run, such as memory,mixed"
+        "--slower-ms",
+        type=lambda text: [int(word) for word in text.split(",")],
+        default="0,1,4",
+        metavar="N,N",
+        help="delays to add to each sync (%(default)s)",
     )
     parser.add_argument(
         "--directory", type=Path, default=ROOT / "build", metavar="DIR", help="parent of the data directories"
     )
     args = parser.parse_args(argv)
-    names = args.only.split(",")
-    if unknown := set(names) - set(SCENARIOS):
-        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {' '.join(SCENARIOS)}")
+    programs.require("redis-server", "redis-benchmark")
     args.directory.mkdir(exist_ok=True)
     print(loadlib.HEADER)
-    bench = Bench(args.requests, args.pairs, args.directory)
-    for name in names:
+    for name in args.only:
+        bench = Bench(args.requests, args.pairs, args.directory, args.slower_ms)
         SCENARIOS[name](bench)
-    file = loadlib.write_results(
-        f"kv: {','.join(names)}", bench.rows, bench.raw, {"redis": version("redis-server", "--version")}
-    )
-    print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+        versions = {"redis-benchmark": version("redis-benchmark", "--version")}
+        loadlib.write_results(f"kv: {name}", bench.rows, bench.raw, versions)
 
 
 if __name__ == "__main__":

@@ -65,15 +65,14 @@ class Bench:
     rows: list[Row] = field(default_factory=list)
     raw: dict[str, Any] = field(default_factory=dict)
 
-    def compare(
-        self, label: str, unit: str, ours: Sequence[float], peer: Sequence[float], *, less_is_better: bool = False
-    ) -> None:
-        self.rows.append(loadlib.row(label, unit, ours, peer, less_is_better=less_is_better))
+    def compare(self, label: str, unit: str, ours: Sequence[float], peer: Sequence[float], **options: Any) -> None:
+        self.rows.append(loadlib.row(label, unit, ours, peer, **options))
         print(self.rows[-1], flush=True)
 
     def report(self, label: str, unit: str, value: float) -> None:
         """Report a result that has no peer."""
-        self.compare(label, unit, [value], [value])
+        self.rows.append(Row(label, unit, value))
+        print(self.rows[-1], flush=True)
 
 
 def ours(directory: Path, workers: int = 1) -> Service:
@@ -103,7 +102,7 @@ def _against_peers(bench: Bench, clients: int, burst: int, label: str) -> None:
     def run_once(service: Service) -> Run:
         run = bench.load(service, "fanout", c=clients, s=bench.seconds, b=burst)
         if run.errors:
-            print(f"note: {service.name}: {run.errors} lost or duplicated messages or disconnects", file=sys.stderr)
+            loadlib.note(f"{service.name}: {run.errors} lost or duplicated messages or disconnects")
         return run
 
     with running(bench, ours(bench.directory), *map(peer, PEERS)) as services:
@@ -140,14 +139,12 @@ def protobuf(bench: Bench) -> None:
                 }
                 for encoding, run in started.items():
                     measured[encoding].append(run.result())
-            label = f"Protobuf, bursts of {burst} to {clients} clients (peer: JSON)"
+            label = f"Protobuf, bursts of {burst} to {clients} clients (baseline: JSON)"
             bench.raw[label] = measured
             if errors := sum(run.errors for runs in measured.values() for run in runs):
-                print(f"note: {errors} lost or duplicated messages or disconnects", file=sys.stderr)
+                loadlib.note(f"{errors} lost or duplicated messages or disconnects")
             rates = [[run.per_cpu_second for run in runs] for runs in measured.values()]
-            bench.compare(label, "deliveries per CPU-second", *rates)
-            ratios = [binary / text for binary, text in zip(*rates, strict=True)]
-            print(f"note: the ratios of the pairs range from {min(ratios):.2f} to {max(ratios):.2f}", file=sys.stderr)
+            bench.compare(label, "deliveries per CPU-second", *rates, kind="baseline")
 
 
 def _on_both_cores(service: Service) -> Service:
@@ -223,7 +220,9 @@ def stalled(bench: Bench) -> None:
     bench.raw["stalled"] = measured
     with_stalled, without = zip(*measured, strict=True)
     p99 = ([run.p99_ms for run in runs] for runs in (with_stalled, without))
-    bench.compare("1 % of the clients never read (peer: all read)", "p99 in ms", *p99, less_is_better=True)
+    bench.compare(
+        "1 % of the clients never read (baseline: all read)", "p99 in ms", *p99, less_is_better=True, kind="baseline"
+    )
     bench.report("memory growth with stalled clients", "KB", max(run.memory_growth for run in with_stalled) / 1024)
 
 
@@ -235,7 +234,7 @@ SCENARIOS: dict[str, Callable[[Bench], None]] = {
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=4.0, help="length of a run (4)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--pairs", type=int, default=11, help="interleaved runs of each contender (11)")
     parser.add_argument(
         "--clients", type=int, default=2000, help="clients for fanout, bursts, protobuf and stalled (2000)"
     )

@@ -109,7 +109,8 @@ class Table:
             self.report(label, unit, ours)
 
     def report(self, label: str, unit: str, value: float) -> None:
-        print(f"{label}, {unit} | {loadlib.format_number(value)} | - | -", flush=True)
+        self.rows.append(Row(label, unit, value))
+        print(self.rows[-1], flush=True)
 
 
 def write_amplification(result: Result) -> float:

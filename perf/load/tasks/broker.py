@@ -69,7 +69,7 @@ class Bench:
             self.compare(title, unit, ours, peer)
         others = statistics.median(run.others for each in runs for run in each)
         if others > OTHER_CPU_WARNING:
-            print(f"note: {title}: other processes used {others:.1f} CPUs during the run", file=sys.stderr)
+            loadlib.note(f"{title}: other processes used {others:.1f} CPUs during the run")
 
 
 TIMES: Metrics = {"p50 in ms": lambda run: run.p50_ms, "p99 in ms": lambda run: run.p99_ms}
@@ -177,7 +177,7 @@ SCENARIOS = {scenario.__name__: scenario for scenario in (one, many, bulk, picku
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=4.0, help="length of a run (4)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--pairs", type=int, default=11, help="interleaved runs of each contender (11)")
     parser.add_argument("--jobs", type=int, default=1_000_000, help="jobs for delayed and restart (1000000)")
     parser.add_argument(
         "--only", default=",".join(SCENARIOS), metavar="NAMES", help="scenarios to run, such as one,pickup"

@@ -203,7 +203,7 @@ SCENARIOS = {scenario.__name__: scenario for scenario in (enqueue, done, pickup)
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=3.0, help="length of a run (3)")
-    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--pairs", type=int, default=11, help="interleaved runs of each contender (11)")
     parser.add_argument(
         "--only", default=",".join(SCENARIOS), metavar="NAMES", help="scenarios to run, such as done,pickup"
     )

@@ -89,8 +89,11 @@ def main() -> None:
             f"jobs end to end, a transaction held for {options.held} s",
             "jobs/s",
             *columns(with_transaction, baseline, 0),
+            kind="baseline",
         ),
-        loadlib.row("server CPU per job", "us", *columns(with_transaction, baseline, 1), less_is_better=True),
+        loadlib.row(
+            "server CPU per job", "us", *columns(with_transaction, baseline, 1), less_is_better=True, kind="baseline"
+        ),
     ]
     print(loadlib.HEADER, *rows, sep="\n")
     loadlib.write_results(

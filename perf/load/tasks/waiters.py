@@ -65,6 +65,7 @@ def main() -> None:
             [loaded[index] for loaded, _ in pairs],
             [alone[index] for _, alone in pairs],
             less_is_better=True,
+            kind="baseline",
         )
         for index, name in enumerate(("median", "p99"))
     ]

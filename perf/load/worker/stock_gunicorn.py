@@ -69,7 +69,7 @@ def server(workload: Workload, directory: Path, *, stock: bool) -> Service:
     return Service("gunicorn" if stock else "fastcore", command, ports[workload.load_setting], environ=environment)
 
 
-def compare(workload: Workload, pairs: int) -> None:
+def compare(workload: Workload, pairs: int) -> list[loadlib.Row]:
     with ExitStack() as stack:
         servers = []
         for stock in (True, False):
@@ -81,9 +81,14 @@ def compare(workload: Workload, pairs: int) -> None:
     ours, peer = runs["gunicorn"], runs["fastcore"]
     if failed := sum(run.load.failed for run in (*ours, *peer)):
         raise RuntimeError(f"{workload.service}: {failed} requests failed")
-    label = f"{workload.service}, {workload.title} (peer: the fastcore command)"
-    print(row(label, "requests/s", [run.load.rate for run in ours], [run.load.rate for run in peer]))
-    print(row(label, "requests per CPU-second", *([run.per_cpu_second for run in side] for side in (ours, peer))))
+    label = f"{workload.service}, {workload.title} (baseline: the fastcore command)"
+    metrics = {"requests/s": lambda run: run.load.rate, "requests per CPU-second": lambda run: run.per_cpu_second}
+    rows = [
+        row(label, unit, list(map(metric, ours)), list(map(metric, peer)), kind="baseline")
+        for unit, metric in metrics.items()
+    ]
+    print(*rows, sep="\n", flush=True)
+    return rows
 
 
 def main() -> None:
@@ -91,10 +96,12 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=2, help="length of one run (2)")
     parser.add_argument("--pairs", type=int, default=11, help="runs of each server (11)")
     arguments = parser.parse_args()
+    rows: list[loadlib.Row] = []
     print(loadlib.HEADER)
     with loadlib.temp_directory() as directory, running(proxies.backend(directory), directory) as upstream:
         for workload in workloads(directory, upstream.port, arguments.seconds):
-            compare(workload, arguments.pairs)
+            rows += compare(workload, arguments.pairs)
+    loadlib.write_results("gunicorn", rows, {}, {"gunicorn": loadlib.version(sys.executable, "-m", "gunicorn", "-v")})
 
 
 if __name__ == "__main__":

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from perf import run
 from perf.support import call_times, cprogram, loadlib
 
 WRK = """\
@@ -71,34 +70,8 @@ def test_result_row_reports_the_medians_of_fastcore_and_its_competitor_and_the_m
     assert (faster.ours, faster.peer, faster.ratio) == (40.0, 20.0, 2.0)
     assert str(faster) == "x, requests | 40 | 20 | 2.00"
     assert loadlib.row("x", "ms", [5.0], [10.0], less_is_better=True).ratio == 2.0
-    assert loadlib.row("x", "bytes", [0.0], [0.0], less_is_better=True).ratio == float("inf")
-
-
-def test_benchmark_results_of_the_same_day_share_one_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loadlib, "RESULTS", tmp_path)
-    row = loadlib.row("x", "ms", [5.0], [10.0])
-    one = loadlib.write_results("one", [row], {"runs": [loadlib.Load(1, 1.0, 0, 1.0, 1.0)]}, {"nginx": "1"})
-    assert loadlib.write_results("two", [], {}, {}) == one
-    text = one.read_text()
-    assert '"one"' in text
-    assert '"two"' in text
-    assert '"p99_ms": 1.0' in text
-
-
-def test_results_replace_only_the_document_text_between_the_markers(tmp_path: Path) -> None:
-    file = tmp_path / "benchmarks.md"
-    file.write_text(f"before\n{run.MARKS[0]}\nold\n{run.MARKS[1]}\nafter\n")
-    text = run.table("Title", [["what", "ours", "peer", "ratio"], ["a", "1", "2", ""]])
-    run.replace_results(file, text)
-    run.replace_results(file, text)
-    assert file.read_text() == (
-        f"before\n{run.MARKS[0]}\n\n### Title\n\n| what | ours | peer | ratio |\n| --- | --- | --- | --- |\n"
-        f"| a | 1 | 2 |   |\n\n{run.MARKS[1]}\nafter\n"
-    )
-    file.write_text("no marks")
-    with pytest.raises(ValueError, match="marks"):
-        run.replace_results(file, "x")
-    assert all(mark in run.RESULTS_PAGE.read_text() for mark in run.MARKS)
+    assert loadlib.row("x", "bytes", [0.0], [1.0], less_is_better=True).ratio == float("inf")
+    assert loadlib.row("x", "bytes", [0.0], [0.0], less_is_better=True).ratio == 1
 
 
 def test_c_benchmark_is_compiled_and_its_output_is_split_into_words(

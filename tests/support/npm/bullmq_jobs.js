@@ -1,7 +1,7 @@
-// The BullMQ producer and worker of perf/load/kv/job_failover.py, with default settings. KV_URL is the server.
+// The BullMQ producer and worker of the job benchmarks in perf/load/kv, with default settings. KV_URL is the server.
 //
 //     node bullmq_jobs.js producer     adds a job for each number on standard input, and retries until that succeeds
-//     node bullmq_jobs.js worker
+//     node bullmq_jobs.js worker [CONCURRENCY]
 
 const readline = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -31,5 +31,10 @@ async function produce() {
   }
 }
 
+function work(concurrency) {
+  const run = async (job) => console.log(`ran ${job.data}`);
+  new Worker("jobs", run, { ...options, concurrency }).on("error", logConnectionError);
+}
+
 if (process.argv[2] === "producer") produce();
-else new Worker("jobs", async (job) => console.log(`ran ${job.data}`), options).on("error", logConnectionError);
+else work(Number(process.argv[3] ?? 1));

@@ -1,0 +1,1 @@
+"""Turns saved benchmark results into an HTML page and Markdown tables."""

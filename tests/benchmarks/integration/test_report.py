@@ -1,0 +1,119 @@
+"""Tests the path from a benchmark's results to the report."""
+
+import importlib.util
+import re
+from pathlib import Path
+
+import pytest
+
+from perf import catalog, run
+from perf.load.gateway import soak
+from perf.report import page, plots, tables
+from perf.support import programs, results
+from perf.support.loadlib import Load
+from perf.support.results import Curve, Result, Row, row
+
+BENCHMARK = """\
+import sys
+from perf.support import results
+if sys.argv[1] == "save":
+    results.note("a <note>")
+    results.write_results(sys.argv[2], [results.row(sys.argv[3], "ms", [1, 2], [4, 4])], {}, {"peer": "1.2"})
+sys.exit(sys.argv[1] == "fail")
+"""
+
+
+@pytest.fixture
+def report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return the page of a runner that knows one benchmark, `fake`, and draws no plots."""
+    (tmp_path / "fake.py").write_text(BENCHMARK)
+    monkeypatch.setattr(run, "SOURCES", {"PYTHONPATH": str(tmp_path)})
+    monkeypatch.setattr(run, "RESULTS_PAGE", tmp_path / "benchmarks.md")
+    monkeypatch.setattr(run, "PUBLISHED_RESULTS", tmp_path / "published")
+    monkeypatch.setattr(results, "DEFAULT_DIRECTORY", tmp_path / "report")
+    monkeypatch.setattr(plots, "plot_ratios", lambda rows: "<svg/>")
+    monkeypatch.setitem(catalog.BENCHMARKS, "fake", catalog.Benchmark("fake", "Fake", "", "Both sync."))
+    return tmp_path / "report/index.html"
+
+
+def test_run_adds_to_the_report_and_replaces_only_results_of_the_same_name(report: Path) -> None:
+    for name, label in (("one", "replaced-row"), ("two", "kept-row"), ("one", "new-row")):
+        assert run.main(["fake", "--", "save", name, label]) == 0
+    text = report.read_text()
+    for expected in ("kept-row", "python -m fake save one new-row", "0.25 to 0.50", "peer: 1.2", "Both sync."):
+        assert expected in text
+    assert "a &lt;note&gt;" in text
+    assert "replaced-row" not in text
+    assert not run.PUBLISHED_RESULTS.exists()
+
+
+def test_failed_or_silent_benchmark_is_reported_until_it_succeeds(report: Path) -> None:
+    for behavior, message in (("fail", "exited with status 1"), ("nothing", "saved no results")):
+        assert run.main(["fake", "--", behavior]) == 1
+        assert message in report.read_text()
+    assert run.main(["fake", "--", "save", "one", "x"]) == 0
+    assert "failed" not in report.read_text()
+
+
+def test_docs_option_replaces_only_the_sections_that_have_results(report: Path) -> None:
+    begin, end = tables.MARKS
+    run.RESULTS_PAGE.write_text(f"{begin}\n### Fake\n\nstale\n\n### Other\n\nkept\n\n{end}\n### Fake\n")
+    results.save(Result("one", "fake", rows=[Row("alone", "ms", 5)]), report.parent)
+    results.save(Result("Added", "unlisted"), report.parent)
+    assert run.main(["--report-only", "--docs"]) == 0
+    text = run.RESULTS_PAGE.read_text()
+    assert "stale" not in text
+    assert "| alone, ms | 5 | - | - | - | - | no peer |\n\n### Other\n\nkept\n\n### Added\n" in text
+    assert text.endswith(f"{end}\n### Fake\n")
+    assert len(list(run.PUBLISHED_RESULTS.glob("*/*.json"))) == 2
+    tables.replace_section((programs.ROOT / "docs/benchmarks.md").read_text(), "Title", "The page has the marks.")
+
+
+def test_summary_lists_only_losses_against_peers(report: Path) -> None:
+    rows = [
+        row("clear-loss", "", [1] * 9 + [3] * 2, [2] * 11),
+        row("noisy", "", [1] * 8 + [3] * 3, [2] * 11),
+        row("clear-win", "", [1], [2], less_is_better=True),
+        row("own", "", [1], [2], kind="baseline"),
+        row("same", "", [1], [2], kind="control"),
+        Row("alone", "", 1),
+    ]
+    assert [each.verdict for each in rows] == ["loss", "level", "win", "", "", ""]
+    assert str(rows[-1]) == "alone | 1 | - | -"
+    text = page.render([Result("one", "fake", rows=rows)])
+    losses = text.partition("<h2>Losses</h2>")[2].partition("<h2>")[0]
+    assert re.findall(r"Fake: ([\w-]+)", losses) == ["clear-loss"]
+    assert "own baseline" in text
+
+
+def test_fallback_to_the_system_version_of_a_peer_is_noted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(programs, "PEERS", tmp_path)
+    monkeypatch.setattr(programs, "_started", {})
+    programs.resolve("nginx")
+    [note] = programs.fallback_notes()
+    assert "system's version (nginx version" in note
+    (tmp_path / "nginx").write_text("#!/bin/sh\necho current")
+    (tmp_path / "nginx").chmod(0o755)
+    programs.resolve("nginx")
+    assert (programs.started_versions(), programs.fallback_notes()) == ({"nginx": "current"}, [])
+
+
+def test_every_benchmark_in_the_catalog_exists() -> None:
+    assert [each.module for each in catalog.BENCHMARKS.values() if not importlib.util.find_spec(each.module)] == []
+
+
+def test_soak_search_lowers_a_rate_that_passes_only_the_short_probes() -> None:
+    def measure(rate: int, seconds: int) -> soak.Soak:
+        leak = 10 if seconds == 600 and rate > 25_000 else 0
+        load = Load(rate * seconds, seconds, 0, 1, 2 if rate <= 30_000 else 50)
+        return soak.Soak(rate, load, 1, [(at, 100 + leak * at) for at in range(8)])
+
+    runs = soak.search(measure, 64_000, 600, 15)
+    assert [(each.rate, each.passed) for each in runs] == [(30_000, False), (24_000, True)]
+
+
+@pytest.mark.full
+def test_plots_accept_zero_and_infinite_values() -> None:
+    pytest.importorskip("matplotlib", reason="only the bench extra installs matplotlib")
+    assert "extreme" in plots.plot_ratios([row("extreme", "", [0, 1], [1, 0])])
+    assert "flat" in plots.plot_curve(Curve("flat", "ms", "keys", [(10, [0]), (1000, [0, 0])]))
