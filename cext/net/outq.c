@@ -10,13 +10,14 @@
 #include <unistd.h>
 
 #define IOV_BATCH 16
+#define FIRST_ARRAY 8u /* Segments in the first allocated array; a power of two. */
 /* Maximum bytes per sendfile call, so that one fast download does not block the event loop. */
 #define FILE_STEP (2u << 20)
 
 void fc_outq_init(fc_outq *q)
 {
     q->segs = q->local;
-    q->cap = FC_OUTQ_INLINE;
+    q->cap = 1;
     q->head = q->len = 0;
     q->bytes = 0;
 }
@@ -51,7 +52,8 @@ void fc_outq_clear(fc_outq *q)
 static fc_seg *append(fc_outq *q)
 {
     if (q->len == q->cap) {
-        fc_seg *grown = malloc(2 * q->cap * sizeof *grown);
+        uint32_t cap = q->segs == q->local ? FIRST_ARRAY : 2 * q->cap;
+        fc_seg *grown = malloc(cap * sizeof *grown);
         if (!grown)
             return NULL;
         for (uint32_t i = 0; i < q->len; i++)
@@ -60,7 +62,7 @@ static fc_seg *append(fc_outq *q)
             free(q->segs);
         q->segs = grown;
         q->head = 0;
-        q->cap *= 2;
+        q->cap = cap;
     }
     return seg_at(q, q->len++);
 }

@@ -1,7 +1,7 @@
 /* A socket's output queue, made of segments that reference buffers, files or static data.
  *
  * Appending takes a reference and copies nothing. The owner must limit the queue's size (see the watermarks in
- * fc/net/conn.h). Four segments are stored inline. A longer queue allocates an array and frees it when empty, so an
+ * fc/net/conn.h). One segment is stored inline. A longer queue allocates an array and frees it when empty, so an
  * idle connection holds no extra memory. Not thread-safe. */
 #ifndef FC_NET_OUTQ_H
 #define FC_NET_OUTQ_H
@@ -21,13 +21,11 @@ typedef struct fc_seg {
     int fd; /* The file to send with sendfile(2) and, unless `buf` is set, to close; -1 for bytes in memory. */
 } fc_seg;
 
-#define FC_OUTQ_INLINE 4
-
 typedef struct fc_outq {
-    fc_seg *segs; /* Ring buffer of `cap` segments. Points to the inline array `local` until the queue outgrows it. */
+    fc_seg *segs; /* Ring buffer of `cap` segments. Points to `local` until the queue outgrows it. */
     uint32_t head, len, cap;
     size_t bytes;
-    fc_seg local[FC_OUTQ_INLINE];
+    fc_seg local[1];
 } fc_outq;
 
 void fc_outq_init(fc_outq *q);
