@@ -259,15 +259,16 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
 static void count_incomplete(fc_client *c, size_t size)
 {
     fc_fanout *f = c->fanout;
+    fc_client_input *in = c->input;
     uint32_t bytes = size > INPUT_BYTES && c->policy->incomplete_max ? (uint32_t)size : 0;
-    if (bytes && !c->incomplete_bytes) {
-        list_append(&f->incomplete, &c->incomplete);
-        c->incomplete_since_ms = (uint32_t)now_ms(c);
-    } else if (!bytes && c->incomplete_bytes) {
-        list_remove(&c->incomplete);
+    if (bytes && !in->incomplete_bytes) {
+        list_append(&f->incomplete, &in->incomplete);
+        in->incomplete_since_ms = (uint32_t)now_ms(c);
+    } else if (!bytes && in->incomplete_bytes) {
+        list_remove(&in->incomplete);
     }
-    f->incomplete_bytes = f->incomplete_bytes - c->incomplete_bytes + bytes;
-    c->incomplete_bytes = bytes;
+    f->incomplete_bytes = f->incomplete_bytes - in->incomplete_bytes + bytes;
+    in->incomplete_bytes = bytes;
 }
 
 /* Close clients until partly received messages use at most incomplete_max bytes. If the oldest such message has taken
@@ -277,17 +278,44 @@ static void limit_incomplete(fc_client *c)
 {
     static const char reason[] = "too many long messages are being received; try again later";
     fc_fanout *f = c->fanout;
-    count_incomplete(c, c->reader.text.len);
-    while (c->incomplete_bytes && f->incomplete_bytes > c->policy->incomplete_max) {
-        fc_client *victim = FC_CONTAINER_OF(f->incomplete.next, fc_client, incomplete);
-        if ((uint32_t)now_ms(c) - victim->incomplete_since_ms < victim->policy->write_ms)
-            victim = FC_CONTAINER_OF(f->incomplete.prev, fc_client, incomplete);
+    count_incomplete(c, c->input->reader.text.len);
+    while (c->input->incomplete_bytes && f->incomplete_bytes > c->policy->incomplete_max) {
+        const fc_client_input *oldest = FC_CONTAINER_OF(f->incomplete.next, fc_client_input, incomplete);
+        const fc_client_input *newest = FC_CONTAINER_OF(f->incomplete.prev, fc_client_input, incomplete);
+        bool is_overdue = (uint32_t)now_ms(c) - oldest->incomplete_since_ms >= oldest->client->policy->write_ms;
+        fc_client *victim = is_overdue ? oldest->client : newest->client;
         count_incomplete(victim, 0);
         fc_client_close(victim, FC_FANOUT_TRY_LATER, (fc_slice){reason, sizeof reason - 1});
         /* Close the socket without waiting for the client's Close frame, which would arrive only after the rest of the
          * large message that the client is sending. */
         fc_conn_close(&victim->conn);
     }
+}
+
+/* Allocate c->input unless it exists. Returns false if out of memory. */
+static bool ensure_input(fc_client *c)
+{
+    if (c->input)
+        return true;
+    fc_ws_options options = {
+        .masking = FC_WS_MASK_REQUIRED, .frame_max = c->message_max, .message_max = c->message_max};
+    c->input = malloc(sizeof *c->input);
+    if (!c->input)
+        return false;
+    *c->input = (fc_client_input){.client = c};
+    fc_ws_reader_init(&c->input->reader, &options, c->decompresses ? &c->deflate : NULL, 0);
+    return true;
+}
+
+static void free_input(fc_client *c)
+{
+    if (!c->input)
+        return;
+    count_incomplete(c, 0);
+    fc_ws_reader_free(&c->input->reader);
+    free(c->input->rest);
+    free(c->input);
+    c->input = NULL;
 }
 
 static void on_control(fc_client *c, const fc_ws_event *ev)
@@ -318,21 +346,22 @@ static void on_message(fc_client *c, const fc_ws_event *ev)
  * closed. */
 static size_t feed(fc_client *c, char *p, size_t n)
 {
+    fc_ws_reader *reader = &c->input->reader;
     fc_ws_event ev;
     size_t at = 0, used;
     while (!c->conn.dead && !c->conn.paused) {
-        fc_ws_result result = fc_ws_read(&c->reader, p + at, n - at, &used, &ev);
+        fc_ws_result result = fc_ws_read(reader, p + at, n - at, &used, &ev);
         at += used;
         if (result == FC_WS_DATA) {
             on_message(c, &ev);
             /* Free the message now instead of at the next read, which may be much later if the callback has paused
              * reading. */
-            fc_ws_reader_clear(&c->reader);
+            fc_ws_reader_clear(reader);
             count_incomplete(c, 0);
         } else if (result == FC_WS_CONTROL) {
             on_control(c, &ev);
         } else {
-            fc_ws_error error = (fc_ws_error)c->reader.parser.error;
+            fc_ws_error error = (fc_ws_error)reader->parser.error;
             const char *why = fc_ws_error_text(error);
             bool is_too_big = error == FC_WS_FRAME_TOO_BIG || error == FC_WS_MESSAGE_TOO_BIG;
             uint16_t code = is_too_big ? c->too_big_code : 0;
@@ -345,31 +374,39 @@ static size_t feed(fc_client *c, char *p, size_t n)
     return at;
 }
 
+static bool has_rest(const fc_client *c) { return c->input && c->input->rest; }
+
 static void read_rest(fc_client *c)
 {
-    c->rest_at += (uint32_t)feed(c, c->rest + c->rest_at, c->rest_len - c->rest_at);
-    if (c->rest_at == c->rest_len) {
-        free(c->rest);
-        c->rest = NULL;
+    fc_client_input *in = c->input;
+    in->rest_at += (uint32_t)feed(c, in->rest + in->rest_at, in->rest_len - in->rest_at);
+    if (in->rest_at == in->rest_len) {
+        free(in->rest);
+        in->rest = NULL;
     }
 }
 
-static bool keep_rest(fc_client *c, const char *p, size_t n)
+static bool keep_rest(fc_client_input *in, const char *p, size_t n)
 {
-    c->rest = n ? malloc(n) : NULL;
-    c->rest_at = 0;
-    c->rest_len = (uint32_t)n;
-    if (c->rest)
-        memcpy(c->rest, p, n);
-    return c->rest || n == 0;
+    in->rest = n ? malloc(n) : NULL;
+    in->rest_at = 0;
+    in->rest_len = (uint32_t)n;
+    if (in->rest)
+        memcpy(in->rest, p, n);
+    return in->rest || n == 0;
 }
 
 static void on_read(fc_conn *conn)
 {
     fc_client *c = client_of(conn);
+    if (!ensure_input(c)) {
+        fc_conn_abort(conn);
+        return;
+    }
+    fc_client_input *in = c->input;
     char *input = c->fanout->input;
     c->reading = true;
-    if (c->rest)
+    if (in->rest)
         read_rest(c);
     while (conn->readable && !conn->paused && !conn->dead) {
         ssize_t n = fc_conn_recv(conn, input, INPUT_BYTES);
@@ -381,9 +418,9 @@ static void on_read(fc_conn *conn)
         }
         size_t used = is_stream(c) ? (size_t)n : feed(c, input, (size_t)n);
         /* The client is in the middle of sending a message, which can delay its pong, so extend the pong deadline. */
-        if (c->pinged && !fc_ws_at_boundary(&c->reader.parser))
+        if (c->pinged && !fc_ws_at_boundary(&in->reader.parser))
             c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
-        if (!conn->dead && !keep_rest(c, input + used, (size_t)n - used))
+        if (!conn->dead && !keep_rest(in, input + used, (size_t)n - used))
             fc_conn_abort(conn);
         if (n == INPUT_BYTES) { /* More input is likely, so yield to other clients. */
             fc_conn_schedule_read(conn);
@@ -391,6 +428,8 @@ static void on_read(fc_conn *conn)
         }
     }
     c->reading = false;
+    if (!in->rest && fc_ws_reader_is_stateless(&in->reader))
+        free_input(c);
     if (!conn->dead && conn->out.len)
         flush(c);
 }
@@ -403,20 +442,23 @@ int fc_client_receive(fc_client *c, uint8_t byte0, const char *p, size_t n)
     const uint32_t key = 0;
     if (!is_stream(c) || c->reading || n > INT32_MAX)
         return -EINVAL;
-    size_t backlog = c->rest ? c->rest_len - c->rest_at : 0;
+    size_t backlog = has_rest(c) ? c->input->rest_len - c->input->rest_at : 0;
     if (backlog && backlog + n > c->policy->queue_max)
         fc_client_close(c, FC_FANOUT_TOO_MANY_REQUESTS, (fc_slice){reason, sizeof reason - 1});
     if (c->conn.dead || c->closing)
         return -EPIPE;
-    if (backlog && c->rest_at)
-        memmove(c->rest, c->rest + c->rest_at, backlog);
-    c->rest_at = 0;
-    c->rest_len = (uint32_t)backlog;
-    char *rest = realloc(c->rest, backlog + FC_WS_HEAD_MAX + n);
+    if (!ensure_input(c))
+        return -ENOMEM;
+    fc_client_input *in = c->input;
+    if (backlog && in->rest_at)
+        memmove(in->rest, in->rest + in->rest_at, backlog);
+    in->rest_at = 0;
+    in->rest_len = (uint32_t)backlog;
+    char *rest = realloc(in->rest, backlog + FC_WS_HEAD_MAX + n);
     if (!rest)
         return -ENOMEM;
-    c->rest = rest;
-    c->rest_len += (uint32_t)fc_ws_frame_write(rest + backlog, byte0, p, n, &key, FC_MASK_PLAIN);
+    in->rest = rest;
+    in->rest_len += (uint32_t)fc_ws_frame_write(rest + backlog, byte0, p, n, &key, FC_MASK_PLAIN);
     fc_conn_force_read(&c->conn);
     return 0;
 }
@@ -433,7 +475,7 @@ void fc_client_resume(fc_client *c)
         return;
     if (c->pinged) /* Restart the pong timeout, because the pong may have arrived while reading was paused. */
         c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
-    c->conn.readable |= c->rest != NULL;
+    c->conn.readable |= has_rest(c);
     fc_conn_resume(&c->conn);
     /* Send the ping that became due during the pause. A busy client is paused most of the time, and some libraries
      * disconnect when a ping is late, whatever else they receive. */
@@ -469,10 +511,8 @@ static void on_closed(fc_conn *conn)
     fc_client *c = client_of(conn);
     fc_fanout *f = c->fanout;
     unsubscribe_all(c);
-    count_incomplete(c, 0);
+    free_input(c);
     f->stats.clients--;
-    free(c->rest);
-    fc_ws_reader_free(&c->reader);
     f->ops->closed(c, c->code);
 }
 
@@ -481,17 +521,18 @@ static const fc_conn_ops OPS = {
 
 int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *o, const char *rest, size_t rest_len)
 {
-    fc_ws_options options = {
-        .masking = FC_WS_MASK_REQUIRED, .frame_max = o->message_max, .message_max = o->message_max};
     *c = (fc_client){.fanout = f, .policy = o->policy, .code = 1006, .too_big_code = o->policy->too_big_code};
     c->conn.out_high = o->policy->queue_max;
-    if (!keep_rest(c, rest, rest_len))
-        return -ENOMEM;
-    fc_ws_reader_init(&c->reader, &options, o->deflate, 0);
-    c->compresses = o->deflate && o->deflate->server_max_window_bits == FC_DEFLATE_BITS_MAX;
-    int rc = fc_conn_open(&c->conn, f->loop, fd, &OPS);
+    c->message_max = o->message_max;
+    if (o->deflate) {
+        c->deflate = *o->deflate;
+        c->decompresses = true;
+        c->compresses = o->deflate->server_max_window_bits == FC_DEFLATE_BITS_MAX;
+    }
+    bool is_out_of_memory = rest_len && !(ensure_input(c) && keep_rest(c->input, rest, rest_len));
+    int rc = is_out_of_memory ? -ENOMEM : fc_conn_open(&c->conn, f->loop, fd, &OPS);
     if (rc < 0) {
-        free(c->rest);
+        free_input(c);
         return rc;
     }
     f->stats.clients++;

@@ -16,6 +16,18 @@ typedef struct member {
     fc_subscription *fresh;
 } member;
 
+/* The state of receiving from a client. It is allocated when input arrives and freed once every message has been
+ * handled, because it is larger than the rest of the client. */
+struct fc_client_input {
+    fc_client *client;
+    fc_ws_reader reader;
+    char *rest; /* Input that is unparsed because the client was paused. */
+    uint32_t rest_len, rest_at;
+    fc_client_link incomplete;    /* Link in the list of large, partly received messages. */
+    uint32_t incomplete_since_ms; /* Modulo 2^32, which suffices to compute the age. */
+    uint32_t incomplete_bytes;
+};
+
 struct fc_subscription {
     fc_topic *topic;
     fc_subscription *next; /* The client's next subscription. */
@@ -99,7 +111,7 @@ struct fc_fanout {
     bool freed;
     batch batch;
     fc_client_link lagging;    /* Clients that have fallen behind and can now be sent the messages that they missed. */
-    fc_client_link incomplete; /* Clients from which a large message has been partly received, oldest first. */
+    fc_client_link incomplete; /* The inputs that hold a large, partly received message, oldest first. */
     uint64_t incomplete_bytes;
     fc_fanout_stats stats;
     char input[INPUT_BYTES];

@@ -94,7 +94,7 @@ cdef extern from "fc/net/fanout.h" nogil:
 # fc_client pointer to an OwnedClient pointer.
 cdef struct OwnedClient:
     fc_client client
-    void *owner
+    void *owner   # A reference to the Client while its connection is open, and NULL otherwise.
 
 
 @cython.final
@@ -137,6 +137,4 @@ cdef class Client:
     cdef readonly Fanout fanout
     cdef ConnectionOptions options
     cdef public object session
-    cdef bint open
     cdef dict custom   # The CustomDelivery of each subscription that has one, by slot. None until it is needed.
-    cdef bint is_usable(self) except -1

@@ -282,6 +282,18 @@ cdef void add_session(fc_client *c, void *found) noexcept with gil:
     (<list>found).append(client_of(c).session)
 
 
+# These two are not methods, because a `cdef` method would add a vtable pointer to every Client.
+cdef inline bint is_open(Client client) noexcept:
+    return client.box.owner is not NULL
+
+
+cdef bint is_usable(Client client) except -1:
+    """Return whether the connection is open. Raises RuntimeError if it must not be changed now."""
+    if is_open(client):
+        client.fanout.require_not_converting()
+    return is_open(client)
+
+
 @cython.final
 cdef class Client:
     """A server-side WebSocket connection after its handshake, or a stream if its encoding has that framing.
@@ -314,7 +326,6 @@ cdef class Client:
         self.session = session
         session.client = self
         self.options = options
-        self.box.owner = <void *>self
         o.message_max = message_max
         o.policy = &options.m
         o.deflate = &deflate.params if deflate is not None else NULL
@@ -324,22 +335,16 @@ cdef class Client:
         fanout.reactor.sync_clock()
         # Keep this object alive while the C event loop points to it. on_closed releases the reference.
         Py_INCREF(self)
-        self.open = True
+        self.box.owner = <void *>self
         cdef int rc = fc_client_open(&self.box.client, fanout.f, sock.fileno(), &o, PyBytes_AS_STRING(rest),
                                      PyBytes_GET_SIZE(rest))
         if rc < 0:
-            self.open = False
+            self.box.owner = NULL
             Py_DECREF(self)
             raise OSError(-rc, os.strerror(-rc))
         sock.detach()
         if tls is not None:
             tls.state = NULL
-
-    cdef bint is_usable(self) except -1:
-        """Return whether the connection is open. Raises RuntimeError if it must not be changed now."""
-        if self.open:
-            self.fanout.require_not_converting()
-        return self.open
 
     def send(self, data, *, bint binary=False):
         """Send a bytes-like object to this client as one WebSocket message.
@@ -348,7 +353,7 @@ cdef class Client:
         """
         cdef Py_buffer buffer
         cdef int rc
-        if not self.is_usable():
+        if not is_usable(self):
             return False
         self.fanout.reactor.sync_clock()
         PyObject_GetBuffer(data, &buffer, PyBUF_SIMPLE)
@@ -365,7 +370,7 @@ cdef class Client:
         Raises:
             OSError: The client is not a stream, or this was called from its session's `message` method.
         """
-        if not self.is_usable():
+        if not is_usable(self):
             return False
         self.fanout.reactor.sync_clock()
         cdef int rc = fc_client_receive(&self.box.client, FIN_BINARY if binary else FIN_TEXT, data, len(data))
@@ -383,7 +388,7 @@ cdef class Client:
         """
         cdef fc_channels_position position
         cdef bytes name = encode_name(channel)
-        if not self.is_usable():
+        if not is_usable(self):
             raise ConnectionError("cannot subscribe: the client has disconnected")
         check(fc_client_subscribe(&self.box.client, slice_of(name), &position), channel)
         return position_from(&position)
@@ -397,7 +402,7 @@ cdef class Client:
                 only if the result is true, or if the filter raises an exception. It must not use the fan-out.
         """
         cdef CustomDelivery custom = CustomDelivery()
-        if not self.is_usable():
+        if not is_usable(self):
             return
         check_encoding(encoding, self.fanout)
         if encoding is not None and is_stream(encoding) != is_stream(self.options.encoding):
@@ -421,7 +426,7 @@ cdef class Client:
             offset: Skip messages with a sequence number up to this one, for example because the client already has
                 them.
         """
-        if self.is_usable():
+        if is_usable(self):
             self.fanout.reactor.sync_clock()
             fc_client_follow(&self.box.client, slot, ring, offset)
 
@@ -430,7 +435,7 @@ cdef class Client:
 
         `slot` identifies the channel. It is a field of the Position that `subscribe` returned.
         """
-        cdef bint was_subscribed = self.is_usable() and fc_client_unsubscribe(&self.box.client, slot)
+        cdef bint was_subscribed = is_usable(self) and fc_client_unsubscribe(&self.box.client, slot)
         if self.custom is not None:
             self.custom.pop(slot, None)
         return was_subscribed
@@ -443,7 +448,7 @@ cdef class Client:
         cdef bytes text = reason.encode()
         if not fc_ws_code_valid(code):
             raise ValueError(f"a WebSocket close code must be 1000-1003, 1007-1014 or 3000-4999, not {code}")
-        if self.is_usable():
+        if is_usable(self):
             self.fanout.reactor.sync_clock()
             fc_client_close(&self.box.client, code, slice_of(text))
 
@@ -453,12 +458,12 @@ cdef class Client:
 
     def pause(self):
         """Stop reading messages until `resume`, which applies back-pressure to the client."""
-        if self.is_usable():
+        if is_usable(self):
             fc_client_pause(&self.box.client)
 
     def resume(self):
         """Resume reading after `pause`."""
-        if self.is_usable():
+        if is_usable(self):
             self.fanout.reactor.sync_clock()
             fc_client_resume(&self.box.client)
 
@@ -467,21 +472,21 @@ cdef class Client:
 
         Returns False if no ping was awaiting a reply.
         """
-        if not self.is_usable():
+        if not is_usable(self):
             return False
         self.fanout.reactor.sync_clock()
         return bool(fc_client_pong(&self.box.client))
 
     def probe(self):
         """Ping the client now, ahead of its keepalive interval. If it is alive, `pongs` changes."""
-        if self.is_usable():
+        if is_usable(self):
             self.fanout.reactor.sync_clock()
             fc_client_probe(&self.box.client)
 
     @property
     def busy(self):
         """Whether a pong could be delayed, because the client's input is paused or it is reading a backlog."""
-        if not self.open:
+        if not is_open(self):
             return False
         self.fanout.reactor.sync_clock()
         return fc_client_is_busy(&self.box.client)
@@ -489,7 +494,7 @@ cdef class Client:
     @property
     def pongs(self):
         """The number of pongs that the client has sent, modulo 256."""
-        return self.box.client.pongs if self.open else 0
+        return self.box.client.pongs if is_open(self) else 0
 
     @property
     def closing(self):
@@ -497,19 +502,19 @@ cdef class Client:
 
         If the `reads_to_end` option is set, messages already received from the client may still be delivered.
         """
-        if not self.open or self.box.client.closing:
+        if not is_open(self) or self.box.client.closing:
             return True
         return bool(self.options.m.reads_to_end and self.box.client.conn.peer_closed)
 
     @property
     def lagging(self):
         """Whether delivery of published messages to this client is behind, usually because it reads too slowly."""
-        return bool(self.open and self.box.client.lagging)
+        return bool(is_open(self) and self.box.client.lagging)
 
     @property
     def unread(self):
         """The number of bytes in the client's output queue that the socket has not accepted yet."""
-        return self.box.client.conn.out.bytes if self.open else 0
+        return self.box.client.conn.out.bytes if is_open(self) else 0
 
     @property
     def lag_bytes(self):
@@ -571,7 +576,7 @@ cdef void on_channel_message(void *owner, uint32_t slot, const char *p, size_t n
 cdef void on_closed(fc_client *c, uint16_t code) noexcept with gil:
     cdef Client client = client_of(c)
     session, client.session = client.session, None
-    client.open = False
+    client.box.owner = NULL
     client.custom = None
     Py_DECREF(client)
     try:

@@ -26,6 +26,11 @@ void fc_ws_reader_free(fc_ws_reader *r)
     fc_grow_reset(&r->text, 0);
 }
 
+bool fc_ws_reader_is_stateless(const fc_ws_reader *r)
+{
+    return fc_ws_at_boundary(&r->parser) && !(r->takeover && r->inflater);
+}
+
 void fc_ws_reader_clear(fc_ws_reader *r)
 {
     r->delivered += r->text.len;

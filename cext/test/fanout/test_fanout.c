@@ -399,7 +399,7 @@ static void test_server_queues_at_most_one_frame_for_a_subscriber_that_does_not_
     }
     size_t each = sizeof(fc_client) + (mallinfo2().uordblks - before) / CLIENTS;
 #ifndef __SANITIZE_ADDRESS__
-    CHECK(each < 800);
+    CHECK(each < 416);
 #endif
     for (uint32_t i = 0; i < 20; i++)
         for (uint32_t n = 0; n < 50; n++)

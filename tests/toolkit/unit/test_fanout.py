@@ -492,3 +492,18 @@ def test_client_that_is_catching_up_uses_the_catch_up_function(fanout: Fanout) -
     fanout.channels.publish("news", b"2")
     assert peer.read() == [Text("live")]
     disconnect(peer)
+
+
+@pytest.mark.parametrize("step", [1, 1000], ids=["split", "whole"])
+@pytest.mark.parametrize("deflate", [None, Deflate(), Deflate(client_no_context_takeover=True)])
+def test_partial_frames_and_compression_context_are_kept_between_reads(
+    fanout: Fanout, deflate: Deflate | None, step: int
+) -> None:
+    peer, text = Peer(fanout, deflate=deflate), "the second message refers to the first one " * 9
+    for _ in range(2):
+        frame = peer.encoder.text(text)
+        for begin in range(0, len(frame), step):
+            peer.sock.send(frame[begin : begin + step])
+            run_loop()
+    assert peer.session.messages == [(text.encode(), False)] * 2
+    disconnect(peer)

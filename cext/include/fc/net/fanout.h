@@ -32,6 +32,7 @@
 
 typedef struct fc_fanout fc_fanout;
 typedef struct fc_client fc_client;
+typedef struct fc_client_input fc_client_input;
 typedef struct fc_encoding fc_encoding;
 typedef struct fc_topic fc_topic;
 typedef struct fc_subscription fc_subscription;
@@ -124,7 +125,7 @@ typedef struct fc_client_link {
 
 struct fc_client {
     fc_conn conn;
-    fc_ws_reader reader;
+    fc_client_input *input; /* NULL while the client is idle. */
     fc_fanout *fanout;
     const fc_client_policy *policy;
     fc_subscription *subscriptions;
@@ -138,14 +139,11 @@ struct fc_client {
     uint64_t cursor;
     uint64_t ping_at_ms;
     uint64_t progress_at_ms; /* Start of the write timeout: the last write progress, or when output became pending. */
-    char *rest;              /* Input that is unparsed because the client was paused. */
-    uint32_t rest_len, rest_at;
-    fc_client_link incomplete;    /* Link in the list of clients with a large, partly received message. */
-    uint32_t incomplete_since_ms; /* Modulo 2^32, which suffices to compute the age. */
-    uint32_t incomplete_bytes;
+    uint32_t message_max;
+    fc_deflate_params deflate; /* Valid if `decompresses` is set. */
     uint16_t code;
     uint16_t too_big_code; /* Initially that of the policy. The application may change it. */
-    bool lagging : 1, missed : 1, pinged : 1, closing : 1, compresses : 1, reading : 1;
+    bool lagging : 1, missed : 1, pinged : 1, closing : 1, compresses : 1, decompresses : 1, reading : 1;
     /* A write to the client has failed. The connection stays open only until the messages already received from the
      * client have been passed to the application (see reads_to_end). */
     bool broken : 1;

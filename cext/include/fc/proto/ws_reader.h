@@ -39,6 +39,9 @@ typedef struct fc_ws_reader {
 void fc_ws_reader_init(fc_ws_reader *r, const fc_ws_options *options, const fc_deflate_params *deflate,
                        uint32_t keep_max);
 void fc_ws_reader_free(fc_ws_reader *r);
+/* Returns whether a newly initialized reader could take over: no message is partly received, no error or Close frame
+ * has ended the stream, and no compression context must be kept. */
+bool fc_ws_reader_is_stateless(const fc_ws_reader *r);
 
 /* Parses like fc_ws_next, but returns FC_WS_DATA only for a whole, unmasked and decompressed message. ev->p may point
  * into the input, and is valid until the next call. */
