@@ -1,5 +1,7 @@
 """JWT verification. Verified tokens are cached, because after an outage all clients reconnect with the same tokens."""
 
+import hashlib
+import json
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -31,7 +33,8 @@ class TokenVerifier:
         self._leeway = settings.leeway / 1000
         self._static_keys = KeySet(static_keys(settings))
         self._remote: RemoteKeys | None = None
-        self._cache: LRUCache[str, Mapping[str, Any]] = LRUCache(CACHE_SIZE)
+        self._cache: LRUCache[bytes, bytes] = LRUCache(CACHE_SIZE)
+        """The payloads of verified tokens, by SHA-256 digest. Tokens and parsed claims take far more memory."""
         self._first_seen: LRUCache[int, int] = LRUCache(CACHE_SIZE)
         """For each token with an unknown key, by hash: the number of JWK Set fetches that began before it arrived."""
         if settings.jwks_url is not None:
@@ -71,10 +74,7 @@ class TokenVerifier:
                 is temporary, the token's key is not available or the token is not valid yet.
             ValueError: The `expire_at` claim or the `subs` claim (channels to subscribe to) is malformed.
         """
-        claims = self._cache.get(text)
-        if claims is None:
-            claims = self._verify(text)
-            self._cache[text] = claims
+        claims = self._verified_claims(text)
         now = time.time()
         expires = _time_claim(claims, "exp")
         if expires is not None and now >= expires + self._leeway:
@@ -89,11 +89,22 @@ class TokenVerifier:
         check_not_expired(claims, now)
         return claims
 
-    def _verify(self, text: str) -> Mapping[str, Any]:
+    def _verified_claims(self, text: str) -> Mapping[str, Any]:
+        """Return the claims of a token whose signature, issuer and audience are valid. Raises as `claims` does."""
         try:
-            token = parse(text.encode())
+            encoded = text.encode()
         except UnicodeEncodeError:
             raise CredentialError("malformed", "the token is not valid Unicode") from None
+        digest = hashlib.sha256(encoded).digest()
+        if (payload := self._cache.get(digest)) is not None:
+            cached: Mapping[str, Any] = json.loads(payload.decode())  # The strict parser has accepted it before.
+            return cached
+        token = parse(encoded)
+        claims = self._verify(token)
+        self._cache[digest] = token.payload
+        return claims
+
+    def _verify(self, token: Token) -> Mapping[str, Any]:
         self._check_signature(token)
         claims = token.claims()
         settings = self._settings
