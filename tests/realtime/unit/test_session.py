@@ -4,7 +4,9 @@ The engine's subscriptions and presence entries must always end up matching the 
 received, and must be empty after a disconnect.
 """
 
+import gc
 import json
+import sys
 from collections.abc import Callable, Iterable
 from typing import Any
 from unittest.mock import MagicMock
@@ -15,6 +17,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from fastcore import fanout
 from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.config.settings import load_settings
 from fastcore_services.realtime.core import codes
@@ -207,7 +210,7 @@ class Harness:
             "server error without an injected failure"
         )
         expected = set() if self.client.closing else self.channels()
-        assert set(self.session.subscriptions) == expected
+        assert [subscription.channel for subscription in self.session.subscriptions] == sorted(expected)
         assert {channel for channel, _ in self.engine.present} == expected
         topics = expected | {joins_channel(channel) for channel in expected}
         assert self.engine.subscribed == {self.engine.slots[topic] for topic in topics}
@@ -335,9 +338,9 @@ def test_refreshed_token_extends_the_subscriptions_that_it_lists() -> None:
     session.message(b'{"id":1,"connect":{"token":"1000"}}\n{"id":2,"refresh":{"token":"3000"}}', False)
     harness.settle()
     session.expire(2000)
-    assert "a" in session.subscriptions
+    assert session.subscription("a") is not None
     session.expire(4000)
-    assert (session.subscriptions, harness.client.code) == ({}, 0)
+    assert (session.subscriptions, harness.client.code) == ((), 0)
     harness.node.stop()
 
 
@@ -349,7 +352,7 @@ def test_connection_token_cannot_postpone_the_sub_refresh_webhook(first: int, se
     session.client = harness.client  # type: ignore[assignment]
     session.message(b'{"id":1,"connect":{"token":"%d"}}' % first, False)
     harness.settle()
-    subscription = session.subscriptions["a"]
+    [subscription] = session.subscriptions
     subscription.options = subscription.options.model_copy(update={"sub_refresh_webhook": True})
     session.message(b'{"id":2,"refresh":{"token":"%d"}}' % second, False)
     harness.settle()
@@ -374,3 +377,18 @@ def test_socket_is_not_read_further_while_a_command_that_waited_for_the_webhook_
     pause.assert_called()
     harness.settle()
     harness.node.stop()
+
+
+def test_objects_of_an_idle_client_with_one_subscription_fit_its_memory_budget() -> None:
+    """The C subscription, the worker's tables and the allocators' overhead take the rest of the documented 1 KB."""
+    harnesses = [Harness(may_block=False) for _ in range(2)]
+    reachable = []
+    for harness in harnesses:
+        harness.subscribe("a")
+        harness.settle()
+        harness.node.stop()
+        session = harness.session
+        parts = [session, *gc.get_referents(session), *session.subscriptions]
+        reachable.append({id(part): part for part in parts if part not in (harness.node, harness.client)})
+    own = [part for key, part in reachable[0].items() if key not in reachable[1] and not isinstance(part, int)]
+    assert sum(map(sys.getsizeof, [*own, fanout.Client.__new__(fanout.Client)])) <= 832

@@ -67,7 +67,7 @@ class QueryHandlers:
                 "given": subscription.is_server_side,
                 "expires": subscription.expires,
             }
-            for subscription in session.subscriptions.values()
+            for subscription in session.subscriptions
         ]
         info = bytes(session.info).decode()
         return {**self._summary(session), "info": info, "expires": session.expires, "subscriptions": subscriptions}

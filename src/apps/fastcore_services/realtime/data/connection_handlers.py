@@ -129,13 +129,14 @@ def _subscribe_server_side(
         raise DisconnectError(codes.CHANNEL_LIMIT, subscription_handlers.TOO_MANY_CHANNELS)
     results, budget = {}, RecoveryBudget()
     for name, grant in channels.items():
+        wanted = request.subs.get(name, SubscribeRequest())
+        is_from_token = bool(request.token) and name in principal.channels
         try:
             results[name] = subscription_handlers.add_subscription(
-                session, name, request.subs.get(name, SubscribeRequest()), grant, is_server_side=True, budget=budget
+                session, name, wanted, grant, is_server_side=True, is_from_token=is_from_token, budget=budget
             )
         except CommandError as error:
             raise CommandError(error.error, f"server-side subscription to {name!r}: {error.detail}") from None
-        session.subscriptions[name].is_from_token = bool(request.token) and name in principal.channels
     return results
 
 
@@ -169,14 +170,15 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     principal = _verify_token(session, request.token)
     if principal.user != session.user:
         raise DisconnectError(codes.INVALID_TOKEN, f"the new token is for another user, {principal.user!r}")
-    from_token = {name for name, subscription in session.subscriptions.items() if subscription.is_from_token}
-    if not from_token <= principal.channels.keys() <= session.subscriptions.keys():
+    subscriptions = {subscription.channel: subscription for subscription in session.subscriptions}
+    from_token = {name for name, subscription in subscriptions.items() if subscription.is_from_token}
+    if not from_token <= principal.channels.keys() <= subscriptions.keys():
         raise DisconnectError(codes.MISSED, "the new token has other server-side subscriptions; the client reconnects")
     session.expires, session.meta = principal.expires, principal.meta or session.meta
     session.update_next_expiry()
     change_info(session, principal.info)
     for name in from_token:
-        subscription, grant = session.subscriptions[name], principal.channels[name]
+        subscription, grant = subscriptions[name], principal.channels[name]
         expires = grant.expires
         if subscription.options.sub_refresh_webhook:  # Only the webhook may postpone the expiry.
             expires = min(filter(None, (expires, subscription.expires)), default=0)
@@ -193,5 +195,5 @@ def change_info(session: "Session", info: bytes) -> None:
     """
     if info and info != session.info:
         session.info = info
-        for subscription in list(session.subscriptions.values()):
+        for subscription in session.subscriptions:
             subscription_handlers.update_presence(session, subscription)

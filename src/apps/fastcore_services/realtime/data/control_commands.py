@@ -97,7 +97,7 @@ class ControlCommands:
 
 
 def _subscribe(session: "Session", channel: str, request: SubscribeRequest, channel_grant: Grant) -> None:
-    if channel in session.subscriptions or session.is_closed:
+    if session.subscription(channel) is not None or session.is_closed:
         return
     if len(session.subscriptions) >= session.node.settings.limits.channels:
         session.disconnect(codes.CHANNEL_LIMIT, subscription_handlers.TOO_MANY_CHANNELS)

@@ -9,7 +9,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 import gevent
@@ -20,6 +20,7 @@ import msgspec
 from fastcore.fanout import Fanout
 from fastcore.limiter import RateLimiter
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.channel_rules import Rules
 from fastcore_services.realtime.core.codes import SHUTDOWN, CloseReason
@@ -49,6 +50,9 @@ DRAIN_RATE = 500
 # do not reconnect to one of them.
 DRAIN_DELAY_SECONDS = 0.2
 DEADLINE_GROUP_SECONDS = 0.05  # Sessions that start within this time share a connect deadline, which saves memory.
+# Only the most recently active clients have a time slice. A client that loses its slice starts a new one, which is
+# fair because this many others have been served since it last ran.
+TIME_SLICES_MAX = 256
 REVOCATIONS = ("disconnect", "unsubscribe", "collab_disconnect")  # The control commands that only take access away.
 
 
@@ -95,6 +99,7 @@ class Node:
         """Whether a command can block on I/O. If so, sessions run their work in greenlets."""
         self.sessions: dict[str, Session] = {}
         self.users = UserIndex()
+        self.time_slice_of: Callable[[str], TimeSlice] = lru_cache(TIME_SLICES_MAX)(lambda client_id: TimeSlice())
         self.unread_bytes = 0
         """Total size of the large replies that clients have not read yet."""
         self._connect_deadlines: deque[tuple[float, list[Session]]] = deque()
@@ -156,7 +161,9 @@ class Node:
 
     def count_subscribers(self) -> Counter[str]:
         """Return the number of this worker's clients that are subscribed to each channel."""
-        return Counter(channel for session in self.sessions.values() for channel in session.subscriptions)
+        return Counter(
+            subscription.channel for session in self.sessions.values() for subscription in session.subscriptions
+        )
 
     def drain(self, seconds: float, others: "Callable[[], Iterable[Connection]]" = tuple) -> None:
         """Disconnect all clients gradually, so that other workers are not flooded with reconnects.

@@ -83,7 +83,7 @@ class Refresher:
 
 def _is_current(session: "Session", subscription: Subscription | None, expires: int) -> bool:
     """Return whether the target still exists, and no token or server API request has changed its expiry."""
-    exists = subscription is None or session.subscriptions.get(subscription.channel) is subscription
+    exists = subscription is None or session.subscription(subscription.channel) is subscription
     return exists and not session.is_closed and (subscription or session).expires == expires
 
 

@@ -32,7 +32,7 @@ def _options(session: "Session", channel: str, action: channel_rules.Action, *, 
     options = session.node.rules.options(channel)
     if requires and not getattr(options, requires):
         raise CommandError(codes.NOT_AVAILABLE, f"{requires} is not set for the channel")
-    session.node.rules.require(action, channel, options, session.user, channel in session.subscriptions)
+    session.node.rules.require(action, channel, options, session.user, session.subscription(channel) is not None)
     return options
 
 
@@ -43,7 +43,7 @@ def publish(session: "Session", request: PublishRequest) -> bytes | BackendCall:
     data, extra = stored_payload(bytes(request.data), request.binary)
     if not data:
         raise CommandError(codes.BAD_REQUEST, "a publication must have data")
-    info = session.client_info(session.subscriptions.get(request.channel))
+    info = session.client_info(session.subscription(request.channel))
     entry = Entry(data, info, publisher=session.user or session.id, is_anonymous=not session.user, extra=extra)
     if options.publish_webhook:
         return partial(_publish_through_webhook, session, request, entry, options)

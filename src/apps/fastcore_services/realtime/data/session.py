@@ -28,7 +28,7 @@ from fastcore_services.realtime.core.messages import (
 from fastcore_services.realtime.core.wire_formats import WEBSOCKET_JSON, WireFormat
 from fastcore_services.realtime.data import connection_handlers, request_handlers, subscription_handlers
 from fastcore_services.realtime.data.pending_commands import Handler, PendingCommand, PendingCommands
-from fastcore_services.realtime.data.subscription import Subscription
+from fastcore_services.realtime.data.subscription import Subscription, Subscriptions, find_subscription
 from fastcore_services.realtime.engine.base import Cursor, EngineError
 
 if TYPE_CHECKING:
@@ -72,8 +72,6 @@ class Session:
     __slots__ = (
         "_commands",
         "_pending_deliveries",
-        "_replies",
-        "_time_slice",
         "_work",
         "address",
         "awaits_connect",
@@ -127,14 +125,16 @@ class Session:
         self.is_from_webhook = False
         """Whether the connect webhook authenticated the client. Only the application can then extend the connection."""
         self.pending: PendingCommands | None = None
-        self.subscriptions: dict[str, Subscription] = {}
-        # The next four are None instead of empty, because an idle connection should take little memory.
-        self._replies: list[bytes] | None = None
+        self.subscriptions: Subscriptions = ()
+        # The next three are None instead of empty, because an idle connection should take little memory.
         self._commands: deque[Command | memoryview] | None = None
         """Received commands that have not been executed yet. A memoryview has not been parsed either."""
         self._pending_deliveries: list[tuple[int, int, int]] | None = None
         self._work: deque[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
-        self._time_slice = TimeSlice()
+
+    def subscription(self, channel: str) -> Subscription | None:
+        """Return the client's subscription to `channel`, or None if it has none."""
+        return find_subscription(self.subscriptions, channel)
 
     def submit(self, function: Callable[..., object], *arguments: Any) -> None:
         """Run `function(*arguments)` after this session's earlier operations have finished.
@@ -204,34 +204,34 @@ class Session:
 
         If the client uses up its CPU time slice or has too many unread replies, the remaining commands are postponed.
         """
-        size, began = 0, time.monotonic()
+        replies: list[bytes] = []
+        size, began, time_slice = 0, time.monotonic(), self.node.time_slice_of(self.id)
         try:
             while (ready := self.pending.find_ready() if self.pending else None) or commands:
-                if self._time_slice.is_used_up or self.client.unread > UNREAD_BYTES:
+                if time_slice.is_used_up or self.client.unread > UNREAD_BYTES:
                     break
                 encoded_reply = self._handle_command(ready.command if ready else self._pop_command(commands), ready)
                 if len(encoded_reply) > LARGE_REPLY_BYTES and self.node.unread_bytes >= WORKER_UNREAD_BYTES:
                     self.log_refusal("connection", codes.SLOW.code, "clients have too many unread large replies")
                     raise DisconnectError(codes.SLOW)
                 if encoded_reply:
-                    self._replies = self._replies or []
-                    self._replies.append(self.wire.write(encoded_reply))
+                    replies.append(self.wire.write(encoded_reply))
                     size += len(encoded_reply)
                 if size > UNREAD_BYTES:
-                    self.flush_replies()
+                    self._flush_replies(replies)
                     size = 0
-                self._time_slice.charge(began)
+                time_slice.charge(began)
                 began = time.monotonic()
-            self.flush_replies()
+            self._flush_replies(replies)
         except DisconnectError as error:
             commands.clear()
-            self.flush_replies()
+            self._flush_replies(replies)
             self.disconnect(error.close_reason)
         unread = self.client.unread if self.client.unread > UNREAD_BYTES else 0
         if not self.client.closing and (commands or ready or unread):
             self.node.unread_bytes += unread
             self.client.pause()
-            self._submit_first(self._continue_later, commands, unread)
+            self._submit_first(self._continue_later, commands, unread, time_slice)
         else:
             self._commands = None
             if self.pending is not None and self.pending.blocks_reading:
@@ -249,14 +249,14 @@ class Session:
                 raise DisconnectError(codes.BAD_COMMAND) from None
         return first
 
-    def _continue_later(self, commands: deque[Command | memoryview], unread: int) -> None:
+    def _continue_later(self, commands: deque[Command | memoryview], unread: int, time_slice: TimeSlice) -> None:
         """Wait until a throttled client may continue, then queue its remaining `commands` for execution.
 
         This yields the CPU to other clients. If the client had a backlog of `unread` reply bytes, it also waits until
         the client has read them. Operations queued meanwhile, such as a server-side unsubscribe, run before the
         commands.
         """
-        self._time_slice.yield_if_used_up()
+        time_slice.yield_if_used_up()
         while unread and self.client.unread and not self.client.closing:
             gevent.sleep(POLL_SECONDS)
         self.node.unread_bytes -= unread
@@ -339,11 +339,11 @@ class Session:
 
     # --- replies and pushes ---
 
-    def flush_replies(self) -> None:
-        """Send the buffered command replies, then start delivering publications for newly created subscriptions."""
-        if self._replies:
-            replies, self._replies = self._replies, None
+    def _flush_replies(self, replies: list[bytes]) -> None:
+        """Send and remove all `replies`, then start delivering publications for newly created subscriptions."""
+        if replies:
             self.client.send(self.wire.separator.join(replies), binary=self.wire.is_binary)
+            replies.clear()
         self.start_delivery()
 
     def start_delivery(self) -> None:
@@ -386,7 +386,7 @@ class Session:
         If the client's subscription has gap detection (`is_positioned`), delivery stops and the client must
         resubscribe.
         """
-        for subscription in self.subscriptions.values():
+        for subscription in self.subscriptions:
             if subscription.slot == slot and subscription.is_positioned:
                 self.client.unsubscribe(slot)
         # Queue this call even if the client is not subscribed to the channel yet. A `subscribe` command may be in
@@ -394,7 +394,7 @@ class Session:
         self.submit(self._resubscribe_after_gap, slot)
 
     def _resubscribe_after_gap(self, slot: int) -> None:
-        for subscription in list(self.subscriptions.values()):
+        for subscription in self.subscriptions:
             if subscription.slot == slot and subscription.is_positioned:
                 self._force_resubscribe(subscription)
 
@@ -414,10 +414,10 @@ class Session:
         The client is disconnected if any of its channels sets `slow: disconnect`. Otherwise it must resubscribe to the
         channels with `slow: recover`, and skips to the latest message in the others.
         """
-        if any(subscription.options.slow == "disconnect" for subscription in self.subscriptions.values()):
+        if any(subscription.options.slow == "disconnect" for subscription in self.subscriptions):
             self.disconnect(codes.SLOW, "the client fell further behind than memory.ring holds")
             return
-        for subscription in list(self.subscriptions.values()):
+        for subscription in self.subscriptions:
             if subscription.options.slow == "recover":
                 self._force_resubscribe(subscription)
             else:
@@ -432,7 +432,7 @@ class Session:
         if self._has_lapsed(None, self.node.refresher if self.is_from_webhook else None, now):
             self.disconnect(codes.CONNECTION_EXPIRED, "the connection expired and was not refreshed")
             return
-        for subscription in list(self.subscriptions.values()):
+        for subscription in self.subscriptions:
             refresher = self.node.sub_refresher if subscription.options.sub_refresh_webhook else None
             if self._has_lapsed(subscription, refresher, now):
                 reason = "the subscription expired and was not refreshed"
@@ -450,7 +450,7 @@ class Session:
 
     def update_next_expiry(self) -> None:
         """Recompute `next_expiry`. Call it whenever an expiry time or the set of subscriptions changes."""
-        expiries = [self.expires, *(subscription.expires for subscription in self.subscriptions.values())]
+        expiries = [self.expires, *(subscription.expires for subscription in self.subscriptions)]
         self.next_expiry = min((expiry for expiry in expiries if expiry), default=0)
 
     def enforce_connect_timeout(self) -> None:

@@ -1,14 +1,19 @@
-"""The state of one client's subscription to one channel."""
+"""The state of a client's subscriptions."""
 
-from dataclasses import dataclass
+from bisect import bisect_left
+from operator import attrgetter
+
+import msgspec
 
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.data.delivery_options import PLAIN, DeliveryOptions
 
 
-@dataclass(slots=True, eq=False)
-class Subscription:
-    """An active subscription. `slot` is the channel's index in the shared channel table."""
+class Subscription(msgspec.Struct, eq=False, gc=False):
+    """An active subscription. `slot` is the channel's index in the shared channel table.
+
+    To save memory, the garbage collector does not track it, so it must not refer to its session.
+    """
 
     channel: str
     slot: int
@@ -24,10 +29,31 @@ class Subscription:
     delivery: DeliveryOptions = PLAIN
     is_from_token: bool = False
     """Whether the `channels` or `subs` claim of the connection token created the subscription."""
-    has_joined: bool = False
-    """Whether the client's presence entry and join event exist, in so far as the channel has them."""
     joins: int | None = None
     """The `slot` of the internal channel for join and leave events, or None if the client does not receive them."""
+
+
+Subscriptions = tuple[Subscription, ...]
+"""A client's subscriptions, sorted by channel. A dict would take 136 bytes more for a client with one subscription."""
+
+_channel_of = attrgetter("channel")
+
+
+def find_subscription(subscriptions: Subscriptions, channel: str) -> Subscription | None:
+    index = bisect_left(subscriptions, channel, key=_channel_of)
+    return subscriptions[index] if index < len(subscriptions) and subscriptions[index].channel == channel else None
+
+
+def with_subscription(subscriptions: Subscriptions, added: Subscription) -> Subscriptions:
+    """Return `subscriptions` with `added`, whose channel must not be among them."""
+    index = bisect_left(subscriptions, added.channel, key=_channel_of)
+    return (*subscriptions[:index], added, *subscriptions[index:])
+
+
+def without_subscription(subscriptions: Subscriptions, removed: Subscription) -> Subscriptions:
+    """Return `subscriptions` without `removed`, which must be among them."""
+    index = bisect_left(subscriptions, removed.channel, key=_channel_of)
+    return subscriptions[:index] + subscriptions[index + 1 :]
 
 
 def joins_channel(channel: str) -> str:

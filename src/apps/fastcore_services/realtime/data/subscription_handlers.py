@@ -27,7 +27,12 @@ from fastcore_services.realtime.core.messages import (
 from fastcore_services.realtime.core.publications import Position
 from fastcore_services.realtime.data.delivery_options import RecoveryBudget, negotiate
 from fastcore_services.realtime.data.pending_commands import BackendCall, Completion
-from fastcore_services.realtime.data.subscription import Subscription, joins_channel
+from fastcore_services.realtime.data.subscription import (
+    Subscription,
+    joins_channel,
+    with_subscription,
+    without_subscription,
+)
 from fastcore_services.realtime.engine.base import Cursor, EngineError
 
 if TYPE_CHECKING:
@@ -65,7 +70,7 @@ def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendC
 
 
 def _check_can_add(session: "Session", channel: str) -> None:
-    if channel in session.subscriptions:
+    if session.subscription(channel) is not None:
         raise CommandError(codes.ALREADY_SUBSCRIBED)
     if len(session.subscriptions) >= session.node.settings.limits.channels:
         raise CommandError(codes.LIMIT_EXCEEDED, TOO_MANY_CHANNELS)
@@ -75,7 +80,7 @@ def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant) -> b
     result = add_subscription(session, request.channel, request, grant, is_server_side=False)
     # Report the expiry time only to clients that have to refresh a subscription token. For the others, the sub_refresh
     # webhook is called on expiry. Without one, they are unsubscribed, and are authorized again when they resubscribe.
-    if request.token and not session.subscriptions[request.channel].options.sub_refresh_webhook:
+    if request.token and not session.node.rules.options(request.channel).sub_refresh_webhook:
         result.expires, result.ttl = bool(grant.expires), seconds_left(grant.expires)
     return encode(result)
 
@@ -101,6 +106,7 @@ def add_subscription(
     grant: Grant,
     *,
     is_server_side: bool,
+    is_from_token: bool = False,
     budget: RecoveryBudget | None = None,
 ) -> SubscribeResult:
     """Create an authorized subscription, and return the channel's position and any recovered publications.
@@ -128,9 +134,9 @@ def add_subscription(
     since = Position(request.offset, request.epoch) if by_stream else None
     delivery = negotiate(request, options)
     cursor = _open_cursor(session, channel, options, since)
-    channel = interned(channel)
+    channel, slot = interned(channel), interned(cursor.slot)
     subscription = Subscription(
-        channel, interned(cursor.slot), options, grant.info, grant.expires, positioned, is_server_side, delivery
+        channel, slot, options, grant.info, grant.expires, positioned, is_server_side, delivery, is_from_token
     )
     result = SubscribeResult(
         recoverable=recoverable,
@@ -139,6 +145,7 @@ def add_subscription(
         was_recovering=request.recover,
         delta=delivery.uses_delta,
     )
+    has_joined = False
     try:
         delivery.apply(session, cursor.slot)
         if may_recover and options.force_recovery_mode == "cache":
@@ -159,10 +166,12 @@ def add_subscription(
         if request.recover and recoverable and not result.recovered and request.flag & REJECT_UNRECOVERED:
             raise CommandError(codes.UNRECOVERABLE_POSITION, "the missed publications are not all in the history")
         _join_presence(session, subscription, join_leave)
+        has_joined = True
+        _announce(session, subscription, "join")
     except Exception:
-        _release(session, subscription)
+        _release(session, subscription, has_joined=has_joined)
         raise
-    session.subscriptions[channel] = subscription
+    session.subscriptions = with_subscription(session.subscriptions, subscription)
     session.schedule_delivery(cursor)
     session.update_next_expiry()
     return result
@@ -209,7 +218,7 @@ def _latest_publication(
 
 
 def _join_presence(session: "Session", subscription: Subscription, join_leave: bool) -> None:
-    """Add the client to the channel's list of present clients, if that is enabled, and announce its arrival.
+    """Add the client to the channel's list of present clients, if that is enabled.
 
     If `join_leave` is true, also subscribe the client to the channel's join and leave events.
     """
@@ -218,8 +227,6 @@ def _join_presence(session: "Session", subscription: Subscription, join_leave: b
         subscription.joins = cursor.slot
         session.schedule_delivery(cursor)
     update_presence(session, subscription)
-    subscription.has_joined = True
-    _announce(session, subscription, "join")
 
 
 def update_presence(session: "Session", subscription: Subscription) -> None:
@@ -241,8 +248,8 @@ def _publish_event(node: "Node", channel: str, event: str, info: bytes) -> None:
 # --- unsubscribing ---
 
 
-def _release(session: "Session", subscription: Subscription) -> None:
-    """Stop a subscription's message delivery, remove its presence entry and publish the leave event.
+def _release(session: "Session", subscription: Subscription, *, has_joined: bool = True) -> None:
+    """Stop a subscription's message delivery. If it `has_joined`, remove its presence entry and publish a leave event.
 
     Failures are logged instead of raised, because a presence entry that remains in Redis expires on its own.
     """
@@ -251,7 +258,7 @@ def _release(session: "Session", subscription: Subscription) -> None:
         engine.unsubscribe(session.client, subscription.slot, channel)
         if subscription.joins is not None:
             engine.unsubscribe(session.client, subscription.joins, joins_channel(channel))
-        if subscription.has_joined:
+        if has_joined:
             if subscription.options.presence:
                 engine.remove_presence(channel, session.id)
             _announce(session, subscription, "leave")
@@ -271,15 +278,16 @@ def announce_orphan(node: "Node", channel: str, info: bytes) -> None:
 
 def unsubscribe_all(session: "Session") -> None:
     """Remove all subscriptions of a closed session, and stop counting it against its user's connection limit."""
-    subscriptions, session.subscriptions = session.subscriptions, {}
-    for subscription in subscriptions.values():
+    subscriptions, session.subscriptions = session.subscriptions, ()
+    for subscription in subscriptions:
         _release(session, subscription)
     session.node.user_limit.remove(session)
 
 
 def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
     """Execute an `unsubscribe` command. It succeeds even if the client is not subscribed."""
-    if (subscription := session.subscriptions.pop(request.channel, None)) is not None:
+    if (subscription := session.subscription(request.channel)) is not None:
+        session.subscriptions = without_subscription(session.subscriptions, subscription)
         _release(session, subscription)
         session.update_next_expiry()
     return b"{}"
@@ -324,7 +332,7 @@ def _revoke(session: "Session", channel: str) -> None:
 
 
 def _selected(session: "Session", channel: str) -> list[Subscription]:
-    return [subscription for name, subscription in session.subscriptions.items() if channel in ("", name)]
+    return [subscription for subscription in session.subscriptions if channel in ("", subscription.channel)]
 
 
 def _stop_delivery(session: "Session", subscription: Subscription) -> None:
@@ -334,8 +342,8 @@ def _stop_delivery(session: "Session", subscription: Subscription) -> None:
 
 
 def _end(session: "Session", subscription: Subscription, close_reason: CloseReason) -> None:
-    if session.subscriptions.get(subscription.channel) is subscription:
-        del session.subscriptions[subscription.channel]
+    if session.subscription(subscription.channel) is subscription:
+        session.subscriptions = without_subscription(session.subscriptions, subscription)
         _release(session, subscription)
         session.push(subscription.channel, "unsubscribe", encode(close_reason._asdict()))
         session.update_next_expiry()
@@ -347,7 +355,7 @@ def _end(session: "Session", subscription: Subscription, close_reason: CloseReas
 def skip_to_latest(session: "Session", subscription: Subscription) -> None:
     """Resubscribe a slow client at the channel's latest publication, skipping those that it has missed."""
     engine, channel, options = session.node.engine, subscription.channel, subscription.options
-    if session.subscriptions.get(channel) is not subscription:
+    if session.subscription(channel) is not subscription:
         return
     engine.unsubscribe(session.client, subscription.slot, channel)
     cursor = _open_cursor(session, channel, options)
@@ -363,7 +371,7 @@ def skip_to_latest(session: "Session", subscription: Subscription) -> None:
 def refresh(session: "Session", request: SubRefreshRequest) -> bytes:
     """Execute a `sub_refresh` command: take a subscription's expiry from a new token, and return the JSON result."""
     reject_keyed_fields(request, "type", "track", "untrack")
-    subscription = session.subscriptions.get(request.channel)
+    subscription = session.subscription(request.channel)
     if subscription is None:
         raise CommandError(codes.PERMISSION_DENIED, "the client is not subscribed to the channel")
     if not request.token:
