@@ -12,7 +12,7 @@ which adds about 60 bytes per frame. One worker runs on one core, and the C load
   protobuf  Protobuf clients against JSON clients, at the same time: --clients of them, and a hundredth as many.
   capacity  Memory per idle connection, then latency at one delivery per second and connection, with --connections
             clients in channels of 100. The run lasts ten times --seconds, so that it includes pings.
-  idle      Memory and ping CPU of 15,000 idle clients on one worker, and of 30,000 on two.
+  idle      Memory of 12,500 idle clients against socketify, their ping CPU, and both for 25,000 on two workers.
   latency   20,000 and 60,000 deliveries/s to 10,000 clients in 100 channels, with two workers on both cores.
   storm     Time for 10,000 clients to reconnect simultaneously and recover 50 missed messages each.
   stalled   Latency and memory when 1% of the clients never read.
@@ -36,7 +36,7 @@ from perf.load.realtime.realtime_client import OURS, Clients, Run
 from perf.support import loadlib
 from perf.support.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, free_port
 
-IDLE_CLIENTS, BASELINE_CLIENTS = 15_000, 1_000
+BASELINE_CLIENTS = 1_000
 CLIENTS_PER_PROCESS = 12_500  # The file limit is often 20,000, and workers do not accept equal shares.
 CHANNEL_SIZE = 100
 PEERS = ("picows", "socketify", "websockets")
@@ -152,17 +152,28 @@ def _on_both_cores(service: Service) -> Service:
     return service
 
 
+def _measure_idle(bench: Bench, server: Service, generators: int, seconds: float) -> tuple[float, list[Run]]:
+    """Connect CLIENTS_PER_PROCESS clients per generator for `seconds`. Return the bytes per client, and the runs."""
+    with running(bench, server) as [service]:
+        first = bench.load(service, "idle", c=BASELINE_CLIENTS, s=1)  # Baseline that excludes fixed costs.
+        runs = bench.load.together(service, "idle", [{"c": CLIENTS_PER_PROCESS, "s": seconds}] * generators)
+    clients = generators * CLIENTS_PER_PROCESS
+    bench.raw[f"{clients} idle, {server.name}"] = [first, *runs]
+    return (max(run.memory for run in runs) - first.memory) / (clients - BASELINE_CLIENTS), runs
+
+
 def idle(bench: Bench) -> None:
-    """Measure idle clients. 30,000 need two workers and two generators, because the file limit is often 20,000."""
+    """Measure idle clients. 25,000 need two workers and two generators, because the file limit is often 20,000."""
+    peer_bytes, _ = _measure_idle(bench, peer("socketify"), 1, seconds=1)
     for workers in (1, 2):
-        clients = workers * IDLE_CLIENTS
+        clients = workers * CLIENTS_PER_PROCESS
         server = ours(bench.directory, workers)
-        with running(bench, server if workers == 1 else _on_both_cores(server)) as [service]:
-            first = bench.load(service, "idle", c=BASELINE_CLIENTS, s=1)  # Baseline that excludes fixed costs.
-            runs = bench.load.together(service, "idle", [{"c": IDLE_CLIENTS, "s": 30}] * workers)
-        bench.raw[f"{clients} idle"] = runs
-        memory = max(run.memory for run in runs) - first.memory
-        bench.report(f"{clients} idle clients", "bytes per client", memory / (clients - BASELINE_CLIENTS))
+        our_bytes, runs = _measure_idle(bench, server if workers == 1 else _on_both_cores(server), workers, seconds=30)
+        if workers == 1:
+            label = f"{clients} idle clients (peer: socketify)"
+            bench.compare(label, "bytes per client", [our_bytes], [peer_bytes], less_is_better=True)
+        else:
+            bench.report(f"{clients} idle clients", "bytes per client", our_bytes)
         pings = max(run.cpu / run.seconds for run in runs)
         bench.report(f"{clients} idle clients, pings", "% of a core", 100 * pings)
 
@@ -253,7 +264,7 @@ def main(argv: list[str] | None = None) -> None:
         bench = Bench(args.seconds, args.pairs, args.clients, args.connections, directory, load)
         for name in names:
             SCENARIOS[name](bench)
-    versions = {name: version(name) for name in (*PEERS, "uvloop") if {"fanout", "bursts"} & set(names)}
+    versions = {name: version(name) for name in (*PEERS, "uvloop") if {"fanout", "bursts", "idle"} & set(names)}
     file = loadlib.write_results(f"realtime: {','.join(names)}", bench.rows, bench.raw, versions)
     print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
 
