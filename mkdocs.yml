@@ -201,6 +201,7 @@ nav:
           - toolkit/metrics.md
           - toolkit/channels.md
       - Networking:
+          - toolkit/worker.md
           - toolkit/http.md
           - toolkit/websocket.md
           - toolkit/resp.md

@@ -182,6 +182,8 @@ static void on_closed(fc_conn *conn)
 {
     fc_http_conn *c = http_conn_of(conn);
     fc_http_server *server = c->server;
+    if (c->app)
+        server->closed(c);
     FC_LIST_REMOVE(c);
     if (c->stream)
         server->stats.streams--;
@@ -510,7 +512,7 @@ int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, cons
     register_conn(c, server, peer);
     server->stats.open++;
     c->listener = listener;
-    if (listener->proxy_protocol)
+    if (listener->proxy_protocol || listener->parse_proxy_header)
         fc_http_proxy_header_await(c);
     else
         fc_http_conn_begin(c);

@@ -21,8 +21,26 @@ void fc_http_proxy_header_await(fc_http_conn *c)
     c->state = FC_HTTP_PROXY_HEADER;
     fc_http_conn_idle(c, true);
     fc_http_conn_read_deadline(c, c->server->settings.header_timeout_ms);
-    if (!c->server->trusts(c->server, &c->peer))
+    if (c->listener->proxy_protocol && !c->server->trusts(c->server, &c->peer))
         fc_http_proxy_header_reject(c, "is not a trusted proxy");
+}
+
+/* Let the application parse the input so far. The bytes after the header stay in the buffer as the first request. */
+static void read_optional_header(fc_http_conn *c)
+{
+    ssize_t n = fc_http_conn_input_read(c);
+    if (n == -EAGAIN)
+        return;
+    int length = n > 0 ? c->listener->parse_proxy_header(c, c->in->data, input_len(c)) : -EPIPE;
+    if (length >= 0) {
+        c->pos = (uint32_t)length;
+        fc_http_conn_begin(c);
+    } else if (length != -EAGAIN || input_len(c) >= FC_PROXY_PROTOCOL_MAX) {
+        fc_conn_flush(&c->conn);
+        fc_http_conn_close(c);
+        return;
+    }
+    fc_conn_force_read(&c->conn);
 }
 
 void fc_http_proxy_header_read(fc_http_conn *c)
@@ -30,6 +48,10 @@ void fc_http_proxy_header_read(fc_http_conn *c)
     size_t have = input_len(c), capacity = FC_PROXY_PROTOCOL_MAX - have;
     if (!fc_http_conn_input_reserve(c, capacity)) {
         fc_http_conn_close(c);
+        return;
+    }
+    if (!c->listener->proxy_protocol) {
+        read_optional_header(c);
         return;
     }
     /* Peek first, because the bytes after the header must stay in the socket for TLS. */

@@ -278,6 +278,14 @@ static const fc_transport_ops transport_ops = {
     .attach = tls_attach,
 };
 
+int fc_tls_cipher(const fc_conn *c, const char **cipher, const char **version)
+{
+    const SSL *ssl = tls_conn_of(c)->ssl;
+    *cipher = SSL_get_cipher_name(ssl);
+    *version = SSL_get_version(ssl);
+    return SSL_get_cipher_bits(ssl, NULL);
+}
+
 /* --- set-up --- */
 
 /* Require a certificate for this host name or IP address (RFC 6125, RFC 9110 4.3.4). SNI is sent only for host names

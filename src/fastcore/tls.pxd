@@ -1,7 +1,7 @@
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from fastcore._internal.cnet cimport fc_securer
+from fastcore._internal.cnet cimport fc_conn, fc_securer
 
 
 cdef extern from "fc/net/tls.h" nogil:
@@ -36,9 +36,13 @@ cdef extern from "fc/net/tls.h" nogil:
                                char *why)
     int64_t fc_tls_certificate_expiry(const char *pem, size_t n)
     void fc_tls_unref(fc_tls *tls)
+    int fc_tls_cipher(const fc_conn *c, const char **cipher, const char **version)
     void fc_tls_slot_init(fc_tls_slot *slot)
     void fc_tls_slot_set(fc_tls_slot *slot, fc_tls *tls)
     fc_tls_stats fc_tls_slot_stats(const fc_tls_slot *slot)
+
+
+cdef tuple negotiated_cipher(const fc_conn *conn)
 
 
 cdef class Context:

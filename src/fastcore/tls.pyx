@@ -23,6 +23,14 @@ class TlsError(ValueError):
     """A certificate, private key or TLS setting is invalid."""
 
 
+cdef tuple negotiated_cipher(const fc_conn *conn):
+    """Return the cipher, the protocol version and the secret bits of a TLS connection, as `SSLSocket.cipher` does."""
+    cdef const char *cipher
+    cdef const char *version
+    cdef int bits = fc_tls_cipher(conn, &cipher, &version)
+    return cipher.decode(), version.decode(), bits
+
+
 def certificate_expiry(bytes chain):
     """Return the expiry time of the first certificate in a PEM chain, in Unix seconds.
 

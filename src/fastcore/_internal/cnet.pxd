@@ -171,6 +171,7 @@ cdef extern from "fc/net/http_server.h" nogil:
         fc_securer *securer
         fc_slice name
         bint https, proxy_protocol
+        int (*parse_proxy_header)(fc_http_conn *c, const char *p, size_t n) noexcept
 
     ctypedef struct fc_http_stats:
         uint64_t accepted, requests, refused, accept_errors, h2_sessions, h2_failed, proxy_protocol_errors
@@ -186,9 +187,14 @@ cdef extern from "fc/net/http_server.h" nogil:
         int accept_errno
         void (*drained)(fc_http_server *server) noexcept
         void (*stalled)(fc_http_server *server, const fc_addr *peer) noexcept
+        void (*closed)(fc_http_conn *c) noexcept
 
     ctypedef struct fc_http_conn:
         fc_conn conn
+        fc_http_server *server
+        void *app
+        uint32_t requests
+        uint64_t linger_until_ms
         fc_addr peer
 
     ctypedef struct fc_http_req:
@@ -217,4 +223,5 @@ cdef extern from "fc/net/http_server.h" nogil:
     bint fc_http_full(const fc_http_req *req)
     void fc_http_end(fc_http_req *req, bint keep)
     void fc_http_abort(fc_http_req *req)
+    void fc_http_tunnel(fc_http_req *req)
     int fc_http_release(fc_http_req *req, fc_grow *rest, fc_transport **transport)

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import gc
-import ipaddress
-import logging
 import mmap
 import os
 import signal
@@ -14,17 +12,15 @@ import socket
 import stat
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
-from datetime import timedelta
+from collections.abc import Callable, Iterator
 from importlib import metadata
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
 
 import gevent
 import gevent.event
-from gunicorn import SERVER_SOFTWARE
+from gunicorn.arbiter import Arbiter
 from gunicorn.config import Config
-from gunicorn.http.wsgi import WSGIErrorsWrapper, base_environ
 from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore import logstream
@@ -33,11 +29,12 @@ from fastcore._internal.descriptors import RejectionReporter, raise_file_limit
 from fastcore.metrics import SERIES_MAX, SLOTS_MAX, Metrics
 from fastcore.reactor import Reactor
 from fastcore.shm import DEFAULT_SIZE, Region, RegionError
+from fastcore.tls import ServerContext, TlsError
 from fastcore.worker.handoff import Handoff
-from fastcore.wsgi import FileWrapper, WSGIServer
-
-if TYPE_CHECKING:
-    from fastcore.tls import ServerContext
+from fastcore.worker.proxy_protocol import parse_proxy_header
+from fastcore.worker.server import wsgi_server
+from fastcore.worker.settings import fallback_settings, is_set, rejected_settings, service_conflicts, tls_context
+from fastcore.wsgi import WSGIServer
 
 __all__ = ["FastcoreWorker", "Service"]
 
@@ -50,13 +47,6 @@ REGION_BYTES = "FASTCORE_REGION_BYTES"
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 # Environment variable for the maximum number of metric series.
 REGION_SERIES = "FASTCORE_REGION_SERIES"
-# Names of the environment variables that set the timeouts, in seconds, for a client that stops sending its request body
-# or stops reading the response. 0 disables a timeout.
-BODY_TIMEOUT = "FASTCORE_BODY_TIMEOUT"
-WRITE_TIMEOUT = "FASTCORE_WRITE_TIMEOUT"
-# Default timeout for a client that stops sending its request body or stops reading the response. nginx uses the same
-# default for client_body_timeout and send_timeout.
-CLIENT_TIMEOUT_SECONDS = 60.0
 # Seconds between a stopping worker's checks of whether its service has finished its remaining work.
 SERVICE_POLL = 0.02
 # During a reload, the seconds between an old worker's checks of whether a new worker is accepting connections.
@@ -107,6 +97,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     _next_fork_is_worker: ClassVar[bool] = False
     _stopped_while_booting: ClassVar[bool] = False
     alive: bool
+    server: WSGIServer | None = None
+    _other_requests = 0  # The part of `nr` that `server` has not counted.
 
     # --- Master process ---
 
@@ -138,18 +130,15 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     @classmethod
     def check_config(cls, cfg: Config, log: Any) -> None:
         """Exit if the configuration is unsupported. gunicorn calls this in the master at startup."""
-        if cfg.is_ssl:
-            log.error(
-                "FastcoreWorker does not support TLS: remove certfile and keyfile, terminate TLS in front of it, "
-                "or use the worker class 'gevent'"
-            )
+        if problems := rejected_settings(cfg):
+            log.error("%s", "; ".join(problems))
             sys.exit(1)
 
     def __init__(self, age: int, ppid: int, sockets: Any, app: Any, timeout: float, cfg: Config, log: Any) -> None:
         super().__init__(age, ppid, sockets, app, timeout, cfg, log)
         # If gunicorn has just started or reloaded its configuration, record that a new set of workers is starting. The
         # check is here because the master calls this constructor with the current configuration before each fork.
-        _begin_generation(cfg)
+        _begin_generation(cfg, log)
         self.generation = FastcoreWorker.handoff.current()
         self.prepare()
         FastcoreWorker._next_fork_is_worker = True
@@ -161,7 +150,6 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.can_refuse_reload = False
         self._abort_start: Callable[[], None] | None = None
         self.reactor: Reactor | None = None
-        self.server: WSGIServer | None = None
         self.service: Service | None = None
         # The TLS context for the listeners that serve the WSGI application. A service's `start` may set it.
         self.tls: ServerContext | None = None
@@ -175,6 +163,20 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         return bool(self._started[0])
 
     # --- Worker process ---
+
+    @property
+    def nr(self) -> int:
+        """The number of requests that this worker has passed to the application."""
+        return self._other_requests + (self.server.requests if self.server else 0)
+
+    @nr.setter
+    def nr(self, value: int) -> None:
+        self._other_requests += value - self.nr
+
+    def wake(self) -> None:
+        """Begin to stop now, and not at the next heartbeat, if `alive` has been cleared."""
+        if not self.alive:
+            self._stopping.set()
 
     def init_process(self) -> None:
         logstream.install()  # This opens the log outputs, so it must run before gunicorn drops privileges.
@@ -206,8 +208,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     def _on_signal(self) -> None:
         with contextlib.suppress(BlockingIOError):
             os.read(self.PIPE[0], 4096)
-        if not self.alive:
-            self._stopping.set()
+        self.wake()
 
     def handle_exit(self, sig: int, frame: Any) -> None:
         self._stop_signals += 1
@@ -249,15 +250,20 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         """Serve until a stop is requested, then drain the connections and return."""
         gc.collect()
         gc.freeze()  # Objects created by imports (about 10 MB) are never freed, so the collector can skip them.
-        self.reactor = Reactor()
-        self.reactor.start()
-        listeners: list[socket.socket] = list(self.sockets)
         self.service = getattr(self.wsgi, "fastcore_service", None)
         # Raise the open file limit only where many connections are expected: in a fastcore service, or if
         # worker_connections was increased. An ordinary WSGI application may use select(2), which fails for descriptors
         # above 1023.
         if self.service is not None or self.cfg.worker_connections > self.cfg.settings["worker_connections"].default:
             raise_file_limit()
+        if names := self._apply_settings():
+            self.log.info("Serving with gunicorn's slower HTTP code because of these settings: %s", ", ".join(names))
+            self._announce_start()
+            super().run()
+            return
+        self.reactor = Reactor()
+        self.reactor.start()
+        listeners: list[socket.socket] = list(self.sockets)
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
         service_listeners = self.service.start(self, self.reactor, listeners) if self.service is not None else []
         wsgi_listeners = [listener for listener in listeners if listener not in service_listeners]
@@ -266,8 +272,9 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
                 _restrict_to_owner(listener, self.log)
         if wsgi_listeners:
             self.server = wsgi_server(self, self.reactor)
+            parse = functools.partial(parse_proxy_header, self.cfg) if is_set(self.cfg, "proxy_protocol") else None
             for listener in wsgi_listeners:
-                self.server.listen(listener, self.tls, admin=self.service is not None)
+                self.server.listen(listener, self.tls, admin=self.service is not None, parse_proxy_header=parse)
         logstream.publish_drops(self.metrics)
         self._announce_start()
         self._serve_until_stopped(rejections)
@@ -279,6 +286,21 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             if self.service is not None:
                 self.service.stop()
             logstream.publish_drops(self.metrics)
+
+    def _apply_settings(self) -> list[str]:
+        """Set up TLS, and return the settings that require gunicorn's HTTP code. Exit if the settings cannot work."""
+        if self.service is not None:
+            for problem in service_conflicts(self.cfg):
+                self.log.error("%s", problem)
+                sys.exit(Arbiter.WORKER_BOOT_ERROR)
+            return []
+        names = fallback_settings(self.cfg)
+        if self.cfg.is_ssl and not names:
+            try:
+                self.tls = tls_context(self.cfg)
+            except TlsError as error:
+                return [f"certfile ({error})"]
+        return names
 
     def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
         while self.alive:
@@ -319,10 +341,13 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
                 listener.close()
         while (left := deadline - time.monotonic()) > 0:
             self.notify()
-            waiting_for_service = self.service is not None and not self.service.drained()
-            if not waiting_for_service and (self.server is None or idle.is_set()):
+            if self.service is not None:
+                has_work = not self.service.drained()
+            else:  # The application may still be running for a client that has disconnected.
+                has_work = self.server is not None and self.server.active > 0
+            if not has_work and (self.server is None or idle.is_set()):
                 return
-            if waiting_for_service:
+            if has_work:
                 gevent.sleep(SERVICE_POLL)
             else:
                 idle.wait(min(left, 1.0))
@@ -337,131 +362,6 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.log.info("Autorestarting worker after current request.")
             self.alive = False
             self._stopping.set()
-
-
-# --- gunicorn settings ---
-
-
-def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[..., Any] | None = None) -> WSGIServer:
-    """Create a WSGIServer from gunicorn's settings.
-
-    Args:
-        application: The WSGI application to serve. Defaults to the one that gunicorn loaded.
-    """
-    cfg = worker.cfg
-
-    def trusted(address: str) -> bool:
-        ip = ipaddress.ip_address(address)
-        # Also check the IPv4-mapped form (::ffff:a.b.c.d) against forwarded_allow_ips, because gunicorn's own workers
-        # see IPv4 clients in that form on a dual-stack listener.
-        mapped = ipaddress.ip_address(f"::ffff:{ip}") if ip.version == 4 else ip
-        networks = cfg.forwarded_allow_networks()
-        return "*" in cfg.forwarded_allow_ips or any(ip in network or mapped in network for network in networks)
-
-    environ = base_environ(cfg)
-    environ.update({"wsgi.multithread": True, "wsgi.file_wrapper": FileWrapper, "SERVER_SOFTWARE": SERVER_SOFTWARE})
-    environ["wsgi.errors"] = ErrorStream(cfg)
-    before, after = request_hooks(worker)
-    return WSGIServer(
-        reactor,
-        application or worker.wsgi,
-        environ=environ,
-        limit_request_line=cfg.limit_request_line,
-        limit_request_fields=cfg.limit_request_fields,
-        limit_request_field_size=cfg.limit_request_field_size,
-        connections_max=cfg.worker_connections,
-        keepalive=cfg.keepalive,
-        body_timeout=_client_timeout(BODY_TIMEOUT),
-        write_timeout=_client_timeout(WRITE_TIMEOUT),
-        sendfile=cfg.sendfile is not False,
-        any_method=cfg.permit_unconventional_http_method,
-        secure_scheme_headers=cfg.secure_scheme_headers,
-        forwarder_headers=cfg.forwarder_headers,
-        header_map=cfg.header_map,
-        trusted=trusted,
-        script_name=os.environ.get("SCRIPT_NAME", ""),
-        max_requests=worker.max_requests if cfg.max_requests > 0 else 0,
-        limit_reached=worker.limit_reached,
-        before=before,
-        after=after,
-        error_log=worker.log.error_log,
-    )
-
-
-def _client_timeout(variable: str) -> float:
-    """Read a timeout in seconds from the environment variable, or return the default. Raises ValueError if invalid."""
-    text = os.environ.get(variable)
-    with contextlib.suppress(ValueError):
-        if (seconds := CLIENT_TIMEOUT_SECONDS if text is None else float(text)) >= 0:
-            return seconds
-    raise ValueError(f"{variable} must be a number of seconds, or 0 for no limit, not {text!r}")
-
-
-class ErrorStream(WSGIErrorsWrapper):  # type: ignore[misc]
-    """The `wsgi.errors` stream. It looks up the error log's streams on each write, because SIGUSR1 reopens them."""
-
-    def __init__(self, cfg: Config) -> None:
-        self._has_file = cfg.errorlog != "-"
-
-    @property
-    def streams(self) -> list[Any]:
-        handlers = logging.getLogger("gunicorn.error").handlers
-        streams = [getattr(handler, "stream", None) for handler in handlers]
-        return list(filter(None, streams if self._has_file else [sys.stderr, *streams[1:]]))
-
-
-class RequestView:
-    """Presents an environ as the request object that gunicorn's hooks and access log expect."""
-
-    def __init__(self, environ: dict[str, Any]) -> None:
-        self.environ = environ
-        self.method: str = environ["REQUEST_METHOD"]
-        self.uri: str = environ["RAW_URI"]
-        self.path: str = environ["PATH_INFO"]
-        self.query: str = environ["QUERY_STRING"]
-        self.scheme: str = environ["wsgi.url_scheme"]
-        self.version = (1, 1) if environ["SERVER_PROTOCOL"] == "HTTP/1.1" else (1, 0)
-        self.peer_addr = self.remote_addr = (environ["REMOTE_ADDR"], environ.get("REMOTE_PORT"))
-
-    @property
-    def headers(self) -> list[tuple[str, str]]:
-        """The request headers as (upper-case name, value) pairs, in no particular order."""
-        pairs = [(key[5:].replace("_", "-"), value) for key, value in self.environ.items() if key.startswith("HTTP_")]
-        without_prefix = [key for key in ("CONTENT_TYPE", "CONTENT_LENGTH") if key in self.environ]
-        return pairs + [(key.replace("_", "-"), self.environ[key]) for key in without_prefix]
-
-
-class ResponseView:
-    """The response object that gunicorn's hooks and access log expect."""
-
-    def __init__(self, status: str, headers: Sequence[tuple[str, str]], sent: int) -> None:
-        self.status = status
-        self.status_code = int(status[:3])
-        self.headers = headers
-        self.sent = sent
-        self.response_length = sent
-
-
-def request_hooks(
-    worker: FastcoreWorker,
-) -> tuple[Callable[..., None] | None, Callable[..., None] | None]:
-    """Return the callbacks to run before and after each request. Each is None unless a hook or access log needs it."""
-    cfg, log = worker.cfg, worker.log
-    has_pre = cfg.settings["pre_request"].get() is not cfg.settings["pre_request"].default
-    has_post = cfg.settings["post_request"].get() is not cfg.settings["post_request"].default
-    logs = log.access_log_enabled
-
-    def before(environ: dict[str, Any]) -> None:
-        cfg.pre_request(worker, RequestView(environ))
-
-    def after(environ: dict[str, Any], status: str, headers: list[tuple[str, str]], sent: int, seconds: float) -> None:
-        request, response = RequestView(environ), ResponseView(status, headers, sent)
-        if logs:
-            log.access(response, request, environ, timedelta(seconds=seconds))
-        if has_post:
-            cfg.post_request(worker, request, environ, response)
-
-    return before if has_pre else None, after if has_post or logs else None
 
 
 def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
@@ -534,7 +434,7 @@ def _inherited_region() -> Region | None:
     return region
 
 
-def _begin_generation(cfg: Config) -> None:
+def _begin_generation(cfg: Config, log: Any) -> None:
     """Record in shared memory that a new set of workers is starting, once per startup or configuration reload.
 
     Runs in the gunicorn master. It also wraps the child_exit hook to free a dead worker's shared memory resources, and
@@ -543,6 +443,9 @@ def _begin_generation(cfg: Config) -> None:
     if getattr(cfg, "_fastcore_seen", False):
         return
     cfg._fastcore_seen = True
+    # gunicorn calls `check_config` only at startup, and has no way to refuse a reload.
+    for problem in rejected_settings(cfg):
+        log.error("%s", problem)
     FastcoreWorker.handoff.begin()
     child_exit, pre_exec = cfg.child_exit, cfg.pre_exec
 

@@ -1,11 +1,10 @@
-"""WSGI server (PEP 3333) built on the C HTTP/1.1 server, with one greenlet per request.
+"""WSGI server (PEP 3333) built on the C HTTP/1.1 server, with one greenlet per request or connection.
 
-Connections, framing, timeouts and output queues are handled in C (fc/net/http_server.h), so an idle connection needs no
-greenlet. Each request head is converted to an environ, and a new greenlet calls the application. The server suspends
-that greenlet only to wait for the request body or for space in the output queue.
+Connections, framing, timeouts and output queues are handled in C (fc/net/http_server.h), so by default an idle
+connection needs no greenlet. Each request head is converted to an environ, and a greenlet calls the application. The
+server suspends that greenlet only to wait for the request body or for space in the output queue.
 
-Responses match those of gunicorn's gevent worker byte for byte, except for `Server` and `Date`. Unlike that worker,
-this server closes the connection if the application sends fewer bytes than its Content-Length.
+`fastcore.worker` configures this server to match gunicorn's gevent worker; see docs/toolkit/worker.md.
 """
 
 from fastcore.wsgi._wsgi import ClientDisconnectedError, FileWrapper, WSGIServer

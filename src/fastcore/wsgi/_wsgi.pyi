@@ -17,10 +17,8 @@ class ClientDisconnectedError(ConnectionError):
 class FileWrapper:
     """Implements `wsgi.file_wrapper`. Regular files are sent with sendfile(2)."""
     def __init__(self, filelike: Any, blksize: int = 8192) -> None: ...
-    @property
-    def filelike(self) -> Any: ...
-    @property
-    def blksize(self) -> int: ...
+    filelike: Any
+    blksize: int
     def __iter__(self) -> Iterator[bytes]: ...
     def __next__(self) -> bytes: ...
     def close(self) -> None:
@@ -47,13 +45,20 @@ class WSGIServer:
         forwarder_headers: Header names with an underscore that are accepted from trusted peers.
         header_map: Handling of other names with an underscore: "drop", "refuse" or "dangerous" (accept).
         trusted: Called with a peer's IP address; returns whether the peer is a trusted proxy.
-        max_requests: Number of requests after which `limit_reached()` is called once.
-        before: Called as `before(environ)` before each request.
-        after: Called as `after(environ, status, headers, sent, seconds)` after each request.
+        eager_body: Send 100 Continue before the application reads the body, and discard a large unread body for up to
+            30 seconds before closing the connection, so that the client can finish its upload and read the response.
+        connection_greenlets: Run all requests of a connection in one greenlet, so that they share thread-local data.
+            This is faster than a greenlet per request, but an idle connection then needs more memory.
+        max_requests: Number of requests after which `limit_reached()` is called and keep-alive is disabled.
+        observer: Called as `observer(request, environ)` for each request. The result's `begin()` returns the environ
+            for the application, its `log()` is called at least once after the response, and its `end()` is called last.
+        already_handled: A value that the application returns if it has responded through `gunicorn.socket`.
 
     Attributes:
         stream_paths: Paths whose requests get environ["fastcore.take_connection"] even without an Upgrade header, so
             that the application can stream the response from its own event handlers. None by default.
+        requests: Number of requests passed to the application.
+        active: Number of requests that are being handled, including those whose client has disconnected.
         idle_max: While a listener has this many idle connections, each response closes its connection. The default of 0
             means no limit.
     """
@@ -86,18 +91,28 @@ class WSGIServer:
         header_map: str = "drop",
         trusted: Callable[[str], bool] | None = None,
         script_name: str = "",
+        eager_body: bool = False,
+        connection_greenlets: bool = False,
         max_requests: int = 0,
         limit_reached: Callable[[], object] | None = None,
-        before: Callable[[dict[str, Any]], object] | None = None,
-        after: Callable[[dict[str, Any], str, list[tuple[str, str]], int, float], object] | None = None,
+        observer: Callable[[Any, dict[str, Any]], Any] | None = None,
+        already_handled: object = None,
         error_log: logging.Logger | None = None,
     ) -> None: ...
     @property
     def reactor(self) -> Reactor: ...
     @property
     def requests(self) -> int: ...
+    @property
+    def active(self) -> int: ...
     def listen(
-        self, sock: socket.socket, tls: ServerContext | None = None, *, admin: bool = False, borrow: bool = True
+        self,
+        sock: socket.socket,
+        tls: ServerContext | None = None,
+        *,
+        admin: bool = False,
+        borrow: bool = True,
+        parse_proxy_header: Callable[[bytes, Any], Any] | None = None,
     ) -> None:
         """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
 
@@ -107,6 +122,9 @@ class WSGIServer:
                 ordinary clients have used up theirs.
             borrow: With `admin`, also allow admin connections to use spare descriptors that are meant for ordinary
                 clients.
+            parse_proxy_header: Called with a connection's first bytes and its peer's address. It returns None if they
+                are no PROXY header, or an object with the header's `length` and the `environ` keys that it sets. It
+                raises EOFError to wait for more bytes, and PermissionError or ValueError to reject the connection.
         """
     def drain(self, drained: Callable[[], object] | None = None) -> None:
         """Begin a graceful shutdown: stop accepting connections, add `Connection: close` to responses, and close idle

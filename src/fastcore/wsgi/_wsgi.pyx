@@ -1,9 +1,11 @@
 """The implementation of `fastcore.wsgi`. Import these names from that package."""
 
+import errno
 import io
 import logging
 import os
 import socket
+import ssl
 import stat as stat_module
 import sys
 from html import escape
@@ -16,13 +18,14 @@ from cpython.object cimport PyObject
 from cpython.pyport cimport PY_SSIZE_T_MAX
 from cpython.ref cimport Py_DECREF, Py_INCREF, Py_XDECREF
 from cpython.unicode cimport PyUnicode_DecodeLatin1
+from libc.errno cimport EAGAIN, EINVAL
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memchr, memcmp, memcpy
 
 from fastcore._internal.cnet cimport *
 from fastcore.reactor cimport Reactor, Transport
-from fastcore.tls cimport Context
+from fastcore.tls cimport Context, negotiated_cipher
 
 log = logging.getLogger("fastcore.wsgi")
 
@@ -41,6 +44,8 @@ cdef extern from "Python.h":
 include "input.pxi"
 include "environ.pxi"
 include "response.pxi"
+include "client_socket.pxi"
+include "connection.pxi"
 
 
 # Method names, indexed by fc_http_method. Index 0 stands for any other method.
@@ -59,6 +64,7 @@ cdef class Listener:
     cdef object socket
     # The TLS context, or None. This reference keeps it alive while the C server points to it.
     cdef Context tls
+    cdef object parse_proxy_header
 
     cdef void finished(self) noexcept:
         """Release the listener once the C server no longer points to it."""
@@ -89,29 +95,36 @@ cdef class WSGIServer:
         forwarder_headers: Header names with an underscore that are accepted from trusted peers.
         header_map: Handling of other names with an underscore: "drop", "refuse" or "dangerous" (accept).
         trusted: Called with a peer's IP address; returns whether the peer is a trusted proxy.
-        max_requests: Number of requests after which `limit_reached()` is called once.
-        before: Called as `before(environ)` before each request.
-        after: Called as `after(environ, status, headers, sent, seconds)` after each request.
+        eager_body: Send 100 Continue before the application reads the body, and discard a large unread body for up to
+            30 seconds before closing the connection, so that the client can finish its upload and read the response.
+        connection_greenlets: Run all requests of a connection in one greenlet, so that they share thread-local data.
+            This is faster than a greenlet per request, but an idle connection then needs more memory.
+        max_requests: Number of requests after which `limit_reached()` is called and keep-alive is disabled.
+        observer: Called as `observer(request, environ)` for each request. The result's `begin()` returns the environ
+            for the application, its `log()` is called at least once after the response, and its `end()` is called last.
+        already_handled: A value that the application returns if it has responded through `gunicorn.socket`.
 
     Attributes:
         stream_paths: Paths whose requests get environ["fastcore.take_connection"] even without an Upgrade header, so
             that the application can stream the response from its own event handlers. None by default.
+        requests: Number of requests passed to the application.
+        active: Number of requests that are being handled, including those whose client has disconnected.
         idle_max: While a listener has this many idle connections, each response closes its connection. The default of 0
             means no limit.
     """
     cdef readonly Reactor reactor
-    cdef object application, hub, run_callback, greenlet, getcurrent
-    cdef readonly uint64_t requests      # Number of requests received on all listeners.
+    cdef object application, hub, run_callback, greenlet, getcurrent, waiter, switch_to_hub
+    cdef readonly uint64_t requests, active
     cdef public frozenset stream_paths
     cdef public uint32_t idle_max
     cdef uint64_t max_requests
-    cdef object limit_reached, before, after, error_log, trusted, drained_callback
+    cdef object limit_reached, observer, already_handled, error_log, trusted, drained_callback
     cdef dict base
     cdef list listeners
     cdef fc_http_settings settings
     cdef NameTable names
     cdef fc_date date
-    cdef bint keepalive, sendfile, any_method
+    cdef bint keepalive, sendfile, any_method, eager_body, connection_greenlets
     cdef uint32_t limit_line, limit_field
     cdef bytes server_field
     cdef str script_name
@@ -130,8 +143,9 @@ cdef class WSGIServer:
                  connections_max=65536, keepalive=75.0, header_timeout=10.0, body_timeout=60.0, write_timeout=60.0,
                  drain_idle=1.0, body_bytes_max=0, out_high=256 * 1024, out_low=64 * 1024, sendfile=True,
                  any_method=False, secure_scheme_headers=None, forwarder_headers=(), header_map="drop", trusted=None,
-                 script_name="", max_requests=0, limit_reached=None, before=None, after=None, error_log=None):
-        import gevent
+                 script_name="", eager_body=False, connection_greenlets=False, max_requests=0, limit_reached=None,
+                 observer=None, already_handled=None, error_log=None):
+        import gevent.hub
         import greenlet
 
         self.reactor = reactor
@@ -140,10 +154,14 @@ cdef class WSGIServer:
         self.run_callback = self.hub.loop.run_callback
         self.greenlet = greenlet.greenlet
         self.getcurrent = greenlet.getcurrent
+        self.switch_to_hub = greenlet.greenlet.switch.__get__(self.hub)
+        self.connection_greenlets = connection_greenlets
+        self.waiter = gevent.hub.Waiter
         self.max_requests = max_requests
         self.limit_reached = limit_reached
-        self.before = before
-        self.after = after
+        self.observer = observer
+        self.already_handled = already_handled
+        self.eager_body = eager_body
         self.error_log = error_log or log
         self.trusted = trusted
         self.listeners = []
@@ -163,7 +181,7 @@ cdef class WSGIServer:
         self.base = {
             "wsgi.version": (1, 0), "wsgi.multithread": True, "wsgi.multiprocess": True, "wsgi.run_once": False,
             "wsgi.file_wrapper": FileWrapper, "wsgi.input_terminated": True, "wsgi.url_scheme": "http",
-            "SCRIPT_NAME": script_name, **environ,
+            "SCRIPT_NAME": script_name, **environ, **dict.fromkeys(REQUEST_KEYS),
         }
         cdef fc_http_settings s = fc_http_settings_default()
         s.app_bytes = sizeof(void *)
@@ -182,7 +200,7 @@ cdef class WSGIServer:
         s.out_low = out_low
         self.settings = s
 
-    def listen(self, sock, Context tls=None, *, bint admin=False, bint borrow=True):
+    def listen(self, sock, Context tls=None, *, bint admin=False, bint borrow=True, parse_proxy_header=None):
         """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
 
         Args:
@@ -191,7 +209,12 @@ cdef class WSGIServer:
                 ordinary clients have used up theirs.
             borrow: With `admin`, also allow admin connections to use spare descriptors that are meant for ordinary
                 clients.
+            parse_proxy_header: Called with a connection's first bytes and its peer's address. It returns None if they
+                are no PROXY header, or an object with the header's `length` and the `environ` keys that it sets. It
+                raises EOFError to wait for more bytes, and PermissionError or ValueError to reject the connection.
         """
+        if tls is not None and parse_proxy_header is not None:
+            raise ValueError("parse_proxy_header must not be combined with tls")
         cdef Listener l = Listener.__new__(Listener)
         sock.setblocking(False)
         name = sock.getsockname()
@@ -208,12 +231,17 @@ cdef class WSGIServer:
         else:
             l.template["SERVER_NAME"] = name[0]
             l.template["SERVER_PORT"] = str(name[1])
+            l.template["REMOTE_PORT"] = None   # See REQUEST_KEYS.
         fc_http_server_init(&l.http, self.reactor.loop, &OPS, <void *>l, &self.settings)
         l.http.drained = on_drained
         l.http.admin = admin
         l.http.borrows = admin and borrow
         l.http.stalled = on_stalled
+        l.http.closed = on_closed
         l.settings.securer = &tls.slot.securer if tls is not None else NULL
+        if parse_proxy_header is not None:
+            l.parse_proxy_header = parse_proxy_header
+            l.settings.parse_proxy_header = on_proxy_header
         cdef int rc = fc_http_server_listen(&l.http, sock.fileno(), &l.settings)
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket {name!r}: {os.strerror(-rc)}")
@@ -270,22 +298,30 @@ cdef class WSGIServer:
             except BaseException:
                 self.hub.handle_error(self, *sys.exc_info())
 
-    cdef int resume(self, greenlet) except -1:
-        """Switch to `greenlet` if called from the hub; otherwise schedule the switch."""
+    cdef int resume(self, target) except -1:
+        """Switch to a greenlet or gevent Waiter if called from the hub; otherwise schedule the switch."""
         if self.getcurrent() is self.hub:
-            greenlet.switch()
+            target.switch(None)
             self.reactor.sync_clock()
         else:
-            self.run_callback(greenlet.switch)
+            self.run_callback(target.switch, None)
         return 0
 
     cdef int count(self) except -1:
         self.requests += 1
         if self.requests == self.max_requests and self.limit_reached is not None:
+            self.keepalive = False
             self.limit_reached()
         return 0
 
 
+# Keys that every request sets. They are already in the environ template, so that its copy rarely has to grow.
+cdef tuple REQUEST_KEYS = (
+    "REQUEST_METHOD", "REMOTE_ADDR", "RAW_URI", "QUERY_STRING", "SERVER_PROTOCOL", "PATH_INFO", "wsgi.input",
+    "wsgi.early_hints", "gunicorn.socket",
+)
+# How long `eager_body` discards an unread request body, like nginx's lingering_time.
+cdef uint64_t UPLOAD_LINGER_MS = 30000
 # Maximum number of headers per request. The C server stores every header's position, together with the request struct,
 # in one 64 KB buffer.
 cdef uint32_t FIELDS_MAX = 2000
@@ -315,14 +351,20 @@ cdef void on_request(fc_http_req *req) noexcept with gil:
     (<void **>fc_http_app(req))[0] = <void *>r
     Py_INCREF(r)
     try:
-        server.count()
+        r.secure = l.tls is not None
         r.is_head = req.head.method_id == FC_METHOD_HEAD
         r.minor = req.head.minor
+        r.number = req.conn.requests
         r.environ = build_environ(l, r, req)
         if "HTTP_UPGRADE" in r.environ or (server.stream_paths and r.environ["PATH_INFO"] in server.stream_paths):
             r.environ["fastcore.take_socket"] = r.take_socket
             r.environ["fastcore.take_connection"] = r.take_connection
-        server.resume(server.greenlet(r, server.hub))
+        if server.eager_body and req.head.expect_continue:
+            fc_http_send_continue(req)
+        if server.connection_greenlets:
+            state_of(server, req.conn).dispatch(r)
+        else:
+            server.resume(server.greenlet(r, server.hub))
     except InvalidRequestError as refused:
         refuse(r.server, req, refused.status, refused.reason)
         r.end(False)
@@ -384,12 +426,12 @@ cdef void on_failed(fc_http_req *req, fc_http_failure cause) noexcept with gil:
     status, r.failure = FAILURES.get(cause, (0, "the client closed the connection"))
     try:
         if status and not r.head_sent and not req.ended:
+            r.error_status = status
             refuse(r.server, req, status, r.failure)
             fc_http_end(req, False)
     except BaseException:
         r.server.hub.handle_error(r, *sys.exc_info())
     r.detach()
-    r.wake_soon()
 
 
 cdef void on_drained(fc_http_server *http) noexcept with gil:

@@ -127,6 +127,11 @@ cdef str ip_text(const fc_addr *address):
     return text[:fc_addr_text(address, text)].decode("ascii")
 
 
+cdef object peer_address(const fc_addr *peer):
+    """Return the address as `socket.accept` does."""
+    return (ip_text(peer), peer.port) if peer.is_ip else ""
+
+
 cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
     """Set REMOTE_ADDR and REMOTE_PORT, and update `server.last_peer_trusted` for this peer."""
     if not peer.is_ip:
@@ -140,7 +145,7 @@ cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
         server.last_peer = peer[0]
         server.last_peer_trusted = server.trusted is not None and server.trusted(server.last_peer_text)
     env["REMOTE_ADDR"] = server.last_peer_text
-    env["REMOTE_PORT"] = str(<int>peer.port)
+    env["REMOTE_PORT"] = f"{<int>peer.port}"
     return 0
 
 
@@ -186,6 +191,7 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
     cdef fc_http1_field *f
     cdef uint8_t kind
     cdef uint32_t i
+    cdef Py_ssize_t size
     cdef str value, script_name = server.script_name, uri, scheme = None
     cdef size_t line_bytes = head.method.len + head.target.len + 10  # Plus two spaces and "HTTP/1.1".
     if server.limit_line and line_bytes > server.limit_line:
@@ -197,6 +203,13 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
         if not server.any_method and (not 3 <= len(method) <= 20 or method != method.upper() or "#" in method):
             raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!r}'")
     set_peer_keys(server, env, &req.conn.peer)
+    if l.parse_proxy_header is not None:
+        r.proxy_header = state_of(server, req.conn).proxy_header
+        if r.proxy_header is not None:
+            env.update(r.proxy_header.environ)
+    if server.observer is not None:
+        r.request_headers = []
+        r.peer = peer_address(&req.conn.peer)
     for i in range(head.fields_len):
         f = &head.fields[i]
         if server.limit_field and f.value.off + f.value.len + 2 - f.name.off > server.limit_field:
@@ -214,6 +227,8 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
             if scheme is not None and scheme != this:
                 raise InvalidRequestError(400, "Contradictory scheme headers")
             scheme = this
+        if r.request_headers is not None:
+            r.request_headers.append((latin1(base, f.name).upper(), value))
         size = len(env)
         PyDict_SetDefault(env, key, value)
         if len(env) == size:
@@ -242,4 +257,5 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
         r.input = input_for(r, req)
         env["wsgi.input"] = r.input
     env["wsgi.early_hints"] = r.early_hints
+    env["gunicorn.socket"] = client_socket_for(r)
     return env

@@ -131,7 +131,7 @@ cdef Input input_for(Request r, fc_http_req *req):
     cdef Input body = Input.__new__(Input)
     body.request = r
     body.chunks = []
-    if req.head.expect_continue:
+    if req.head.expect_continue and not r.server.eager_body:
         # The client sends no body until it receives 100 Continue, which is sent when the application first reads. Pause
         # the request until then, so that the body timeout does not run.
         body.paused = True

@@ -2,8 +2,9 @@
 
 cdef class FileWrapper:
     """Implements `wsgi.file_wrapper`. Regular files are sent with sendfile(2)."""
-    cdef readonly object filelike
-    cdef readonly Py_ssize_t blksize
+    cdef public object filelike
+    cdef public Py_ssize_t blksize
+    cdef dict __dict__   # Middleware may replace `close`.
 
     def __init__(self, filelike, blksize=8192):
         self.filelike = filelike
@@ -83,6 +84,20 @@ cdef int check_field(name, value) except -1:
     return 0
 
 
+cdef object parse_length(value):
+    """Return `int(value)` for a Latin-1 string. Short runs of digits avoid the cost of the general conversion."""
+    cdef const uint8_t *p = <const uint8_t *>PyUnicode_DATA(value)
+    cdef Py_ssize_t n = PyUnicode_GET_LENGTH(value), i
+    cdef int64_t length = 0
+    if not 0 < n <= 18:
+        return int(value)
+    for i in range(n):
+        if not c'0' <= p[i] <= c'9':
+            return int(value)
+        length = length * 10 + p[i] - c'0'
+    return length
+
+
 cdef inline char *put(char *at, const void *p, size_t n) noexcept:
     memcpy(at, p, n)
     return at + n
@@ -130,16 +145,27 @@ cdef class Request:
     cdef WSGIServer server
     cdef dict environ
     cdef Input input
-    # The greenlet that is waiting for request body data or for space in the output queue, or None.
-    cdef object waiting
-    cdef str status, failure
+    # A gevent Waiter for each greenlet that is waiting for input or for space in the output queue, or None.
+    cdef list waiters
+    cdef object socket            # The object behind `gunicorn.socket`, once the application has used it.
+    cdef str failure
     cdef int code
-    cdef list headers             # Validated (name, value) pairs from the application.
     cdef size_t headers_bytes
-    cdef int64_t length           # Declared Content-Length, or -1.
-    cdef int64_t sent             # Body bytes accepted from the application.
     cdef uint8_t minor
-    cdef bint is_head, head_sent, chunked, no_body, keep, upgrade, warned, hijacked
+    cdef bint is_head, secure, no_body, keep, upgrade, warned, hijacked
+    cdef bint finished            # All output has been queued, so the request ends normally instead of with a reset.
+    # The remaining attributes are also for the server's observer.
+    cdef readonly list request_headers   # (upper-case name, value) pairs. Set only if there is an observer.
+    cdef readonly object peer            # The address of the socket's peer. Set only if there is an observer.
+    cdef readonly uint32_t number        # Position of the request on its connection, from 1.
+    cdef readonly object proxy_header    # The result of the listener's `parse_proxy_header`.
+    cdef readonly str status
+    cdef readonly list headers           # Validated (name, value) pairs from the application.
+    cdef readonly int64_t length         # Declared Content-Length, or -1.
+    cdef readonly int64_t sent           # Body bytes accepted from the application.
+    cdef readonly int error_status       # Status of the error page that replaced the application's response, or 0.
+    cdef readonly bint head_sent, chunked
+    cdef public bint must_close          # Close the connection after the response.
 
     def __dealloc__(self):
         self.release_buffer()
@@ -156,12 +182,15 @@ cdef class Request:
             (<void **>fc_http_app(self.req))[0] = NULL
             self.req = NULL
             self.release_buffer()
+            self.wake_soon()
             Py_DECREF(self)
 
     cdef void end(self, bint keep) noexcept:
         cdef fc_http_req *req = self.req
         if req is not NULL:
             self.sync_clock()
+            if not req.body_done and self.server.eager_body:
+                req.conn.linger_until_ms = fc_loop_now_ms(self.server.reactor.loop) + UPLOAD_LINGER_MS
             self.detach()
             fc_http_end(req, keep)
 
@@ -177,47 +206,54 @@ cdef class Request:
     # --- Suspending and resuming ---
 
     cdef int park(self) except -1:
-        self.waiting = self.server.getcurrent()
+        """Suspend the calling greenlet until the request's next event. The caller must check its condition again."""
+        waiter = self.server.waiter()
+        if self.waiters is None:
+            self.waiters = []
+        self.waiters.append(waiter)
         try:
-            self.server.hub.switch()
+            waiter.get()
         finally:
-            self.waiting = None
+            self.waiters.remove(waiter)
         return 0
 
     cdef void wake(self) noexcept:
-        waiting = self.waiting
-        if waiting is not None:
+        if self.waiters:
             try:
-                self.server.resume(waiting)
+                for waiter in tuple(self.waiters):
+                    self.server.resume(waiter)
             except BaseException:
                 self.server.hub.handle_error(self, *sys.exc_info())
 
     cdef void wake_soon(self) noexcept:
-        waiting = self.waiting
-        if waiting is not None:
-            self.server.run_callback(waiting.switch)
+        if self.waiters:
+            for waiter in self.waiters:
+                self.server.run_callback(waiter.switch, None)
 
     # --- Running the application in the request's greenlet ---
 
-    def __call__(self):
+    def __call__(self, _):
+        self.run()
+
+    cdef int run(self) except -1:
         cdef WSGIServer server = self.server
         cdef dict environ = self.environ
-        cdef uint64_t started = 0
+        cdef bint has_response = True
+        observer = None
         self.environ = None
+        server.active += 1
         try:
-            if server.after is not None:
-                started = self.req.started_ns if self.req is not NULL else server.reactor.loop.now_ns
-            if server.before is not None:
-                server.before(environ)
+            if server.observer is not None:
+                observer = server.observer(self, environ)
+                environ = observer.begin()
+                self.sync_clock()
+            server.count()
             result = server.application(environ, self.start_response)
-            try:
-                if not self.hijacked:
-                    self.send_response(result)
-            finally:
-                if type(result) is not list:
-                    close = getattr(result, "close", None)
-                    if close is not None:
-                        close()
+            if result is not None and result is server.already_handled:
+                raise StopIteration
+            self.respond(result, observer)
+        except StopIteration:   # This is how WebSocket libraries tell gunicorn that they have used the connection.
+            self.finished, self.keep, has_response = True, False, self.head_sent
         except ClientDisconnectedError as error:
             # If this request's client is still connected, the exception is about some other connection. Treat it as an
             # ordinary application error.
@@ -233,47 +269,65 @@ cdef class Request:
         except BaseException:   # Includes SystemExit and gevent.Timeout: a request must not terminate the worker.
             self.handle_exception(environ)
         finally:
-            self.abort()   # Abort the request if none of the paths above ended it.
-            if self.input is not None:
-                self.input.request = None
-                self.input = None
-            if server.after is not None:
-                self.sync_clock()
-                self.run_after_hook(environ, (server.reactor.loop.now_ns - started) / 1e9)
+            try:
+                if observer is not None:
+                    self.flush()
+                    if has_response:
+                        observer.log()
+                    observer.end()
+                if self.socket is not None:
+                    self.socket.release()
+            finally:
+                self.complete()
+        return 0
 
-    cdef int run_after_hook(self, dict environ, double seconds) except -1:
+    cdef void complete(self) noexcept:
+        self.server.active -= 1
+        if self.finished:
+            self.end(self.keep)
+        else:
+            self.abort()
+        if self.input is not None:
+            self.input.request = None
+        self.input = self.socket = None
+
+    cdef int respond(self, result, observer) except -1:
+        """Send the application's result, and then close it."""
+        close = None if type(result) is list else getattr(result, "close", None)
         try:
-            self.server.after(environ, self.status or "500 Internal Server Error", self.headers or [], self.sent,
-                              seconds)
-        except Exception:
-            self.server.error_log.exception("Exception in the post-request hook or access log")
+            if not self.hijacked:
+                self.send_response(result)
+                if close is not None or observer is not None:
+                    # The code that follows may block the whole process, so the client must have its response first.
+                    self.wait_until_sent()
+            if observer is not None:
+                observer.log()
+        finally:
+            if close is not None:
+                close()
         return 0
 
     cdef int handle_exception(self, dict environ) except -1:
         """Log the application's exception and send a generic 500, or truncate the response if it has started."""
         self.server.error_log.exception("Error handling request %s %s", environ["REQUEST_METHOD"], environ["RAW_URI"])
-        if self.req is NULL:
-            return 0
         if self.head_sent:
             self.truncate()
-            return 0
-        self.sync_clock()
-        page = error_page(500, "")
-        self.status = "500 Internal Server Error"
-        fc_http_send_copy(self.req, PyBytes_AS_STRING(page), PyBytes_GET_SIZE(page))
-        self.end(False)
+        elif self.req is not NULL:
+            page = error_page(500, "")
+            self.error_status = 500
+            fc_http_send_copy(self.req, PyBytes_AS_STRING(page), PyBytes_GET_SIZE(page))
+            self.finished, self.keep = True, False
         return 0
 
     cdef void truncate(self) noexcept:
-        """End the response so that the client can detect that it is incomplete.
+        """Choose how to end the response so that the client can detect that it is incomplete.
 
         A chunked or Content-Length response is flushed and closed, since the client notices the missing end. Otherwise
         the connection is reset, because a normal close would look like the end of the body.
         """
+        self.keep = False
         if self.head_sent and (self.chunked or self.length >= 0):
-            self.end(False)
-        else:
-            self.abort()
+            self.finished = True
 
     cdef int send_response(self, result) except -1:
         if type(result) is list or type(result) is tuple:
@@ -335,7 +389,7 @@ cdef class Request:
             value = value.strip(" \t")
         kind = field_kind(<const uint8_t *>PyUnicode_DATA(name), PyUnicode_GET_LENGTH(name))
         if kind == FIELD_LENGTH:
-            length = int(value)
+            length = parse_length(value)
             if not 0 <= length < 1 << 62:
                 raise ValueError(f"the response's Content-Length must be from 0 to 2**62 - 1, not {length}")
             self.length = length
@@ -413,7 +467,7 @@ cdef class Request:
         lines.append("\r\n")
         hints = "".join(lines).encode("latin-1")
         self.put_bytes(PyBytes_AS_STRING(hints), PyBytes_GET_SIZE(hints))
-        fc_http_flush(self.req)
+        self.flush()
 
     # --- Output ---
 
@@ -425,7 +479,6 @@ cdef class Request:
     cdef char *reserve(self, size_t n) except NULL:
         """Return a pointer to `n` free bytes in the output buffer. Write to them, then call commit() to send them."""
         self.require_active()
-        self.sync_clock()
         if self.stage is not NULL and fc_buf_available(self.stage) < n:
             self.release_buffer()
         if self.stage is NULL:
@@ -462,8 +515,27 @@ cdef class Request:
                 self.wait_until_writable()
         return 0
 
+    cdef void flush(self) noexcept:
+        if self.req is not NULL and self.req.conn.conn.out.len:
+            self.sync_clock()
+            fc_http_flush(self.req)
+
+    cdef int wait_until_sent(self) except -1:
+        """Block until the kernel has accepted all queued output."""
+        self.flush()
+        if self.req is NULL or not self.req.conn.conn.out.len:
+            return 0
+        self.req.conn.conn.out_high, self.req.conn.conn.out_low = 1, 0
+        try:
+            self.wait_until_writable()
+        finally:
+            if self.req is not NULL:
+                self.req.conn.conn.out_high = self.server.settings.out_high
+                self.req.conn.conn.out_low = self.server.settings.out_low
+        return 0
+
     cdef int wait_until_writable(self) except -1:
-        fc_http_flush(self.req)
+        self.flush()
         while self.req is not NULL and fc_http_full(self.req):
             self.park()
         self.require_active()
@@ -479,9 +551,11 @@ cdef class Request:
         cdef WSGIServer server = self.server
         if self.status is None:
             raise AssertionError("the application did not call start_response")
+        if self.socket is not None:
+            self.socket.flush()
         size = HEAD_FIXED + len(server.server_field) + PyUnicode_GET_LENGTH(self.status) + self.headers_bytes
         start = at = self.reserve(size + extra if size + extra <= FC_BUF_LARGE else size)
-        self.keep = (server.keepalive and fc_http_can_keep_alive(self.req)
+        self.keep = (server.keepalive and not self.must_close and fc_http_can_keep_alive(self.req)
                      and (not server.idle_max or self.req.server.stats.idle < server.idle_max)
                      and self.req.head.method_id != FC_METHOD_CONNECT
                      and (self.length >= 0 or self.chunked or self.no_body))
@@ -535,8 +609,7 @@ cdef class Request:
             else:
                 self.put_bytes(p, n)
         if flush:
-            self.sync_clock()
-            fc_http_flush(self.req)
+            self.flush()
         return 0
 
     cdef int warn(self, str problem) except -1:
@@ -554,7 +627,7 @@ cdef class Request:
         elif self.length >= 0 and self.sent < self.length and not self.no_body:
             self.warn(f"sent only {self.sent} bytes with a Content-Length of {self.length}; closing the connection")
             self.keep = False
-        self.end(self.keep)
+        self.finished = True
         return 0
 
     cdef bint send_file(self, FileWrapper wrapper) except -1:

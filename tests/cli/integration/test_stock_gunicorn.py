@@ -484,9 +484,10 @@ def test_http_api_on_a_non_loopback_address_requires_the_token(tmp_path: Path) -
         ("realtime", "nonsense: 1\n", ["-w", "2"], "refused.yaml:1:1: nonsense: unknown key"),
         ("tasks", "pid_file: pid\n", [], "use its --pid option"),
         ("tasks", "", ["--certfile", "refused.yaml"], "--certfile and --keyfile are not supported"),
+        ("tasks", "", ["--strip-header-spaces"], "requires the default value of gunicorn's strip_header_spaces"),
         ("tasks", "", ["-k", "sync"], "must be started with `gunicorn -k gevent"),
     ],
-    ids=["two workers", "bad setting", "pid file", "TLS", "worker class"],
+    ids=["two workers", "bad setting", "pid file", "TLS", "lenient parser", "worker class"],
 )
 def test_start_with_unusable_settings_is_refused_and_the_error_is_printed_once(
     tmp_path: Path, service: str, settings: str, options: list[str], message: str

@@ -1,10 +1,13 @@
 """A gunicorn subprocess and a raw HTTP/1 client for tests."""
 
+import contextlib
 import os
 import re
 import socket
+import ssl
 import sys
-from collections.abc import Sequence
+import textwrap
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -38,16 +41,20 @@ class Gunicorn(LoggedProcess):
         return matches()
 
     def __enter__(self) -> Self:
+        self.wait_until_bound()
+        with Client(self.address) as client:  # Wait until a worker responds.
+            assert client.get("/hello").startswith(b"HTTP/1.1 ")
+        return self
+
+    def wait_until_bound(self) -> None:
+        """Set `address` to the first address that the master has bound. Clients then wait in the listen backlog."""
         address = self.wait_for(r"Listening at: ([^,\s]+)")[0][1]
         self.address: tuple[str, int] | str
         if address.startswith("unix:"):
             self.address = address[5:]
         else:
-            host, _, port = address.removeprefix("http://").rpartition(":")
+            host, _, port = address.partition("://")[2].rpartition(":")
             self.address = (host, int(port))
-        with Client(self.address) as client:  # Wait until a worker responds.
-            assert client.get("/hello").startswith(b"HTTP/1.1 ")
-        return self
 
     def __exit__(self, kind: type[BaseException] | None, value: BaseException | None, tb: TracebackType | None) -> None:
         self.terminate()
@@ -72,15 +79,37 @@ class Gunicorn(LoggedProcess):
         return f"http://{self.address[0]}:{self.address[1]}"
 
 
+@contextlib.contextmanager
+def configured(app: str, directory: Path, settings: str, *worker_classes: str) -> Iterator[list[Gunicorn]]:
+    """Run a server of each worker class with the config file text `settings`, and kill them afterwards."""
+    config = directory / "gunicorn_settings.py"
+    config.write_text(textwrap.dedent(settings))
+    with contextlib.ExitStack() as stack:
+        servers = []
+        for worker_class in worker_classes:
+            servers.append(Gunicorn(app, "-c", str(config), worker_class=worker_class))
+            stack.callback(servers[-1].kill)
+        for server in servers:
+            server.wait_until_bound()
+        yield servers
+
+
+def without_date(response: bytes) -> bytes:
+    """Remove the Date header, so that two responses can be compared."""
+    return re.sub(rb"(?m)^Date: [^\r]*\r\n", b"", response)
+
+
 class Client:
     """An HTTP/1 client that sends and returns raw bytes."""
 
-    def __init__(self, address: tuple[str, int] | str):
+    def __init__(self, address: tuple[str, int] | str, tls: ssl.SSLContext | None = None):
         family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
         self.sock = socket.socket(family, socket.SOCK_STREAM)
         self.sock.settimeout(TIMEOUT)
         try:
             self.sock.connect(address)
+            if tls is not None:
+                self.sock = tls.wrap_socket(self.sock, server_hostname="127.0.0.1")
         except OSError:
             self.sock.close()
             raise

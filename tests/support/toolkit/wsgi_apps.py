@@ -3,6 +3,8 @@
 import hashlib
 import io
 import os
+import socket
+import ssl
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Any
@@ -10,7 +12,9 @@ from wsgiref.validate import validator
 
 import falcon
 import gevent
+import gevent.local
 import gevent.monkey
+from gunicorn.workers.base_async import ALREADY_HANDLED
 
 Start = Callable[..., Callable[[bytes], object]]
 Environ = dict[str, Any]
@@ -18,6 +22,7 @@ Environ = dict[str, Any]
 PLAIN = [("Content-Type", "text/plain")]
 FILE_BYTES = bytes(range(256)) * 4096
 CLOSED: list[str] = []  # iterables whose close() was called, in this worker
+LOCAL = gevent.local.local()
 
 
 def hello(environ: Environ, start: Start) -> Iterable[bytes]:
@@ -304,6 +309,41 @@ def take_over(environ: Environ, start: Start) -> Iterable[bytes]:
     return []
 
 
+class Visits:
+    """Counts the requests of one greenlet, and records in CLOSED when it is freed."""
+
+    def __init__(self, name: str) -> None:
+        self.name, self.count = name, 0
+
+    def __del__(self) -> None:
+        CLOSED.append(self.name)
+
+
+def visits(environ: Environ, start: Start) -> Iterable[bytes]:
+    """Respond with the number of requests that have shared this request's thread-local data."""
+    if not hasattr(LOCAL, "visits"):
+        LOCAL.visits = Visits(environ["QUERY_STRING"])
+    LOCAL.visits.count += 1
+    start("200 OK", [("Content-Length", "1")])
+    return [b"%d" % LOCAL.visits.count]
+
+
+def own_response(environ: Environ, start: Start) -> Any:
+    """Respond through the socket."""
+    environ["gunicorn.socket"].sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\nown")
+    return ALREADY_HANDLED
+
+
+def socket_details(environ: Environ, start: Start) -> Iterable[bytes]:
+    """Respond with what `gunicorn.socket` reports about the connection."""
+    sock = environ["gunicorn.socket"]
+    details = [environ["wsgi.url_scheme"], isinstance(sock, socket.socket | ssl.SSLSocket), sock.getpeername()[0]]
+    if isinstance(sock, ssl.SSLSocket):
+        details += [sock.version(), sock.cipher(), (sock.getpeercert() or {}).get("subjectAltName")]
+    start("200 OK", PLAIN)
+    return [repr(details).encode()]
+
+
 class Hello:
     """Falcon's hello world, as in the benchmark."""
 
@@ -327,7 +367,7 @@ APPS: dict[str, Callable[[Environ, Start], Iterable[bytes]]] = {
         hello, pid, environ_text, echo, digest, lines, unread, several, generator, lazy, writer, empty, no_content, not_modified,
         too_many, too_few, hop_by_hop, websocket_fields, raises, raises_late, raises_after_start, replaced, started_twice,
         never_started, bad_field, not_bytes, latin1, closing, closed, file, big, hints, slow, log_error, metrics,
-        take_over, blocking,
+        take_over, blocking, own_response, socket_details, visits,
     )
 }  # fmt: skip
 APPS["/falcon"] = falcon_app

@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.ports import free_ports
 from tests.support.processes import children
-from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, chunks, request
+from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, chunks, request, without_date
 from tests.support.toolkit.wsgi_apps import FILE_BYTES
 from tests.support.waiting import eventually
 
@@ -38,11 +38,6 @@ def gevent_server() -> Iterator[Gunicorn]:
 def client(fastcore_server: Gunicorn) -> Iterator[Client]:
     with Client(fastcore_server.address) as connection:
         yield connection
-
-
-def without_server_and_date(response: bytes) -> bytes:
-    """Remove the Server and Date headers, which may differ between workers."""
-    return re.sub(rb"(?m)^(Server|Date): [^\r]*\r\n", b"", response)
 
 
 # --- Parity with the gevent worker ---
@@ -103,6 +98,7 @@ PARITY_CASES = {
     "bad status": request("GET", "/bad_field?x=20%20OK"),
     "status alone": request("GET", "/bad_field?x=299"),
     "never started": request("GET", "/never_started"),
+    "already handled": request("GET", "/own_response", "Connection: close"),
     "unknown method": request("BREW", "/hello"),
     "lower-case method": request("get", "/hello"),
     "repeated Content-Type": request("GET", "/hello", "Content-Type: a/b", "Content-Type: c/d"),
@@ -129,7 +125,7 @@ def test_response_bytes_match_gunicorns_gevent_worker(
             else:
                 connection.send(request("GET", "/hello", "Connection: close"))
                 response += connection.rest()
-            responses.append(without_server_and_date(response))
+            responses.append(without_date(response))
     assert responses[0] == responses[1]
 
 
@@ -274,16 +270,32 @@ def test_unread_request_body_applies_backpressure(fastcore_server: Gunicorn) -> 
         assert sent < 20_000_000  # Only the kernel's socket buffers were filled.
 
 
-def test_100_continue_is_sent_only_when_application_reads_body(client: Client) -> None:
+def test_100_continue_is_sent_whether_or_not_application_reads_body(client: Client) -> None:
     client.send(request("POST", "/echo", "Expect: 100-continue", "Content-Length: 4"))
     assert client.head() == b"HTTP/1.1 100 Continue\r\n\r\n"
     client.send(b"body")
     assert client.read_response().endswith(b"\r\n\r\nbody")
     client.send(request("POST", "/unread", "Expect: 100-continue", "Content-Length: 4"))
-    response = client.read_response()
-    assert response.startswith(b"HTTP/1.1 200 OK")
-    assert b"Connection: close" in response  # The client may still send the body, so the connection cannot be reused.
-    assert client.rest() == b""
+    assert client.head() == b"HTTP/1.1 100 Continue\r\n\r\n"
+    client.send(b"body")
+    assert client.read_response().endswith(b"unread")
+    assert client.get("/hello").endswith(b"hello")
+
+
+def test_client_can_finish_a_large_upload_that_the_application_does_not_read(client: Client) -> None:
+    client.send(request("POST", "/unread", body=b"x" * 20_000_000))
+    assert client.read_response().endswith(b"unread")
+
+
+def test_thread_local_data_lasts_as_long_as_the_connection(fastcore_server: Gunicorn, client: Client) -> None:
+    with Client(fastcore_server.address) as other:
+        assert [body_of(each.get("/visits?freed")) for each in (other, other, client, other)] == [
+            b"1",
+            b"2",
+            b"1",
+            b"3",
+        ]
+    eventually(lambda: b"freed" in client.get("/closed"), "the closed connection's data is freed")
 
 
 def test_pipelined_requests_are_answered_in_order(client: Client) -> None:
@@ -469,7 +481,7 @@ def test_access_log_and_hooks_see_each_request(tmp_path: Path) -> None:
             client.get("/raises")
         server.wait_for("before GET /raises")
         server.wait_for(r"after /hello\?q 200 OK")
-        server.wait_for("after /raises 500 Internal Server Error")
+        server.wait_for("after /raises None")
         pid = server.pids()[0]
     assert f"user child_exit {pid}" in server.log_text()
     lines = log.read_text().splitlines()
@@ -541,14 +553,6 @@ def test_open_file_limit_is_increased_only_if_more_connections_than_the_default_
         assert client.get("/hello")
         (worker,) = children(server.process.pid)
         assert resource.prlimit(worker, resource.RLIMIT_NOFILE)[0] == (512 if is_raised else 256)
-
-
-def test_startup_with_certfile_fails_because_the_worker_does_not_support_tls(tmp_path: Path) -> None:
-    cert = tmp_path / "cert.pem"
-    cert.write_text("x")
-    server = Gunicorn(APP, "--certfile", str(cert), "--keyfile", str(cert))
-    server.wait_for("does not support TLS")
-    assert server.close() == 1
 
 
 def test_worker_is_replaced_after_max_requests() -> None:

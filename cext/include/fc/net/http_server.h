@@ -103,6 +103,10 @@ typedef struct fc_http_listener_settings {
     fc_slice name;       /* For the application; may be empty. */
     bool https;          /* For the application: clients use TLS, to this server or to a load balancer before it. */
     bool proxy_protocol; /* Each connection must start with a PROXY header. Requires fc_http_server.trusts. */
+    /* Optional, without TLS and `proxy_protocol`: lets the application parse a PROXY header that may be absent. It gets
+     * the connection's first bytes, and returns the header's length (0 if there is none) or -EAGAIN if it needs more
+     * input. Any other -errno closes the connection, after the output that the function has queued. */
+    int (*parse_proxy_header)(fc_http_conn *c, const char *p, size_t n);
 } fc_http_listener_settings;
 
 typedef struct fc_http_stats {
@@ -139,6 +143,8 @@ struct fc_http_server {
     /* Optional. Called when a client is disconnected because it read nothing for write_timeout_ms, even if the
      * application has already finished the request. */
     void (*stalled)(fc_http_server *server, const fc_addr *peer);
+    /* Called before a connection is freed, if the application has set its `app`. */
+    void (*closed)(fc_http_conn *c);
     /* Return whether `peer` may send a PROXY header. */
     bool (*trusts)(fc_http_server *server, const fc_addr *peer);
     /* The reason and the peer of the latest of stats.proxy_protocol_errors, for the log. */
@@ -182,6 +188,7 @@ struct fc_http_conn {
     fc_conn conn;
     fc_http_server *server;
     const fc_http_listener_settings *listener;
+    void *app; /* For the application; see fc_http_server.closed. */
     fc_http_conn *next, **link;
     fc_http_req *req;
     fc_buf *in; /* Unprocessed input is in->data[pos .. in->used). */

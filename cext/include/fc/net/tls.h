@@ -59,6 +59,9 @@ int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, con
 int64_t fc_tls_certificate_expiry(const char *pem, size_t n);
 fc_tls *fc_tls_ref(fc_tls *tls);
 void fc_tls_unref(fc_tls *tls);
+/* Get the static names of the cipher and protocol version that `c` has negotiated, and return the cipher's strength in
+ * bits. The connection's transport must be TLS. */
+int fc_tls_cipher(const fc_conn *c, const char **cipher, const char **version);
 
 /* Holds the active TLS context, so that it can be replaced at run time. */
 typedef struct fc_tls_slot {

@@ -9,6 +9,7 @@ from typing import Any
 
 from gunicorn.config import Config
 
+from fastcore.worker.settings import rejected_settings, service_conflicts
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.config.units import Address, parse_address
@@ -101,3 +102,5 @@ def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Seq
         )
     if cfg.protocol != "http":
         raise InvalidSettingsError(f"--protocol {cfg.protocol} is not supported; use gunicorn's default, http")
+    if problems := rejected_settings(cfg) + service_conflicts(cfg):
+        raise InvalidSettingsError("; ".join(problems))

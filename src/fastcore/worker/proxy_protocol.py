@@ -1,0 +1,32 @@
+"""Reads the optional PROXY protocol header of gunicorn's `proxy_protocol` setting."""
+
+from typing import Any
+
+from gunicorn.config import Config
+from gunicorn.http import errors
+from gunicorn.http.message import Request
+from gunicorn.http.unreader import IterUnreader
+from gunicorn.http.wsgi import proxy_environ
+
+
+class ProxyHeader(Request):  # type: ignore[misc]  # gunicorn is untyped
+    """A gunicorn request that parses only the PROXY header, so that the versions and the access check are the same."""
+
+    def __init__(self, cfg: Config, data: bytes, peer: Any) -> None:
+        self.cfg, self.peer_addr, self.proxy_protocol_info = cfg, peer, None
+        rest = self._handle_proxy_protocol(IterUnreader(()), bytearray(data), cfg.proxy_protocol)
+        self.length = len(data) - len(rest)
+        self.environ: dict[str, Any] = proxy_environ(self)
+
+
+def parse_proxy_header(cfg: Config, data: bytes, peer: Any) -> ProxyHeader | None:
+    """Parse the header at the start of `data`, if there is one. See `WSGIServer.listen` for the exceptions."""
+    try:
+        header = ProxyHeader(cfg, data, peer)
+    except errors.NoMoreData:
+        raise EOFError from None
+    except errors.ForbiddenProxyRequest as error:
+        raise PermissionError(str(error)) from None
+    except (errors.InvalidProxyLine, errors.InvalidProxyHeader) as error:
+        raise ValueError(str(error)) from None
+    return header if header.length else None

@@ -1,0 +1,83 @@
+# `environ["gunicorn.socket"]`, and the access to the connection that it needs. Included by _wsgi.pyx.
+
+@cython.final
+@cython.freelist(64)
+cdef class ClientSocket:
+    """A proxy for the client's socket. Few requests use the socket, so it is created on the first attribute access."""
+    cdef Request request
+
+    @property
+    def __class__(self):
+        return ssl.SSLSocket if self.request.secure else socket.socket
+
+    def __getattr__(self, name):
+        cdef Request r = self.request
+        cdef RawConnection connection
+        if r.socket is None:
+            from fastcore.wsgi._socket import PlainSocket, TlsSocket
+
+            if r.req is NULL:   # Behave like a closed socket.
+                with socket.socket() as closed:
+                    return getattr(closed, name)
+            connection = RawConnection.__new__(RawConnection)
+            connection.request = r
+            r.socket = TlsSocket(connection) if r.secure else PlainSocket.of(connection)
+        return getattr(r.socket, name)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *exc_info):
+        self.close()
+
+
+cdef inline ClientSocket client_socket_for(Request r):
+    cdef ClientSocket proxy = ClientSocket.__new__(ClientSocket)
+    proxy.request = r
+    return proxy
+
+
+@cython.final
+cdef class RawConnection:
+    """The connection of a request, below HTTP. The C server still owns it, so limits and draining apply."""
+    cdef Request request
+    cdef Input tunnel
+
+    def duplicate(self):
+        """Return a new file descriptor for the socket, once the responses to earlier requests have been sent."""
+        self.request.wait_until_sent()
+        self.request.require_active()
+        return os.dup(self.request.req.conn.conn.io.fd)
+
+    def cipher(self):
+        """Return the cipher, the protocol version and the secret bits of a TLS connection."""
+        self.request.require_active()
+        return negotiated_cipher(&self.request.req.conn.conn)
+
+    def open_tunnel(self):
+        """Pass all further input to `receive`, instead of parsing it as HTTP."""
+        cdef Request r = self.request
+        r.require_active()
+        if not r.req.body_done:
+            raise OSError(errno.EBUSY, "the request body must be read before the socket of a TLS connection is used")
+        if r.input is not None:
+            r.input.request = None
+        self.tunnel = r.input = Input.__new__(Input)
+        self.tunnel.request = r
+        self.tunnel.chunks = []
+        r.must_close = True
+        fc_http_tunnel(r.req)
+
+    def receive(self):
+        """Wait for input from the tunnel, and return it. The result is empty at the end of the input."""
+        self.tunnel.wait(1)
+        return self.tunnel.take(PY_SSIZE_T_MAX) if self.tunnel.available else b""
+
+    def send(self, bytes data not None):
+        """Send `data`, blocking while the output queue is full."""
+        self.request.put_bytes(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+        self.request.flush()
+
+    def close(self):
+        """End the request, and close the connection after the queued output."""
+        self.request.end(False)

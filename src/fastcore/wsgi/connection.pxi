@@ -1,0 +1,81 @@
+# The state that the requests of one connection share. Included by _wsgi.pyx.
+
+@cython.final
+cdef class ConnectionState:
+    """Created on demand, and owned by the C connection. With `connection_greenlets`, its greenlet calls this object."""
+    cdef WSGIServer server
+    cdef object proxy_header
+    cdef object greenlet
+    cdef Request pending     # The request that the greenlet runs next.
+    cdef bint parked, closed
+
+    cdef int dispatch(self, Request r) except -1:
+        self.pending = r
+        if self.greenlet is None:
+            self.greenlet = self.server.greenlet(self, self.server.hub)
+        elif not self.parked:
+            return 0
+        return self.server.resume(self.greenlet)
+
+    def __call__(self, _):
+        cdef Request r
+        cdef bint keep = True
+        try:
+            while keep and self.await_request():
+                r, self.pending = self.pending, None
+                r.run()
+                keep = r.keep
+                r = None
+        finally:
+            self.greenlet = None
+            if self.pending is not None:
+                self.pending.abort()
+
+    cdef bint await_request(self) noexcept:
+        """Suspend the greenlet until the next request. Return False if it is killed or the connection closes first."""
+        self.parked = True
+        try:
+            while self.pending is None and not self.closed:
+                self.server.switch_to_hub()
+        except BaseException:   # A timeout or kill that the application has left behind must not reach the hub.
+            pass
+        self.parked = False
+        return self.pending is not None
+
+
+cdef ConnectionState state_of(WSGIServer server, fc_http_conn *conn):
+    cdef ConnectionState state
+    if conn.app is NULL:
+        state = ConnectionState.__new__(ConnectionState)
+        state.server = server
+        Py_INCREF(state)
+        conn.app = <void *>state
+    return <ConnectionState>conn.app
+
+
+cdef void on_closed(fc_http_conn *conn) noexcept with gil:
+    cdef ConnectionState state = <ConnectionState>conn.app
+    Py_DECREF(state)
+    state.closed = True
+    if state.parked:
+        try:
+            state.server.resume(state.greenlet)
+        except BaseException:
+            state.server.hub.handle_error(state, *sys.exc_info())
+
+
+cdef int on_proxy_header(fc_http_conn *conn, const char *p, size_t n) noexcept with gil:
+    cdef Listener l = <Listener>conn.server.app
+    try:
+        header = l.parse_proxy_header(p[:n], peer_address(&conn.peer))
+        state_of(l.server, conn).proxy_header = header
+        return 0 if header is None else min(<size_t>header.length, n)
+    except EOFError:
+        return -EAGAIN
+    except (PermissionError, ValueError) as error:
+        l.server.error_log.warning("Invalid request from ip=%s: %s", ip_text(&conn.peer), error)
+        page = error_page(403 if isinstance(error, PermissionError) else 400, str(error))
+        fc_conn_write_copy(&conn.conn, PyBytes_AS_STRING(page), PyBytes_GET_SIZE(page))
+    except BaseException:
+        l.server.hub.handle_error(l, *sys.exc_info())
+    return -EINVAL
