@@ -123,7 +123,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     settings.body_bytes_max = 100000;
     settings.fields_max = 16;
     settings.parse.head_bytes_max = 4000;
-    settings.parse.flags = FC_HTTP1_LENIENT_TARGET_BYTES | FC_HTTP1_LENIENT_REQUEST;
+    settings.parse.flags = FC_HTTP1_LENIENT_TARGET_BYTES | FC_HTTP1_ESCAPE_PUNCTUATION | FC_HTTP1_LENIENT_REQUEST;
     settings.out_high = 100;
     settings.out_low = 10;
     fc_http_server_init(&server, loop, &ops, NULL, &settings);

@@ -53,8 +53,8 @@ static void refuse(fc_http_conn *c, int status, const char *reason)
     c->server->ops->refuse(c->req, status, reason);
 }
 
-/* Replace the head of `len` bytes with a copy whose target is percent-encoded, so that the application sees only valid
- * URLs. Servers disagree about raw bytes: some read 0xA0 as white space, or a backslash as a slash. Returns false after
+/* Replace the head of `len` bytes with a copy whose target is percent-encoded, because software disagrees about raw
+ * bytes: some reads 0xA0 as white space, 0x85 as the end of a log line, or a backslash as a slash. Returns false after
  * setting req->head.error. */
 static bool escape_target(fc_http_req *req, size_t len)
 {
@@ -62,7 +62,7 @@ static bool escape_target(fc_http_req *req, size_t len)
     fc_buf *copy = fc_buf_get(req->server->loop->bufs, size < FC_BUF_LARGE ? size : FC_BUF_LARGE);
     if (copy) {
         fc_text out = fc_text_at(copy->data, copy->cap);
-        fc_http1_escape_target(req->base, len, &req->head, &out);
+        fc_http1_escape_target(req->base, len, &req->head, req->server->settings.parse.flags, &out);
         if (!out.overflow) {
             fc_buf_unref(req->head_buf);
             req->head_buf = copy;

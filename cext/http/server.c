@@ -32,7 +32,7 @@ typedef struct fc_http_listener {
 fc_http_settings fc_http_settings_default(void)
 {
     return (fc_http_settings){
-        .parse = {.flags = 0, .head_bytes_max = 32 * 1024, .target_bytes_max = 8 * 1024},
+        .parse = {.flags = FC_HTTP1_LENIENT_TARGET_BYTES, .head_bytes_max = 32 * 1024, .target_bytes_max = 8 * 1024},
         .fields_max = 100,
         .chunk_ext_max = FC_CHUNK_EXT_MAX,
         .trailer_bytes_max = 8 * 1024,

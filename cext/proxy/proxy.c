@@ -22,8 +22,8 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     memset(proxy, 0, sizeof *proxy);
     proxy->settings = *settings;
     proxy->settings.http.app_bytes = sizeof(fc_exchange);
-    proxy->settings.http.parse.flags |=
-        FC_HTTP1_LENIENT_TARGET_BYTES | FC_HTTP1_LENIENT_REQUEST | FC_HTTP1_LENIENT_RESPONSE;
+    proxy->settings.http.parse.flags |= FC_HTTP1_LENIENT_TARGET_BYTES | FC_HTTP1_ESCAPE_PUNCTUATION |
+                                        FC_HTTP1_LENIENT_REQUEST | FC_HTTP1_LENIENT_RESPONSE;
     /* A head and the headers that the gateway adds must fit in one buffer. Longer heads are rejected with 431. */
     if (proxy->settings.http.parse.head_bytes_max > FC_PROXY_HEAD_BYTES_MAX)
         proxy->settings.http.parse.head_bytes_max = FC_PROXY_HEAD_BYTES_MAX;

@@ -77,9 +77,10 @@ class LocalProtocolError(ProtocolError):
 
 # The values of `ProtocolError.code`, in the order of the C enum fc_http1_error.
 cdef tuple ERROR_CODES = (
-    "ok", "bad_method", "bad_target", "bad_version", "unsupported_version", "bad_status", "bad_reason", "bad_line_end",
-    "bad_field_name", "bad_field_value", "obs_fold", "bad_host", "bad_length", "bad_coding", "unsupported_coding",
-    "length_and_coding", "head_too_large", "target_too_long", "too_many_fields", "bad_chunk", "bad_expect",
+    "ok", "bad_method", "bad_target", "bad_target", "bad_target", "bad_version", "unsupported_version", "bad_status",
+    "bad_reason", "bad_line_end", "bad_field_name", "bad_field_value", "obs_fold", "bad_host", "bad_length",
+    "bad_coding", "unsupported_coding", "length_and_coding", "head_too_large", "target_too_long", "too_many_fields",
+    "bad_chunk", "bad_expect",
 )
 
 include "http_messages.pxi"

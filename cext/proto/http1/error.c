@@ -7,8 +7,10 @@ static const struct {
 } errors[] = {
     [FC_HTTP1_OK] = {"no error", 400},
     [FC_HTTP1_BAD_METHOD] = {"the method must be a token followed by one space", 400},
-    [FC_HTTP1_BAD_TARGET] = {"the request target is not valid for this method", 400},
-    [FC_HTTP1_BAD_VERSION] = {"the HTTP version is missing or malformed", 400},
+    [FC_HTTP1_BAD_TARGET] = {"the request target must start with /, http:// or https://, or be * for OPTIONS", 400},
+    [FC_HTTP1_BAD_TARGET_BYTE] = {"the request target has a character that must be percent-encoded, such as #", 400},
+    [FC_HTTP1_BAD_TARGET_HOST] = {"the request target must have a valid host and port, and no user name", 400},
+    [FC_HTTP1_BAD_VERSION] = {"the HTTP version is missing or malformed, or a URL has an unencoded space", 400},
     [FC_HTTP1_UNSUPPORTED_VERSION] = {"only HTTP/1.0 and HTTP/1.1 are supported", 505},
     [FC_HTTP1_BAD_STATUS] = {"the status code must be 100 to 599, and 101 requires upgrade headers", 400},
     [FC_HTTP1_BAD_REASON] = {"the reason phrase must not contain control characters", 400},

@@ -79,6 +79,14 @@ static size_t target_end(parser *p, size_t at, size_t *query_at)
     }
 }
 
+/* Returns the error for a request target that is `empty`, or that ends at the byte `c` instead of a space. */
+static fc_http1_error target_end_error(char c, bool empty)
+{
+    if (c != ' ' && c != '\r' && c != '\n')
+        return FC_HTTP1_BAD_TARGET_BYTE;
+    return empty ? FC_HTTP1_BAD_TARGET : FC_HTTP1_BAD_VERSION;
+}
+
 /* Returns the offset after the spaces at `at` if `leniency` is enabled, and otherwise `at`. */
 static inline size_t skip_spaces(const parser *p, size_t at, uint32_t leniency)
 {
@@ -118,7 +126,7 @@ static int parse_request_line(parser *p, uint32_t target_bytes_max)
     if (end == p->n)
         return FC_HTTP1_PARTIAL;
     if (end == at || p->buf[end] != ' ')
-        return fc_http1_fail(head, FC_HTTP1_BAD_TARGET, end);
+        return fc_http1_fail(head, target_end_error(p->buf[end], end == at), end);
     head->target = (fc_span){(uint32_t)at, (uint32_t)(end - at)};
 
     int next = parse_version(p, skip_spaces(p, end + 1, FC_HTTP1_LENIENT_REQUEST));

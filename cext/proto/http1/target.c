@@ -76,7 +76,7 @@ static int absolute_split(const char *buf, uint32_t query_at, fc_http1_head *hea
     uint32_t host_end = slash ? (uint32_t)(slash - buf) : query_at;
     size_t bad = fc_http1_authority_check(buf + host, host_end - host, false);
     if (bad != FC_AUTHORITY_OK)
-        return fc_http1_fail(head, FC_HTTP1_BAD_TARGET, host + bad);
+        return fc_http1_fail(head, FC_HTTP1_BAD_TARGET_HOST, host + bad);
     head->target_form = FC_TARGET_ABSOLUTE;
     head->authority = (fc_span){host, host_end - host};
     head->path = (fc_span){host_end, query_at - host_end};
@@ -93,7 +93,7 @@ int fc_http1_target_split(const char *buf, uint32_t query_at, fc_http1_head *hea
     if (head->method_id == FC_METHOD_CONNECT) {
         size_t bad = fc_http1_authority_check(buf + off, head->target.len, true);
         if (bad != FC_AUTHORITY_OK)
-            return fc_http1_fail(head, FC_HTTP1_BAD_TARGET, off + bad);
+            return fc_http1_fail(head, FC_HTTP1_BAD_TARGET_HOST, off + bad);
         head->target_form = FC_TARGET_AUTHORITY;
         head->authority = head->target;
         head->path = (fc_span){end, 0};
@@ -112,7 +112,7 @@ int fc_http1_target_split(const char *buf, uint32_t query_at, fc_http1_head *hea
     return absolute_split(buf, query_at, head);
 }
 
-void fc_http1_escape_target(const char *buf, size_t len, const fc_http1_head *head, fc_text *out)
+void fc_http1_escape_target(const char *buf, size_t len, const fc_http1_head *head, uint32_t flags, fc_text *out)
 {
     static const char hex[] = "0123456789ABCDEF";
     size_t at = head->target.off, end = at + head->target.len;
@@ -122,7 +122,7 @@ void fc_http1_escape_target(const char *buf, size_t len, const fc_http1_head *he
         uint8_t c = (uint8_t)buf[at];
         if (c == '?')
             allowed = FC_BYTE_QUERY;
-        if (fc_byte_is(buf[at], allowed))
+        if (fc_byte_is(buf[at], allowed) || (c < 0x80 && !(flags & FC_HTTP1_ESCAPE_PUNCTUATION)))
             fc_text_put(out, buf + at, 1);
         else
             fc_text_put(out, (const char[]){'%', hex[c >> 4], hex[c & 15]}, 3);

@@ -274,20 +274,21 @@ static void test_malformed_request_reports_error_offset(void)
     expect_error(REQUEST, 0, "\r\n@@\r\nGET / HTTP/1.1\r\n", FC_HTTP1_BAD_METHOD);
     expect_error(REQUEST, 0, "@@\nGET / HTTP/1.1\r\n", FC_HTTP1_BAD_LINE_END);
     expect_error(REQUEST, 0, "GET @@ / HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "GET /a@@#b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "GET /a@@\\b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "GET /@@\xc3\xa5 HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
+    expect_error(REQUEST, 0, "GET /a@@#b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_BYTE);
+    expect_error(REQUEST, 0, "GET /a@@\\b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_BYTE);
+    expect_error(REQUEST, 0, "GET /@@\xc3\xa5 HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_BYTE);
     expect_error(REQUEST, 0, "GET @@* HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
     expect_error(REQUEST, 0, "OPTIONS @@** HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
     expect_error(REQUEST, 0, "GET @@a/b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
     expect_error(REQUEST, 0, "GET @@ftp://a/b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "GET http://@@/b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "GET http://@@?b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "GET http://u:@@p@a/b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "CONNECT a@@ HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "CONNECT a:@@ HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "CONNECT a:@@0 HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
-    expect_error(REQUEST, 0, "CONNECT @@/ HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
+    expect_error(REQUEST, 0, "GET http://@@/b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_HOST);
+    expect_error(REQUEST, 0, "GET http://@@?b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_HOST);
+    expect_error(REQUEST, 0, "GET http://u:@@p@a/b HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_HOST);
+    expect_error(REQUEST, 0, "CONNECT a@@ HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_HOST);
+    expect_error(REQUEST, 0, "CONNECT a:@@ HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_HOST);
+    expect_error(REQUEST, 0, "CONNECT a:@@0 HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_HOST);
+    expect_error(REQUEST, 0, "CONNECT @@/ HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_HOST);
+    expect_error(REQUEST, 0, "GET /@@\r\n", FC_HTTP1_BAD_VERSION);
     expect_error(REQUEST, 0, "GET / HTTP/@@x.1\r\n", FC_HTTP1_BAD_VERSION);
     expect_error(REQUEST, 0, "GET / @@http/1.1\r\n", FC_HTTP1_BAD_VERSION);
     expect_error(REQUEST, 0, "GET / @@\r\n", FC_HTTP1_BAD_VERSION);
@@ -310,7 +311,7 @@ static void test_malformed_request_reports_error_offset(void)
     expect_error(REQUEST, 0, "GET / HTTP/1.1\r\nHost: a\r\n@@\rX: y\r\n\r\n", FC_HTTP1_BAD_LINE_END);
     expect_error_at(REQUEST, 0, "GET / HTTP/1.1\r\nHost: a\r\nX: \0\r\n\r\n", 34, FC_HTTP1_BAD_FIELD_VALUE, 28);
     expect_error_at(REQUEST, 0, "GET / HTTP/1.1\r\nHo\0st: a\r\n\r\n", 28, FC_HTTP1_BAD_FIELD_NAME, 18);
-    expect_error_at(REQUEST, 0, "GET /\0 HTTP/1.1\r\nHost: a\r\n\r\n", 28, FC_HTTP1_BAD_TARGET, 5);
+    expect_error_at(REQUEST, 0, "GET /\0 HTTP/1.1\r\nHost: a\r\n\r\n", 28, FC_HTTP1_BAD_TARGET_BYTE, 5);
 }
 
 static void test_invalid_host_is_rejected(void)
@@ -450,7 +451,7 @@ static void test_each_lenient_parsing_flag_tolerates_only_the_http_violation_tha
     const char *t = "GET /<\xc3\xa5>\\?\xff\" HTTP/1.1\r\nHost: a\r\n\r\n";
     expect_valid(REQUEST, FC_HTTP1_LENIENT_TARGET_BYTES, t, &r);
     CHECK(span_is(t, r.head.path, "/<\xc3\xa5>\\") && span_is(t, r.head.query, "\xff\""));
-    expect_error(REQUEST, FC_HTTP1_LENIENT_TARGET_BYTES, "GET /@@# HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET);
+    expect_error(REQUEST, FC_HTTP1_LENIENT_TARGET_BYTES, "GET /@@# HTTP/1.1\r\n", FC_HTTP1_BAD_TARGET_BYTE);
     expect_valid(REQUEST, FC_HTTP1_LENIENT_REPEATED_LENGTH,
                  "GET / HTTP/1.1\r\nHost: a\r\nContent-Length: 5, 05\r\nContent-Length: 5\r\n\r\n", &r);
     CHECK(r.head.content_length == 5);

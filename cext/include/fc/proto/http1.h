@@ -36,6 +36,9 @@
  * keep-alive. */
 #define FC_HTTP1_LENIENT_RESPONSE 0x100u
 #define FC_HTTP1_LENIENT_STATUS 0x200u /* Accept statuses from 600 to 999. */
+/* Make fc_http1_escape_target also encode the punctuation that LENIENT_TARGET_BYTES allows. This does not affect which
+ * input is accepted. */
+#define FC_HTTP1_ESCAPE_PUNCTUATION 0x400u
 /* Disable SIMD scanning. This does not affect which input is accepted. */
 #define FC_HTTP1_NO_SIMD 0x80000000u
 
@@ -46,7 +49,9 @@
 typedef enum fc_http1_error {
     FC_HTTP1_OK = 0,
     FC_HTTP1_BAD_METHOD,
-    FC_HTTP1_BAD_TARGET,
+    FC_HTTP1_BAD_TARGET,          /* The target has none of the forms of RFC 9112 3.2 that its method allows. */
+    FC_HTTP1_BAD_TARGET_BYTE,     /* The target contains a byte that must be percent-encoded. */
+    FC_HTTP1_BAD_TARGET_HOST,     /* The authority in the target is not host[:port]. */
     FC_HTTP1_BAD_VERSION,         /* The version does not have the form HTTP/<digit>.<digit>. */
     FC_HTTP1_UNSUPPORTED_VERSION, /* The HTTP version is well-formed, but not 1.0 or 1.1 (status 505). */
     FC_HTTP1_BAD_STATUS,          /* The status is not 100 to 599, or a 101 response lacks upgrade headers. */
@@ -197,9 +202,9 @@ typedef struct fc_http1_head {
     uint32_t error_at;     /* Offset of the invalid byte; 0 for a missing header or a forbidden body. */
 } fc_http1_head;
 
-/* Writes the request head buf[0..len), which was parsed into `head`, with the bytes that only
- * FC_HTTP1_LENIENT_TARGET_BYTES allows percent-encoded. */
-void fc_http1_escape_target(const char *buf, size_t len, const fc_http1_head *head, fc_text *out);
+/* Copy the head of `len` bytes to `out`, and percent-encode the bytes over 0x7F in its target. `flags` may contain
+ * FC_HTTP1_ESCAPE_PUNCTUATION. */
+void fc_http1_escape_target(const char *buf, size_t len, const fc_http1_head *head, uint32_t flags, fc_text *out);
 
 /* Parses a request head in buf[0..len) and validates its framing and Host. Returns its length including the empty line,
  * FC_HTTP1_PARTIAL or FC_HTTP1_ERROR. One empty line before the request line is skipped (RFC 9112 2.2).
