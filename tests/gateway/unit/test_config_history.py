@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.runtime import file_watch
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import changes_needing_new_workers
-from fastcore_services.gateway.reload import file_watch
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield
 from fastcore_services.gateway.reload.compiler import handle_request
 from fastcore_services.gateway.reload.history import History

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 
 from fastcore import __version__
+from fastcore_services.cli.commands.process_flags import reject_unused_process_flags
 from fastcore_services.common.runtime.container_init import discard_signal, run_under_init
 from fastcore_services.common.runtime.exits import CONFIG, EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
 
@@ -121,6 +122,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = sys.argv[1:] if argv is None else argv
     try:
         arguments = parser(args).parse_args(args)
+        reject_unused_process_flags(arguments)
         if argv is None:
             gc.freeze()
             gc.enable()

@@ -2,33 +2,31 @@
 
 import contextlib
 import functools
-import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path as FilePath
-from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.proxy.limits import window_table_size
 from fastcore.reactor import connection_limit
 from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.config.referenced_files import describe_error, file_version, root_only_files
+from fastcore_services.common.config.referenced_files import describe_error, file_version
 from fastcore_services.common.config.settings_file import read_settings
+from fastcore_services.common.config.user import check_installation
 from fastcore_services.common.runtime import accepted_files
+from fastcore_services.common.runtime.file_watch import MasterWatch
 from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
-from fastcore_services.common.runtime.privileges import Account, RootOnlyFiles, acting_as
+from fastcore_services.common.runtime.privileges import Account, acting_as
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.common.runtime.shared_region import SPAN_BYTES, size_region
+from fastcore_services.common.runtime.worker_account import switch_account, verify_installation, watched_tls_files
 from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.hook_import import forget_imports
-from fastcore_services.gateway.config.loader import worker_account
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
-from fastcore_services.gateway.config.user import account_of, check_installation
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield, verify_revocations_move
-from fastcore_services.gateway.reload.file_watch import MasterWatch
 from fastcore_services.gateway.reload.history import History, private_history
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.service import GatewayApp
@@ -51,29 +49,20 @@ def plan(launch: Launch) -> Plan:
 
     Raises InvalidSettingsError or FileError if the settings are invalid or cannot be read.
     """
-    account = _first_account(launch.file) if launch.directory is None else None
-    if account is not None:
-        return _plan_for_account(launch, account)
-    result, settings, _ = _plan(launch, drops_root=False)
-    wanted = account_of(dict(settings))
-    if wanted and not launch.is_reload and (wanted.uid, wanted.gid) != (os.geteuid(), os.getegid()):
-        raise InvalidSettingsError(
-            "user: to change the user or group, root must start the gateway and name another user"
-        )
-    return result
+    if launch.account is not None:
+        return _plan_for_account(launch, launch.account)
+    return _plan(launch, drops_root=False)[0]
 
 
 def _plan_for_account(launch: Launch, account: Account) -> Plan:
     """Return the plan of a root master whose workers run as `account`."""
     versions = {launch.file: file_version(launch.file)} if launch.file else {}
     with acting_as(account) as files:
-        for _, message in check_installation(account, launch.file):
-            raise InvalidSettingsError(f"user: {message}")
+        verify_installation(launch)
         result, settings, history = _plan(launch, drops_root=True)
-    os.setgroups(account.groups)  # gunicorn sets the workers' user and group, but they inherit these.
     watched = versions | files.versions if settings.reload.watch else {}
-    tls_files = _watched_tls_files(settings, files)
-    watched |= {file: files.versions.get(file) or file_version(file) for file in tls_files}
+    tls_files = watched_tls_files(settings, files)
+    watched |= tls_files
 
     def propose(changed: set[str]) -> bool:
         """Pass an edit of the config file to the running workers, if it needs nothing else from root."""
@@ -90,7 +79,7 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
             if (
                 not changes_needing_new_workers(settings, new)
                 and new_files.contents | {launch.file: b""} == files.contents | {launch.file: b""}
-                and _watched_tls_files(new, new_files) == tls_files
+                and watched_tls_files(new, new_files).keys() == tls_files.keys()
             ):
                 history.propose(compiled)
                 proposed = compiled
@@ -98,26 +87,9 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
             accepted_files.save({launch.file: proposed.text.encode()})
         return proposed is not None
 
-    def load() -> Any:
-        os.environ.update(account.environment())
-        root_only_files.update(files.contents)
-        return result.load()
-
-    return replace(
-        result,
-        options={**result.options, "user": account.uid, "group": account.gid},
-        load=load,
-        restart_only={**result.restart_only, "auth.revocations": settings.auth.revocations},
-        on_commit=acting_as(account)(result.on_commit),
-        on_refusal=acting_as(account)(result.on_refusal),
-        needs_reload=MasterWatch(watched, versions | files.versions, propose, history.has_proposal).needs_reload,
-    )
-
-
-def _watched_tls_files(settings: Gateway, root_only: RootOnlyFiles) -> set[str]:
-    """Return all files of the TLS blocks that have a root-only file."""
-    blocks = filter(None, (settings.tls, settings.control_tls))
-    return {file for tls in blocks if root_only.versions.keys() & tls.files() for file in tls.files()}
+    result = replace(result, restart_only={**result.restart_only, "auth.revocations": settings.auth.revocations})
+    watch = MasterWatch(watched, versions | files.versions, propose, history.has_proposal)
+    return switch_account(result, account, files, watch)
 
 
 def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
@@ -183,7 +155,5 @@ def _history_errors() -> Iterator[None]:
 
 # Cached, so that the master process uses the same temporary config history after every reload.
 _private_history = functools.cache(private_history)
-# Cached, so that a reload which changes `user` is still loaded, and then refused, as the original user.
-_first_account = functools.cache(worker_account)
 
 SERVICE = ServiceDescriptor("gateway", checked, Gateway.addresses, plan, http_setting="listen", watches_files=True)

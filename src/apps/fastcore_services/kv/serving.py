@@ -8,17 +8,16 @@ from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.runtime.worker_account import load_plan, prepare_directory, verify_unprivileged
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.kv.service import KvApp
 
 
-def plan(launch: Launch) -> Plan:
-    """Load the settings, and return the gunicorn options and application loader with which to start the node.
-
-    Raises InvalidSettingsError or FileError if the settings are invalid or cannot be read.
-    """
-    settings = checked(launch.file, launch.flags).settings
-    assert settings is not None
+def plan(launch: Launch, settings: Kv) -> Plan:
+    """Return the gunicorn options, log settings and application loader. Raises InvalidSettingsError."""
+    prepare_directory(launch, "data", settings.data)
+    # The worker binds the UDP socket for gossip on this port.
+    verify_unprivileged(launch, "peer_listen", [settings.peer_listen] if settings.is_clustered else [])
     load = functools.partial(KvApp, settings, launch.file, launch.flags)
     resources = ResourceLimits("kv", available_cpus(), 1, "fixed", settings.limits, "clients", connection_limit())
     return Plan(
@@ -35,7 +34,7 @@ SERVICE = ServiceDescriptor(
     "kv",
     checked,
     Kv.addresses,
-    plan,
+    functools.partial(load_plan, checked, plan),
     http_setting="control",
     single_worker=True,
     connections_setting=("limits", "clients"),

@@ -11,6 +11,7 @@ from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.common.runtime.shared_region import SPAN_BYTES, size_region
+from fastcore_services.common.runtime.worker_account import load_plan, prepare_directory
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
@@ -59,13 +60,10 @@ def table_bytes(settings: Realtime) -> int:
     return ring + 2 * (memory.history + memory.idempotency) + presence + counts_bytes(settings) + SPAN_BYTES
 
 
-def plan(launch: Launch) -> Plan:
-    """Load the settings and return the startup plan: gunicorn options, log settings and the app factory.
-
-    Raises InvalidSettingsError or FileError.
-    """
-    settings = checked(launch.file, launch.flags).settings
-    assert settings is not None
+def plan(launch: Launch, settings: Realtime) -> Plan:
+    """Return the gunicorn options, log settings and application loader. Raises InvalidSettingsError."""
+    if settings.collab is not None and settings.collab.directory is not None:
+        prepare_directory(launch, "collab.directory", settings.collab.directory)
     workers = worker_count(settings)
     source = "configured" if settings.workers else f"one per CPU, at most {WORKERS_MAX}"
     size_region(workers, table_bytes(settings))
@@ -85,4 +83,6 @@ def _load(settings: Realtime, launch: Launch) -> RealtimeApp:
     return RealtimeApp(apply_file_limit(settings), launch.file, launch.flags)
 
 
-SERVICE = ServiceDescriptor("realtime", checked, Realtime.addresses, plan, http_setting="listen")
+SERVICE = ServiceDescriptor(
+    "realtime", checked, Realtime.addresses, functools.partial(load_plan, checked, plan), http_setting="listen"
+)

@@ -8,18 +8,17 @@ from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.tasks.config import checked
+from fastcore_services.common.runtime.worker_account import load_plan, prepare_directory, verify_unprivileged
+from fastcore_services.tasks.config import Tasks, checked
 from fastcore_services.tasks.service import TasksApp
 
 
-def plan(launch: Launch) -> Plan:
-    """Load the settings and return the startup plan: gunicorn options, log settings and the app factory.
-
-    Raises InvalidSettingsError or FileError.
-    """
-    settings = checked(launch.file, launch.flags).settings
-    assert settings is not None
+def plan(launch: Launch, settings: Tasks) -> Plan:
+    """Return the gunicorn options, log settings and application loader. Raises InvalidSettingsError."""
     is_embedded = settings.store is None
+    if is_embedded:
+        prepare_directory(launch, "data", settings.data)
+    verify_unprivileged(launch, "grpc.listen", settings.grpc.listen)
     return Plan(
         service_options("tasks", settings, workers=1, connections=settings.limits.connections),
         LogSettings.of(settings),
@@ -35,7 +34,7 @@ SERVICE = ServiceDescriptor(
     "tasks",
     checked,
     lambda settings: (*settings.addresses(), *settings.grpc.listen),
-    plan,
+    functools.partial(load_plan, checked, plan),
     http_setting="control",
     single_worker=True,
 )

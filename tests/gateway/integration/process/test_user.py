@@ -1,17 +1,14 @@
 """Dropping root with `user` (G32)."""
 
 import contextlib
-import ctypes
 import json
 import os
-import pwd
 import re
 import signal
 import socket
 import ssl
 import subprocess
 import sys
-import tempfile
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -19,46 +16,22 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import trustme
 
 from tests.support.gateway.pebble import Pebble
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
-from tests.support.processes import ROOT, children
+from tests.support.processes import children
+from tests.support.unprivileged import NOBODY, assert_unprivileged, home_directory, issue, prepare_master
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
-NOBODY = pwd.getpwnam("nobody")
-CLONE_NEWNS, MS_BIND, MS_REC, MS_PRIVATE = 0x20000, 0x1000, 0x4000, 0x40000
-LIBC = ctypes.CDLL(None)
-
-
-def prepare_master() -> None:
-    """Add a supplementary group. If Python or fastcore is below a private directory, expose it in a mount namespace."""
-    os.setgroups([0, 4])
-    needed = (Path(sys.base_prefix), ROOT)
-    if private := {parent for path in needed for parent in path.parents if not parent.stat().st_mode & 0o001}:
-        assert LIBC.unshare(CLONE_NEWNS) == 0 and LIBC.mount(None, b"/", None, MS_REC | MS_PRIVATE, None) == 0
-        sources = {path: os.open(path, os.O_PATH) for path in needed}
-        for parent in sorted(private, reverse=True):
-            assert LIBC.mount(b"tmpfs", bytes(parent), b"tmpfs", 0, b"mode=755") == 0
-        for path, fd in sources.items():
-            path.mkdir(parents=True, exist_ok=True)
-            assert LIBC.mount(b"/proc/self/fd/%d" % fd, bytes(path), None, MS_BIND, None) == 0
-
 
 @pytest.fixture
 def home() -> Iterator[Path]:
-    """A readable directory with the root-only subdirectory `private`, and `own`, which belongs to the user."""
-    with tempfile.TemporaryDirectory() as name:
-        (directory := Path(name)).chmod(0o755)
-        (directory / "private").mkdir(0o700)
-        (directory / "private/secret").write_text("secret")
-        (directory / "own").mkdir()
-        os.chown(directory / "own", NOBODY.pw_uid, NOBODY.pw_gid)
+    with home_directory() as directory:
         yield directory
 
 
@@ -69,13 +42,6 @@ def running(directory: Path, settings: str, **options: Any) -> Iterator[Gateway]
         yield gateway
     finally:
         gateway.stop()
-
-
-def issue(file: Path) -> str:
-    certificate = trustme.CA().issue_cert("a.test")
-    certificate.private_key_and_cert_chain_pem.write_to_path(file.with_suffix(".new"))
-    file.with_suffix(".new").replace(file)
-    return certificate.cert_chain_pems[0].bytes().decode()
 
 
 def put(gateway: Gateway, settings: str, query: str = "?save=false") -> int:
@@ -116,11 +82,7 @@ def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Pa
         (worker,) = children(gateway.process.pid)
         (helper,) = children(worker)
         for pid in (worker, helper):
-            status = {
-                line.split()[0]: set(line.split()[1:]) for line in Path(f"/proc/{pid}/status").read_text().splitlines()
-            }
-            assert status["Uid:"] == {str(NOBODY.pw_uid)} and status["CapPrm:"] == {"0" * 16}
-            assert status["Gid:"] == status["Groups:"] == {str(NOBODY.pw_gid)}
+            assert_unprivileged(pid)
         os.kill(worker, signal.SIGKILL)
         eventually(lambda: worker not in children(gateway.process.pid), "the worker has exited")
         assert gateway.request(get()).body == b"put"

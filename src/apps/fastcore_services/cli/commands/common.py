@@ -34,7 +34,7 @@ def command(
 def add_service_flags(parser: argparse.ArgumentParser, config_variable: str) -> None:
     """Add the --config, --workers, --listen and --control flags to `parser`."""
     parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (or environment {config_variable})")
-    parser.add_argument("--workers", metavar="N", help="number of worker processes, or `auto` for one per CPU")
+    parser.add_argument("-w", "--workers", metavar="N", help="number of worker processes, or `auto` for one per CPU")
     add_listen_flag(parser)
     parser.add_argument(
         "--control", metavar="ADDRESS", help="address of the control plane (health checks, metrics, web console)"
@@ -42,9 +42,14 @@ def add_service_flags(parser: argparse.ArgumentParser, config_variable: str) -> 
 
 
 def add_listen_flag(parser: argparse.ArgumentParser) -> None:
-    """Add the repeatable --listen flag to `parser`."""
+    """Add the repeatable --listen flag to `parser`, with gunicorn's names for it as aliases."""
     parser.add_argument(
-        "--listen", metavar="ADDRESS", action="append", help="host:port, [ipv6]:port or unix:/path; may be repeated"
+        "--listen",
+        "-b",
+        "--bind",
+        metavar="ADDRESS",
+        action="append",
+        help="host:port, [ipv6]:port or unix:/path; may be repeated",
     )
 
 

@@ -4,6 +4,7 @@ import argparse
 
 from fastcore_services.cli.commands import gateway_explain
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
+from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
 from fastcore_services.gateway.serving import CONFIG_VARIABLE, SERVICE
 
@@ -21,8 +22,9 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser = command(subparsers, "gateway", "Run the API gateway.", EXAMPLES)
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)
+    add_process_flags(parser)
     gateway_explain.add(parser.add_subparsers(metavar="[SUBCOMMAND]"))
 
 
 def run(arguments: argparse.Namespace) -> int:
-    return run_service(SERVICE, arguments.config, flags(arguments))
+    return run_service(SERVICE, arguments, flags(arguments))

@@ -9,10 +9,11 @@ from ipaddress import ip_address
 from fastcore_services.cli.commands.common import command, flags, parse_argument
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.base import field_token
+from fastcore_services.common.config.user import worker_account
 from fastcore_services.common.runtime.exits import OK, USAGE, CommandError
 from fastcore_services.common.runtime.privileges import acting_as
 from fastcore_services.gateway.config import checked
-from fastcore_services.gateway.config.loader import worker_account
+from fastcore_services.gateway.config.loader import PREFIX
 from fastcore_services.gateway.explain.request import build_request, parse_header, parse_url
 from fastcore_services.gateway.serving import CONFIG_VARIABLE
 
@@ -76,7 +77,7 @@ def run(arguments: argparse.Namespace) -> int:
         )
     except ValueError as error:
         raise CommandError(str(error), USAGE) from None
-    with acting_as(worker_account(file)):  # Static files must be readable by the workers.
+    with acting_as(worker_account(PREFIX, file, None)):  # Static files must be readable by the workers.
         sections = explain_file(loaded, request).sections
     for title, lines in sections.items():
         print(f"{title}:", *lines, sep="\n  ")

@@ -3,6 +3,7 @@
 import argparse
 
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
+from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
 from fastcore_services.cli.kv import (
     backup,
@@ -56,6 +57,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         help="consistency level of reads in a cluster (linearizable)",
     )
     parser.set_defaults(run=run)
+    add_process_flags(parser)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     for subcommand in (setup, convert, bootstrap, status, verify, repair, remove, cluster, bench, backup, importer):
         subcommand.add(commands)
@@ -63,4 +65,4 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def run(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv` and return its exit status."""
-    return run_service(SERVICE, arguments.config, flags(arguments, "data", "write", "read"))
+    return run_service(SERVICE, arguments, flags(arguments, "data", "write", "read"))

@@ -4,6 +4,7 @@ import argparse
 
 from fastcore_services.cli.commands import realtime_migrate
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
+from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
 from fastcore_services.realtime.config.settings import CONFIG_VARIABLE
 from fastcore_services.realtime.serving import SERVICE
@@ -23,8 +24,9 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser = command(subparsers, "realtime", "Run the real-time server (Centrifugo and Yjs protocols).", EXAMPLES)
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)
+    add_process_flags(parser)
     realtime_migrate.add(parser.add_subparsers(title="commands", metavar="COMMAND"))
 
 
 def run(arguments: argparse.Namespace) -> int:
-    return run_service(SERVICE, arguments.config, flags(arguments))
+    return run_service(SERVICE, arguments, flags(arguments))

@@ -1,5 +1,6 @@
 """Runs one of the four services in the foreground."""
 
+import argparse
 import itertools
 import logging
 import os
@@ -7,8 +8,11 @@ from dataclasses import replace
 from typing import Any
 
 from fastcore import logformat, logstream
+from fastcore_services.cli.commands.process_flags import process_flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
+from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.service_settings import Flags
+from fastcore_services.common.config.user import account_of, worker_account
 from fastcore_services.common.runtime import accepted_files, listeners, process_log
 from fastcore_services.common.runtime.exits import OK
 from fastcore_services.common.runtime.gunicorn_app import ServiceApplication
@@ -18,11 +22,11 @@ from fastcore_services.common.runtime.service_descriptor import Launch, ServiceD
 log = logging.getLogger("fastcore")
 
 
-def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags) -> int:
+def run_service(service: ServiceDescriptor[Any], arguments: argparse.Namespace, flags: Flags) -> int:
     """Run `service` until it is stopped. Raises CommandError if its settings are wrong or an address is taken."""
     process_log.install()
-    file = file or os.environ.get(service.config_variable)
-    launches = (Launch(file, flags, is_reload=number > 0) for number in itertools.count())
+    file = arguments.config or os.environ.get(service.config_variable)
+    flags = {**flags, **process_flags(arguments)}
     with translate_settings_errors(), accepted_files.restoring() as restored:
         if restored:
             log.warning(
@@ -32,9 +36,19 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
         loaded = service.load_settings(file, flags)
         settings: Any = loaded.settings
         logformat.configure(settings.log_level, settings.log_format)
+        account = worker_account(service.prefix, file, flags)
+        wanted = account or account_of(dict(settings))
+        if account is None and wanted and (wanted.uid, wanted.gid) != (os.geteuid(), os.getegid()):
+            raise InvalidSettingsError(
+                "user: to change the user or group, root must start the service and name another user"
+            )
+        launches = (Launch(file, flags, is_reload=number > 0, account=account) for number in itertools.count())
         if not listeners.is_inherited():
             listeners.probe(service.addresses(settings))
-        application = ServiceApplication(lambda: _plan(service, next(launches)), single_worker=service.single_worker)
+        umask = arguments.process_umask or 0
+        application = ServiceApplication(
+            lambda: _plan(service, next(launches), umask), single_worker=service.single_worker
+        )
     logstream.install()
     for warning in loaded.warnings:
         log.warning("%s", warning)
@@ -42,7 +56,7 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
     return OK
 
 
-def _plan(service: ServiceDescriptor[Any], launch: Launch) -> Plan:
+def _plan(service: ServiceDescriptor[Any], launch: Launch, umask: int) -> Plan:
     """Return the service's plan, and arrange for the files that it is based on to be saved when it becomes active."""
     with accepted_files.recording() as files:
         plan = service.plan(launch)
@@ -55,4 +69,4 @@ def _plan(service: ServiceDescriptor[Any], launch: Launch) -> Plan:
         plan.on_commit()
         accepted_files.save(files)
 
-    return replace(plan, on_commit=commit)
+    return replace(plan, options={**plan.options, "umask": umask}, on_commit=commit)

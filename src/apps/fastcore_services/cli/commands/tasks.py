@@ -3,6 +3,7 @@
 import argparse
 
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
+from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
 from fastcore_services.cli.tasks import backup, migrate
 from fastcore_services.tasks.config import CONFIG_VARIABLE
@@ -30,10 +31,11 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.add_argument("--control", metavar="ADDRESS", help="address of the HTTP API, web console and metrics")
     parser.add_argument("--grpc", metavar="ADDRESS", help="also serve gRPC on this address, e.g. 127.0.0.1:7421")
     parser.set_defaults(run=run)
+    add_process_flags(parser)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     backup.add(commands)
     migrate.add(commands)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    return run_service(SERVICE, arguments.config, flags(arguments, "data", "store", "grpc"))
+    return run_service(SERVICE, arguments, flags(arguments, "data", "store", "grpc"))

@@ -11,11 +11,14 @@ from fastcore.logformat import LogFormat, LogLevel
 from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, Section, short_for
 from fastcore_services.common.config.console import INSTANCES_MAX, Instance, check_console
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
+from fastcore_services.common.config.referenced_files import root_reader
 from fastcore_services.common.config.settings_file import read_settings, read_token
 from fastcore_services.common.config.statsd import Statsd
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import SocketAddress
+from fastcore_services.common.config.user import account_of, check_created_files, worker_account
 from fastcore_services.common.config.yaml_source import Path, Problem
+from fastcore_services.common.runtime.privileges import acting_as
 
 
 class ProcessSettings(Section):
@@ -28,6 +31,10 @@ class ProcessSettings(Section):
     `console` on a terminal and `json` elsewhere."""
     pid_file: str | None = None
     """The file to which the master process writes its PID."""
+    user: str | int | None = None
+    """The user as which the workers and helpers run, if root starts the service. Changing it requires a restart."""
+    group: str | int | None = None
+    """The group of the workers and helpers, by default the primary group of `user`. Changing it requires a restart."""
     control: SocketAddress
     """Address of the control plane. Each service declares its own default."""
     control_tls: Tls | None = None
@@ -87,15 +94,28 @@ class ServiceSettings(Generic[Model]):
     ) -> Loaded[Model]:
         """Load and validate the settings. Errors are reported in `Loaded.problems`.
 
+        Root validates a config file with the rights of its `user`, because that opens files and may import hooks.
+
         Raises:
+            InvalidSettingsError: This process is root, and `user` does not exist or cannot be used safely.
             FileError: The config file cannot be read.
         """
+        with acting_as(worker_account(self._prefix, file, flags) if text is None else None):
+            return self._load(file, text, environ, flags)
+
+    def _load(
+        self, file: str | None, text: str | None, environ: Mapping[str, str] | None, flags: Flags | None
+    ) -> Loaded[Model]:
         environment = os.environ if environ is None else environ
         if text is None:
             text = read_settings(file) if file else ""
         name = file or ("<text>" if text else "")
         loaded = load(self._model, self._prefix, text=text, file=name, environ=environment, flags=flags)
-        findings = [*self._check_secrets(loaded.data), *self._partial_findings(loaded, environment)]
+        findings = [
+            *self._check_secrets(loaded.data),
+            *_check_account(loaded),
+            *self._partial_findings(loaded, environment),
+        ]
         if loaded.settings:
             loaded.settings = self._with_secrets(loaded, loaded.settings)
             findings += self._findings(loaded.settings, environment)
@@ -154,6 +174,16 @@ class ServiceSettings(Generic[Model]):
             if (file := attrgetter(f"{name}_file")(settings)) is not None:
                 settings = _replace(settings, name, read_token(loaded, file, f"{name}_file"))
         return settings
+
+
+def _check_account(loaded: Loaded[Any]) -> Iterator[Finding]:
+    try:
+        account = account_of(loaded.data)
+    except ValueError as error:
+        yield ("user",), str(error)
+    else:
+        if loaded.settings and account and root_reader.get():
+            yield from check_created_files(account, loaded.settings)
 
 
 def _replace(section: Model, dotted_name: str, value: object) -> Model:

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from fastcore import durable
 from fastcore_services.common.config.referenced_files import file_version, root_reader
 
 LINKS_MAX = 40  # The kernel's limit on symbolic links in one path.
@@ -99,6 +100,33 @@ def _effective_root() -> Iterator[None]:
         yield
     finally:
         os.seteuid(os.getuid())
+
+
+def can_write(path: Path) -> bool:
+    """Return whether the user of `acting_as` can write `path`, or create it if it is missing."""
+    return os.access(_nearest_existing(path), os.W_OK)
+
+
+def create_directory_for_user(path: Path) -> None:
+    """Create a missing directory for the user of `acting_as`, if only root can do that. Raises OSError.
+
+    Nothing is created if the user could redirect the path, or could not reach the result.
+    """
+    parent = _nearest_existing(path)
+    if parent == path or os.access(parent, os.W_OK) or not os.access(parent, os.X_OK) or find_writable(parent):
+        return
+    mask = os.umask(0o022)  # The user must be able to traverse the new parents, but not to modify them.
+    try:
+        with _effective_root():
+            durable.make_directory(path)
+            os.chown(path, os.getuid(), os.getgid(), follow_symlinks=False)
+            durable.sync(path)
+    finally:
+        os.umask(mask)
+
+
+def _nearest_existing(path: Path) -> Path:
+    return next(filter(os.path.lexists, (path, *path.parents)), path)
 
 
 def find_writable(path: str | Path, *, allow_sticky: bool = False) -> Path | None:

@@ -10,6 +10,7 @@ from fastcore_services.common.config.referenced_files import syncing_reads
 from fastcore_services.common.config.service_settings import Flags, Model
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.plan import Plan
+from fastcore_services.common.runtime.privileges import Account
 from fastcore_services.common.runtime.resource_limits import require_file_limit
 
 
@@ -27,6 +28,8 @@ class Launch:
 
     It is set when a worker loads the settings (under unmodified gunicorn), and is None when the master loads them.
     """
+    account: Account | None = None
+    """The account to which a root master switches its workers. A reload cannot change it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +52,14 @@ class ServiceDescriptor(Generic[Model]):
     """Whether running workers apply changes of the files that the config file refers to."""
 
     @property
+    def prefix(self) -> str:
+        """The prefix of the service's environment variables."""
+        return f"FASTCORE_{self.name.upper()}_"
+
+    @property
     def config_variable(self) -> str:
         """The environment variable that names the config file."""
-        return f"FASTCORE_{self.name.upper()}_CONFIG"
+        return f"{self.prefix}CONFIG"
 
     def plan(self, launch: Launch) -> Plan:
         """Load the service's settings, and return the gunicorn options and callbacks that run its workers.

@@ -1,22 +1,21 @@
 """Loads the gateway's settings and runs all validation checks."""
 
-import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path as FilePath
 from typing import Any, TypeVar
 
 from pydantic import ValidationError
 
 from fastcore_services.common.config.addresses import check_addresses
 from fastcore_services.common.config.base import Finding, Section, listed
-from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
+from fastcore_services.common.config.loader import Loaded
 from fastcore_services.common.config.referenced_files import root_reader
-from fastcore_services.common.config.service_settings import Flags, ServiceSettings
-from fastcore_services.common.config.settings_file import read_settings
+from fastcore_services.common.config.service_settings import ServiceSettings
 from fastcore_services.common.config.tls import check_control_tls
 from fastcore_services.common.config.tracing import check_tracing
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.config.yaml_source import Path
-from fastcore_services.common.runtime.privileges import Account, acting_as
+from fastcore_services.common.runtime.privileges import can_write
 from fastcore_services.gateway.config import provider_keys, validation
 from fastcore_services.gateway.config.acme import check_acme
 from fastcore_services.gateway.config.auth import Provider
@@ -31,7 +30,6 @@ from fastcore_services.gateway.config.redis import check_redis
 from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
-from fastcore_services.gateway.config.user import account_of, check_created_files, check_installation
 
 Kind = TypeVar("Kind", bound=Section)
 
@@ -66,13 +64,10 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         has_token = data.get("control_token") is not None or data.get("control_token_file") is not None
         yield from check_addresses(listen, tuple(each.address for each in tls.listen), control, has_token)
     yield from check_gateway_tls(tls)
-    try:
-        account = account_of(data)
-    except ValueError as error:
-        yield ("user",), str(error)
-    else:
-        if settings and account and root_reader.get():
-            yield from check_created_files(account, settings)
+    if settings and (revocations := settings.auth.revocations) and root_reader.get():
+        file = FilePath(revocations)
+        if not (can_write(file) and can_write(file.parent)):
+            yield ("auth", "revocations"), f"{settings.user} must be able to write {revocations} and its directory"
     if tls.acme is not None:
         yield from check_acme(tls.acme, bool(listen))
     if settings:
@@ -168,50 +163,5 @@ def _address(value: Any) -> Address | None:
         return None
 
 
-class _AccountSettings(Section):
-    """The settings that decide with whose rights the others are loaded."""
-
-    user: str | None = None
-    group: str | None = None
-
-
-def worker_account(file: str | None) -> Account | None:
-    """Return the account to which this process must switch the workers, or None if there is none or it is not root.
-
-    Raises:
-        InvalidSettingsError: The account does not exist, or cannot be used safely.
-        FileError: The config file cannot be read.
-    """
-    if os.geteuid() != 0:
-        return None
-    text = read_settings(file) if file else ""
-    loaded = load(_AccountSettings, PREFIX, text=text, file=file or "", environ=os.environ)
-    try:
-        account = account_of(loaded.data)
-    except ValueError as error:
-        raise InvalidSettingsError.of([loaded.problem(("user",), str(error))]) from None
-    if account is None or account.uid == 0:
-        return None
-    with acting_as(account):
-        findings = list(check_installation(account, file))
-    if findings:
-        raise InvalidSettingsError.of([loaded.problem(*finding) for finding in findings])
-    return account
-
-
-class _GatewaySettings(ServiceSettings[Gateway]):
-    def load(
-        self,
-        file: str | None = None,
-        *,
-        text: str | None = None,
-        environ: Mapping[str, str] | None = None,
-        flags: Flags | None = None,
-    ) -> Loaded[Gateway]:
-        """Load the settings. Root validates a config file with the rights of its `user`, because that imports hooks."""
-        with acting_as(worker_account(file) if text is None else None):
-            return super().load(file, text=text, environ=environ, flags=flags)
-
-
-_settings = _GatewaySettings(Gateway, PREFIX, secrets=["control_token", "metrics_token"], partial_findings=_findings)
+_settings = ServiceSettings(Gateway, PREFIX, secrets=["control_token", "metrics_token"], partial_findings=_findings)
 load_settings, checked = _settings.load, _settings.checked

@@ -470,10 +470,6 @@ class Gateway(ProcessSettings):
     """Number of worker processes. 0 or `auto` starts one per available CPU, considering CPU affinity and cgroup
     quotas.
     """
-    user: str | int | None = None
-    """The user as which the workers and helpers run, if root starts the gateway. Changing it requires a restart."""
-    group: str | int | None = None
-    """The group of the workers and helpers, by default the primary group of `user`. Changing it requires a restart."""
     access_log: Annotated[AccessLog, short_for("path")] = AccessLog()
     """Access log in JSON Lines format (see PROTOCOL.md): `off`, `-` for standard output, a file path, or a mapping."""
     audit_log: Annotated[str, Field(min_length=1)] = "-"

@@ -30,6 +30,7 @@ from fastcore_services.common.config.referenced_files import file_version, sync_
 from fastcore_services.common.config.settings_file import FileError, read_settings
 from fastcore_services.common.runtime import accepted_files, background, listeners
 from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.runtime.file_watch import WriterCheck
 from fastcore_services.common.runtime.plan import values_of, verify_unchanged
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.config.model import Route
@@ -38,7 +39,6 @@ from fastcore_services.gateway.data.plane import PREFIX, DataPlane
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.reload.compiler import Compiler
-from fastcore_services.gateway.reload.file_watch import WriterCheck
 from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError
 from fastcore_services.gateway.reload.htpasswd import find_changed_files, refresh_users
 from fastcore_services.gateway.reload.source import ConfigSource

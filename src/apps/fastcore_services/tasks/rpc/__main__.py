@@ -1,13 +1,16 @@
 """Entry point of the gRPC child process of `fastcore tasks` (see `process.py`).
 
-The first line of standard input holds the settings. End of input means that the broker has exited.
+The first line of standard input holds the settings, and the second the TLS files that only root can read. End of input
+means that the broker has exited.
 """
 
 import asyncio
+import json
 import os
 import signal
 import sys
 
+from fastcore_services.common.config.referenced_files import root_only_files
 from fastcore_services.common.runtime.helper_process import configure_helper_logging
 from fastcore_services.tasks.rpc.server import Server
 from fastcore_services.tasks.rpc.server_config import ServerSettings
@@ -27,10 +30,12 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     configure_helper_logging()
-    if not (line := sys.stdin.buffer.readline()).endswith(b"\n"):
+    settings, files = sys.stdin.buffer.readline(), sys.stdin.buffer.readline()
+    if not files.endswith(b"\n"):
         return  # The broker stopped before it sent the settings.
+    root_only_files.update({file: bytes.fromhex(data) for file, data in json.loads(files).items()})
     try:
-        asyncio.run(serve(ServerSettings.model_validate_json(line)))
+        asyncio.run(serve(ServerSettings.model_validate_json(settings)))
     except OSError as error:
         sys.exit(f"gRPC: {error}")
 

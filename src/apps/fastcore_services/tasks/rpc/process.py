@@ -17,6 +17,7 @@ from gevent import subprocess
 
 from fastcore.metrics import Metrics
 from fastcore.wsgi import WSGIServer
+from fastcore_services.common.config.referenced_files import root_only_files
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.helper_process import HelperProcess
 from fastcore_services.common.runtime.process_directory import create_process_directory
@@ -89,6 +90,9 @@ class GrpcProcess:
         )
         settings = server_settings(self._settings, self.socket.getsockname(), self._control_socket.getsockname())
         self._process.send_settings(settings)
+        tls = self._settings.grpc.tls
+        files = root_only_files.keys() & (tls.files() if tls else ())
+        self._process.send_settings({file: root_only_files[file].hex() for file in files})
         self._process.forward_log()
         return self._process.wait()
 

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from fastcore_services.gateway.reload import file_watch
+from fastcore_services.common.runtime import file_watch
 
 
 @pytest.mark.parametrize(

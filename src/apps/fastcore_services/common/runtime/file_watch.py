@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from fastcore_services.common.config.referenced_files import file_version
 
-log = logging.getLogger("fastcore.gateway")
+log = logging.getLogger("fastcore")
 
 WRITER_PAUSE_SECONDS_MAX = 60  # A limit is needed because NFS and SMB can refuse a lease even without a writer.
 PROPOSAL_SECONDS_MAX = 30  # The master replaces workers that have not handled a proposal within this time.
@@ -49,8 +49,8 @@ class MasterWatch:
         self,
         versions: dict[str, str],
         trusted: Iterable[str],
-        propose: Callable[[set[str]], bool],
-        has_proposal: Callable[[], bool],
+        propose: Callable[[set[str]], bool] = lambda changed: False,
+        has_proposal: Callable[[], bool] = lambda: False,
     ):
         self._versions, self._trusted = versions, set(trusted)
         self._propose, self._has_proposal = propose, has_proposal
