@@ -480,19 +480,10 @@ cdef class Proxy:
         """
         cdef _Table table = _Table.__new__(_Table)
         routes = list(routes)
-        if self.authenticator is None and any(route.auth is not None for route in routes):
-            raise ValueError(
-                "a route requires authentication, but this proxy has no authenticator; call use_auth() before "
-                "set_routes()"
-            )
-        if self.hooks is None and any(route.hooks is not None for route in routes):
-            raise ValueError(
-                "a route has hooks, but hooks are not enabled on this proxy; call use_hooks() before set_routes()"
-            )
-        if self.cache is None and any(route.cache is not None for route in routes):
-            raise ValueError(
-                "a route has a cache policy, but this proxy has no cache; call use_cache() before set_routes()"
-            )
+        for route in routes:
+            self.check_features(route)
+            if maybe_yield is not None:
+                maybe_yield()
         if limits is not None and limits.has_shared and self.quotas is None:
             raise RuntimeError(
                 "a rate limit is distributed, but distributed limits are not enabled on this proxy; call "
@@ -503,11 +494,28 @@ cdef class Proxy:
         table.retired = self.retired
         table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)
         if self.route_metrics is not None:
-            self.route_metrics.retain(routes)
+            self.route_metrics.retain(table.route_names)
         if fc_proxy_set_table(self.handle, table.table) < 0:
             raise MemoryError
         Py_INCREF(table)
         table.table.refs = 1
+
+    cdef int check_features(self, object route) except -1:
+        """Raise ValueError if `route` needs a feature that has not been enabled."""
+        if self.authenticator is None and route.auth is not None:
+            raise ValueError(
+                "a route requires authentication, but this proxy has no authenticator; call use_auth() before "
+                "set_routes()"
+            )
+        if self.hooks is None and route.hooks is not None:
+            raise ValueError(
+                "a route has hooks, but hooks are not enabled on this proxy; call use_hooks() before set_routes()"
+            )
+        if self.cache is None and route.cache is not None:
+            raise ValueError(
+                "a route has a cache policy, but this proxy has no cache; call use_cache() before set_routes()"
+            )
+        return 0
 
     def sweep(self):
         """Free the old route tables that no request uses any more.

@@ -54,10 +54,9 @@ cdef class _RouteMetrics:
                                           r.limited)
         return 0
 
-    cdef int retain(self, object routes) except -1:
-        """Forget the indexes of all routes except `routes`."""
-        names = ["#other", *[route.name for route in routes]]
-        self.cells = {name: self.cells[name] for name in names if name in self.cells}
+    cdef int retain(self, set names) except -1:
+        """Forget the indexes of all routes except those in `names`."""
+        self.cells = {name: cells for name, cells in self.cells.items() if name in names or name == "#other"}
         return 0
 
     cdef int register(self, fc_route *r) except -1:

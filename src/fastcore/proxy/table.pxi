@@ -15,6 +15,7 @@ cdef class _Table:
     cdef owned_table owned
     cdef fc_route_table *table
     cdef list references
+    cdef set route_names
     # The proxy's list of route tables that can be freed. This table adds itself once no request uses it.
     cdef list retired
     cdef _Policies policies
@@ -35,12 +36,22 @@ cdef class _Table:
                   object maybe_yield) except -1:
         cdef uint32_t i, n, next_branch, next_mirror, matchable = len(routes)
         self.references = [limits]
+        self.route_names = set()
         # Put all routes into one C array: first those that the router matches, then the branches of traffic splits, and
         # then the routes for mirrored requests.
-        mirrored = [route.mirror.route for route in routes if route.mirror is not None]
-        routes = routes + [share for route in routes if route.split is not None for _, share in route.split.shares]
-        next_branch, next_mirror = matchable, len(routes)
-        routes = routes + mirrored
+        branches, mirrored, branching = [], [], []
+        for i, route in enumerate(routes):
+            self.route_names.add(route.name)
+            if route.split is not None:
+                branches += [share for _, share in route.split.shares]
+            if route.mirror is not None:
+                mirrored.append(route.mirror.route)
+            if route.split is not None or route.mirror is not None:
+                branching.append(i)
+            if maybe_yield is not None:
+                maybe_yield()
+        next_branch, next_mirror = matchable, matchable + len(branches)
+        routes = routes + branches + mirrored
         n = len(routes)
         self.table.router = fc_router_ref(router.table)
         self.table.release = _release_table
@@ -59,13 +70,15 @@ cdef class _Table:
                 proxy.register_route_metrics(&self.table.routes[i], routes[i].name, routes[i].upstream)
             if maybe_yield is not None:
                 maybe_yield()
-        for i in range(matchable):
+        for i in branching:
             if routes[i].split is not None:
                 self.table.routes[i].split = self.split(routes[i], &self.table.routes[next_branch])
                 next_branch += len(routes[i].split.shares)
             if routes[i].mirror is not None:
                 self.table.routes[i].mirror = self.mirror(routes[i], &self.table.routes[next_mirror])
                 next_mirror += 1
+            if maybe_yield is not None:
+                maybe_yield()
         return 0
 
     cdef fc_mirror *mirror(self, object route, fc_route *target) except NULL:

@@ -5,12 +5,19 @@ import time
 
 import gevent.hub
 
+# After the event loop has been busy, the next slice lasts this fraction of that time, up to STRETCHED_SECONDS_MAX.
+BUSY_FRACTION = 0.25
+STRETCHED_SECONDS_MAX = 0.001
+
 
 class TimeSlicer:
-    """A callable that yields to the event loop once `seconds` have passed. Call it between steps of long work."""
+    """A callable that yields to the event loop once `seconds` have passed. Call it between steps of long work.
+
+    Slices grow with the loop's own iterations, so that even very short ones finish the work on a saturated worker.
+    """
 
     def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
+        self._seconds = self._seconds_min = seconds
         self._hub = gevent.get_hub()
         self._started = time.perf_counter()
 
@@ -19,9 +26,10 @@ class TimeSlicer:
         self._started = time.perf_counter()
 
     def __call__(self) -> None:
-        if time.perf_counter() - self._started > self._seconds:
+        if (now := time.perf_counter()) - self._started > self._seconds:
             # Yield with a zero-length timer, so that pending I/O is handled. gevent.sleep(0) would resume before the
             # event loop has polled its sockets.
             with contextlib.closing(self._hub.loop.timer(0)) as timer:
                 self._hub.wait(timer)
             self.begin()
+            self._seconds = max(self._seconds_min, min((self._started - now) * BUSY_FRACTION, STRETCHED_SECONDS_MAX))

@@ -2,6 +2,7 @@
 
 import ast
 import difflib
+import functools
 import inspect
 import itertools
 import re
@@ -46,13 +47,24 @@ class Section(MaskableModel):
         return schema
 
     # The gateway compares settings by their pickled bytes. Sets iterate in a different order in each process, so sort
-    # the set of field names to make equal settings pickle identically.
+    # the set of field names to make equal settings pickle identically. Unset fields are omitted, which makes a typical
+    # route several times smaller, and lets all unpickled sections share their default values.
     def __getstate__(self) -> dict[Any, Any]:
-        state = super().__getstate__()
-        return {**state, "__pydantic_fields_set__": sorted(state["__pydantic_fields_set__"])}
+        state, defaults = super().__getstate__(), _defaults(type(self))
+        given = state["__pydantic_fields_set__"]
+        values = {name: value for name, value in self.__dict__.items() if name in given or value != defaults[name]}
+        return {**state, "__dict__": values, "__pydantic_fields_set__": sorted(given)}
 
     def __setstate__(self, state: dict[Any, Any]) -> None:
-        super().__setstate__({**state, "__pydantic_fields_set__": set(state["__pydantic_fields_set__"])})
+        values = _defaults(type(self)) | state["__dict__"]
+        given = set(state["__pydantic_fields_set__"])
+        super().__setstate__({**state, "__dict__": values, "__pydantic_fields_set__": given})
+
+
+@functools.cache
+def _defaults(model: type[BaseModel]) -> dict[str, Any]:
+    """Return each field's default. It is a marker that equals no value if the field is required or has a factory."""
+    return {name: field.default for name, field in model.model_fields.items()}
 
 
 def _attribute_docstrings(model: type[BaseModel]) -> Iterator[tuple[str, str]]:

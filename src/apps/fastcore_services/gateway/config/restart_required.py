@@ -61,7 +61,7 @@ def _differing(old: Section, new: Section, prefix: str) -> list[str]:
         path = prefix + name
         before: Any = getattr(old, name)
         after: Any = getattr(new, name)
-        if before == after or path in LIVE:
+        if path in LIVE or before == after:
             continue
         if isinstance(before, Section) and isinstance(after, Section) and any(n.startswith(f"{path}.") for n in LIVE):
             paths += _differing(before, after, f"{path}.")

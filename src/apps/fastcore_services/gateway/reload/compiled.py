@@ -4,6 +4,7 @@ Validating 5,000 routes takes a second, so it is done once, outside the workers.
 lets a worker recognize unchanged routes by their bytes and skip them.
 """
 
+import functools
 import hashlib
 import os
 import pickle
@@ -47,8 +48,7 @@ class Compiled:
 
     def general_settings(self) -> Gateway:
         """Return the settings without routes. The cost does not depend on the number of routes."""
-        settings: Gateway = pickle.loads(self.general)  # noqa: S301
-        return settings
+        return _unpickle_general(self.general)
 
     def settings(
         self, route_cache: Mapping[bytes, Route], maybe_yield: YieldCallback
@@ -69,6 +69,12 @@ class Compiled:
             routes.append(route)
             maybe_yield()
         return self.general_settings().model_copy(update={"routes": tuple(routes)}), by_bytes
+
+
+@functools.lru_cache(maxsize=2)  # A reload needs the old and the new settings several times.
+def _unpickle_general(data: bytes) -> Gateway:
+    settings: Gateway = pickle.loads(data)  # noqa: S301
+    return settings
 
 
 @syncing_reads()

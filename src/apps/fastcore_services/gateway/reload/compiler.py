@@ -9,6 +9,7 @@ import dataclasses
 import os
 import pickle
 import sys
+import time
 from typing import Any
 
 import gevent
@@ -28,10 +29,12 @@ from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.privileged import check_unprivileged
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, compile_text, no_yield
+from fastcore_services.gateway.reload.idle_priority import StarvedError, idle_priority
 
 TIMEOUT_SECONDS = 60.0
 IDLE_SECONDS = 30.0
-NICE = 19  # The lowest priority, so that validation does not slow down requests.
+# After the helper has been starved of CPU time, it runs at the worker's priority for this long.
+NORMAL_PRIORITY_SECONDS = 30.0
 
 
 class Compiler:
@@ -45,6 +48,7 @@ class Compiler:
         self._process: Any = None
         self._lock = gevent.lock.RLock()
         self._idle_timer: Any = None
+        self._normal_priority_until = 0.0
 
     def compile(self, text: str) -> Compiled:
         """Validate and serialize the settings in `text`.
@@ -101,7 +105,7 @@ class Compiler:
                 with gevent.Timeout(
                     TIMEOUT_SECONDS, TimeoutError(f"config validation timed out after {TIMEOUT_SECONDS:g} s")
                 ):
-                    response = self._exchange((operation, text, self._file, self._flags))
+                    response = self._execute((operation, text, self._file, self._flags))
             except BaseException:
                 # Kill the validation process, because the next call could otherwise read the rest of this call's
                 # response.
@@ -112,9 +116,28 @@ class Compiler:
             raise response
         return response
 
-    def _exchange(self, request: object) -> Any:
+    def _execute(self, request: object) -> Any:
+        """Execute `request` with spare CPU time only, or at normal priority if there is too little of it."""
+        if time.monotonic() >= self._normal_priority_until:
+            try:
+                with idle_priority(self._ensure_process()):
+                    return self._exchange(request)
+            except StarvedError:
+                # An unprivileged process cannot raise the helper's priority again, so replace it. Do not wait for the
+                # old one, which needs CPU time even to exit.
+                gevent.spawn(_stop, self._process)
+                self._process = None
+                self._normal_priority_until = time.monotonic() + NORMAL_PRIORITY_SECONDS
+        self._ensure_process()
+        return self._exchange(request)
+
+    def _ensure_process(self) -> int:
+        """Start the helper unless it is running, and return its process ID."""
         if self._process is None or self._process.poll() is not None:
             self._process = HelperProcess(__name__, *sys.path, stdout=subprocess.PIPE)
+        return int(self._process.pid)
+
+    def _exchange(self, request: object) -> Any:
         try:
             pickle.dump((root_only_files, request), self._process.stdin, PROTOCOL)
             self._process.stdin.flush()
@@ -126,8 +149,12 @@ class Compiler:
     def _kill_process(self) -> None:
         process, self._process = self._process, None
         if process is not None:
-            process.stop()
-            process.stdout.close()
+            _stop(process)
+
+
+def _stop(process: HelperProcess) -> None:
+    process.stop()
+    process.stdout.close()
 
 
 def handle_request(operation: str, text: Any, file: str | None, flags: Flags | None) -> object:
@@ -178,7 +205,6 @@ def main() -> None:
     # Use the worker's sys.path, so that hooks resolve to the same modules. It is set only after this module's imports,
     # because user modules could shadow them.
     sys.path[:] = sys.argv[1:]
-    os.nice(NICE)
     requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Redirect stdout to the log, so that printed text cannot corrupt the pickled responses.
     configure_helper_logging()

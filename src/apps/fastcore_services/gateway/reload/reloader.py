@@ -58,9 +58,9 @@ WRITER_POLL_SECONDS = 0.1
 CONTROL_SETTINGS = ("control_token", "metrics_token", "control_hosts", "console", "audit_log")
 TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 WORKER_POLL_SECONDS = 0.005
-# A reload yields to the event loop after this much work, so that requests are still served. Applying 5,000 routes in
-# one step would block them for 50 ms.
-TIME_SLICE_SECONDS = 0.0001
+# A reload yields to the event loop after this much work, so that requests are still served. A proxied request waits for
+# at least two slices, so they must be much shorter than its normal latency of about 0.2 ms.
+TIME_SLICE_SECONDS = 0.00002
 REFUSAL_MESSAGE = "new settings refused; keeping the active configuration. Fix these errors:\n%s"
 
 
@@ -81,6 +81,7 @@ class Reloader:
         self.number = config_source.entry.number
         self._last_attempted = self.number
         self._route_cache: dict[bytes, Route] = config_source.route_cache
+        self._loaded: tuple[Entry, Compiled] | None = None
         self._greenlets: list[Any] = []
         self._writers = WriterCheck()
         self._applying = gevent.lock.RLock()
@@ -235,9 +236,15 @@ class Reloader:
     def _active(self) -> Compiled:
         """Return the newest configuration in the shared history, which this worker may not have applied yet."""
         try:
-            return in_thread(self._history.load, (self._history.current() or self._config_source.entry).number)
+            return self._load(self._history.current() or self._config_source.entry)
         except KeyError:  # The history entry is unreadable, for example because another fastcore version wrote it.
             return self._config_source.compiled
+
+    def _load(self, entry: Entry) -> Compiled:
+        """Return a configuration from the history, or raise KeyError. The last is kept, as unpickling holds the GIL."""
+        if self._loaded is None or self._loaded[0] != entry:
+            self._loaded = entry, in_thread(self._history.load, entry.number)
+        return self._loaded[1]
 
     def _verify_change(self, compiled: Compiled, *, has_file: bool) -> list[str]:
         """Check that the configuration `compiled` can be applied, and return the changed settings that need new
@@ -309,6 +316,7 @@ class Reloader:
             if self._config_source.file is not None and not self._config_source.drops_root:
                 in_thread(accepted_files.save, {self._config_source.file: compiled.text.encode()})
             if is_applied:
+                self._loaded = entry, compiled
                 self._record_applied(entry)
         if previous.digest != compiled.digest:
             for warning in compiled.warnings:
@@ -482,7 +490,7 @@ class Reloader:
         if entry is None or entry.number <= self._last_attempted:
             return False
         try:
-            if self._switch_to(in_thread(self._history.load, entry.number)):
+            if self._switch_to(self._load(entry)):
                 self._record_applied(entry)
             else:
                 log.info("settings: configuration %d needs new workers", entry.number)
