@@ -8,7 +8,7 @@ background work. Runs are interleaved and use the same directory.
   put      Unsynced single puts into a new store, with 64 MiB memtables and no compression.
            The three LSM stores use their default: one write(2) per put, which survives a process crash.
            durability="memory" has no equivalent peer, so it has no ratio.
-  get      Present and absent keys in random order, after a full compaction.
+  get      Present and absent keys in random order, after a full compaction and a restart, with 64 MiB caches.
   scan     All keys, forwards and backwards.
   durable  Synced puts from 1, 16 and 64 greenlets (fastcore), or from 64 threads (plyvel and rocksdict).
 
@@ -19,7 +19,7 @@ The p99 latency of durable puts is also reported as a multiple of the median and
 greenlets, scheduling all of them takes longer than a sync on a fast disk. "syncs per put" is the log's own count. If
 strace is installed, it also counts fdatasync calls, which include those for segments, tables and the manifest.
 
---quick only checks that the benchmark runs: its 20,000 puts overlap with the zero-filling of spare log segments.
+--quick only checks that the benchmark runs: its 20,000 puts overlap with the growth of the log's segments.
 
 DIR selects the disk to measure. The default is build/, because /tmp may be in memory.
 """
@@ -108,7 +108,7 @@ class Plyvel:
         return self.db.iterator(reverse=reverse)
 
     def compact(self) -> None:
-        self.db.compact_range()
+        self.db.compact_range(start=b"", stop=b"\xff" * 17)  # Without bounds, plyvel compacts an empty range.
 
     def durable(self, key: bytes) -> None:
         self.db.put(key, VALUE, sync=True)
@@ -224,6 +224,9 @@ def reads(bench: Bench, directory: Path, keys: list[bytes], absent: list[bytes])
             db.put(key, VALUE)
         db.commit()
         db.compact()
+        if not isinstance(db, Lmdb):  # Reopen the store, so that no read is served from a memtable.
+            db.close()
+            db = kind(directory / f"read {db.name}")
         stores[db.name] = db
 
     def get_all(db: Any, wanted: list[bytes]) -> None:

@@ -9,6 +9,7 @@
 /* S3-FIFO's small queue, which new blocks enter first, gets 1/10 of a shard's bytes, as in the paper. */
 #define SMALL_PART 10u
 #define USES_MAX 3u
+#define ADMIT_ONE_IN 16u /* Sampling rate of fc_block_cache_admits in a full shard. */
 #define LINE 64u
 #define PREFETCH_MAX 4352u /* Maximum bytes to prefetch: a 4 KiB block plus the entry that overflows it. */
 /* Block size assumed when sizing the table of recently evicted blocks (S3-FIFO's ghost queue). */
@@ -31,6 +32,7 @@ typedef struct shard {
     ghost *ghosts;
     queue queues[2];
     uint64_t bytes_max, blocks, hits, misses, inserted, evicted, returned;
+    uint64_t rng;
     uint32_t clock;
 } __attribute__((aligned(64))) shard;
 
@@ -225,13 +227,19 @@ fc_block *fc_block_cache_get(fc_block_cache *c, fc_cached_file *f, uint32_t i, u
         fc_block_retain(b);
     } else {
         s->misses++;
-        /* After a miss, the caller reads the block from disk and inserts it. Prefetch the blocks that the insertion may
-         * evict. */
-        __builtin_prefetch(s->queues[SMALL].oldest, 1);
-        __builtin_prefetch(s->queues[MAIN].oldest, 1);
     }
     pthread_mutex_unlock(&s->lock);
     return b;
+}
+
+bool fc_block_cache_admits(fc_block_cache *c, const fc_cached_file *f, uint32_t i, uint32_t bytes)
+{
+    shard *s = shard_of(c, hash_of(f, i));
+    pthread_mutex_lock(&s->lock);
+    bool fits = s->queues[SMALL].bytes + s->queues[MAIN].bytes + sizeof(fc_block) + bytes <= s->bytes_max;
+    bool admits = fits || fc_hash_next(&s->rng) % ADMIT_ONE_IN == 0;
+    pthread_mutex_unlock(&s->lock);
+    return admits;
 }
 
 fc_block *fc_block_cache_put(fc_block_cache *c, fc_cached_file *f, uint32_t i, fc_block *b)

@@ -195,7 +195,8 @@ int table_load(fc_table *t, uint32_t i, bool memory_only, bool no_fill_cache, bo
         error = table_report_corruption(t, at, "unexpected end of file");
     else if (error == 0 && !table_check(b->data, n, t->properties.id, at))
         error = table_report_corruption(t, at, "data block checksum mismatch");
-    if (error == 0 && b->data[n] != FC_CODEC_NONE) {
+    bool compressed = error == 0 && b->data[n] != FC_CODEC_NONE;
+    if (compressed) {
         fc_block *expanded = NULL;
         error = expand(t, at, b, n, &expanded);
         fc_block_release(b);
@@ -207,7 +208,10 @@ int table_load(fc_table *t, uint32_t i, bool memory_only, bool no_fill_cache, bo
         fc_block_release(b);
         return error;
     }
-    *out = t->cached && !no_fill_cache && !bypass_cache ? fc_block_cache_put(t->cache, t->cached, i, b) : b;
+    bool cheap = memory_only && !compressed; /* The block was only copied from the page cache. */
+    bool fill =
+        t->cached && !no_fill_cache && !bypass_cache && (!cheap || fc_block_cache_admits(t->cache, t->cached, i, n));
+    *out = fill ? fc_block_cache_put(t->cache, t->cached, i, b) : b;
     return 0;
 }
 
@@ -254,7 +258,7 @@ int fc_table_get(fc_table *t, const fc_lookup *l, fc_found *out)
     if (i == t->index.n)
         return miss_result;
     fc_block *b;
-    int status = table_load(t, i, l->memory_only, false, false, &b);
+    int status = table_load(t, i, l->memory_only, l->no_fill_cache, false, &b);
     if (status < 0)
         return status;
     uint64_t at = t->index.offsets[i];

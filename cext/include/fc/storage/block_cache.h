@@ -65,6 +65,10 @@ fc_block *fc_block_cache_get(fc_block_cache *c, fc_cached_file *f, uint32_t i, u
 /* Insert `b` as block `i` and return it. If another thread inserted the block first, release `b` and return a reference
  * to the cached block instead. */
 fc_block *fc_block_cache_put(fc_block_cache *c, fc_cached_file *f, uint32_t i, fc_block *b);
+/* Return whether block `i`, of `bytes` bytes, is worth inserting although it is cheap to read again. That is always so
+ * if it fits. Otherwise only a random sample is admitted, because an eviction costs about as much as a read from the
+ * page cache. Frequently read blocks soon get into the sample. */
+bool fc_block_cache_admits(fc_block_cache *c, const fc_cached_file *f, uint32_t i, uint32_t bytes);
 
 void fc_block_cache_get_stats(fc_block_cache *c, fc_block_cache_stats *out);
 

@@ -67,12 +67,12 @@ typedef struct fc_lookup {
     uint64_t now_ms;   /* Values that expire by this time are treated as deleted. */
     fc_hash_key hash_key;
     uint64_t hash;
-    bool memory_only;
+    bool memory_only, no_fill_cache;
 } fc_lookup;
 
 static inline fc_lookup fc_lookup_of(fc_slice key, uint64_t snapshot, uint64_t now_ms, const fc_hash_key *hash_key)
 {
-    return (fc_lookup){key, snapshot, now_ms, *hash_key, fc_hash(hash_key, key.p, key.n), false};
+    return (fc_lookup){key, snapshot, now_ms, *hash_key, fc_hash(hash_key, key.p, key.n), false, false};
 }
 
 /* Lookup results. Sources are searched from newest to oldest until one finds a value or a deletion. */
