@@ -78,6 +78,7 @@ cdef extern from "fc/storage/wal.h" nogil:
     bint fc_wal_watch_for(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos)
     int fc_wal_state(fc_wal *w, fc_wal_pos pos)
     void fc_wal_truncate_before(fc_wal *w, fc_wal_pos pos)
+    int fc_wal_shrink(fc_wal *w, fc_wal_pos *pos)
     int fc_wal_reader_open(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out)
     int fc_wal_reader_next(fc_wal_reader *r, fc_wal_record *out)
     void fc_wal_reader_close(fc_wal_reader *r)

@@ -121,7 +121,7 @@ class Log:
 
     Args:
         location: A directory path, which is created if necessary, or a `fastcore.disk.Disk`.
-        segment_bytes: Segment size, a multiple of 8 from 4 KiB to 1 GiB. Up to three segments are preallocated.
+        segment_bytes: Size to which segments grow from 64 KiB, a multiple of 8 from 4 KiB to 1 GiB.
         record_bytes_max: Maximum record size, at most half a segment. Defaults to a quarter segment, up to 16 MiB.
         buffer_bytes_max: Maximum unwritten data before `append` blocks. Defaults to half a segment, up to 32 MiB. With
             more than half a segment, a full disk may fail the log permanently instead of rejecting an append.
@@ -181,6 +181,14 @@ class Log:
         """Block until all appended records are durable, and return the last record's position.
 
         Raises TimeoutError after `timeout` seconds, if given.
+        """
+    def shrink(self) -> None:
+        """Continue the log in a small segment, and shrink its preallocated files. Segments then grow again as needed.
+
+        Afterwards, `truncate_before(end)` can free all earlier segments. This has no effect if the log has not grown.
+
+        Raises:
+            DiskFullError: There is no space for the new segment.
         """
     def truncate_before(self, position: int) -> None:
         """Allow the records before `position` to be discarded.

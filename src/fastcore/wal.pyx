@@ -41,12 +41,12 @@ cdef extern from "<sys/eventfd.h>" nogil:
     int eventfd(unsigned int initval, int flags)
     int EFD_NONBLOCK, EFD_CLOEXEC
 
-Record = namedtuple("Record", ["position", "type", "data"])
+Record = namedtuple("Record", ["position", "type", "data"], module=__name__)
 Record.__doc__ = "A log record: the position returned by `Log.append`, the record type and the payload."
 
 LogReport = namedtuple("LogReport", ["first", "durable", "end", "records", "torn_bytes", "appends", "bytes", "batches",
                                      "syncs", "sync_seconds", "sync_seconds_max", "sync_times", "torn_file",
-                                     "torn_offset", "full"])
+                                     "torn_offset", "full"], module=__name__)
 LogReport.__doc__ = """A log's positions, recovery results and I/O statistics since it was opened.
 
 Attributes:
@@ -363,7 +363,7 @@ cdef class Log:
 
     Args:
         location: A directory path, which is created if necessary, or a `fastcore.disk.Disk`.
-        segment_bytes: Segment size, a multiple of 8 from 4 KiB to 1 GiB. Up to three segments are preallocated.
+        segment_bytes: Size to which segments grow from 64 KiB, a multiple of 8 from 4 KiB to 1 GiB.
         record_bytes_max: Maximum record size, at most half a segment. Defaults to a quarter segment, up to 16 MiB.
         buffer_bytes_max: Maximum unwritten data before `append` blocks. Defaults to half a segment, up to 32 MiB. With
             more than half a segment, a full disk may fail the log permanently instead of rejecting an append.
@@ -568,6 +568,24 @@ cdef class Log:
         cdef fc_wal_pos end = fc_wal_end(self.core.use())
         self.wait_for(end, timeout)
         return end
+
+    def shrink(self):
+        """Continue the log in a small segment, and shrink its preallocated files. Segments then grow again as needed.
+
+        Afterwards, `truncate_before(end)` can free all earlier segments. This has no effect if the log has not grown.
+
+        Raises:
+            DiskFullError: There is no space for the new segment.
+        """
+        cdef fc_wal *w = self.core.use()
+        cdef fc_wal_pos pos = 0
+        cdef int result
+        self.sync()
+        with nogil:
+            result = fc_wal_shrink(w, &pos)
+        if result < 0:
+            self.core.fail(result)
+        self.wait_for(pos, None)
 
     def truncate_before(self, position):
         """Allow the records before `position` to be discarded.

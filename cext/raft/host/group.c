@@ -326,7 +326,10 @@ int fc_raft_group_propose(group *g, const char *p, size_t n, uint32_t flags, uin
         return FC_RAFT_ENOTLEADER;
     if (n > h->journal.entry_max)
         return -EMSGSIZE;
-    if (!(flags & FC_RAFT_URGENT) && h->full)
+    /* An entry that the WAL cannot take would hold up all later records until disk space is freed. */
+    bool fits = fc_wal_has_space(h->journal.wal, n + 2 * SAVE_HEAD);
+    h->full |= !fits;
+    if (!fits || (!(flags & FC_RAFT_URGENT) && h->full))
         return -ENOSPC;
     int64_t rc = fc_raft_propose(g->r, p, n, flags & FC_RAFT_UNSYNCED);
     if (rc < 0)

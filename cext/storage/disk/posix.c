@@ -267,6 +267,14 @@ static int posix_allocate(fc_file *f, uint64_t size)
     return error ? error : check_errno(fsync(fd_of(f)));
 }
 
+static int posix_reserve(fc_file *f, uint64_t size)
+{
+    while (fallocate(fd_of(f), FALLOC_FL_KEEP_SIZE, 0, (off_t)size) < 0)
+        if (errno != EINTR)
+            return errno == EOPNOTSUPP ? posix_allocate(f, size) : -errno;
+    return 0;
+}
+
 static int posix_truncate(fc_file *f, uint64_t size) { return check_errno(ftruncate(fd_of(f), (off_t)size)); }
 
 static int posix_sync(fc_file *f) { return check_errno(fdatasync(fd_of(f))); }
@@ -322,6 +330,7 @@ static const fc_disk_ops posix_ops = {
     .sync = posix_sync,
     .size = posix_size,
     .close_file = posix_close_file,
+    .reserve = posix_reserve,
 };
 
 void fc_disk_close_descriptors(fc_disk *disk)

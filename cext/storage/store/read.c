@@ -19,7 +19,7 @@ int fc_read_begin(fc_store *s, uint32_t keyspace, const fc_snapshot *snapshot, f
         pthread_mutex_unlock(&s->lock);
         return FC_STORE_ENOKEYSPACE;
     }
-    *out = (fc_read){s, store_version_ref(ks->version), 0, 0};
+    *out = (fc_read){s, store_version_ref(ks->version), 0, 0, false};
     out->seq = snapshot ? snapshot->seq : __atomic_load_n(&s->visible, __ATOMIC_ACQUIRE);
     pthread_mutex_unlock(&s->lock);
     out->now_ms = store_now_ms(s);
@@ -47,6 +47,7 @@ int fc_read_get(fc_read *r, fc_slice key, bool memory_only, fc_value *out)
     fc_found found = {0};
     fc_lookup l = fc_lookup_of(key, r->seq, r->now_ms, &r->store->hash_key);
     l.memory_only = memory_only;
+    l.no_fill_cache = r->no_fill_cache;
     COUNT(&r->store->gets, 1);
     int status = look_up(r->version, &l, &found);
     if (status == FC_FOUND) {

@@ -368,6 +368,9 @@ void store_edit_keyspace(fc_edit *e, const store_keyspace *ks);
 /* Return the oldest WAL position that recovery needs. If `without` is not NULL, that memtable counts as already
  * flushed. REQUIRES: s->lock is held. */
 fc_wal_pos store_log_needed(fc_store *s, const store_mem *without);
+/* If all data is in tables and they are smaller than a full-size WAL segment, replace the WAL's segments with a small
+ * one. Blocks until their space is freed. */
+int store_shrink_log(fc_store *s);
 
 /* Functions defined in batch_prepare.c. The caller must hold the s->writers mutex. */
 

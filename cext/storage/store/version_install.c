@@ -218,3 +218,63 @@ int store_install(fc_store *s, store_keyspace *ks, const store_change *c)
         fc_wal_truncate_before(s->log, log_begin);
     return error;
 }
+
+/* Shrinking the WAL */
+
+/* REQUIRES: s->writers is held. */
+static bool is_small_and_flushed(fc_store *s)
+{
+    uint64_t bytes = 0;
+    size_t memtables = 0;
+    pthread_mutex_lock(&s->lock);
+    for (size_t i = 0; i < s->keyspaces_n; i++) {
+        const store_version *v = s->keyspaces[i]->version;
+        memtables += v->mems_n;
+        for (size_t k = 0; k < v->level_start[FC_STORE_LEVELS]; k++)
+            bytes += fc_table_get_properties(v->handles[k])->file_bytes;
+    }
+    pthread_mutex_unlock(&s->lock);
+    return memtables == 0 && bytes < s->options.log.segment_bytes;
+}
+
+/* Record in the manifest that replay starts at the oldest unflushed record, and truncate the WAL there. */
+static int advance_log_begin(fc_store *s)
+{
+    fc_edit e = {0};
+    pthread_mutex_lock(&s->manifest_lock);
+    pthread_mutex_lock(&s->lock);
+    int error = s->closed ? FC_STORE_ECLOSED : s->error;
+    fc_wal_pos log_begin = store_log_needed(s, NULL);
+    pthread_mutex_unlock(&s->lock);
+    edit_numbers(s, &e, LOAD(&s->visible), log_begin);
+    if (error == 0)
+        error = store_append_edit(s, &e);
+    if (error == 0) {
+        pthread_mutex_lock(&s->lock);
+        s->log_begin = log_begin;
+        pthread_mutex_unlock(&s->lock);
+        fc_wal_truncate_before(s->log, log_begin);
+    }
+    pthread_mutex_unlock(&s->manifest_lock);
+    fc_edit_free(&e);
+    return error;
+}
+
+int store_shrink_log(fc_store *s)
+{
+    fc_wal_pos end = 0;
+    pthread_mutex_lock(&s->writers);
+    bool shrinks = !s->closed && is_small_and_flushed(s) && fc_wal_shrink(s->log, &end) == 1;
+    if (shrinks)
+        STORE(&s->log_end, end);
+    pthread_mutex_unlock(&s->writers);
+    if (!shrinks)
+        return 0;
+    int error = fc_wal_wait(s->log, end);
+    if (error < 0)
+        return error == FC_WAL_ECLOSED ? FC_STORE_ECLOSED : store_fail(s, error);
+    error = advance_log_begin(s);
+    if (error == 0)
+        fc_wal_await_maintenance(s->log);
+    return error;
+}

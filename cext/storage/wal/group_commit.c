@@ -78,6 +78,14 @@ static void unlock_and_wake(fc_wal *w, bool has_work)
         pthread_cond_signal(&w->work);
 }
 
+/* End the current segment, and continue in a claimed one of `size` bytes. */
+static void start_segment(fc_wal *w, uint64_t size)
+{
+    buffer_record(w, WAL_END, NULL, 0, 0);
+    w->e = (wal_extent){w->e.base + w->e.size, size, (uint32_t)fc_hash_next(&w->salts)};
+    w->next = w->e.base + WAL_HEADER;
+}
+
 int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t flags, fc_wal_pos *pos)
 {
     bool urgent = flags & FC_WAL_URGENT;
@@ -88,7 +96,7 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
         return -EINVAL;
     if (length > (flags & FC_WAL_OVERSIZE ? WAL_SEGMENT_MAX / 2 : w->options.record_bytes_max))
         return FC_WAL_ELARGE;
-    uint64_t bytes = wal_record_bytes(length);
+    uint64_t bytes = wal_record_bytes(length), segment_size = 0;
 
     pthread_mutex_lock(&w->lock);
     wal_buffer *b = w->active;
@@ -101,15 +109,10 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
          * end of the log. */
         error = buffer_reserve(b, bytes + 2 * WAL_RECORD);
     if (error == 0 && roll)
-        error = wal_segment_claim(w, urgent);
+        error = wal_segment_claim(w, WAL_HEADER + bytes + WAL_RECORD, urgent, &segment_size);
     if (error == 0) {
-        if (roll) {
-            buffer_record(w, WAL_END, NULL, 0, 0);
-            uint64_t needed = WAL_HEADER + bytes + WAL_RECORD, usual = w->options.segment_bytes;
-            w->e =
-                (wal_extent){w->e.base + w->e.size, needed > usual ? needed : usual, (uint32_t)fc_hash_next(&w->salts)};
-            w->next = w->e.base + WAL_HEADER;
-        }
+        if (roll)
+            start_segment(w, segment_size);
         buffer_record(w, type, pieces, n, (uint32_t)length);
         b->appends++;
         b->lazy = b->lazy && flags & (FC_WAL_LAZY | FC_WAL_CALLER_WRITES);
@@ -121,6 +124,28 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
     }
     unlock_and_wake(w, error == 0 && !w->holds && !(flags & FC_WAL_CALLER_WRITES));
     return error;
+}
+
+int fc_wal_shrink(fc_wal *w, fc_wal_pos *pos)
+{
+    pthread_mutex_lock(&w->lock);
+    wal_buffer *b = w->active;
+    int error = w->error ? w->error : w->closing ? FC_WAL_ECLOSED : 0;
+    bool shrinks = error == 0 && w->claims == 0 && w->e.size > w->options.first_segment_bytes;
+    /* While only urgent appends are accepted, the current segment is the reserved space, so it must stay in use. */
+    if (shrinks)
+        error = w->urgent_only ? -ENOSPC : buffer_reserve(b, 2 * WAL_RECORD);
+    if (shrinks && error == 0)
+        error = wal_segment_claim_smallest(w);
+    if (shrinks && error == 0) {
+        start_segment(w, w->options.first_segment_bytes);
+        /* An empty piece makes the log thread create the segment. */
+        b->pieces[b->pieces_len++] = (wal_piece){w->next, w->e, b->n, 0};
+        b->lazy = false;
+        *pos = b->end = w->next;
+    }
+    unlock_and_wake(w, shrinks && error == 0);
+    return error < 0 ? error : shrinks;
 }
 
 /* Deferred commits */
@@ -430,6 +455,9 @@ void *wal_maintenance_thread(void *ctx)
         }
         if (more || w->closing)
             continue;
+        if (w->maintenance_awaited)
+            pthread_cond_broadcast(&w->progress);
+        w->maintenance_awaited = false;
         if (w->full || w->urgent_only) /* While the disk is full, poll for free space even if nothing is appended. */
             wait_until(w, &w->maintenance, fc_monotonic_ns() + FULL_DISK_RETRY_NS);
         else

@@ -11,6 +11,8 @@
 #include "fc/base/thread.h"
 #include "wal_internal.h"
 
+#define FIRST_SEGMENT_BYTES (64u << 10)
+
 const fc_wal_options FC_WAL_OPTIONS = FC_WAL_DEFAULTS;
 
 /* Status and waiting */
@@ -147,7 +149,8 @@ void fc_wal_get_report(fc_wal *w, fc_wal_report *out)
     *out = w->report;
     out->first = w->segments_len ? w->segments[0].e.base : w->durable;
     out->end = w->durable;
-    out->full = w->urgent_only || (w->full && (!w->spare || (w->options.ballast && !w->ballast)));
+    out->full =
+        w->urgent_only || wal_still_lacks_space(w) || (w->full && (!w->spare || (w->options.ballast && !w->ballast)));
     pthread_mutex_unlock(&w->lock);
 }
 
@@ -211,7 +214,9 @@ static bool options_valid(const fc_wal_options *o)
 {
     return o->segment_bytes >= WAL_SEGMENT_MIN && o->segment_bytes <= WAL_SEGMENT_MAX &&
            o->segment_bytes % WAL_ALIGN == 0 && o->record_bytes_max <= o->segment_bytes / 2 &&
-           o->record_bytes_max <= o->buffer_bytes_max && o->buffer_bytes_max <= 1u << 30;
+           o->record_bytes_max <= o->buffer_bytes_max && o->buffer_bytes_max <= 1u << 30 &&
+           (o->first_segment_bytes == 0 || o->first_segment_bytes >= WAL_SEGMENT_MIN) &&
+           o->first_segment_bytes % WAL_ALIGN == 0;
 }
 
 static fc_wal *allocate_wal(fc_disk *disk, const fc_wal_options *options)
@@ -222,6 +227,8 @@ static fc_wal *allocate_wal(fc_disk *disk, const fc_wal_options *options)
     w->disk = disk;
     w->options = *options;
     w->options.lazy_ms = options->lazy_ms ? options->lazy_ms : 1000;
+    uint64_t first = options->first_segment_bytes ? options->first_segment_bytes : FIRST_SEGMENT_BYTES;
+    w->options.first_segment_bytes = first < options->segment_bytes ? first : options->segment_bytes;
     w->active = &w->buffers[0];
     pthread_mutex_init(&w->lock, NULL);
     pthread_mutex_init(&w->state_lock, NULL);

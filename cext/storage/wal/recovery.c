@@ -1,5 +1,6 @@
 /* WAL recovery on open. fc/storage/wal.h explains how a torn tail is distinguished from corruption. */
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -272,22 +273,35 @@ static int truncate_torn_tail(fc_wal *w, const log_end *b)
     return error;
 }
 
-/* Delete spare segments from the previous run. Keep the ballast file (reserved disk space) if it has the right size. */
+/* Copy `name` to `ctx` and stop the listing if it is a file that was prepared to become a segment. */
+static int find_spare_file(void *ctx, const char *name)
+{
+    if (strcmp(name, WAL_SPARE) != 0 && strcmp(name, WAL_NEXT) != 0 && !wal_is_reserved_name(name))
+        return 0;
+    snprintf(ctx, WAL_NAME, "%s", name);
+    return 1;
+}
+
+/* Delete spare segments from the previous run. Keep the ballast file (reserved disk space) if its size is usable. */
 static int remove_spare_files(fc_wal *w)
 {
-    static const char *const names[] = {WAL_SPARE, WAL_NEXT};
+    char name[WAL_NAME];
     fc_file *file;
-    for (size_t i = 0; i < FC_ARRAY_LEN(names); i++) {
-        int error = fc_disk_remove(w->disk, names[i]);
-        if (error < 0 && error != -ENOENT)
-            return error;
-    }
-    int error = fc_disk_file(w->disk, WAL_BALLAST, FC_FILE_READ, &file);
+    int error;
+    while ((error = fc_disk_list(w->disk, "", find_spare_file, name)) == 1)
+        if ((error = fc_disk_remove(w->disk, name)) < 0)
+            break;
+    if (error == 0)
+        error = fc_disk_file(w->disk, WAL_BALLAST, FC_FILE_READ, &file);
     if (error < 0)
         return error == -ENOENT ? 0 : error;
-    w->ballast = fc_file_size(file) == (int64_t)w->options.segment_bytes;
+    uint64_t size = w->ballast_bytes = (uint64_t)fc_file_size(file);
+    w->ballast = size >= w->options.first_segment_bytes && size <= w->options.segment_bytes && size % WAL_ALIGN == 0;
     fc_file_close(file);
-    return w->ballast ? 0 : fc_disk_remove(w->disk, WAL_BALLAST);
+    if (!w->ballast)
+        return fc_disk_remove(w->disk, WAL_BALLAST);
+    w->ballast_target = size;
+    return 0;
 }
 
 /* Start a new log, or report corruption if one existed before. wal_recover creates the first segment. */
@@ -295,7 +309,7 @@ static int begin(fc_wal *w)
 {
     if (w->options.must_exist || w->state_file.log_existed)
         return corrupt_file(w, WAL_ALL_SEGMENTS, 0, WAL_MISSING_LOG);
-    w->e = (wal_extent){0, w->options.segment_bytes, (uint32_t)fc_hash_next(&w->salts)};
+    w->e = (wal_extent){0, w->options.first_segment_bytes, (uint32_t)fc_hash_next(&w->salts)};
     w->claims = 1;
     w->durable = w->next = WAL_HEADER;
     return 0;
@@ -342,6 +356,7 @@ int wal_recover(fc_wal *w)
         error = wal_segment_get(w, w->e, &file);
     if (error < 0)
         return error;
+    wal_set_targets(w, w->e.size);
     restore_reserve(w);
     return wal_record_state(w, w->segments[0].e.base, w->durable);
 }

@@ -63,62 +63,59 @@ int wal_record_state(fc_wal *w, uint64_t first, fc_wal_pos synced)
     return error;
 }
 
-/* Create or replace `name` with a zero-filled file of one segment's size. On error, the file is removed. */
-static int create_zeroed_file(fc_wal *w, const char *name)
+/* Create or replace `name` with a zero-filled file of `size` bytes. On error, the file is removed. */
+static int create_zeroed_file(fc_wal *w, const char *name, uint64_t size)
 {
     fc_file *file;
     int error = fc_disk_remove(w->disk, name);
     if (error == 0 || error == -ENOENT)
         error = open_file(w, name, FC_FILE_CREATE, &file);
     if (error == 0) {
-        error = fc_file_allocate(file, w->options.segment_bytes);
+        error = fc_file_allocate(file, size);
         fc_file_close(file);
         if (error < 0)
             fc_disk_remove(w->disk, name);
     }
-    pthread_mutex_lock(&w->lock);
-    if (error == 0 || error == -ENOSPC)
-        w->full = error < 0;
-    pthread_mutex_unlock(&w->lock);
     return error;
 }
 
-int wal_segment_claim(fc_wal *w, bool urgent)
+/* Update w->full with the result of an allocation. REQUIRES: w->lock is held. */
+static void note_allocation(fc_wal *w, int error)
 {
-    if (w->full && w->claims >= w->spare) {
-        if (!urgent || w->claims >= (uint32_t)w->spare + w->ballast)
-            return -ENOSPC;
-        w->urgent_only = true;
-    }
-    w->claims++;
-    return 0;
+    if (error == 0 || error == -ENOSPC)
+        w->full = error < 0;
 }
 
-/* Set *name to a zero-filled file that can become the next segment. Prefer the spare file that the maintenance thread
- * prepares, and wait if it is in progress, because two allocations would slow each other. Without a spare, create a
- * file. If the disk is full, the last resort is the ballast file, which reserves space for this case. */
-static int find_spare(fc_wal *w, const char **name)
+/* Set *name to a file of at least `size` bytes that can become the next segment. Prefer the spare file that the
+ * maintenance thread prepares, and wait if it is in progress, because two allocations would slow each other. Without a
+ * spare, create a file. If the disk is full, the last resort is the ballast file, which reserves space for this case.
+ */
+static int find_spare(fc_wal *w, uint64_t size, const char **name)
 {
     pthread_mutex_lock(&w->lock);
     while (w->allocating == WAL_ALLOCATING_SPARE)
         pthread_cond_wait(&w->progress, &w->lock);
-    bool spare = w->spare;
+    bool spare = w->spare && w->spare_bytes >= size;
     pthread_mutex_unlock(&w->lock);
     *name = WAL_SPARE;
     if (spare)
         return 0;
     /* Use a different file name, because the maintenance thread may be creating WAL_SPARE concurrently. */
     *name = WAL_NEXT;
-    int error = create_zeroed_file(w, *name);
-    if (error != -ENOSPC)
-        return error;
+    int error = create_zeroed_file(w, *name, size);
     pthread_mutex_lock(&w->lock);
-    while (w->allocating != WAL_ALLOCATING_NOTHING)
+    while (error == -ENOSPC && w->allocating != WAL_ALLOCATING_NOTHING)
         pthread_cond_wait(&w->progress, &w->lock);
-    w->full = true; /* Set the flag again, because the maintenance thread may have cleared it. */
-    *name = w->spare ? WAL_SPARE : w->ballast ? WAL_BALLAST : NULL;
+    note_allocation(w, error);
+    if (error == -ENOSPC && w->spare && w->spare_bytes >= size) {
+        *name = WAL_SPARE;
+        error = 0;
+    } else if (error == -ENOSPC && w->ballast && w->ballast_bytes >= size) {
+        *name = WAL_BALLAST;
+        error = 0;
+    }
     pthread_mutex_unlock(&w->lock);
-    return *name ? 0 : error;
+    return error;
 }
 
 /* Record that the preallocated file `name` has become a segment. The file must already be renamed, because the
@@ -126,8 +123,10 @@ static int find_spare(fc_wal *w, const char **name)
 static void consume_spare(fc_wal *w, const char *name)
 {
     pthread_mutex_lock(&w->lock);
-    if (strcmp(name, WAL_SPARE) == 0)
+    if (strcmp(name, WAL_SPARE) == 0) {
         w->spare = false;
+        w->spare_bytes = 0;
+    }
     if (strcmp(name, WAL_BALLAST) == 0) {
         w->ballast = false;
         w->urgent_only = true;
@@ -139,18 +138,21 @@ static void consume_spare(fc_wal *w, const char *name)
 /* Create a segment. Sync its header before the rename, and the directory before any record is acknowledged. */
 static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
 {
-    const char *spare;
-    char name[WAL_NAME], header[WAL_HEADER];
-    int error = find_spare(w, &spare);
-    if (error < 0)
-        return error;
+    char name[WAL_NAME], reserved[WAL_NAME], header[WAL_HEADER];
+    const char *spare = reserved;
     wal_name(name, e.base);
+    wal_reserved_name(reserved, e.base);
     wal_encode_segment(header, e);
-    error = open_file(w, spare, FC_FILE_WRITE, out);
+    int error = open_file(w, reserved, FC_FILE_WRITE, out);
+    if (error == -ENOENT) {
+        error = find_spare(w, e.size < w->options.segment_bytes ? e.size : w->options.segment_bytes, &spare);
+        if (error == 0)
+            error = open_file(w, spare, FC_FILE_WRITE, out);
+    }
     if (error < 0)
         return error;
-    /* Extend the preallocated file if this segment must hold a record that does not fit in a normal one. */
-    if (e.size > w->options.segment_bytes)
+    /* The file is too short if its space is only reserved, or if the segment must hold an oversize record. */
+    if (fc_file_size(*out) < (int64_t)e.size)
         error = fc_file_allocate(*out, e.size);
     if (error == 0)
         error = fc_file_write(*out, header, sizeof header, 0);
@@ -233,16 +235,29 @@ static bool is_obsolete(const fc_wal *w, size_t i)
     return end <= w->truncate_before && end <= w->durable;
 }
 
+static bool can_recycle_oldest(const fc_wal *w) { return w->segments[0].e.size == w->spare_target; }
+
 /* Return whether to recycle or delete the oldest segment now. Unless the disk is full, one obsolete segment is kept for
  * reuse, because filling a new file with zeros doubles the bytes written and delays syncs. */
 static bool should_release_oldest(const fc_wal *w)
 {
-    return is_obsolete(w, 0) && (!w->spare || is_obsolete(w, 1) || w->full || w->urgent_only);
+    return is_obsolete(w, 0) && (!w->spare || !can_recycle_oldest(w) || is_obsolete(w, 1) || w->full || w->urgent_only);
 }
 
 static bool wants_ballast(const fc_wal *w) { return w->options.ballast && !w->ballast; }
 
-bool wal_needs_maintenance(const fc_wal *w) { return should_release_oldest(w) || !w->spare || wants_ballast(w); }
+static bool wants_ballast_resized(const fc_wal *w)
+{
+    return w->options.ballast && w->ballast && w->ballast_bytes != w->ballast_target;
+}
+
+/* Return whether to allocate the spare segment. After fc_wal_shrink, a spare that is too large is replaced. */
+static bool wants_spare(const fc_wal *w) { return !w->spare || (w->shrinking && w->spare_bytes > w->spare_target); }
+
+bool wal_needs_maintenance(const fc_wal *w)
+{
+    return should_release_oldest(w) || wants_spare(w) || wants_ballast(w) || wants_ballast_resized(w);
+}
 
 /* Accept non-urgent appends again once both the spare segment and the ballast file (reserved disk space) exist. */
 static void update_urgent_only(fc_wal *w)
@@ -259,7 +274,7 @@ static int release_oldest(fc_wal *w)
     char name[WAL_NAME];
     pthread_mutex_lock(&w->lock);
     wal_extent oldest = w->segments[0].e;
-    bool recycle = !w->spare && oldest.size == w->options.segment_bytes;
+    bool recycle = !w->spare && can_recycle_oldest(w);
     pthread_mutex_unlock(&w->lock);
     wal_name(name, oldest.base);
     int error = wal_record_state(w, oldest.base + oldest.size, 0);
@@ -278,40 +293,107 @@ static int release_oldest(fc_wal *w)
         wal_fail(w, error);
     fc_file_close(w->segments[0].file);
     memmove(w->segments, w->segments + 1, --w->segments_len * sizeof *w->segments);
-    if (error == 0 && recycle)
+    if (error == 0 && recycle) {
         w->spare = true;
+        w->spare_bytes = oldest.size;
+    }
     update_urgent_only(w);
     pthread_mutex_unlock(&w->lock);
     return error < 0 ? error : 1;
 }
 
-/* Allocate the file that reserves space for a full disk if `ballast` is set, and otherwise the spare segment. */
-static int preallocate(fc_wal *w, bool ballast)
+/* Create the zero-filled file `name`. REQUIRES: w->lock is held; it is released during I/O. */
+static int preallocate(fc_wal *w, wal_allocating kind, const char *name, uint64_t size)
 {
-    pthread_mutex_lock(&w->lock);
-    w->allocating = ballast ? WAL_ALLOCATING_BALLAST : WAL_ALLOCATING_SPARE;
+    w->allocating = kind;
     pthread_mutex_unlock(&w->lock);
-    int error = create_zeroed_file(w, ballast ? WAL_BALLAST : WAL_SPARE);
+    int error = create_zeroed_file(w, name, size);
     pthread_mutex_lock(&w->lock);
     w->allocating = WAL_ALLOCATING_NOTHING;
-    if (error == 0 && ballast)
-        w->ballast = true;
-    else if (error == 0)
-        w->spare = true;
-    if (error == 0)
-        update_urgent_only(w);
     pthread_cond_broadcast(&w->progress);
+    return error;
+}
+
+/* The following three functions require that w->lock is held, and release it during I/O. */
+
+static int allocate_spare(fc_wal *w)
+{
+    uint64_t size = w->spare_bytes = w->spare_target, smallest = w->options.first_segment_bytes;
+    w->spare = false;
+    int error = preallocate(w, WAL_ALLOCATING_SPARE, WAL_SPARE, size);
+    w->spare = error == 0;
+    w->spare_bytes = w->spare ? size : 0;
+    /* A log that has outgrown the free space continues with smaller segments before the disk counts as full. */
+    if (error == -ENOSPC && size > smallest && wal_is_growing(w)) {
+        w->spare_target = size / 2 > smallest ? size / 2 / WAL_ALIGN * WAL_ALIGN : smallest;
+        return 0;
+    }
+    note_allocation(w, error);
+    return error;
+}
+
+static int allocate_ballast(fc_wal *w)
+{
+    uint64_t size = w->ballast_target, smallest = w->options.first_segment_bytes;
+    int error = preallocate(w, WAL_ALLOCATING_BALLAST, WAL_BALLAST, size);
+    w->ballast = error == 0;
+    w->ballast_bytes = size;
+    /* A ballast that has been used must regain its size. Otherwise, a smaller one is better than none. */
+    if (error == -ENOSPC && size > smallest && !w->urgent_only && wal_is_growing(w)) {
+        w->ballast_target = smallest;
+        return 0;
+    }
+    note_allocation(w, error);
+    return error;
+}
+
+/* Resize the ballast in place, so that its space stays reserved. An urgent append may take the file meanwhile, but it
+ * uses only the first w->ballast_bytes bytes, which are left untouched. */
+static int resize_ballast(fc_wal *w)
+{
+    fc_file *file;
+    uint64_t size = w->ballast_target, kept = size < w->ballast_bytes ? size : w->ballast_bytes;
+    w->ballast_bytes = kept;
     pthread_mutex_unlock(&w->lock);
-    return error < 0 ? error : 1;
+    int error = open_file(w, WAL_BALLAST, FC_FILE_WRITE, &file);
+    if (error == 0) {
+        error = size > kept ? fc_file_allocate(file, size) : 0;
+        if (error < 0 || size == kept)
+            fc_file_truncate(file, kept);
+        fc_file_close(file);
+    }
+    pthread_mutex_lock(&w->lock);
+    if (error == 0)
+        w->ballast_bytes = size;
+    else if (w->ballast_target == size) /* Try again when the next segment starts. */
+        w->ballast_target = kept;
+    return 0;
 }
 
 int wal_maintain(fc_wal *w)
 {
-    pthread_mutex_lock(&w->lock);
-    bool oldest = should_release_oldest(w), ballast = wants_ballast(w), spare = !w->spare;
-    pthread_mutex_unlock(&w->lock);
     int error = check_alive(w);
     if (error < 0)
         return error;
-    return oldest ? release_oldest(w) : ballast ? preallocate(w, true) : spare ? preallocate(w, false) : 0;
+    pthread_mutex_lock(&w->lock);
+    bool pending = wal_needs_maintenance(w), oldest = should_release_oldest(w);
+    if (pending && !oldest) {
+        error = wants_ballast(w) ? allocate_ballast(w) : wants_spare(w) ? allocate_spare(w) : resize_ballast(w);
+        if (error == 0)
+            update_urgent_only(w);
+    }
+    pthread_mutex_unlock(&w->lock);
+    return oldest ? release_oldest(w) : error < 0 ? error : pending;
+}
+
+void fc_wal_await_maintenance(fc_wal *w)
+{
+    while (!w->options.threaded && fc_wal_step(w) > 0)
+        ;
+    pthread_mutex_lock(&w->lock);
+    w->maintenance_awaited = w->running;
+    pthread_cond_signal(&w->maintenance);
+    while (w->maintenance_awaited && !w->closing)
+        pthread_cond_wait(&w->progress, &w->lock);
+    pthread_mutex_unlock(&w->lock);
 }

@@ -84,6 +84,13 @@ struct fc_wal {
     bool spare;                /* Whether the preallocated file for the next segment (WAL_SPARE) is ready. */
     wal_allocating allocating; /* File that the maintenance thread is allocating. */
     bool ballast;              /* The file WAL_BALLAST, which reserves disk space for urgent appends, exists. */
+    uint64_t spare_bytes;      /* Size of WAL_SPARE while it is ready or being allocated, and otherwise 0. */
+    uint64_t ballast_bytes;    /* Size of WAL_BALLAST if it exists. */
+    uint64_t spare_target;     /* Size to give the next spare segment. */
+    uint64_t ballast_target;   /* Size that the ballast file should have. */
+    uint64_t refused_bytes;    /* Size of the last segment for which a growing log found no space, or 0. */
+    bool shrinking;            /* A spare segment that is larger than spare_target must be replaced. */
+    bool maintenance_awaited;  /* fc_wal_await_maintenance waits for the maintenance thread to become idle. */
     bool full;                 /* The last segment allocation failed with -ENOSPC. */
     /* The disk is full and its reserved space is in use, so only appends marked urgent are accepted. */
     bool urgent_only;
@@ -118,8 +125,6 @@ int wal_segment_get(fc_wal *w, wal_extent e, fc_file **out);
 int wal_record_state(fc_wal *w, uint64_t first, fc_wal_pos synced);
 /* Append an existing segment to w->segments. */
 int wal_segment_add(fc_wal *w, wal_extent e);
-/* Reserve one more segment for an append. Returns 0 or -ENOSPC. REQUIRES: w->lock is held. */
-int wal_segment_claim(fc_wal *w, bool urgent);
 /* Close the files of full, durable segments. REQUIRES: w->lock is held. */
 void wal_close_full_segments(fc_wal *w);
 /* Do one maintenance step: release an obsolete segment, or preallocate a spare segment or the ballast file (reserved
@@ -128,6 +133,24 @@ void wal_close_full_segments(fc_wal *w);
 int wal_maintain(fc_wal *w);
 /* Return whether segment maintenance is pending. REQUIRES: w->lock is held. */
 bool wal_needs_maintenance(const fc_wal *w);
+
+/* Functions defined in growth.c. REQUIRES: w->lock is held, or the log's threads have not started. */
+
+/* Return the name of the file in which an append reserves space for the segment that starts at `base`. */
+void wal_reserved_name(char out[WAL_NAME], uint64_t base);
+bool wal_is_reserved_name(const char *name);
+/* Return whether a segment or a preallocated file is still smaller than segment_bytes. */
+bool wal_is_growing(const fc_wal *w);
+/* Size the next spare segment and the ballast for a log whose current segment has `size` bytes. */
+void wal_set_targets(fc_wal *w, uint64_t size);
+/* Secure disk space for the segment after w->e, which must hold `needed` bytes, and set *size to its size. Returns 0 or
+ * -ENOSPC. */
+int wal_segment_claim(fc_wal *w, uint64_t needed, bool urgent, uint64_t *size);
+/* Secure disk space for a segment of the initial size after w->e, and restart the growth. */
+int wal_segment_claim_smallest(fc_wal *w);
+
+/* Return whether the disk still has no space for a segment that a growing log had to refuse. */
+bool wal_still_lacks_space(fc_wal *w);
 
 /* Functions defined in recovery.c */
 

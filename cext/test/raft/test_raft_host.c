@@ -309,6 +309,21 @@ static void leader_with_a_full_disk_accepts_only_proposals_flagged_urgent(void)
     end();
 }
 
+static void proposal_that_exceeds_the_reserve_of_a_new_log_does_not_block_later_ones(void)
+{
+    begin(1, 1);
+    AWAIT(leader_of(1));
+    owner *o = &nodes[1].owners[1];
+    static char text[200000];
+    uint64_t index;
+    fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .capacity = 1});
+    CHECK(fc_raft_group_propose(o->g, text, sizeof text, false, &index) == -ENOSPC);
+    CHECK(fc_raft_group_propose(o->g, "less", 4, true, &index) == 0);
+    AWAIT(o->applied_state.count == 1);
+    fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1});
+    end();
+}
+
 /* The WAL must be truncated after a snapshot without any further proposal, since a full disk rejects them. */
 static void snapshot_frees_space_on_full_disk(void)
 {
@@ -323,7 +338,7 @@ static void snapshot_frees_space_on_full_disk(void)
         accepted++;
         AWAIT(o->applied_state.count == accepted);
     }
-    CHECK(accepted > 50 && accepted < 150);
+    CHECK(accepted > 50 && accepted < 180);
     take_snapshot(o);
     AWAIT(fc_raft_group_propose(o->g, text, sizeof text, false, &index) == 0);
     AWAIT(o->applied_state.count == accepted + 1);
@@ -342,6 +357,7 @@ int main(void)
     deposed_leader_rolls_back_uncommitted_entries(false);
     deposed_leader_rolls_back_uncommitted_entries(true);
     leader_with_a_full_disk_accepts_only_proposals_flagged_urgent();
+    proposal_that_exceeds_the_reserve_of_a_new_log_does_not_block_later_ones();
     snapshot_frees_space_on_full_disk();
     wal_failure_moves_leadership_to_other_nodes();
     stalled_leader_disk_moves_leadership_without_blocking_writes();

@@ -179,7 +179,7 @@ cdef class Node:
             `lfu-decay-time`.
         idle: Seconds until an idle client is disconnected. 0: never.
         auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
-        segment_bytes: Size of a log segment. It is increased if `request_bytes` requires it.
+        segment_bytes: Size to which log segments grow. It is increased if `request_bytes` requires it.
         snapshot_log_bytes: Log growth that triggers a snapshot.
         snapshot_interval: Seconds between snapshots with write="memory".
         linger: Maximum group commit delay, in seconds.

@@ -45,7 +45,7 @@ TABLES = "tables"
 CHECKPOINT = "backup.leaving"
 INCOMING = ".incoming"  # The subdirectory of the backups in which `backup_from` receives a checkpoint.
 STORE_FILE = re.compile(
-    rf"\d{{6,}}\.tbl|MANIFEST-\d+|KEYSPACES|LOCK|wal\.lock|(next|spare|ballast)\.tmp|{directories.LOG_FILE}"
+    rf"\d{{6,}}\.tbl|MANIFEST-\d+|KEYSPACES|LOCK|wal\.lock|(next|spare|ballast|[0-9a-f]{{16}})\.tmp|{directories.LOG_FILE}"
 )
 COPY_BYTES = 1 << 20
 # A backed-up table file is named after a hash of its size, its modification time and this many bytes from its end. Its

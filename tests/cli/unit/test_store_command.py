@@ -106,7 +106,13 @@ def test_store_repair_refuses_a_store_that_belongs_to_a_kv_node_and_recommends_k
     assert "repaired" in run("repair", store)[1], "the directory's name alone must not block a repair"
 
 
-def test_repair_salvages_a_damaged_table(store_dir, run):
+def test_repair_salvages_a_damaged_table(tmp_path, run):
+    store_dir = tmp_path / "store"
+    with Store(store_dir, memtable_bytes=256 << 10) as store:
+        store.keyspace("users").put(b"unflushed", b"")  # This write keeps the log from being truncated.
+        for i in range(3000):
+            store.put(b"key%06d" % i, b"." * 100)
+        store.flush()
     damage(first_table(store_dir), 300)
     status, out, _ = run("repair", store_dir)
     assert status == 0  # Nothing is lost, because the log still has the table's entries.

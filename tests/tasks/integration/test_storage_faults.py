@@ -120,7 +120,7 @@ def test_broker_restarted_on_a_full_disk_delivers_its_jobs_and_later_accepts_new
         broker = BrokerProcess(tmp_path / "data")
         try:
             spare = broker.data / "spare.tmp"  # The spare segment is created after the ballast file.
-            eventually(lambda: spare.exists() and spare.stat().st_size == 64 << 20, "the log's reserve")
+            eventually(lambda: spare.exists() and spare.stat().st_size == 128 << 10, "the log's reserve")
             disk.fill()
             pushed = next(number for number in range(1000) if not accepts(f"job-{number}"))
             eventually(lambda: "the disk is full" in "".join(broker.log), "the error")

@@ -61,6 +61,7 @@ typedef struct fc_disk_ops {
     int (*sync)(fc_file *f);
     int64_t (*size)(fc_file *f);
     void (*close_file)(fc_file *f);
+    int (*reserve)(fc_file *f, uint64_t size); /* Implements fc_file_reserve. May be NULL. */
 } fc_disk_ops;
 
 /* Base type of a disk. Each implementation embeds it as the first member of its own struct. */
@@ -130,6 +131,12 @@ static inline int fc_file_write(fc_file *f, const void *buf, size_t n, uint64_t 
 /* Extend the file to at least `size` bytes with synced zeros, so that later syncs need no journal commit. -ENOSPC
  * leaves existing data intact. */
 static inline int fc_file_allocate(fc_file *f, uint64_t size) { return f->disk->ops->allocate(f, size); }
+/* Reserve disk space, so that a later fc_file_allocate of up to `size` bytes cannot fail with -ENOSPC. Where the file
+ * system supports it, this neither writes nor syncs data. The file may or may not be extended. */
+static inline int fc_file_reserve(fc_file *f, uint64_t size)
+{
+    return f->disk->ops->reserve ? f->disk->ops->reserve(f, size) : fc_file_allocate(f, size);
+}
 static inline int fc_file_truncate(fc_file *f, uint64_t size) { return f->disk->ops->truncate(f, size); }
 /* Start writing `n` bytes at `offset` from the page cache to disk, and wait for writeback of the data more than 4 MiB
  * before `offset`. Sequential writers call this every FC_DISK_WRITEBACK_BYTES bytes, so that WAL syncs do not queue

@@ -197,6 +197,7 @@ typedef struct fc_read {
     fc_store *store;
     struct store_version *version;
     uint64_t seq, now_ms;
+    bool no_fill_cache; /* The caller may set this after fc_read_begin, so that lookups add nothing to the cache. */
 } fc_read;
 
 typedef struct fc_value {
@@ -241,7 +242,7 @@ fc_view *fc_scan_view(fc_scan *scan);
 /* Flush the keyspace's memtables to tables and wait for completion. */
 int fc_store_flush(fc_store *s, uint32_t keyspace);
 /* Compact all tables that overlap [begin, end) down to the last level, reclaiming deleted and expired data. An empty
- * `end` is unbounded. */
+ * `end` is unbounded. If this leaves the store small and fully flushed, its WAL shrinks to the initial size. */
 int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice end);
 /* Create a checkpoint in a new subdirectory: a standalone store of hard-linked tables and a manifest, without a WAL.
  * Creation is atomic and durable; incomplete checkpoints are removed. */

@@ -5,7 +5,7 @@
  * its position. With `linger_ms` and multiple writers, the thread first waits (at most as long as the last sync took)
  * for the writers that it just acknowledged. Closed-loop writers then wait for one sync, and others for at most three.
  *
- * Format (see docs/storage/wal.md): fixed-size segments named "<base, 16 hex digits>.wal" are preallocated, so syncs
+ * Format (see docs/storage/wal.md): segments named "<base, 16 hex digits>.wal" are preallocated, so syncs
  * commit no metadata. A segment starts at position `base` and holds a 32-byte header, unfragmented 8-byte-aligned
  * records and an end marker. Record fields by offset:
  *   - 0, crc: masked CRC32C of the rest of the record, seeded with the segment's salt and the record's position.
@@ -27,6 +27,9 @@
  * a segment gets its first record and before one is removed. A missing segment is therefore corruption, as is an
  * invalid last record after a clean stop. A log without a state file is accepted and gets one.
  *
+ * The first segment is small, and each further one doubles in size up to segment_bytes. While the log grows, an append
+ * that the spare segment cannot hold reserves disk space with fc_file_reserve on the calling thread.
+ *
  * The random per-segment salt prevents a payload from being mistaken for a record, by accident or by an attacker's
  * design.
  *
@@ -36,8 +39,8 @@
  *   3. Recovery never drops a record that was reported durable.
  *   4. On a full disk, an append that needs a new segment fails with -ENOSPC, changes nothing and triggers a check for
  *   free space. A ballast file reserves one segment for urgent appends; once it is used, other appends fail until the
- *   ballast and a spare segment are recreated. The log can still fail permanently with -ENOSPC if there is no ballast
- *   yet, or if buffer_bytes_max exceeds half a segment.
+ *   ballast and a spare segment are recreated. A log with full-size segments can still fail permanently with -ENOSPC
+ *   if there is no ballast yet, or if buffer_bytes_max exceeds half a segment.
  *   5. A lock file prevents a second open, in any process.
  *
  * All functions except fc_wal_close are thread-safe. If options.threaded is false, call fc_wal_step to run background
@@ -66,8 +69,8 @@ enum {
 typedef struct fc_wal_report fc_wal_report;
 
 typedef struct fc_wal_options {
-    uint64_t segment_bytes;    /* Segment file size. Default: 64 MiB. */
-    uint32_t record_bytes_max; /* Payload limit, at most half a segment. Default: 16 MiB. */
+    uint64_t segment_bytes;    /* Size to which segments grow. Default: 64 MiB. */
+    uint32_t record_bytes_max; /* Payload limit, at most segment_bytes / 2. Default: 16 MiB. */
     uint32_t buffer_bytes_max; /* Appends fail with FC_WAL_EFULL when buffered data exceeds this. Default: 32 MiB. */
     uint32_t lazy_ms;          /* Maximum delay before records appended with FC_WAL_LAZY are synced. 0 means 1000. */
     uint32_t linger_ms;        /* Maximum group commit delay. 0 disables it. */
@@ -79,6 +82,7 @@ typedef struct fc_wal_options {
     /* Optional callback that the log thread calls with the durable position or an error. */
     void (*on_durable)(void *ctx, fc_wal_pos durable, int error);
     void *ctx;
+    uint64_t first_segment_bytes; /* Size of the first segment, if segment_bytes is larger. 0 means 64 KiB. */
 } fc_wal_options;
 
 #define FC_WAL_DEFAULTS             \
@@ -140,6 +144,10 @@ enum {
  * durability. */
 int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t flags, fc_wal_pos *pos);
 
+/* Return false if a record of `length` bytes exceeds both the reserved and the free disk space of a log that is still
+ * growing. A caller that accepts work before it appends uses this to reject the work in time. */
+bool fc_wal_has_space(fc_wal *w, uint64_t length);
+
 /* Write all records up to `pos` to the operating system, so that they survive a process crash. They are synced later,
  * as with FC_WAL_LAZY.
  *
@@ -196,6 +204,12 @@ int fc_wal_state(fc_wal *w, fc_wal_pos pos);
 /* Schedule segments entirely before `pos` for recycling or deletion, oldest first. The active segment is kept, and one
  * obsolete segment may be kept for reuse. */
 void fc_wal_truncate_before(fc_wal *w, fc_wal_pos pos);
+/* Continue the log in a new segment of the initial size, and shrink the spare segment and the ballast to match. The
+ * older segments can then all be truncated. Returns 1 and sets *pos to the new end of the log, 0 if the log has not
+ * grown or is already starting a segment, or an error. */
+int fc_wal_shrink(fc_wal *w, fc_wal_pos *pos);
+/* Block until obsolete segments are removed and the preallocated files are ready, or until that work fails. */
+void fc_wal_await_maintenance(fc_wal *w);
 
 /* --- reading -------------------------------------------------------------------------------------------------------
  */

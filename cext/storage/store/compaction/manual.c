@@ -120,6 +120,10 @@ int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice en
     request->abandoned = true;
     unref(request);
     pthread_mutex_unlock(&s->lock);
+    if (error == 0) {
+        store_free_versions(s); /* Delete the replaced tables before returning. */
+        error = store_shrink_log(s);
+    }
     /* A positive result means that no step could run in single-threaded mode, because another job ran out of space. */
     return error > 0 ? -ENOSPC : error;
 }

@@ -59,6 +59,7 @@ static inline fc_store_options work_options(workload *w, uint64_t seed)
     o.now_ms = model_clock;
     o.now_ctx = &w->m;
     o.log.segment_bytes = d & 1 ? 32768 : 65536;
+    o.log.first_segment_bytes = d >> 16 & 1 ? 4096 : 0; /* Half of the logs grow, and shrink after compactions. */
     o.log.record_bytes_max = 16384;
     o.log.buffer_bytes_max = 16384;
     o.log.salt_seed = d | 1;

@@ -23,6 +23,7 @@ typedef struct model {
     size_t first; /* Records before this index may be truncated. */
     uint64_t durable;
     bool oversize; /* Some records are larger than a segment. */
+    bool shrinks;  /* The log is sometimes shrunk. */
 } model;
 
 static fc_wal_options small(void)
@@ -32,6 +33,14 @@ static fc_wal_options small(void)
     o.record_bytes_max = 1500;
     o.buffer_bytes_max = 16384;
     o.threaded = false;
+    return o;
+}
+
+static fc_wal_options growing(void)
+{
+    fc_wal_options o = small();
+    o.first_segment_bytes = 4096;
+    o.segment_bytes = 32768;
     return o;
 }
 
@@ -63,6 +72,8 @@ static void work(fc_wal *w, model *m, uint64_t *rng, int rounds)
             break;
         }
         m->durable = fc_wal_durable(w);
+        if (m->shrinks && draw % 32 == 7)
+            fc_wal_shrink(w, &(fc_wal_pos){0});
         if (draw % 64 == 3 && m->n > 8) {
             size_t first = m->n - 8;
             if (m->pos[first] <= m->durable && first > m->first) {
@@ -106,13 +117,12 @@ static void compare(fc_wal *w, model *m)
     m->n = i;
 }
 
-static void test_durable_records_survive_crash_at_every_step(void)
+static void test_durable_records_survive_crash_at_every_step(fc_wal_options options, uint64_t seeds)
 {
-    fc_wal_options options = small();
-    for (uint64_t seed = 1; seed <= 40; seed++) {
+    for (uint64_t seed = 1; seed <= seeds; seed++) {
         for (uint64_t at = 1;; at++) {
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .crash_at = at});
-            model m = {.oversize = seed % 8 == 0};
+            model m = {.oversize = seed % (options.first_segment_bytes ? 3 : 8) == 0, .shrinks = seed % 2};
             uint64_t rng = seed * 1000 + at;
             fc_wal *w;
             if (fc_wal_open(disk, &options, &w) == 0) {
@@ -263,6 +273,43 @@ static void test_wal_on_a_full_disk_accepts_appends_flagged_urgent_and_recovers_
     fc_disk_close(disk);
 }
 
+static void run_until_idle(fc_wal *w)
+{
+    while (fc_wal_step(w) > 0)
+        ;
+}
+
+/* Bursts exceed the spare and the ballast, and the disk fills up between any two calls. */
+static void test_growing_log_never_fails_when_the_disk_fills_up(void)
+{
+    fc_wal_options options = growing();
+    options.segment_bytes = 1 << 20;
+    unsigned rejected = 0;
+    for (uint64_t seed = 1; seed <= 300; seed++) {
+        fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
+        model m = {.oversize = true, .shrinks = seed % 2};
+        uint64_t rng = seed;
+        fc_wal *w;
+        CHECK(fc_wal_open(disk, &options, &w) == 0);
+        for (int round = 0; round < 12; round++) {
+            work(w, &m, &rng, (int)(fc_hash_next(&rng) % 16));
+            uint64_t capacity = fc_hash_next(&rng) % 2 ? 1 + fc_hash_next(&rng) % 200000 : 0;
+            fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed, .capacity = capacity});
+            rejected += append(w, &m, OVERSIZE_MAX) == -ENOSPC;
+        }
+        CHECK(fc_wal_wait(w, fc_wal_end(w)) == 0);
+        fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed});
+        run_until_idle(w);
+        CHECK(append(w, &m, OVERSIZE_MAX) == 0 && fc_wal_close(w) == 0);
+        CHECK(fc_wal_open(disk, &options, &w) == 0);
+        m.durable = UINT64_MAX;
+        compare(w, &m);
+        fc_wal_close(w);
+        fc_disk_close(disk);
+    }
+    CHECK(rejected > 100);
+}
+
 static void test_append_fails_for_an_invalid_record_type_an_oversized_record_or_a_full_buffer(void)
 {
     fc_wal_options options = small();
@@ -354,6 +401,8 @@ int main(void)
     test_wal_on_a_full_disk_accepts_appends_flagged_urgent_and_recovers_after_truncation();
     test_bit_flip_in_durable_record_is_reported();
     test_concurrent_appends_share_syncs();
-    test_durable_records_survive_crash_at_every_step();
+    test_durable_records_survive_crash_at_every_step(small(), 40);
+    test_durable_records_survive_crash_at_every_step(growing(), 18);
+    test_growing_log_never_fails_when_the_disk_fills_up();
     return check_done("test_wal");
 }

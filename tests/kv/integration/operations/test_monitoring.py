@@ -57,7 +57,11 @@ def test_log_segment_size_is_configurable_and_can_change_at_restart(node: KvProc
     standalone = KvProcess(tmp_path, "limits: {request: 1MB, segment: 8MB}\n")
     with standalone.client() as client:
         client.set("k", "v")
-    assert {file.stat().st_size for file in standalone.data.glob("*.wal")} == {8 << 20}
+        assert sum(file.stat().st_size for file in standalone.data.iterdir()) < 1_000_000
+        for _ in range(20):
+            client.set("filler", "x" * 1_000_000)
+        client.delete("filler")
+    assert max(file.stat().st_size for file in standalone.data.glob("*.wal")) == 8 << 20
     standalone.stop()
     standalone.file.write_text(standalone.file.read_text().replace("segment: 8MB", "segment: 16MB"))
     standalone.start()

@@ -98,7 +98,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], object], int]] = {
     "log-before-snapshot": (lambda path: flip_byte(path, "*.wal", b"value-3-"), 20),
     "last-record": (lambda path: flip_byte(path, "*.wal", b"value-19-"), 19),
     "segment-header": (lambda path: flip_byte(path, "*.wal", b"f"), 20),
-    "short-segment": (lambda path: os.truncate(next(path.glob("*.wal")), 100_000), 20),
+    "short-segment": (lambda path: os.truncate(next(path.glob("*.wal")), 60_000), 20),
     "missing-log": (lambda path: remove(path, "*.wal"), 10),
     "missing-log-and-state": (lambda path: (remove(path, "*.wal"), remove(path, "wal.state")), 10),
     "log-state": (lambda path: (path / "wal.state").write_bytes(b"x" * 1024), 20),

@@ -267,6 +267,11 @@ def test_write_throttling_delays_add_up_whether_there_is_one_writer_or_many(gree
     disk = SimDisk(1)
     options = {**SMALL, "segment_bytes": 32 << 20, "memtable_bytes": 1 << 20, "memtables_max": 16}
     store = Store(disk, threaded=True, **options)
+    filler = store.keyspace("filler", memtable_bytes=64 << 20)
+    for _ in range(4):  # Grow the log, because a write that starts a segment would wait for the slow syncs.
+        filler.put(b"", bytes(7 << 20), sync=True)
+    store.drop_keyspace("filler")
+    before = store.stats()
     disk.faults(sync_stall=1)  # Slow syncs make unflushed memtables accumulate.
 
     def work(n: int) -> None:
@@ -281,8 +286,9 @@ def test_write_throttling_delays_add_up_whether_there_is_one_writer_or_many(gree
     seconds, stats = time.monotonic() - begin, store.stats()
     disk.faults()
     store.close()
-    assert stats.busy == 0 and stats.delayed_seconds > 0.05
-    assert seconds > stats.delayed_seconds - 0.003, "shortfall exceeds CREDIT_NS + MIN_SLEEP_NS"
+    delayed_seconds = stats.delayed_seconds - before.delayed_seconds
+    assert stats.busy == before.busy and delayed_seconds > 0.05
+    assert seconds > delayed_seconds - 0.003, "shortfall exceeds CREDIT_NS + MIN_SLEEP_NS"
 
 
 def test_synced_writes_from_threads_and_greenlets_share_fsync_calls(tmp_path: Path) -> None:

@@ -181,7 +181,7 @@ class Services:
         self._token_secret = files.create_secrets(with_demo=with_demo)
         directory = files.directory.absolute()
         self.tasks.add_defaults(data=directory / "tasks")
-        # Smaller segments reduce the initial disk usage from 192 MB to 48 MB.
+        # Smaller segments limit the log's preallocated files to 48 MB instead of 192 MB.
         self.kv.add_defaults(data=directory / "kv", limits={"request": "4MB", "segment": "16MB"})
         self.realtime.add_defaults(
             trusted_proxies=["127.0.0.1"],

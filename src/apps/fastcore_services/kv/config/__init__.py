@@ -97,8 +97,8 @@ class Limits(Section):
     rejected (see `eviction`). 0 means no limit. Redis's `maxmemory`.
     """
     segment: Annotated[Size, AfterValidator(_check_segment_size)] = 64 << 20
-    """Size of a write-ahead log segment; three are preallocated. Segments are larger if `request` requires it. Writers
-    wait while a quarter of a segment is waiting to be written to disk.
+    """Size to which write-ahead log segments grow from 64KB; three are preallocated. The size is larger if `request`
+    requires it. Writers wait while a quarter of this size is waiting to be written to disk.
     """
 
 

@@ -132,6 +132,8 @@ class Database:
     def __init__(
         self, location: "str | PathLike[str] | Disk", clock: Callable[[], float], segment_bytes: int, **options: Any
     ):
+        # Jobs are mostly scanned or found in memory, so larger blocks with their smaller index are the better choice.
+        options.setdefault("block_bytes", 8192)
         self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes, **options)
         space = self.store.keyspace
         self.jobs, self.leases, self.dead, self.unique = space("jobs"), space("leases"), space("dead"), space("unique")

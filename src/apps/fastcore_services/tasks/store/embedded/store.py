@@ -65,8 +65,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     """A `JobStore` in a local directory.
 
     Args:
-        segment_bytes: Size of a write-ahead log segment. Three are preallocated, and one write can use at most a
-            quarter of a segment.
+        segment_bytes: Size to which the write-ahead log's segments grow. One write can use at most a quarter of it.
         **engine_options: Further arguments for `fastcore.lsm.Store`.
 
     Raises:
