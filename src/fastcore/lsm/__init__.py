@@ -23,6 +23,7 @@ from fastcore.lsm._lsm import (
     ForkedError,
     FormatError,
     Iterator,
+    IteratorInvalidError,
     Keyspace,
     KeyspaceError,
     KeyspaceStats,
@@ -45,6 +46,7 @@ from fastcore.lsm._lsm import (
     verify,
 )
 from fastcore.lsm.memtable import Memtable, MemtableFullError, MemtableScan
+from fastcore.lsm.plyvel_api import RawIterator, destroy_db, repair_db
 
 __all__ = [
     "CacheStats",
@@ -57,6 +59,7 @@ __all__ = [
     "ForkedError",
     "FormatError",
     "Iterator",
+    "IteratorInvalidError",
     "Keyspace",
     "KeyspaceError",
     "KeyspaceStats",
@@ -66,6 +69,7 @@ __all__ = [
     "MemtableFullError",
     "MemtableScan",
     "MissingError",
+    "RawIterator",
     "ReadOnlyError",
     "Reader",
     "Snapshot",
@@ -76,8 +80,10 @@ __all__ = [
     "WriteBatch",
     "Writer",
     "backups",
+    "destroy_db",
     "purge",
     "repair",
+    "repair_db",
     "restore",
     "verify",
 ]

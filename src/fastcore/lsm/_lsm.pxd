@@ -97,6 +97,7 @@ cdef extern from "fc/storage/store.h" nogil:
                           uint32_t *id)
     int fc_store_drop(fc_store *s, uint32_t id)
     ctypedef struct fc_batch:
+        size_t n
         uint32_t operations, expectations
         uint64_t data_bytes
         int error
@@ -122,6 +123,7 @@ cdef extern from "fc/storage/store.h" nogil:
     uint64_t fc_snapshot_seq(const fc_snapshot *snapshot)
     ctypedef struct fc_read:
         fc_store *store
+        bint no_fill_cache
     ctypedef struct fc_value:
         fc_slice value
         uint64_t version
@@ -290,12 +292,12 @@ cdef class Reader:
     cdef Core core
     cdef Scheduler scheduler
     cdef uint32_t id
-    cdef bytes prefix            # Prepended to every key, or None.
-    cdef readonly str name
+    cdef readonly bytes prefix   # Prepended to every key, or None.
+    cdef str keyspace_name
     cdef SnapshotHandle snapshot_handle               # The snapshot to read from, or None.
 
     cdef bytes full_key(self, object key)
-    cdef int lookup(self, bytes key, fc_read *r, fc_value *v) except? -1
+    cdef int lookup(self, bytes key, bint fill_cache, fc_read *r, fc_value *v) except? -1
     cdef int lookup_on_disk(self, bytes key, fc_read *r, fc_value *v) except? -1
     cdef tuple full_bounds(self, object start, object stop, object prefix, bint include_start, bint include_stop)
     cdef Reader copy_to(self, Reader other)
@@ -309,7 +311,7 @@ cdef class Writer(Reader):
 
 
 cdef class Keyspace(Writer):
-    pass
+    cdef readonly Writer db      # The Store.
 
 
 cdef class Snapshot(Reader):
@@ -357,6 +359,7 @@ cdef class Iterator(Exclusive):
     cdef fc_grow key             # Copy of the last key that the iterator read.
 
     cdef int open(self, bint fill_cache) except -1
+    cdef int check_open(self) except -1
     cdef Py_ssize_t fetch(self, bint forward) except -1
     cdef Py_ssize_t collect(self, bint forward) except -1
     cdef bytes key_of(self, object item)

@@ -10,6 +10,7 @@ from typing_extensions import Buffer, disjoint_base
 from fastcore.disk import Disk
 from fastcore.lsm.backup import Backup
 from fastcore.lsm.integrity import CheckReport, RepairReport
+from fastcore.lsm.plyvel_api import RawIterator
 from fastcore.wal import LogReport
 
 _D = TypeVar("_D")
@@ -59,8 +60,11 @@ class TooLargeError(StoreError, ValueError):
 class KeyspaceError(StoreError, LookupError):
     """There is no such keyspace."""
 
-class ClosedError(StoreError, ValueError):
+class ClosedError(StoreError, ValueError, RuntimeError):
     """The store, snapshot or iterator is closed."""
+
+class IteratorInvalidError(StoreError):
+    """A RawIterator was read or moved while it was not positioned on an entry."""
 
 class ForkedError(StoreError, RuntimeError):
     """The store was used in a forked child. Only the process that opened it may use it."""
@@ -152,12 +156,26 @@ class StoreStats(NamedTuple):
 class Reader:
     """The read methods that Store, Keyspace and Snapshot share."""
     @property
-    def name(self) -> str: ...
+    def name(self) -> str:
+        """The name of the keyspace."""
+    @property
+    def prefix(self) -> bytes | None: ...
+    def raw_iterator(self, *, verify_checksums: bool = False, fill_cache: bool = True) -> RawIterator:
+        """Return a RawIterator, a LevelDB-style cursor over all keys. See `iterator` for the arguments."""
     @overload
-    def get(self, key: Buffer, default: None = None) -> bytes | None:
-        """Return the value of `key`, or `default` if the key does not exist or has expired."""
+    def get(
+        self, key: Buffer, default: None = None, *, verify_checksums: bool = False, fill_cache: bool = True
+    ) -> bytes | None:
+        """Return the value of `key`, or `default` if the key does not exist or has expired.
+
+        Args:
+            verify_checksums: Require checksum verification, as in plyvel. The store verifies every block regardless.
+            fill_cache: Allow a block that is read from disk to be added to the block cache.
+        """
     @overload
-    def get(self, key: Buffer, default: _D) -> bytes | _D: ...
+    def get(
+        self, key: Buffer, default: _D, *, verify_checksums: bool = False, fill_cache: bool = True
+    ) -> bytes | _D: ...
     def get_entry(self, key: Buffer) -> Entry | None:
         """Return Entry(value, version, expires) for `key`, or None if the key does not exist."""
     def __contains__(self, key: Buffer, /) -> bool: ...
@@ -179,6 +197,7 @@ class Reader:
         prefix: Buffer | None = None,
         include_key: Literal[True] = True,
         include_value: Literal[True] = True,
+        verify_checksums: bool = False,
         fill_cache: bool = True,
     ) -> Iterator[tuple[bytes, bytes]]:
         """Return an Iterator of (key, value) pairs in key order. It does not see later writes.
@@ -190,6 +209,7 @@ class Reader:
             prefix: Select the keys with this prefix. Cannot be combined with `start` or `stop`.
             include_key: If False, yield only values.
             include_value: If False, yield only keys.
+            verify_checksums: See `get`.
             fill_cache: Add blocks read from disk to the block cache. Disable this for bulk scans.
         """
     @overload
@@ -204,6 +224,7 @@ class Reader:
         prefix: Buffer | None = None,
         include_key: bool = True,
         include_value: bool = True,
+        verify_checksums: bool = False,
         fill_cache: bool = True,
     ) -> Iterator[Any]: ...
     @overload
@@ -364,6 +385,8 @@ class Writer(Reader):
         """Return a read-only Snapshot of the current state. Close it so that old versions can be reclaimed."""
     def prefixed(self, prefix: Buffer) -> Keyspace:
         """Return a view of the keys that start with `prefix`. The view accepts and returns keys without the prefix."""
+    def prefixed_db(self, prefix: Buffer) -> Keyspace:
+        """Return `prefixed(prefix)`. This is plyvel's name for the method."""
     def flush(self) -> None:
         """Flush this keyspace's memtables to table files, and block until they are on disk."""
     def compact_range(self, start: Buffer | None = None, stop: Buffer | None = None) -> None:
@@ -378,6 +401,8 @@ class Writer(Reader):
 class Keyspace(Writer):
     """A separate namespace of keys within a store, returned by `Store.keyspace()` and `prefixed()`."""
     def __init__(self, *args: object, **kwargs: object) -> None: ...
+    @property
+    def db(self) -> Store: ...
     def stats(self) -> KeyspaceStats:
         """Return a KeyspaceStats with level sizes, memtable usage and compaction counters."""
 
@@ -393,13 +418,14 @@ class Store(Writer):
         location: A directory path or a `fastcore.disk.Disk`. The directory must be a store, empty or absent.
         create_if_missing: Create the store if it does not exist.
         error_if_exists: Fail if the store already exists.
-        cache_bytes: Size of the block cache, which all keyspaces share.
+        cache_bytes: Size of the block cache, which all keyspaces share. None means 64 MiB.
         log_bytes_max: Write-ahead log size at which memtables are flushed so that the log can be truncated.
         segment_bytes, buffer_bytes_max, ballast: Write-ahead log options; see `fastcore.wal.Log`.
         threaded: Use background threads. Defaults to True except on a SimDisk. If False, background work runs in
             `step()` and in calls that wait for it.
         clock: A replacement for `time.time` that controls key expiry, for tests.
         **options: Options for the default keyspace and for keyspaces created without any; see `keyspace`.
+            plyvel's options, such as `lru_cache_size` and `write_buffer_size`, are accepted too.
 
     Raises:
         LockedError: The store is already open.
@@ -415,7 +441,7 @@ class Store(Writer):
         *,
         create_if_missing: bool = True,
         error_if_exists: bool = False,
-        cache_bytes: int = ...,
+        cache_bytes: int | None = None,
         log_bytes_max: int = ...,
         segment_bytes: int = ...,
         buffer_bytes_max: int | None = None,
@@ -438,7 +464,7 @@ class Store(Writer):
             level0_tables: Number of level 0 tables that triggers compaction (default 4).
             level_bytes: Approximate size of the base level (default 256 MiB).
             level_factor: Size ratio between adjacent levels (default 10).
-            block_bytes: Uncompressed data block size (default 8 KiB).
+            block_bytes: Uncompressed data block size (default 2 KiB, or 8 KiB with compression).
             restart_interval: Keys between restart points in a block (default 16).
             filter_bits: Bloom filter bits per key, or 0 for no filter (default 10).
             compression: None (default), "lz4" or "zstd".
@@ -485,6 +511,15 @@ class Store(Writer):
 
         Requires a store that was opened with `threaded=False`.
         """
+    def get_property(self, name: bytes) -> bytes | None:
+        """Return a LevelDB property as bytes, or None if it is unknown. `stats()` provides more detail.
+
+        Args:
+            name: b"leveldb.num-files-at-level<N>", b"leveldb.stats" or b"leveldb.approximate-memory-usage".
+        """
+    @property
+    def name(self) -> str:
+        """The store's directory as a string, as in plyvel, or "" on a simulated disk."""
     def stats(self) -> StoreStats:
         """Return a StoreStats with counters for the store, its log, its block cache and each keyspace."""
     @property
@@ -539,6 +574,8 @@ class WriteBatch:
         """
     def append(self, other: WriteBatch) -> None:
         """Append the operations and conditions of another batch of the same store."""
+    def approximate_size(self) -> int:
+        """Return the approximate number of bytes that the batch adds to the write-ahead log."""
     def clear(self) -> None:
         """Remove all operations and conditions from the batch."""
     def write(self) -> None:

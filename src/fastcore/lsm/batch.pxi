@@ -119,6 +119,10 @@ cdef class WriteBatch(Exclusive):
         """The total size of the keys and values in the batch."""
         return self.c.data_bytes
 
+    def approximate_size(self):
+        """Return the approximate number of bytes that the batch adds to the write-ahead log."""
+        return self.use().n
+
     def __len__(self):
         """Return the number of operations in the batch."""
         return self.c.operations

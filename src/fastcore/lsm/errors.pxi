@@ -53,8 +53,12 @@ class KeyspaceError(StoreError, LookupError):
     """There is no such keyspace."""
 
 
-class ClosedError(StoreError, ValueError):
+class ClosedError(StoreError, ValueError, RuntimeError):
     """The store, snapshot or iterator is closed."""
+
+
+class IteratorInvalidError(StoreError):
+    """A RawIterator was read or moved while it was not positioned on an entry."""
 
 
 class ForkedError(StoreError, RuntimeError):
@@ -77,6 +81,11 @@ cdef dict ERROR_TYPES = {
     FC_STORE_EEXISTS: (ExistsError, errno.EEXIST, "choose another name, or open it with error_if_exists=False"),
     -errno.ENOSPC: (DiskFullError, errno.ENOSPC, "free some disk space and try again"),
 }
+
+
+cdef object pickle_error(object handle):
+    return TypeError(f"cannot pickle a {type(handle).__name__}, because it belongs to a store that is open in this "
+                     "process; pass the store's path or the data instead")
 
 
 cdef object damage_error(const fc_damage *damage, object display_path):

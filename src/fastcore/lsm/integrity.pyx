@@ -74,7 +74,7 @@ cdef extern from "fc/storage/store_check.h" nogil:
     size_t fc_store_repair_moved(const fc_store_repair *r, const char *const **out)
     void fc_store_repair_close(fc_store_repair *r)
 
-Problem = namedtuple("Problem", ["kind", "file", "offset", "reason"])
+Problem = namedtuple("Problem", ["kind", "file", "offset", "reason"], module=__name__)
 Problem.__doc__ = """A problem found by `verify`.
 
 Attributes:
@@ -84,7 +84,7 @@ Attributes:
 """
 
 _CheckReport = namedtuple("_CheckReport", ["bytes", "keyspaces", "tables", "blocks", "entries", "log_records",
-                                           "log_torn_bytes", "manifest", "damages", "problems"])
+                                           "log_torn_bytes", "manifest", "damages", "problems"], module=__name__)
 
 
 class CheckReport(_CheckReport):
@@ -106,7 +106,7 @@ class CheckReport(_CheckReport):
         return self.damages == 0
 
 
-Loss = namedtuple("Loss", ["file", "offset", "bytes", "reason", "keyspace", "first", "last"])
+Loss = namedtuple("Loss", ["file", "offset", "bytes", "reason", "keyspace", "first", "last"], module=__name__)
 Loss.__doc__ = """Data that `repair` could not recover.
 
 Attributes:
@@ -118,7 +118,7 @@ Attributes:
 
 RepairReport = namedtuple("RepairReport", [
     "changed", "tables_intact", "tables_salvaged", "tables_lost", "entries_salvaged", "log_records",
-    "keyspaces_rebuilt", "bytes_lost", "manifest_lost", "log_replaced", "losses", "moved"])
+    "keyspaces_rebuilt", "bytes_lost", "manifest_lost", "log_replaced", "losses", "moved"], module=__name__)
 RepairReport.__doc__ = """The result of `repair`.
 
 Attributes:

@@ -84,6 +84,14 @@ cdef class Iterator(Exclusive):
         self.view = fc_scan_view(self.scan)
         return 0
 
+    cdef inline int check_open(self) except -1:
+        cdef Core core = self.reader.core
+        if core.closed or core.generation != generation:
+            core.use()
+        if self.scan == NULL:
+            raise ClosedError(errno.EBADF, "the iterator is closed", core.display_path)
+        return 0
+
     cdef object item(self):
         cdef fc_view *v = self.view
         cdef size_t strip = self.strip
@@ -212,9 +220,6 @@ cdef class Iterator(Exclusive):
 
     cdef Py_ssize_t fetch(self, bint forward) except -1:
         """Prefetch the next or previous chunk of entries into `items`. Return their number, or 0 at the end."""
-        self.reader.core.use()
-        if self.scan == NULL:
-            raise ClosedError(errno.EBADF, "the iterator is closed", self.reader.core.display_path)
         self.acquire()
         try:
             return self.collect(forward)
@@ -237,6 +242,7 @@ cdef class Iterator(Exclusive):
         return self
 
     def __next__(self):
+        self.check_open()
         if self.remaining == 0:
             raise StopIteration
         if not (self.backwards() if self.reverse else self.forwards()):
@@ -247,12 +253,13 @@ cdef class Iterator(Exclusive):
 
     def prev(self):
         """Step back and return the previous entry. Raises StopIteration if there is none."""
+        self.check_open()
         if not (self.forwards() if self.reverse else self.backwards()):
             raise StopIteration
         return self.items[self.at - 1 if self.reverse else self.at]
 
     cdef int reset_cursor(self, int anchor) except -1:
-        self.reader.core.use()
+        self.check_open()
         self.acquire()
         self.items = []
         self.at = 0

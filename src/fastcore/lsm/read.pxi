@@ -1,6 +1,6 @@
 # The read methods shared by Store, Keyspace and Snapshot.
 
-Entry = namedtuple("Entry", ["value", "version", "expires"])
+Entry = namedtuple("Entry", ["value", "version", "expires"], module=__name__)
 Entry.__doc__ = """A value and its metadata, returned by `get_entry`.
 
 Attributes:
@@ -48,7 +48,7 @@ cdef class Reader:
         other.scheduler = self.scheduler
         other.id = self.id
         other.prefix = self.prefix
-        other.name = self.name
+        other.keyspace_name = self.keyspace_name
         other.snapshot_handle = self.snapshot_handle
         return other
 
@@ -67,7 +67,7 @@ cdef class Reader:
 
     # --- single keys
 
-    cdef int lookup(self, bytes key, fc_read *r, fc_value *v) except? -1:
+    cdef int lookup(self, bytes key, bint fill_cache, fc_read *r, fc_value *v) except? -1:
         """Look up `key`. Return 1 and store its value in `v`, or return 0 if the key does not exist.
 
         After a result of 1, the caller must call fc_value_release(v) and fc_read_end(r).
@@ -78,6 +78,7 @@ cdef class Reader:
         if self.snapshot_handle is not None:
             snapshot = self.snapshot_handle.use()
         self.core.check(fc_read_begin(s, self.id, snapshot, r))
+        r.no_fill_cache = not fill_cache
         found = fc_read_get(r, slice_of(key), True, v)
         if found == FC_EWOULDREAD:
             found = self.lookup_on_disk(key, r, v)
@@ -117,13 +118,18 @@ cdef class Reader:
         job.work.n = 0
         return found
 
-    def get(self, key, default=None):
-        """Return the value of `key`, or `default` if the key does not exist or has expired."""
+    def get(self, key, default=None, *, verify_checksums=False, bint fill_cache=True):
+        """Return the value of `key`, or `default` if the key does not exist or has expired.
+
+        Args:
+            verify_checksums: Require checksum verification, as in plyvel. The store verifies every block regardless.
+            fill_cache: Allow a block that is read from disk to be added to the block cache.
+        """
         cdef fc_read r
         cdef fc_value v
         if type(key) is not bytes or self.prefix is not None:
             key = self.full_key(key)
-        if self.lookup(<bytes>key, &r, &v) == 0:
+        if self.lookup(<bytes>key, fill_cache, &r, &v) == 0:
             return default
         try:
             return PyBytes_FromStringAndSize(v.value.p, v.value.n)
@@ -135,7 +141,7 @@ cdef class Reader:
         """Return Entry(value, version, expires) for `key`, or None if the key does not exist."""
         cdef fc_read r
         cdef fc_value v
-        if self.lookup(self.full_key(key), &r, &v) == 0:
+        if self.lookup(self.full_key(key), True, &r, &v) == 0:
             return None
         try:
             return Entry(PyBytes_FromStringAndSize(v.value.p, v.value.n), v.version,
@@ -147,7 +153,7 @@ cdef class Reader:
     def __contains__(self, key):
         cdef fc_read r
         cdef fc_value v
-        if self.lookup(self.full_key(key), &r, &v) == 0:
+        if self.lookup(self.full_key(key), True, &r, &v) == 0:
             return False
         fc_value_release(&v)
         fc_read_end(&r)
@@ -188,7 +194,8 @@ cdef class Reader:
     # --- ranges
 
     def iterator(self, *, bint reverse=False, start=None, stop=None, bint include_start=True, bint include_stop=False,
-                 prefix=None, bint include_key=True, bint include_value=True, bint fill_cache=True):
+                 prefix=None, bint include_key=True, bint include_value=True, verify_checksums=False,
+                 bint fill_cache=True):
         """Return an Iterator of (key, value) pairs in key order. It does not see later writes.
 
         Args:
@@ -198,6 +205,7 @@ cdef class Reader:
             prefix: Select the keys with this prefix. Cannot be combined with `start` or `stop`.
             include_key: If False, yield only values.
             include_value: If False, yield only keys.
+            verify_checksums: See `get`.
             fill_cache: Add blocks read from disk to the block cache. Disable this for bulk scans.
         """
         return new_iterator(self, start, stop, prefix, include_start, include_stop, reverse, include_key, include_value,
@@ -211,6 +219,11 @@ cdef class Reader:
         """
         return new_iterator(self, start, stop, prefix, True, False, reverse, include_key, include_value, fill_cache,
                             limit)
+
+    def raw_iterator(self, *, verify_checksums=False, bint fill_cache=True):
+        """Return a RawIterator, a LevelDB-style cursor over all keys. See `iterator` for the arguments."""
+        from fastcore.lsm.plyvel_api import RawIterator
+        return RawIterator(self.iterator(fill_cache=fill_cache))
 
     def __iter__(self):
         return self.iterator()
@@ -226,6 +239,7 @@ cdef class Reader:
 
     def approximate_sizes(self, *ranges):
         """Return a list with the `approximate_size` in bytes of each (start, stop) range."""
+        self.core.use()
         return [self.approximate_size(start, stop) for start, stop in ranges]
 
     @property
@@ -233,8 +247,16 @@ cdef class Reader:
         """Whether the store is closed."""
         return self.core.s == NULL or self.core.closed
 
+    @property
+    def name(self):
+        """The name of the keyspace."""
+        return self.keyspace_name
+
+    def __reduce__(self):
+        raise pickle_error(self)
+
     def __repr__(self):
-        state = "closed" if self.closed else f"{self.name} of {self.core.display_path}"
+        state = "closed" if self.closed else f"{self.keyspace_name} of {self.core.display_path}"
         return f"<fastcore.lsm.{type(self).__name__} {state}>"
 
 

@@ -1,13 +1,13 @@
 # Store statistics.
 
-LevelStats = namedtuple("LevelStats", ["tables", "bytes", "entries", "deletes"])
+LevelStats = namedtuple("LevelStats", ["tables", "bytes", "entries", "deletes"], module=__name__)
 LevelStats.__doc__ = (
     "Totals for the tables of one level. `entries` counts key versions, of which `deletes` are tombstones."
 )
 
 KeyspaceStats = namedtuple("KeyspaceStats", [
     "levels", "memtables", "memtable_bytes", "memtable_entries", "table_memory", "debt_bytes", "flushes",
-    "flushed_bytes", "compactions", "compacted_read_bytes", "compacted_written_bytes", "moved_tables"])
+    "flushed_bytes", "compactions", "compacted_read_bytes", "compacted_written_bytes", "moved_tables"], module=__name__)
 KeyspaceStats.__doc__ = """Statistics for one keyspace. Counters start at 0 when the store is opened.
 
 Attributes:
@@ -18,12 +18,13 @@ Attributes:
     moved_tables: Tables moved to the next level without being rewritten.
 """
 
-CacheStats = namedtuple("CacheStats", ["bytes", "blocks", "hits", "misses", "inserted", "evicted", "returned"])
+CacheStats = namedtuple("CacheStats", ["bytes", "blocks", "hits", "misses", "inserted", "evicted", "returned"],
+    module=__name__)
 CacheStats.__doc__ = "Block cache statistics. `returned` counts blocks that were requested again soon after eviction."
 
 StoreStats = namedtuple("StoreStats", [
     "sequence", "snapshots", "oldest_snapshot", "writes", "operations", "written_bytes", "gets", "delayed_seconds",
-    "busy", "manifest_bytes", "log", "cache", "keyspaces"])
+    "busy", "manifest_bytes", "log", "cache", "keyspaces"], module=__name__)
 StoreStats.__doc__ = """Statistics for a store. Counters start at 0 when the store is opened.
 
 Attributes:

@@ -11,6 +11,10 @@ cdef dict CODECS = {None: FC_CODEC_NONE, "lz4": FC_CODEC_LZ4, "zstd": FC_CODEC_Z
 CODEC_NAMES = ", ".join(repr(name) for name in CODECS)
 KEYSPACE_OPTIONS = ("memtable_bytes", "memtables_max", "table_bytes", "level0_tables", "level_bytes", "level_factor",
                     "block_bytes", "restart_interval", "filter_bits", "compression")
+# A lookup that misses the cache copies and checksums a whole block, so small blocks are faster. Compressed tables keep
+# the engine's default, because larger blocks compress better.
+cdef enum:
+    UNCOMPRESSED_BLOCK_BYTES = 2048
 
 # Name prefix of the temporary directory in which a checkpoint is built before it is moved to its destination. It is
 # inside the store's directory, so that table files can be hard-linked. If a crash leaves such a directory behind, it is
@@ -66,6 +70,8 @@ cdef int keyspace_options(fc_store_keyspace_options *o, dict given) except -1:
             o.codec = CODECS[value]
         else:
             raise TypeError(f"unknown keyspace option {name!r}; valid options are {', '.join(KEYSPACE_OPTIONS)}")
+    if "block_bytes" not in given and o.codec == FC_CODEC_NONE:
+        o.block_bytes = UNCOMPRESSED_BLOCK_BYTES
     return 0
 
 
@@ -91,13 +97,14 @@ cdef class Store(Writer):
         location: A directory path or a `fastcore.disk.Disk`. The directory must be a store, empty or absent.
         create_if_missing: Create the store if it does not exist.
         error_if_exists: Fail if the store already exists.
-        cache_bytes: Size of the block cache, which all keyspaces share.
+        cache_bytes: Size of the block cache, which all keyspaces share. None means 64 MiB.
         log_bytes_max: Write-ahead log size at which memtables are flushed so that the log can be truncated.
         segment_bytes, buffer_bytes_max, ballast: Write-ahead log options; see `fastcore.wal.Log`.
         threaded: Use background threads. Defaults to True except on a SimDisk. If False, background work runs in
             `step()` and in calls that wait for it.
         clock: A replacement for `time.time` that controls key expiry, for tests.
         **options: Options for the default keyspace and for keyspaces created without any; see `keyspace`.
+            plyvel's options, such as `lru_cache_size` and `write_buffer_size`, are accepted too.
 
     Raises:
         LockedError: The store is already open.
@@ -112,9 +119,9 @@ cdef class Store(Writer):
         self.core = Core.__new__(Core)
         self.scheduler = Scheduler.__new__(Scheduler)
         self.scheduler.core = self.core
-        self.name = "default"
+        self.keyspace_name = "default"
 
-    def __init__(self, location, *, bint create_if_missing=True, bint error_if_exists=False, cache_bytes=64 << 20,
+    def __init__(self, location, *, bint create_if_missing=True, bint error_if_exists=False, cache_bytes=None,
                  log_bytes_max=1 << 30, segment_bytes=64 << 20, buffer_bytes_max=None, bint ballast=True, threaded=None,
                  clock=None, **options):
         cdef fc_store_options o = FC_STORE_OPTIONS
@@ -128,7 +135,9 @@ cdef class Store(Writer):
                 raise ValueError(f"{name} must be from 1 to 2**30, not {value}")
         o.create = create_if_missing
         o.must_create = error_if_exists
-        o.cache_bytes = checked_uint(cache_bytes, "cache_bytes", 1 << 50)
+        from fastcore.lsm.plyvel_api import translate_options
+        options = translate_options(options if cache_bytes is None else {**options, "cache_bytes": cache_bytes})
+        o.cache_bytes = checked_uint(options.pop("cache_bytes", o.cache_bytes), "cache_bytes", 1 << 50)
         o.log_bytes_max = checked_uint(log_bytes_max, "log_bytes_max", 1 << 50)
         o.log.segment_bytes = segment_bytes
         o.log.record_bytes_max = min(16 << 20, segment_bytes // 4)
@@ -195,7 +204,7 @@ cdef class Store(Writer):
             level0_tables: Number of level 0 tables that triggers compaction (default 4).
             level_bytes: Approximate size of the base level (default 256 MiB).
             level_factor: Size ratio between adjacent levels (default 10).
-            block_bytes: Uncompressed data block size (default 8 KiB).
+            block_bytes: Uncompressed data block size (default 2 KiB, or 8 KiB with compression).
             restart_interval: Keys between restart points in a block (default 16).
             filter_bits: Bloom filter bits per key, or 0 for no filter (default 10).
             compression: None (default), "lz4" or "zstd".
@@ -218,7 +227,8 @@ cdef class Store(Writer):
         core.check(error)
         self.copy_to(keyspace)
         keyspace.id = id
-        keyspace.name = name
+        keyspace.keyspace_name = name
+        keyspace.db = self
         return keyspace
 
     def keyspaces(self):
@@ -310,6 +320,20 @@ cdef class Store(Writer):
     def stats(self):
         """Return a StoreStats with counters for the store, its log, its block cache and each keyspace."""
         return store_stats(self.core)
+
+    def get_property(self, bytes name not None):
+        """Return a LevelDB property as bytes, or None if it is unknown. `stats()` provides more detail.
+
+        Args:
+            name: b"leveldb.num-files-at-level<N>", b"leveldb.stats" or b"leveldb.approximate-memory-usage".
+        """
+        from fastcore.lsm.plyvel_api import format_property
+        return format_property(self.stats(), name)
+
+    @property
+    def name(self):
+        """The store's directory as a string, as in plyvel, or "" on a simulated disk."""
+        return os.fsdecode(self.path or "")
 
     @property
     def error(self):

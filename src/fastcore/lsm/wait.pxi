@@ -165,6 +165,9 @@ cdef void run_work(fc_pool_job *job) noexcept nogil:
 cdef class Exclusive:
     """Base class for objects that raise ValueError on concurrent use by several threads or greenlets."""
 
+    def __reduce__(self):
+        raise pickle_error(self)
+
     cdef int acquire(self) except -1:
         if self.busy:
             raise ValueError(f"the {type(self).__name__} is being used by another thread or greenlet")

@@ -230,7 +230,12 @@ cdef class Writer(Reader):
         self.core.use()
         self.copy_to(view)
         view.prefix = self.full_key(prefix)
+        view.db = (<Keyspace>self).db if isinstance(self, Keyspace) else self
         return view
+
+    def prefixed_db(self, prefix):
+        """Return `prefixed(prefix)`. This is plyvel's name for the method."""
+        return self.prefixed(prefix)
 
     def flush(self):
         """Flush this keyspace's memtables to table files, and block until they are on disk."""

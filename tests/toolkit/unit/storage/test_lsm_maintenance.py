@@ -172,7 +172,7 @@ def test_invalid_store_options_are_rejected() -> None:
         ({"segment_bytes": 1 << 40}, ValueError),
         ({"block_bytes": "big"}, TypeError),
         ({"compression": "gzip"}, ValueError),
-        ({"write_buffer_size": 1}, TypeError),
+        ({"unknown_option": 1}, TypeError),
         ({"clock": 5}, TypeError),
     ):
         with pytest.raises(kind):

@@ -282,7 +282,7 @@ def test_keyspaces_are_isolated_and_persist_until_dropped(tmp_path: Path) -> Non
         users = store.keyspace("users", memtable_bytes=131072, filter_bits=0)
         logs = store.keyspace("lögs", compression=None)
         assert isinstance(users, Keyspace)
-        assert (store.name, users.name, logs.name) == ("default", "users", "lögs")
+        assert (store.name, users.name, logs.name) == (str(tmp_path / "store"), "users", "lögs")
         users.put(b"a", b"user")
         logs.put(b"a", b"log")
         store.put(b"a", b"default")
