@@ -141,8 +141,11 @@ static bool set_verify(const fc_tls *tls, SSL_CTX *ctx, char why[FC_TLS_ERROR_MA
             SSL_VERIFY_PEER | (tls->server && verify == FC_TLS_VERIFY_REQUIRED ? SSL_VERIFY_FAIL_IF_NO_PEER_CERT : 0);
     SSL_CTX_set_verify(ctx, mode, NULL);
     SSL_CTX_set_verify_depth(ctx, tls->options.depth ? (int)tls->options.depth : DEPTH);
-    if (mode == SSL_VERIFY_NONE)
+    if (mode == SSL_VERIFY_NONE) {
+        /* Otherwise OpenSSL tries to complete the certificate chain from the empty trust store in every handshake. */
+        SSL_CTX_set_mode(ctx, SSL_MODE_NO_AUTO_CHAIN);
         return true;
+    }
     if (!tls->ca_certs) {
         if (trust_system_certs(ctx))
             return true;

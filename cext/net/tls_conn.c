@@ -56,9 +56,10 @@ static int socket_read(BIO *bio, char *p, int n)
 static int socket_write(BIO *bio, const char *p, int n)
 {
     tls_conn *t = BIO_get_data(bio);
+    int flags = MSG_NOSIGNAL | (t->more_follows ? MSG_MORE : 0);
     ssize_t sent;
     BIO_clear_retry_flags(bio);
-    while ((sent = send(t->conn->io.fd, p, (size_t)n, MSG_NOSIGNAL)) < 0 && errno == EINTR)
+    while ((sent = send(t->conn->io.fd, p, (size_t)n, flags)) < 0 && errno == EINTR)
         ;
     if (sent < n)
         t->conn->writable = false;
@@ -209,7 +210,11 @@ static int tls_send(fc_conn *c)
         if (t->error)
             return t->error;
         ERR_clear_error();
-        if (SSL_write_ex(t->ssl, p, (size_t)n, &sent) != 1) {
+        /* Handshake messages must not be delayed, because OpenSSL waits for the peer's reply before it writes more. */
+        t->more_follows = t->handshake_done && c->out.bytes > (size_t)n;
+        int written = SSL_write_ex(t->ssl, p, (size_t)n, &sent);
+        t->more_follows = false;
+        if (written != 1) {
             /* A failed send(2) must not affect reading: the peer may have responded before it closed. */
             int rc = t->handshake_done && SSL_get_error(t->ssl, 0) == SSL_ERROR_SYSCALL ? 0 : classify_error(t);
             return rc ? rc : -EPIPE;

@@ -57,6 +57,7 @@ typedef struct tls_conn {
     unsigned reads;      /* Number of socket reads that OpenSSL has attempted during the current TLS operation. */
     int error;           /* The first error, which is permanent; 0 if none. */
     bool drained;        /* Whether the last read left the socket's receive buffer empty. */
+    bool more_follows;   /* Another record follows at once, so the kernel may combine both in one TCP segment. */
     bool eof;            /* The last socket read returned EOF. */
     bool ended;          /* The peer has shut down cleanly. */
     bool handshake_done; /* The handshake has completed and has been counted in the TLS statistics. */
