@@ -171,7 +171,7 @@ def enqueue(bench: Bench) -> None:
 def done(bench: Bench) -> None:
     def measure(deployment: Deployment) -> Results:
         total = int(deployment.queue.rate * (bench.seconds + WARMUP_SECONDS)) + 1
-        deployment.send("fill", total - 1)
+        deployment.send("fill", total)
         with deployment.worker() as worker:
             time.sleep(WARMUP_SECONDS)
             pids = worker.pid, deployment.broker.pid

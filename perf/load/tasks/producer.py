@@ -63,12 +63,16 @@ def main() -> None:
     if mode == "pickup":
         print(json.dumps(pickups(int(amount) + 1, module.enqueue)[1:]))  # The first sample includes connecting.
         return
-    module.enqueue()  # Warm up the connection and lazy imports.
     if mode == "fill":
         module.enqueue_many(int(amount))
         return
+    is_asyncio = hasattr(module, "enqueue_for")
+    if not is_asyncio:
+        module.enqueue()  # Warm up the connection and lazy imports.
     seconds, cpu = float(amount), time.process_time()
-    if mode == "many":
+    if is_asyncio:
+        jobs, rate = module.enqueue_for(seconds, {"one": 1, "threads": THREADS}[mode])
+    elif mode == "many":
         jobs, rate = send_for(lambda: module.enqueue_many(BATCH), seconds, BATCH)
     else:
         jobs, rate = (by_threads if mode == "threads" else send_for)(module.enqueue, seconds)

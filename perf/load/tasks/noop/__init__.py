@@ -1,7 +1,8 @@
 """A no-op task for each queue library, which only records that it started.
 
-Each module provides `enqueue()` and `enqueue_many(n)`, the latter using the library's fastest method. TASKS_URL is the
-broker's address, and TASKS_RAN is the path of the counter file.
+Each module provides `enqueue()` and `enqueue_many(n)`, the latter using the library's fastest method. An asyncio
+library provides `enqueue_for(seconds, callers)` instead of `enqueue()`. TASKS_URL is the broker's address, and
+TASKS_RAN is the path of the counter file.
 """
 
 import itertools
