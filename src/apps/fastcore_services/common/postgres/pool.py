@@ -7,14 +7,17 @@ to recover, and callers saw a timeout instead of the connection error.
 import contextlib
 import re
 import threading
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, LiteralString
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, LiteralString, TypeVar
 
+import gevent.lock
+import gevent.monkey
 import psycopg
 from psycopg import errors
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import TransactionStatus
 
+from fastcore_services.common.postgres.binary_query import fetch_value
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 
 # Default connection timeouts, which the connection string can override. libpq would otherwise wait forever.
@@ -28,6 +31,15 @@ DEFAULT_TIMEOUTS = {
 ATTEMPTS_MAX = 10
 
 Row = tuple[Any, ...]
+P = TypeVar("P")
+T = TypeVar("T")
+
+
+def _fetch_rows(
+    connection: psycopg.Connection[Row], query: bytes, parameters: Sequence[Any] | Mapping[str, Any]
+) -> list[Row]:
+    cursor = connection.execute(query, parameters, binary=True)
+    return cursor.fetchall() if cursor.description else []
 
 
 class ConnectionPool:
@@ -52,7 +64,9 @@ class ConnectionPool:
             raise StoreUnavailableError("the connection string is malformed or has an unknown parameter") from None
         self._conninfo = make_conninfo("", **(DEFAULT_TIMEOUTS | {"application_name": "fastcore"} | defaults | options))
         self._idle: list[psycopg.Connection[Row]] = []
-        self._permits: contextlib.AbstractContextManager[object] = threading.BoundedSemaphore(max_size)
+        # Once it is monkey-patched, the standard semaphore yields to the event loop on every release.
+        locks = gevent.lock if gevent.monkey.is_module_patched("threading") else threading
+        self._permits: contextlib.AbstractContextManager[object] = locks.BoundedSemaphore(max_size)
         self.failure = ""
         """The last database error, or empty if the last statement succeeded."""
         self.failures = 0
@@ -82,20 +96,29 @@ class ConnectionPool:
         Raises:
             StoreUnavailableError: The database is unreachable, or the statement failed; see `translate`.
         """
+        return self._run(_fetch_rows, statement, parameters)
+
+    def run_binary(self, statement: LiteralString, values: Sequence[bytes]) -> bytes | None:
+        """Execute a query like `run`, at a fraction of its CPU time, and return the only value of its result.
+
+        The placeholders are `$1`, `$2` and so on. `values` and the result are in PostgreSQL's binary format.
+        """
+        return self._run(fetch_value, statement, values)
+
+    def _run(self, execute: Callable[[psycopg.Connection[Row], bytes, P], T], statement: str, parameters: P) -> T:
+        query = statement.encode() if self.schema == "fastcore" else self.in_schema(statement)
         try:
-            return self._run(statement, parameters)
+            return self._retry(execute, query, parameters)
         except StoreUnavailableError:
             self.failures += 1
             raise
 
-    def _run(self, statement: LiteralString, parameters: Sequence[Any] | Mapping[str, Any]) -> list[Row]:
-        query = statement if self.schema == "fastcore" else self.in_schema(statement)
+    def _retry(self, execute: Callable[[psycopg.Connection[Row], bytes, P], T], query: bytes, parameters: P) -> T:
         with self._permits:
             for _ in range(ATTEMPTS_MAX):
                 connection, used = self._take()
                 try:
-                    cursor = connection.execute(query, parameters, binary=True)
-                    rows = cursor.fetchall() if cursor.description else []
+                    result = execute(connection, query, parameters)
                 except (errors.DeadlockDetected, errors.SerializationFailure):
                     self._idle.append(connection)
                     continue
@@ -116,7 +139,7 @@ class ConnectionPool:
                     raise
                 self._idle.append(connection)
                 self.failure = ""
-                return rows
+                return result
         raise StoreUnavailableError(
             f"the statement failed {ATTEMPTS_MAX} times because of deadlocks or serialization failures"
         )
@@ -157,8 +180,7 @@ class ConnectionPool:
         Any failure closes the connection, because COMMIT would report success for an aborted transaction.
         """
         try:
-            cursor = connection.execute(self.in_schema(statement), parameters, binary=True)
-            return cursor.fetchall() if cursor.description else []
+            return _fetch_rows(connection, self.in_schema(statement), parameters)
         except psycopg.Error as error:
             connection.close()
             raise self._failed(error) from error

@@ -11,6 +11,7 @@ from msgspec.structs import astuple
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.rows import WAITING
 
 BATCH_BYTES_MAX = 16 << 20
 """Approximate maximum bytes of job data when merging changes into one transaction. A larger change is not split."""
@@ -164,6 +165,8 @@ class ChangeWriter:
         self.apply = CallBatcher(self._apply_batch)
 
     def _apply_batch(self, changes: list[Change]) -> Sequence[Outcome | BaseException]:
+        if len(changes) == 1:
+            return [self._send_guarded(changes[0])]
         results: dict[int, Outcome | BaseException] = {}
         remaining = dict(enumerate(changes))
         while remaining:
@@ -209,7 +212,16 @@ class ChangeWriter:
                 change.guards += [{"jid": jid, "is_held": True} for jid in held]
 
     def _send(self, change: Change) -> Outcome:
-        sections = [(name, section) for name in SECTIONS[:-6] if (section := getattr(change, name))]
+        used = list(compress(SECTIONS, astuple(change)))
+        if used == ["pushes"] and len(change.pushes) == 1:
+            [push] = change.pushes
+            if push.state == WAITING and push.jid.isascii():  # Other text depends on the connection's encoding.
+                return self._insert_job(push)
+        if used == ["ends"]:
+            expected = {end.jid: f"{end.was}{end.token}" for end in change.ends}
+            self._db.run("SELECT fastcore.delete_jobs(%s)", (_encode(expected).decode(),))
+            return Outcome({}, [])
+        sections = [(name, getattr(change, name)) for name in used if name in SECTIONS[:-6]]
         if not sections and not change.workflows:
             return Outcome({}, [])
         parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
@@ -233,6 +245,13 @@ class ChangeWriter:
             values.append(change.fairness_keys)
         [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
         return Outcome({entry["jid"]: _refusal(**entry) for entry in refused or ()}, limits or [])
+
+    def _insert_job(self, push: Push) -> Outcome:
+        """Insert a job that has no options that concern other rows. A producer's latency depends on this call."""
+        values = push.jid.encode(), push.lane.to_bytes(4), push.run_at.to_bytes(8), push.job
+        if self._db.run_binary("SELECT fastcore.insert_job($1, $2, $3, $4)", values) == b"\1":
+            return Outcome({}, [])
+        return Outcome({push.jid: _refusal(push.jid, ID_TAKEN, "")}, [])
 
 
 def _unguarded(change: Change) -> list[str]:

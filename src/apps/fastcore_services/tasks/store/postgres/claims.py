@@ -228,9 +228,10 @@ class Claims:
         Also updates the cached time at which each queue's next job is due.
         """
         versions = {id: self._lanes.by_id[id].version for part in parts for id in part["lanes"]}
+        wids = _encode(workers).decode()  # psycopg encodes a list in Python, which is much slower.
         rows = self._db.run(
-            "SELECT * FROM fastcore.claim(%s, %s, %s, %s, %s, %s, %s)",
-            (workers, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), self._number),
+            "SELECT * FROM fastcore.claim(ARRAY(SELECT json_array_elements_text(%s)), %s, %s, %s, %s, %s, %s)",
+            (wids, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), self._number),
         )
         claimed: list[tuple[int, JobRow]] = []
         for slot, lane_id, run_at, id, jid, token, state, job in rows:
