@@ -482,6 +482,12 @@ class Store(Writer):
         """Undo one call of `hold()`, which defers write-ahead log syncs. Syncs resume once every hold is released."""
     def sync(self, timeout: float | None = None) -> None:
         """Block until all previous writes are durable. Raises TimeoutError after `timeout` seconds, if given."""
+    def try_sync(self, timeout: float) -> bool:
+        """Wait up to `timeout` seconds for all previous writes to be durable, and return whether they are.
+
+        Unlike `sync`, this blocks the whole thread even under gevent, which saves a pass through the event loop. After
+        a False result, call `sync` to keep waiting or to get the error.
+        """
     def checkpoint(self, path: str | bytes | PathLike[str] | PathLike[bytes]) -> None:
         """Create an independent copy of the store, containing all writes so far. It is durable on return.
 

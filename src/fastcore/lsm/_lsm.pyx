@@ -34,8 +34,8 @@ from fastcore.lsm.memtable cimport (
     FC_EWOULDREAD, FC_FOUND, FC_KEY_DELETE, FC_KEY_RANGE_DELETE, FC_KEY_VALUE, FC_VIEW_ESKIPPED, bounds_of, bytes_of,
     fc_view_first, fc_view_last, fc_view_next, fc_view_prev, fc_view_seek, fc_view_seek_back, prefix_end,
 )
-from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_write, generation, report_of,
-                           run_blocking, warn_if_torn_tail)
+from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_wait_for, fc_wal_write,
+                           generation, report_of, run_blocking, warn_if_torn_tail)
 
 include "errors.pxi"
 include "wait.pxi"

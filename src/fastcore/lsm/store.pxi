@@ -261,6 +261,20 @@ cdef class Store(Writer):
         cdef fc_store *s = self.core.use()
         self.scheduler.wait_durable(fc_wal_end(fc_store_log(s)), timeout)
 
+    def try_sync(self, double timeout):
+        """Wait up to `timeout` seconds for all previous writes to be durable, and return whether they are.
+
+        Unlike `sync`, this blocks the whole thread even under gevent, which saves a pass through the event loop. After
+        a False result, call `sync` to keep waiting or to get the error.
+        """
+        if not 0 <= timeout <= 1:
+            raise ValueError(f"timeout must be from 0 to 1 second, not {timeout!r}")
+        cdef fc_wal *log = fc_store_log(self.core.use())
+        cdef int error
+        with nogil:
+            error = fc_wal_wait_for(log, fc_wal_end(log), <uint64_t>(timeout * 1e9))
+        return error == 0
+
     def checkpoint(self, path):
         """Create an independent copy of the store, containing all writes so far. It is durable on return.
 

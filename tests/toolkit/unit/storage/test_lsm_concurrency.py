@@ -27,6 +27,20 @@ from tests.support.toolkit.lsm_stores import SMALL, fill
 # --- greenlets and threads ---
 
 
+def test_try_sync_is_true_only_once_the_writes_are_durable() -> None:
+    disk = SimDisk(1)
+    with Store(disk, threaded=True, segment_bytes=1 << 20) as store:
+        store.sync()
+        disk.faults(sync_stall=2)
+        store.put(b"key", b"", durability="memory")
+        assert not store.try_sync(0.001)
+        disk.faults()
+        store.sync()
+        assert store.try_sync(0)
+        with pytest.raises(ValueError, match="timeout must be from 0 to 1"):
+            store.try_sync(-1)
+
+
 def test_stalled_sync_does_not_block_reads_or_unsynced_writes() -> None:
     disk = SimDisk(1)
     store = Store(disk, threaded=True, segment_bytes=1 << 20)
