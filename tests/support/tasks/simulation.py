@@ -187,7 +187,8 @@ class Simulation:
 
     def _stop(self) -> None:
         self._up.clear()
-        if self.server.executor.failed or self.rng.random() < 0.7:
+        # Graceful stops are limited, so that every run includes a crash.
+        if self.server.executor.failed or self.rng.random() < 0.7 or self.counts["stopped"] >= 3:
             self.counts["killed"] += 1
             self.disk.crash()
             for connection in self._connections:

@@ -130,6 +130,21 @@ def test_fetch_blocks_until_job_is_ready_or_timeout(broker: BrokerProcess) -> No
         assert job["jid"] == "c"
 
 
+def test_pipelined_pushes_get_their_own_replies_and_keep_their_order(broker: BrokerProcess) -> None:
+    jids = [f"j{number}" for number in range(450, 0, -1)]
+    with broker.connect("w") as peer:
+        for jid in jids:
+            peer.send("PUSH", {"jid": jid, "jobtype": "t", "args": 5 if jid == "j300" else []})
+        for jid in jids:
+            if jid == "j300":
+                with pytest.raises(OSError, match="must be a JSON array"):
+                    peer.read_reply()
+            else:
+                assert peer.read_reply() == "OK"
+        jids.remove("j300")
+        assert [job["jid"] for job in json.loads(peer.call("FETCHB", {"n": 500, "queues": ["default"]}))] == jids
+
+
 def test_pipelined_requests_get_replies_in_order(broker: BrokerProcess) -> None:
     with broker.connect("w") as peer:
         for number in range(300):

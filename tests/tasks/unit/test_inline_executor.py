@@ -1,15 +1,19 @@
-"""Wakeup timing of the inline executor's loop."""
+"""Wakeup timing of the inline executor's loop, and its replies to a sole client."""
 
 from collections import deque
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
+from unittest import mock
 
 import gevent
 import gevent.event
+import gevent.queue
+import pytest
 
 from fastcore_services.tasks.data.inline_executor import InlineExecutor
 from fastcore_services.tasks.data.replies import DeferredReply
 from fastcore_services.tasks.data.watches import Watches
+from fastcore_services.tasks.store.interface import StoreUnavailableError
 
 HOUR = 3600.0
 
@@ -62,5 +66,40 @@ def test_job_that_becomes_due_while_the_executor_is_handling_requests_is_still_d
     try:
         executor.on_requests(peer)
         assert peer.replies.get(timeout=10) == [b"the job"]
+    finally:
+        executor.stop()
+
+
+class SlowStore(FakeStore):
+    """A fake store whose syncs take too long for `try_sync`, and end with the next item of `outcomes`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.outcomes: Any = gevent.queue.Channel()
+        self.attempts = 0
+
+    def try_sync(self, timeout: float) -> bool:
+        self.attempts += 1
+        return False
+
+    def sync(self) -> None:
+        if error := self.outcomes.get():
+            raise error
+
+
+@pytest.mark.parametrize(("error", "reply"), [(None, b"+OK"), (StoreUnavailableError("I/O error"), b"-READONLY")])
+def test_sole_client_gets_its_reply_only_after_a_slow_sync_has_ended(error: Exception | None, reply: bytes) -> None:
+    store, peer = SlowStore(), FakeConnection()
+    executor = InlineExecutor(store, mock.Mock(watches=Watches(), execute=lambda *_: b"+OK"), lambda: store.now)
+    executor.start()
+    try:
+        for outcome in (None, error):
+            peer.requests, peer.replies = deque([b"FETCHB"]), gevent.event.AsyncResult()
+            executor.on_requests(peer)
+            gevent.idle()
+            assert not peer.replies.ready()
+            store.outcomes.put(outcome, timeout=10)
+            [received] = peer.replies.get(timeout=10)
+        assert received.startswith(reply) and store.attempts == 1
     finally:
         executor.stop()

@@ -27,6 +27,20 @@ class Duplicates(Contract):
         assert outcomes(harness, job("a")) == ["created"]
         assert harness.store.counters.pushed["default"] == 4
 
+    @pytest.mark.parametrize(("jobs_max", "last"), [(100, None), (3, "FULL")])
+    def test_pipelined_pushes_get_the_same_replies_as_separate_ones(
+        self, open_store: OpenStore, jobs_max: int, last: str | None
+    ) -> None:
+        harness = StoreHarness(open_store, jobs_max=jobs_max)
+        keys = [("a", "1"), ("b", "1"), ("", "2"), ("b", "3"), ("a", "1"), ("é", "4"), ("c", "5")]
+        jobs = [job(jid, unique_for=60, unique_key=key) for jid, key in keys]
+        texts = [json.dumps({"jobtype": "t", "args": [], **one}).encode() for one in jobs]
+        replies = [
+            error and getattr(error, "code", "invalid") for error in harness.store.push_texts(texts, harness.now)
+        ]
+        assert replies == [None, "NOTUNIQUE", "invalid", None, "DUPLICATE", None, last]
+        assert harness.fetch_jids() == ["a", "b", "é", "c"][:jobs_max]
+
     def test_push_to_a_full_store_reports_an_existing_job_id_as_duplicate(self, open_store: OpenStore) -> None:
         harness = StoreHarness(open_store, jobs_max=1)
         assert [outcomes(harness, job(jid)) for jid in "aab"] == [["created"], ["DUPLICATE"], ["FULL"]]

@@ -6,8 +6,10 @@ from collections.abc import Callable, Iterator
 from unittest import mock
 
 import pytest
+from gevent.event import AsyncResult
 
 from fastcore_services.tasks.data.dispatch import Dispatcher
+from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
 from fastcore_services.tasks.store.interface import JobStore, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -63,6 +65,14 @@ class TestPostgresStore(StoreContract):
             while client.requests:
                 dispatcher.execute(client, client.requests.popleft(), harness.now)
         assert sum("fastcore.track(" in call.args[1] for call in run.call_args_list) == 1
+
+    def test_pipelined_pushes_share_one_transaction(self, harness: StoreHarness, server: PostgresServer) -> None:
+        requests = deque(b'PUSH {"jid":"%d","jobtype":"t","args":[]}' % number for number in range(5))
+        client, replies = mock.Mock(requests=requests, busy=False, ended=False), AsyncResult()
+        client.send_replies = replies.set
+        GreenletExecutor(harness.store, Dispatcher(harness.store, mock.Mock()), lambda: harness.now).on_requests(client)
+        assert replies.get(timeout=10) == [b"+OK\r\n"] * 5
+        assert server.run("SELECT count(*), count(DISTINCT xmin::text) FROM fastcore.jobs") == [(5, 1)]
 
 
 class TestBehindAPooler(TestPostgresStore):

@@ -9,7 +9,7 @@ from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import faktory_commands, protocol
 from fastcore_services.tasks.data.protocol import OK, BadRequestError
 from fastcore_services.tasks.data.replies import Reply, error_reply, fetching_worker
-from fastcore_services.tasks.store.interface import LocalStore
+from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.connection import ClientConnection
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 Requests = Sequence[tuple["ClientConnection", bytes]]
 
 
-def push(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
+def push(store: JobStore, requests: Requests, now: int) -> list[Reply]:
     """Execute a batch of PUSH requests and return their replies in order."""
     replies: list[Reply] = [OK] * len(requests)
     texts: list[bytes] = []

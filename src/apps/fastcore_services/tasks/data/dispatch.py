@@ -2,13 +2,14 @@
 
 import logging
 import time
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from fastcore.cache import LRUCache
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.timestamps import TIME_MAX
 from fastcore_services.tasks.data import batching, extension_commands, faktory_commands, protocol, watches
+from fastcore_services.tasks.data.batching import Requests
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, Hello, JsonReader
 from fastcore_services.tasks.data.replies import Reply, error_reply
 from fastcore_services.tasks.store.interface import JobStore, LocalStore, RejectedError, StoreUnavailableError
@@ -20,13 +21,19 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("fastcore.tasks")
 
+S = TypeVar("S", bound=JobStore)
+
 # Minimum heartbeat timeout in seconds. It must exceed the 2 seconds for which a worker can block in FETCH.
 BEAT_TIMEOUT_MIN = 3.0
 BEAT_TIMEOUT_MAX = TIME_MAX // 1000
 ROTATION_QUEUES_MAX = 100_000  # Maximum total number of queues in the remembered round-robin rotations.
 HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS, **watches.HANDLERS}
 # Handlers that combine many requests of the same type, such as PUSH, into one store call. They run in this order.
-BATCH_HANDLERS = {b"PUSH": batching.push, b"ACK": batching.ack, b"FETCH": batching.fetch}
+BATCH_HANDLERS: dict[bytes, Callable[[LocalStore, Requests, int], list[Reply]]] = {
+    b"PUSH": batching.push,
+    b"ACK": batching.ack,
+    b"FETCH": batching.fetch,
+}
 INTERNAL_ERROR = protocol.error("internal error; see the broker's log")
 
 read_hello, read_members = JsonReader(Hello), JsonReader(dict[str, Any])
@@ -65,15 +72,15 @@ class Dispatcher:
             return INTERNAL_ERROR
 
     def execute_batch(
-        self, store: LocalStore, command: bytes, requests: "Sequence[tuple[ClientConnection, bytes]]", now: int
+        self, handler: Callable[[S, Requests, int], list[Reply]], store: S, requests: Requests, now: int
     ) -> list[Reply]:
-        """Execute several requests for the same command, such as PUSH, as one batch, and return their replies.
+        """Execute several requests for one command, such as PUSH, with its batch `handler`, and return the replies.
 
         The clients must already be authenticated. May raise StoreUnavailableError.
         """
         self.command_count += len(requests)
         try:
-            return BATCH_HANDLERS[command](store, requests, now)
+            return handler(store, requests, now)
         except RejectedError as refused:  # The store rejects all requests at once only when the disk is full.
             return [error_reply(refused)] * len(requests)
         except StoreUnavailableError:

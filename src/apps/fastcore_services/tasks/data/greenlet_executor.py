@@ -1,7 +1,8 @@
 """Executes requests against a store whose calls block on a database.
 
-Each active connection gets a greenlet that executes its requests in order, and the store batches concurrent calls. A
-separate greenlet retries blocked requests when a job may have become available.
+Each active connection gets a greenlet that executes its requests in order, and the store batches concurrent calls. PUSH
+requests that a connection has pipelined share one call. A separate greenlet retries blocked requests when a job may
+have become available.
 """
 
 import logging
@@ -12,12 +13,11 @@ from typing import Any
 
 import gevent
 import gevent.event
-import gevent.pool
 
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.tasks.core.reports import Released, Report
-from fastcore_services.tasks.data import protocol
+from fastcore_services.tasks.data import batching, protocol
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import Dispatcher
 from fastcore_services.tasks.data.replies import DeferredReply, leases_in
@@ -31,6 +31,10 @@ POLL_SECONDS = 1.0
 # Maximum number of seconds between checks of whether store maintenance is due. It is short because a client request can
 # schedule earlier maintenance without waking the maintenance loop.
 TICK_SECONDS = 0.1
+# Maximum number and approximate total size of the PUSH requests in one store call, which parses them without yielding.
+PUSHES_MAX, PUSH_BYTES_MAX = 200, 1 << 20
+PUSH = b"PUSH "
+UNAVAILABLE = protocol.error(DATABASE_UNAVAILABLE, "UNAVAILABLE")
 
 
 class GreenletExecutor:
@@ -46,19 +50,23 @@ class GreenletExecutor:
         self._checked_at = 0
         """When the blocked requests were last checked."""
         self._wakeup = gevent.event.Event()
-        self._greenlets = gevent.pool.Group()
+        self._running = 0
+        """The number of greenlets that `_spawn` has started and that have not finished."""
+        self._finished = gevent.event.Event()
         self._stopping = False
 
     def start(self) -> None:
         self._store.on_change = self.wake
-        self._greenlets.spawn(background.run_restarting, self._tick_forever)
-        self._greenlets.spawn(background.run_restarting, self._poll_forever)
+        self._spawn(None, background.run_restarting, self._tick_forever)
+        self._spawn(None, background.run_restarting, self._poll_forever)
 
     def stop(self) -> None:
         """Finish the requests in progress, and start no others."""
         self._stopping = True
         self._wakeup.set()
-        self._greenlets.join(timeout=5.0)
+        if self._running:
+            self._finished.clear()
+            self._finished.wait(timeout=5.0)
 
     # --- events ---
 
@@ -66,13 +74,14 @@ class GreenletExecutor:
         """Start executing the client's queued requests, unless that is already in progress."""
         if not client.busy:
             client.busy = True
-            self._spawn_for(client, self._serve, client)
+            self._spawn(client, self._serve, client)
         elif self._waiters.interrupt(client):
             self._wakeup.set()
 
     def wake(self) -> None:
         """Recheck the blocked requests, because the store has changed."""
-        self._wakeup.set()
+        if self._waiters or self._store.ended:
+            self._wakeup.set()
 
     def on_disconnect(self, client: ClientConnection) -> None:
         """Drop the client's blocked request and report the closed connection to the store."""
@@ -98,14 +107,35 @@ class GreenletExecutor:
 
     # --- execution ---
 
-    def _spawn_for(self, client: ClientConnection, function: Callable[..., None], *arguments: Any) -> None:
+    def _spawn(self, client: ClientConnection | None, function: Callable[..., None], *arguments: Any) -> None:
         """Run `function` in a new greenlet. If it raises, disconnect `client`, which would never get its reply."""
-        self._greenlets.spawn(function, *arguments).link_exception(lambda greenlet: client.close())
+        self._running += 1
+        # A `gevent.Greenlet` with its links would cost a large part of a short request.
+        gevent.spawn_raw(self._run, client, function, arguments)
+
+    def _run(self, client: ClientConnection | None, function: Callable[..., None], arguments: tuple[Any, ...]) -> None:
+        try:
+            function(*arguments)
+        except BaseException:
+            if client is not None:
+                client.close()
+            raise
+        finally:
+            self._running -= 1
+            if not self._running:
+                self._finished.set()
 
     def _serve(self, client: ClientConnection) -> None:
         time_slice = TimeSlice()
         while client.requests and not client.ended and not self._stopping:
             began = time.monotonic()
+            if len(client.requests) > 1 and (pushes := _take_pushes(client)):
+                arguments = batching.push, self._store, pushes, self._clock()
+                replies = self._call_store(self._dispatcher.execute_batch, *arguments)
+                client.send_replies(replies or [UNAVAILABLE] * len(pushes))
+                time_slice.charge(began)
+                time_slice.yield_if_used_up()
+                continue
             reply = self._call_store(self._dispatcher.execute, client, client.requests.popleft(), self._clock())
             # The client disconnected while its request was executing. Run the disconnect cleanup again, because a HELLO
             # request may have registered a worker after the first cleanup.
@@ -120,7 +150,7 @@ class GreenletExecutor:
                         self._start_poll(waiter)
                     self._wakeup.set()
                 return
-            self._reply(client, reply or protocol.error(DATABASE_UNAVAILABLE, "UNAVAILABLE"))
+            self._reply(client, reply or UNAVAILABLE)
             if not client.authenticated:
                 client.close()
             # Yield between pipelined requests. Those that need no database access would otherwise starve other clients.
@@ -178,7 +208,7 @@ class GreenletExecutor:
                     # Send the timeout reply from a new greenlet, because `_resume` also executes the client's next
                     # requests, which could block this loop.
                     waiter.is_polling = True
-                    self._spawn_for(waiter.client, self._resume, waiter, waiter.deferred.timeout_reply)
+                    self._spawn(waiter.client, self._resume, waiter, waiter.deferred.timeout_reply)
 
     def _seconds_to_next(self) -> float:
         now = self._clock()
@@ -193,7 +223,7 @@ class GreenletExecutor:
     def _start_poll(self, waiter: Waiter) -> None:
         if not waiter.is_polling and not self._stopping:
             waiter.is_polling = True
-            self._spawn_for(waiter.client, self._poll, waiter)
+            self._spawn(waiter.client, self._poll, waiter)
 
     def _poll(self, waiter: Waiter) -> None:
         if not self._waiters.has(waiter):  # The client has disconnected, so do not lease a job to it.
@@ -210,3 +240,15 @@ class GreenletExecutor:
         self._waiters.remove(waiter.client)
         self._reply(waiter.client, reply)
         self._serve(waiter.client)
+
+
+def _take_pushes(client: ClientConnection) -> batching.Requests:
+    """Remove the PUSH requests from the head of the client's queue, and return them."""
+    pushes: list[tuple[ClientConnection, bytes]] = []
+    requests, size = client.requests, 0
+    while client.authenticated and requests and requests[0].startswith(PUSH):
+        pushes.append((client, requests.popleft().removeprefix(PUSH)))
+        size += len(pushes[-1][1])
+        if len(pushes) == PUSHES_MAX or size >= PUSH_BYTES_MAX:
+            break
+    return pushes

@@ -1,11 +1,14 @@
 """Executes requests against the in-process store, with group commit.
 
 One greenlet executes requests in order and queues their replies. A second greenlet syncs the store and then sends those
-replies. Execution continues during a sync, so one sync covers many requests.
+replies. Execution continues during a sync, so one sync covers many requests. If only one client is active, there is
+nothing to execute meanwhile, so the first greenlet briefly waits for the sync itself.
 """
 
 import contextlib
 import logging
+import math
+import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -27,6 +30,7 @@ FETCH = b"FETCH"
 DISK_FULL_RETRY_MS = 1000  # Delay before maintenance is retried when the disk is full.
 CLIENT_SLICE_MS = 2  # Maximum time spent on one connection's requests before the other connections are served.
 ITERATION_MS = 10  # Maximum time spent executing requests before yielding to the event loop.
+SOLE_CLIENT_WAIT_SECONDS = 0.001  # Maximum time for which the event loop waits for the sync of the only active client.
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -49,6 +53,12 @@ class InlineExecutor:
         self._disconnected: list[ClientConnection] = []
         self._unsynced_replies: list[tuple[ClientConnection, bytes | None]] = []
         self._has_work, self._has_replies = gevent.event.Event(), gevent.event.Event()
+        self._is_syncing = False
+        self._last_client: ClientConnection | None = None
+        """The client that got the last reply of the previous iteration."""
+        self._timer: Any = None
+        self._timer_at = math.inf
+        """The monotonic time at which `_timer` starts an iteration."""
         self._greenlets: list[Any] = []
         self._stopping = False
 
@@ -93,17 +103,39 @@ class InlineExecutor:
     # --- execution ---
 
     def _execute_forever(self) -> None:
+        self._set_timer()
         while not self._stopping:
-            self._has_work.wait(self._seconds_to_next())
+            self._has_work.wait()
             self._has_work.clear()
             try:
                 with self.lock, self._store.group_commit():
                     self._run_iteration(self._clock())
             except StoreUnavailableError as failure:
                 self.fail(str(failure))
+            self._set_timer()  # This overlaps with the sync, which has already begun.
+            if self._unsynced_replies and not self._reply_to_sole_client():
+                self._has_replies.set()
             if self._ready:
                 yield_to_loop()
                 self._has_work.set()
+        self._cancel_timer()
+
+    def _set_timer(self) -> None:
+        """Make sure that an iteration starts when the next work is due. A timer that fires too early is harmless."""
+        seconds = self._seconds_to_next()
+        if seconds is not None and (at := time.monotonic() + seconds) < self._timer_at - 0.001:
+            self._cancel_timer()
+            self._timer, self._timer_at = gevent.get_hub().loop.timer(seconds), at
+            self._timer.start(self._on_timer, update=True)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.close()
+        self._timer, self._timer_at = None, math.inf
+
+    def _on_timer(self) -> None:
+        self._cancel_timer()
+        self._has_work.set()
 
     def _seconds_to_next(self) -> float | None:
         now = self._clock()
@@ -116,7 +148,7 @@ class InlineExecutor:
             # fetch it, set no timer, because the timer would fire at once and cause a busy loop.
             if due is not None and due > self._checked_at:
                 times.append(due / 1000)
-        nearest = min((time for time in times if time is not None), default=None)
+        nearest = min((moment for moment in times if moment is not None), default=None)
         return None if nearest is None else max(0.0, nearest - now / 1000)
 
     def _run_iteration(self, now: int) -> None:
@@ -139,8 +171,6 @@ class InlineExecutor:
             if not self._ready or self._clock() >= until:
                 break
         self._store.ended.clear()
-        if self._unsynced_replies:
-            self._has_replies.set()
 
     def _disconnect_worker(self, client: ClientConnection, worker: Worker, now: int) -> None:
         # If a full disk prevents recording the disconnect, the worker is removed later, when its heartbeat times out.
@@ -222,7 +252,7 @@ class InlineExecutor:
             self._serve_waiters(now)
         if not self.failed:
             try:
-                replies = self._dispatcher.execute_batch(self._store, command, requests, now)
+                replies = self._dispatcher.execute_batch(BATCH_HANDLERS[command], self._store, requests, now)
             except StoreUnavailableError as failure:
                 self.fail(str(failure))
         for (client, _), reply in zip(requests, replies or [self._read_only()] * len(requests), strict=True):
@@ -271,7 +301,27 @@ class InlineExecutor:
         """Queue a reply to be sent after the next sync. None closes the connection instead."""
         client.last_reply = data or b""
         self._unsynced_replies.append((client, data))
-        self._has_replies.set()
+        if len(self._unsynced_replies) > 1:  # A single reply is handled at the end of the iteration.
+            self._has_replies.set()
+
+    def _reply_to_sole_client(self) -> bool:
+        """Send the only queued reply from this greenlet if its sync finishes quickly. Return whether it was sent.
+
+        If clients take turns, this does nothing, because one client's request can execute during the other's sync.
+        """
+        client, data = self._unsynced_replies[-1]
+        is_sole, self._last_client = client is self._last_client and len(self._unsynced_replies) == 1, client
+        if not is_sole or data is None or self._is_syncing or self._ready or self.failed:
+            return False
+        try:
+            if not self._store.try_sync(SOLE_CLIENT_WAIT_SECONDS):
+                return False
+        except StoreUnavailableError as failure:
+            self.fail(str(failure))
+            return False
+        self._unsynced_replies.clear()
+        client.send_replies([data])
+        return True
 
     def _sync_and_reply_forever(self) -> None:
         while not self._stopping or self._unsynced_replies:
@@ -280,11 +330,13 @@ class InlineExecutor:
             pending, self._unsynced_replies = self._unsynced_replies, []
             if not pending:
                 continue
+            self._is_syncing = True
             try:
                 if not self.failed:
                     self._store.sync()
             except StoreUnavailableError as failure:
                 self.fail(str(failure))
+            self._is_syncing = False
             by_client: dict[ClientConnection, list[bytes]] = {}  # Send each client's pipelined replies in one write.
             for client, data in pending:
                 if data is None:

@@ -288,6 +288,9 @@ class JobStore(Protocol):
     def push_text(self, text: bytes, now: int) -> None:
         """Parse and enqueue one job from UTF-8 JSON. Raises InvalidJobError or RejectedError on failure."""
 
+    def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
+        """Enqueue one job per JSON text. Return, for each, None on success or else the error."""
+
     def push_array(self, text: bytes, now: int) -> dict[str, str]:
         """Enqueue a JSON array of jobs, and return an error message for each job that was rejected.
 
@@ -540,15 +543,15 @@ class LocalStore(JobStore, Protocol):
         Calling `sync` inside the block still flushes them immediately.
         """
 
+    def try_sync(self, timeout: float) -> bool:
+        """Block the thread for up to `timeout` seconds, and return whether all changes are durable. See `sync`."""
+
     def mark_unconfirmed(self, worker: Worker, jid: str, now: int) -> None:
         """Record that the worker may not have received job `jid`, because its connection broke just after the send.
 
         Unless the worker reports progress or an outcome for the job within the heartbeat timeout, the job is requeued
         without counting a failure.
         """
-
-    def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
-        """Enqueue one job per JSON text. Return, for each, None on success or else the error."""
 
     def claim_each(self, requests: Sequence[tuple[Worker, tuple[str, ...]]], now: int) -> list[bytes | None]:
         """Lease one job for each (worker, queues) pair. Return each job's JSON, or None where no job is available."""

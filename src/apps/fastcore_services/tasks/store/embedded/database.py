@@ -32,8 +32,8 @@ Records are msgpack, except for schedules, results, outputs and the history, whi
 engine's TTLs.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from os import PathLike
 from typing import Any, Final
 
@@ -168,22 +168,22 @@ class Database:
         """
         return max(int.from_bytes(self.meta.get(TOKEN, b""), "big"), now * 1000 if RESTORED in self.meta else 0)
 
-    @contextmanager
-    def errors(self) -> Iterator[None]:
+    def errors(self) -> AbstractContextManager[None]:
         """Translate a full disk or oversized write into RejectedError, and other errors into StoreUnavailableError."""
-        try:
-            yield
-        except lsm.DiskFullError as error:
+        return _Errors(self)
+
+    def translate(self, error: lsm.StoreError) -> Exception:
+        """Return the exception that `errors` raises in place of `error`."""
+        if isinstance(error, lsm.DiskFullError):
             self._full_checked_at = None
-            raise RejectedError("FULL", f"the disk is full: {error}") from error
-        except lsm.TooLargeError as error:
-            raise RejectedError(
+            return RejectedError("FULL", f"the disk is full: {error}")
+        if isinstance(error, lsm.TooLargeError):
+            return RejectedError(
                 "TOOLARGE",
                 "the embedded store writes at most 16 MB at once, which includes the results that a later step or "
                 "callback receives; store large data elsewhere and pass a reference to it",
-            ) from error
-        except lsm.StoreError as error:
-            raise StoreUnavailableError(str(error)) from error
+            )
+        return StoreUnavailableError(str(error))
 
     def write(self, batch: lsm.WriteBatch, urgent: bool = False) -> None:
         """Apply a write batch atomically. If the disk is full, an `urgent` batch may use the emergency space
@@ -202,15 +202,9 @@ class Database:
         with self.errors():
             space.delete(key, durability=UNTIL_SYNC)
 
-    @contextmanager
-    def group_commit(self) -> Iterator[None]:
+    def group_commit(self) -> AbstractContextManager[None]:
         """Combine all writes inside the `with` block into one fsync. Calling `sync` can force one earlier."""
-        with self.errors():
-            self.store.hold()
-            try:
-                yield
-            finally:
-                self.store.release()
+        return _GroupCommit(self)
 
     def sync(self) -> None:
         with self.errors():
@@ -223,3 +217,37 @@ class Database:
             if name not in (self.schedules.name, self.meta.name):
                 batch.delete_range(keyspace=self.store.keyspace(name))
         self.write(batch)
+
+
+# Every request enters these context managers, and `contextlib.contextmanager` costs several times as much as a class.
+
+
+class _Errors:
+    __slots__ = ("_db",)
+
+    def __init__(self, db: Database):
+        self._db = db
+
+    def __enter__(self) -> None:
+        return None
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, lsm.StoreError):
+            raise self._db.translate(error) from error
+
+
+class _GroupCommit(_Errors):
+    __slots__ = ()
+
+    def __enter__(self) -> None:
+        try:
+            self._db.store.hold()
+        except lsm.StoreError as error:
+            raise self._db.translate(error) from error
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        try:
+            self._db.store.release()
+        except lsm.StoreError as failure:
+            error = failure
+        super().__exit__(kind, error, traceback)

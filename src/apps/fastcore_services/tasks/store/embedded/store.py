@@ -119,7 +119,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             except RejectedError as full:
                 return [full] * len(texts)
         added, slow_path = result or ({}, range(len(texts)))
-        self.counters.pushed.update(added)
+        for queue, count in added.items():
+            self.counters.pushed[queue] += count
         if added and TRACE_MARKER in b"".join(texts):
             log_enqueued_texts(texts, slow_path)
         for index in slow_path:
@@ -533,6 +534,10 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def sync(self) -> None:
         self._db.sync()
+
+    def try_sync(self, timeout: float) -> bool:
+        with self._db.errors():
+            return self._db.store.try_sync(timeout)
 
     def group_commit(self) -> AbstractContextManager[None]:
         return self._db.group_commit()

@@ -19,7 +19,7 @@ import msgspec
 from fastcore_services.tasks.core.cron import ScheduleTable
 from fastcore_services.tasks.core.finished import Ending
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, reject_result, run_time_ms
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
@@ -145,6 +145,37 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             by_jid[job.jid] or (None if job is first[job.jid] else resolve_id_conflict(job, first[job.jid]))
             for job in jobs
         ]
+
+    def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
+        parsed: list[Job | InvalidJobError] = []
+        for text in texts:
+            try:
+                parsed.append(read_job(text, now))
+            except InvalidJobError as error:
+                parsed.append(error)
+        jobs = [job for job in parsed if isinstance(job, Job)]
+        replies = chain.from_iterable(self._push_or_reject(run, now) for run in self._independent_runs(jobs))
+        return [next(replies) if isinstance(job, Job) else job for job in parsed]
+
+    def _independent_runs(self, jobs: list[Job]) -> Iterator[list[Job]]:
+        """Split `jobs` into consecutive lists that can each share a transaction without changing any job's reply."""
+        # A full store rejects a transaction as a whole, and a workflow always has a transaction of its own.
+        if self._job_counts.total + len(jobs) > self._rules.jobs_max or any(job.is_workflow for job in jobs):
+            yield from ([job] for job in jobs)
+            return
+        run: dict[str, Job] = {}
+        for job in jobs:
+            if job.jid in run:  # The first job with this id may be rejected, in which case this one is new.
+                yield list(run.values())
+                run = {}
+            run[job.jid] = job
+        yield list(run.values())
+
+    def _push_or_reject(self, jobs: list[Job], now: int) -> Sequence[RejectedError | None]:
+        try:
+            return self.push(jobs, now)
+        except RejectedError as error:
+            return [error] * len(jobs)
 
     def _push_distinct(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
         ids = self._committer.ids
