@@ -62,6 +62,14 @@ BENCHMARKS = {
         "perf.load.tasks.end_to_end", "Task queue, Python workers and clients", "--seconds 0.5 --pairs 1",
         "fastcore syncs to disk before it replies. Redis has no persistence, unless the row or the command states it.",
     ),
+    "tasks-enqueue": Benchmark(
+        "perf.load.tasks.durable_enqueue", "Task queue, sequential durable enqueue", "--seconds 0.5 --pairs 1",
+        "fastcore syncs to disk before it replies. Redis does so only in the row with appendfsync always.",
+    ),
+    "tasks-postgres": Benchmark(
+        "perf.load.tasks.postgres_peers", "Task queue on PostgreSQL", "--seconds 0.5 --pairs 1",
+        "Both sides use the same PostgreSQL server, which syncs every commit. pgqueuer also logs each state change.",
+    ),
     "tasks-waiters": Benchmark(
         "perf.load.tasks.waiters", "Task queue, asyncio waiters", "--seconds 0.5 --pairs 1", BASELINE
     ),

@@ -89,7 +89,7 @@ def compare(framework: str, seconds: float, pairs: int, raw: dict[str, object]) 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=4.0, help="length of a run (4)")
-    parser.add_argument("--pairs", type=int, default=5, help="runs of each server (5)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="runs of each server (11)")
     parser.add_argument("--framework", choices=FRAMEWORKS, action="append", help="a framework to measure (all)")
     options = parser.parse_args()
     rows: list[Row] = []
