@@ -24,7 +24,6 @@ from fastcore.tasks.handle import Handles
 from fastcore.timers import TimerWheel
 
 SKIPPED = ("fastcore.tasks.django",)  # Importing it requires Django settings.
-SKIPPED += ("fastcore.limiter", "fastcore.lsm", "fastcore.wal")
 
 COPIERS = [copy.copy, copy.deepcopy] + [
     lambda value, protocol=protocol: pickle.loads(pickle.dumps(value, protocol))  # noqa: S301
