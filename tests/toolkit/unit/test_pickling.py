@@ -12,9 +12,10 @@ import msgspec
 import pytest
 
 import fastcore
-from fastcore import hashing, hooks, http, resp, tasks, websocket
+from fastcore import hashing, hooks, http, limiter, lsm, resp, tasks, websocket
 from fastcore.cache import LRUCache, SharedCache, TTLCache
 from fastcore.jobindex import JobIndex
+from fastcore.limiter.redis import AsyncRedisRateLimiter, AsyncRedisRateLimits, RedisRateLimiter, RedisRateLimits
 from fastcore.metrics import Metrics
 from fastcore.reactor import Protocol
 from fastcore.shm import Region
@@ -24,6 +25,7 @@ from fastcore.tasks.handle import Handles
 from fastcore.timers import TimerWheel
 
 SKIPPED = ("fastcore.tasks.django",)  # Importing it requires Django settings.
+SKIPPED += ("fastcore.limiter.redis_protocol", "fastcore.worker.")  # Applications do not import these modules.
 
 COPIERS = [copy.copy, copy.deepcopy] + [
     lambda value, protocol=protocol: pickle.loads(pickle.dumps(value, protocol))  # noqa: S301
@@ -40,6 +42,7 @@ NO_VALUE = {
     "fastcore.websocket._websocket": "Message",
     "fastcore.logformat": "LogFormatter",
     "fastcore.logstream": "LineWriter",
+    "fastcore.lsm._lsm": "Reader Writer",
     "fastcore.metrics.statsd": "Flusher",
     "fastcore.resp.redis": "Connection Packer Parser",
     "fastcore.tasks.codecs": "Encoder Decoder",
@@ -49,7 +52,6 @@ NO_VALUE = {
     "fastcore.tasks.shared": "SharedTask",
     "fastcore.tasks.testing": "EagerMode",
     "fastcore.worker._worker": "FastcoreWorker Service",
-    "fastcore.worker.handoff": "Handoff",
     "fastcore.worker.logger": "Logger",
 }
 
@@ -84,7 +86,10 @@ def make_values():
     deflate = websocket.Deflate(server_no_context_takeover=True, client_max_window_bits=10)
     upgrade = [(b"Host", b"a"), *websocket.client_headers(websocket.client_key(), protocols=["p"], deflate=deflate)]
     events = http.RequestParser().feed(REQUEST + b"1\r\nx\r\n0\r\nSum: 1\r\n\r\n")
+    quota = limiter.Quota(5, 60, 2)
+    results = limiter.RateLimits.parse("1/s; 5/hour").hit("key")
     return [
+        *(quota, limiter.Gcra(quota), results, results[0]),
         *(cache, LRUCache(2), bounded, index, histogram.value, Protocol(), Handles()),
         hashing.Ring({"a": 1, b"b": 3}, points=7, key=KEY),
         hashing.Ring(["a", "b"], ketama=True),
@@ -111,12 +116,18 @@ def make_values():
     ]
 
 
-def make_handles():
+def make_handles(store):
     app = tasks.App()
     task = app.task(inspect.getdoc)
     region = Region(1 << 20)
     wheel = TimerWheel()
+    url, quota = "redis://localhost", limiter.Quota(1)  # The clients connect on first use.
     return [
+        *(limiter.RateLimiter(1), limiter.RateLimits.parse("1/s")),
+        *(limiter.ConcurrencyLimiter(1), limiter.AdaptiveLimiter()),
+        *(RedisRateLimiter.connect(url, 1), RedisRateLimits.connect(url, quota)),
+        *(AsyncRedisRateLimiter.connect(url, 1), AsyncRedisRateLimits.connect(url, quota)),
+        *(store, store.keyspace("other"), store.snapshot(), store.write_batch(), store.scan(), store.raw_iterator()),
         *(app, task, task.handle("id"), app.workflow("id"), task.job(1), tasks.Workflow([task.job(1)]), Client()),
         *(region, SharedSkipList(region, "list", 1 << 16, key=int), SharedCache(capacity=1 << 20)),
         *(wheel, wheel.set(1, None), Metrics().counter("hits"), http.RequestParser(), resp.Reader()),
@@ -161,8 +172,9 @@ def values():
 
 
 @pytest.fixture(scope="module")
-def handles():
-    return make_handles()
+def handles(tmp_path_factory):
+    with lsm.Store(tmp_path_factory.mktemp("store")) as store:
+        yield make_handles(store)
 
 
 CLASSES = public_classes()
@@ -185,7 +197,9 @@ def test_public_class_survives_pickling_and_copying_or_raises_type_error(cls, va
     samples = [handle for handle in handles if type(handle) is cls]
     for handle in samples:
         for copier in COPIERS[1:]:
-            with pytest.raises(TypeError, match=r"cannot pickle '[\w.]*(fastcore|App|Client|Task)"):
+            with pytest.raises(
+                TypeError, match=r"cannot pickle ('[\w.]*(fastcore|App|Client|Task)|or copy |a \w+, because)"
+            ):
                 copier(handle)
     if not samples:
         # CPython refuses to pickle an object with C fields unless its class says how.
