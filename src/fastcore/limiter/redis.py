@@ -5,6 +5,7 @@ atomically, and each Redis key expires once its quota is fully replenished.
 """
 
 import hashlib
+import logging
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Generic, Literal, NoReturn, Self, TypeVar
@@ -22,6 +23,8 @@ from fastcore.limiter.redis_protocol import Key, ScriptCodec
 from fastcore.limiter.redis_scripts import CHECK
 
 __all__ = ["AsyncRedisRateLimiter", "AsyncRedisRateLimits", "Key", "Policy", "RedisRateLimiter", "RedisRateLimits"]
+
+log = logging.getLogger("fastcore.limiter")
 
 Policy = Literal["fail_open", "fail_closed", "fall_back_to_local"]
 Result = TypeVar("Result", RateLimitResult, RateLimitResults)
@@ -115,6 +118,8 @@ class _Limits(Generic[Result]):
         return True
 
     def _record_failure(self, error: Exception) -> None:
+        if not self._bypass_until:
+            log.warning("the rate limiter cannot use Redis, so it applies the policy %r: %s", self.policy, error)
         self.failures += 1
         self.last_error = error
         self._bypass_until = self._timer() + self._cooldown

@@ -300,7 +300,9 @@ def disposable_server(tmp_path: Any) -> Iterator[RedisServer]:
 
 
 @pytest.mark.parametrize("how", ["killed", "frozen"])
-def test_fallback_policy_applies_until_redis_recovers(disposable_server: RedisServer, how: str) -> None:
+def test_fallback_policy_applies_until_redis_recovers(
+    disposable_server: RedisServer, how: str, caplog: pytest.LogCaptureFixture
+) -> None:
     clock = FakeClock()
     # The timeout must be long enough for a healthy Redis. Only a frozen one makes the test wait that long.
     options = {"timeout": 0.6 if how == "frozen" else 5.0, "timer": clock, "cooldown": 2.0}
@@ -331,6 +333,7 @@ def test_fallback_policy_applies_until_redis_recovers(disposable_server: RedisSe
     clock.now += 2.0  # After the cooldown, one request probes Redis and fails.
     assert not limiters["fail_closed"].hit("k") and limiters["fail_closed"].failures == 2
     assert not limiters["fail_closed"].hit("k") and limiters["fail_closed"].failures == 2
+    assert caplog.text.count("cannot use Redis") == 4, "each limiter must log the outage once"
 
     disposable_server.start() if how == "killed" else disposable_server.thaw()
     clock.now += 2.0
