@@ -75,6 +75,7 @@ static bool hit(fc_windows *t, const fc_window *w, uint64_t fingerprint, uint64_
         return true;
     if (!k && !(k = window_insert(t, fingerprint, now_ns)))
         return false;
+    window_allow_eviction(k, w->admit_when_full ? cost : 0);
     bool merge = k->count + 1 >= FC_WINDOW_EXACT && expiry <= k->opened + w->period_ns / FC_WINDOW_EXACT;
     window_append(t, k, now_ns, (window_entry){.expiry = expiry, .units = cost}, merge, true);
     result->remaining -= cost;
@@ -157,6 +158,7 @@ void fc_windows_set(fc_windows *t, uint64_t fingerprint, uint64_t now_ns, const 
     if (usage->used && (k || (k = window_insert(t, fingerprint, now_ns)))) {
         window_entry oldest = {.expiry = now_ns + usage->oldest_ns, .units = usage->oldest_units};
         window_entry others = {.expiry = now_ns + usage->newest_ns, .units = usage->used - usage->oldest_units};
+        window_allow_eviction(k, UINT32_MAX); /* A summary is evicted first, because its log is stored elsewhere. */
         window_append(t, k, now_ns, oldest, false, false);
         if (others.units)
             window_append(t, k, now_ns, others, false, false);

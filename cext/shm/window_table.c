@@ -17,6 +17,9 @@
  */
 #define KEY_SAMPLES 256u
 #define ENTRY_SAMPLES 8u
+/* The number of keys that are sampled before one is evicted. With more samples, a flood would find a given key sooner.
+ */
+#define EVICTION_SAMPLES 16u
 
 /* Records are handed out in order, so that only the pages in use are committed. */
 typedef struct pools {
@@ -225,22 +228,57 @@ static void free_key(fc_windows *t, uint32_t number)
     *k = (window_key){.next = h->pools.free_key};
     h->pools.free_key = number;
     commit(h);
-    t->reclaimed++;
 }
 
 /* Trim one key other than `except`, and free it if it has no units. Steps of the golden ratio spread the samples
- * evenly, so that a run of long-lived keys cannot hide the expired ones. */
-static void sweep(fc_windows *t, const window_key *except, uint64_t now_ns)
+ * evenly, so that a run of long-lived keys cannot hide the expired ones. Returns the sampled record. */
+static window_key *sweep(fc_windows *t, const window_key *except, uint64_t now_ns)
 {
     head *h = t->head;
     h->sample += 0x9E3779B9u;
     uint32_t number = 1 + (uint32_t)((uint64_t)h->sample * h->pools.keys_used >> 32);
     window_key *k = &t->keys[number];
     if (k == except || k->fingerprint == 0)
-        return;
+        return k;
     window_trim(t, k, now_ns);
-    if (k->used == 0)
+    if (k->used == 0) {
         free_key(t, number);
+        t->reclaimed++;
+    }
+    return k;
+}
+
+/* Return whether to evict `a` rather than `b`. Keys with fewer requests go first, so a flood can reset a key's count
+ * only if it sends as many requests for nearly every key in the table. Among equals, the key that expires first goes.
+ */
+static bool evicts_before(const window_key *a, const window_key *b)
+{
+    uint64_t requests_a = a->used / a->eviction_cost, requests_b = b->used / b->eviction_cost;
+    return requests_a != requests_b ? requests_a < requests_b : a->expiry < b->expiry;
+}
+
+/* Free a record of a full table, by removing an expired key or else by evicting one. Returns whether that succeeded. */
+static bool free_any_key(fc_windows *t, uint64_t now_ns)
+{
+    window_key *victim = NULL;
+    for (uint32_t i = 0; i < (victim ? EVICTION_SAMPLES : KEY_SAMPLES); i++) {
+        window_key *k = sweep(t, NULL, now_ns);
+        if (t->head->pools.free_key)
+            return true;
+        if (k->eviction_cost && (!victim || evicts_before(k, victim)))
+            victim = k;
+    }
+    if (!victim)
+        return false;
+    free_key(t, (uint32_t)(victim - t->keys));
+    __atomic_fetch_add(&t->full, 1, __ATOMIC_RELAXED);
+    return true;
+}
+
+/* A single store needs no undo record. */
+void window_allow_eviction(window_key *k, uint64_t cost)
+{
+    k->eviction_cost = cost < UINT32_MAX ? (uint32_t)cost : UINT32_MAX;
 }
 
 /* --- insertion ---------------------------------------------------------------------------------------------------- */
@@ -260,11 +298,8 @@ window_key *window_insert(fc_windows *t, uint64_t fingerprint, uint64_t now_ns)
     /* With two samples per insertion, about half of the records in use belong to live keys. */
     for (uint32_t i = 0; i < 2 && p->keys_used >= SWEEP_FROM; i++)
         sweep(t, NULL, now_ns);
-    for (uint32_t i = 0; !p->free_key && p->keys_used == t->capacity; i++) {
-        if (i == KEY_SAMPLES)
-            return NULL;
-        sweep(t, NULL, now_ns);
-    }
+    if (!p->free_key && p->keys_used == t->capacity && !free_any_key(t, now_ns))
+        return NULL;
     uint32_t *chain = chain_of(t, fingerprint);
     save(h, p, sizeof *p);
     uint32_t number = p->free_key ? p->free_key : ++p->keys_used;

@@ -20,6 +20,7 @@ typedef struct fc_window_key {
     uint32_t next;          /* The next key in the hash chain or the free list. */
     uint32_t first, last;   /* The list of the other entries. */
     uint32_t count;         /* The length of that list. */
+    uint32_t eviction_cost; /* The cost of one request if the key can be evicted, or else 0. */
     bool charged;
 } window_key;
 
@@ -29,8 +30,11 @@ bool window_lock(fc_windows *t, bool monotonic, uint64_t *now_ns);
 void window_unlock(fc_windows *t);
 
 window_key *window_find(const fc_windows *t, uint64_t fingerprint);
-/* Insert a key with an empty log. Returns NULL if the table is full. */
+/* Insert a key with an empty log. In a full table, this evicts a key that has an eviction_cost, and counts that in
+ * t->full. Returns NULL if it finds no such key. */
 window_key *window_insert(fc_windows *t, uint64_t fingerprint, uint64_t now_ns);
+/* Allow the key to be evicted, given the cost of one of its requests. A cost of 0 forbids it. */
+void window_allow_eviction(window_key *k, uint64_t cost);
 /* Remove the entries that expired before `now_ns`. */
 void window_trim(fc_windows *t, window_key *k, uint64_t now_ns);
 /* Merge all entries into one that expires at `expiry`. */

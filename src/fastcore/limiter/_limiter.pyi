@@ -121,8 +121,9 @@ class RateLimiter:
             users of a section must pass the same value.
         log_entries: Number of requests that the sliding windows of all keys can record, beyond two per key, at 24 bytes
             each. Further requests count for up to one period too long. Defaults to `capacity`, and at least 16,384.
-        on_table_full: Whether new keys are rejected ("closed") or allowed without a limit ("open") while the table is
-            full. Both are logged, at most once a minute.
+        on_table_full: Whether new keys are rejected ("closed") or allowed ("open") while the table is full. An open
+            sliding window evicts a little-used key to count the new one, whereas GCRA does not count it. A full table
+            is logged, at most once a minute.
 
     Raises:
         ValueError: An argument is out of range.

@@ -316,8 +316,9 @@ cdef class RateLimiter:
             users of a section must pass the same value.
         log_entries: Number of requests that the sliding windows of all keys can record, beyond two per key, at 24 bytes
             each. Further requests count for up to one period too long. Defaults to `capacity`, and at least 16,384.
-        on_table_full: Whether new keys are rejected ("closed") or allowed without a limit ("open") while the table is
-            full. Both are logged, at most once a minute.
+        on_table_full: Whether new keys are rejected ("closed") or allowed ("open") while the table is full. An open
+            sliding window evicts a little-used key to count the new one, whereas GCRA does not count it. A full table
+            is logged, at most once a minute.
 
     Raises:
         ValueError: An argument is out of range.
@@ -445,10 +446,11 @@ cdef class RateLimiter:
             A RateLimitResult, which is truthy if the request was allowed.
         """
         cdef fc_gcra_result a
+        cdef uint64_t full = self.windows.full  # An eviction increases it, although the limit is enforced.
         cdef bint enforced = self.check(
             self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &a
         )
-        if not enforced:
+        if not enforced or self.windows.full != full:
             warn_table_full(self)
         return make_result(&a, enforced)
 
@@ -669,13 +671,15 @@ cdef class RateLimits:
         The returned RateLimitResults is truthy if the request was allowed.
         """
         cdef fc_limiter_limit[LIMITS_MAX] limits
+        cdef uint64_t[LIMITS_MAX] full
         cdef uint64_t units = cost_of(cost)
         cdef uint32_t i, n = len(self.limiters)
         for i in range(n):
             describe_request(self.limiters[i], &limits[i], key, units, now is not None)
+            full[i] = (<RateLimiter>self.limiters[i]).windows.full
         fc_limiter_hit_all(limits, n, fc_monotonic_ns() if now is None else time_of(now))
         for i in range(n):
-            if limits[i].full:
+            if limits[i].full or (<RateLimiter>self.limiters[i]).windows.full != full[i]:
                 warn_table_full(self.limiters[i])
         return RateLimitResults([make_result(&limits[i].result, not limits[i].full) for i in range(n)])
 

@@ -192,7 +192,7 @@ changes(
     cost=2,
     dry_run=True,
     send_headers="always",
-    on_table_full="admit",
+    on_table_full="refuse",
     shared=True,
     lease=Also("200ms", shared=True, burst=500_000),
     on_redis_error=Also("admit", shared=True),

@@ -375,28 +375,32 @@ def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gate
 
 @pytest.mark.parametrize(
     "options",
-    ["", "on_table_full: admit", pytest.param("burst: 2", marks=pytest.mark.full)],
+    ["", "on_table_full: refuse", pytest.param("burst: 2", marks=pytest.mark.full)],
 )
 def test_full_rate_limit_table_admits_or_rejects_requests_with_new_keys_as_configured(
     start_gateway: Callable[..., Gateway], serving: RawUpstream, options: str
 ) -> None:
     limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', {options}}}"
-    routes = "  - {path: /, upstream: u, rate_limits: keyed}"
+    limit += "\n  login: {rate: 2, period: 1h, by: ip}"
+    routes = "  - {path: /, upstream: u, rate_limits: keyed}\n  - {path: /login, upstream: u, rate_limits: login}"
     gateway = start_gateway(settings(serving, limit, routes, "rate_limit_keys: 1024"))
     found: collections.Counter[int] = collections.Counter()
     with gateway.connect() as client:
+        for _ in range(2):
+            client.send(get("/", "k: exhausted"))
+            assert client.read_response().status == 200
         for number in range(4000):
             client.send(get("/", f"k: {number}"))
             found[client.read_response().status] += 1
         gateway.get("/metrics")
         full = gateway.metrics()["limit_table_full_total"]
         assert full > 1000, "4000 keys must overflow a table of 2048 slots"
-        assert found == ({200: 4000} if "admit" in options else {200: 4000 - full, 429: full})
-        client.send(get("/", "k: 0"))
-        client.read_response()
-        client.send(get("/", "k: 0"))
+        assert found == ({200: 4000 - full, 429: full} if options else {200: 4000})
+        client.send(get("/", "k: exhausted"))
         assert client.read_response().status == 429, "a key that is already in the table must still be limited"
-    assert gateway.get("/limits")[1]["table"]["live"] == 4000 - full
+    assert gateway.get("/limits")[1]["table"]["live"] == 4001 - full
+    if not options:
+        assert statuses(gateway, *[get("/login")] * 3) == [200, 200, 429], "a new client must be admitted and counted"
     eventually(lambda: any("the table is full" in line for line in gateway.log), "the full table is logged")
 
 

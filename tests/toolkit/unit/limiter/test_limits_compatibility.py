@@ -74,6 +74,23 @@ def test_flood_of_keys_neither_bypasses_nor_resets_a_limit(burst: int | None, ca
     assert all(limiter.hit(("later", key), now=9000) for key in range(1500)), "expired keys must make space"
 
 
+@pytest.mark.parametrize("several", [False, True])
+def test_open_window_evicts_the_keys_of_a_flood_and_still_limits_new_keys(
+    several: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    region = Region(1 << 20)
+    closed = RateLimiter(5, 3600, region=region, name="closed", capacity=500)
+    opened = RateLimiter(5, 3600, region=region, name="open", capacity=500, on_table_full="open")
+    assert closed.hit("protected", now=1) and all(opened.hit("busy", now=1) for _ in range(3))
+    flooded = RateLimits(opened) if several else opened
+    with caplog.at_level(logging.WARNING, "fastcore.limiter"):
+        assert all(flooded.hit(key, 4, now=2) for key in range(20_000))
+    assert len(caplog.records) == 1 and "is full" in caplog.text
+    assert closed.peek("protected", now=3).remaining == 4
+    for limiter, key, admitted in ((opened, "busy", 2), (opened, "new", 5), (closed, "new", 5)):
+        assert sum(limiter.hit(key, now=3).allowed for _ in range(100)) == admitted
+
+
 def test_window_without_spare_log_entries_errs_on_the_strict_side() -> None:
     limiter = RateLimiter(10, 10, log_entries=0)
     assert all(limiter.hit("slow", now=now) for now in range(0, 300, 3)), "half of the rate must still be available"

@@ -44,7 +44,9 @@ class RateLimit(Section):
     renamed_keys = {"fields": "send_headers", "when_full": "on_table_full", "when_gone": "on_redis_error"}
 
     rate: Annotated[float, Field(gt=0, le=1e9)] | None = None
-    """Requests (or units of `cost`) allowed per `period`. Without `burst`, no interval of that length admits more."""
+    """Requests (or units of `cost`) allowed per `period`. Without `burst`, no interval of that length admits more, and
+    a fractional rate above 1 is rounded down.
+    """
     period: Annotated[Duration, Field(ge=1, le=366 * 86_400_000)] = 1000
     """The period to which `rate` applies. At most one year."""
     burst: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] | None = None
@@ -67,8 +69,11 @@ class RateLimit(Section):
     """Count and log the requests that exceed the limit, but do not reject them."""
     send_headers: Literal["refused", "always"] = "refused"
     """When to send the `RateLimit-Policy` and `RateLimit` headers: only on `refused` requests, or `always`."""
-    on_table_full: Literal["admit", "refuse"] = "refuse"
-    """Whether to admit or refuse a request from a new client when `rate_limit_keys` keys are already being tracked."""
+    on_table_full: Literal["admit", "refuse"] | None = None
+    """Whether to admit or refuse a request with a new key when the key table is full. A sliding window defaults to
+    `admit`, and evicts a little-used key to count the new one. Limits with `burst` or `concurrent` cannot count such a
+    request, so they default to `refuse`.
+    """
     shared: bool = False
     """Enforce the rate across all gateways that use the same `redis`. With `burst`, workers reserve quota from Redis in
     batches. Without it, Redis counts every request.
@@ -97,7 +102,7 @@ class RateLimit(Section):
             dry_run=self.dry_run,
             send_headers=self.send_headers == "always",
             cost=self.cost,
-            on_table_full=self.on_table_full,
+            on_table_full=self.on_table_full or ("refuse" if self.burst or self.concurrent else "admit"),
             shared=self.shared,
             lease=self.lease / 1000,
             on_redis_error=self.on_redis_error,
