@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from fastcore.limiter.redis import _client
+from fastcore.limiter.redis import RedisRateLimiter
 from fastcore.tasks._internal.address import read_addresses
 from fastcore_services.common.config.masking import mask_text
 from fastcore_services.gateway.config import load_settings
@@ -102,7 +102,7 @@ def test_clients_reject_a_malformed_url_without_quoting_credentials(url: str) ->
     with pytest.raises(ValueError, match="URL") as broker:
         read_addresses(url.replace("http", "tcp"))
     with pytest.raises(ValueError, match="URL") as limiter:
-        _client(url.replace("http", "redis"), {})
+        RedisRateLimiter.connect(url.replace("http", "redis"), 1)
     assert not CANARY.search(f"{broker.value} {limiter.value}")
 
 
