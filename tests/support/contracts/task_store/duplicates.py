@@ -41,6 +41,18 @@ class Duplicates(Contract):
         assert replies == [None, "NOTUNIQUE", "invalid", None, "DUPLICATE", None, last]
         assert harness.fetch_jids() == ["a", "b", "é", "c"][:jobs_max]
 
+    @pytest.mark.parametrize("is_array", [False, True])
+    def test_jobs_with_and_without_options_keep_their_order_in_one_call(
+        self, harness: StoreHarness, is_array: bool
+    ) -> None:
+        jobs = [job("d"), job("c", unique_for=60), job("b"), job("e", track=1), job("a"), {"jid": "c", "queue": "q"}]
+        texts = [json.dumps({"jobtype": "t", "args": [], **one}).encode() for one in jobs]
+        if is_array:
+            assert list(harness.store.push_array(b"[%b]" % b",".join(texts), harness.now)) == ["c"]
+        else:
+            assert [error is None for error in harness.store.push_texts(texts, harness.now)] == [True] * 5 + [False]
+        assert harness.fetch_jids() == list("dcbea")
+
     def test_push_to_a_full_store_reports_an_existing_job_id_as_duplicate(self, open_store: OpenStore) -> None:
         harness = StoreHarness(open_store, jobs_max=1)
         assert [outcomes(harness, job(jid)) for jid in "aab"] == [["created"], ["DUPLICATE"], ["FULL"]]

@@ -205,6 +205,10 @@ class WorkflowGraphs(Contract):
         assert harness.store.push_array(text, harness.now) == {}
         assert list(run_all(harness)) == ["a"]
 
+    def test_job_does_not_overtake_a_workflow_of_the_same_push(self, harness: StoreHarness) -> None:
+        assert harness.push_all({"jid": "a"}, envelope(job("b")), {"jid": "c"}) == [None] * 3
+        assert harness.fetch_jids() == ["a", "b", "c"]
+
     def test_cancelled_workflow_runs_no_further_step(self, harness: StoreHarness) -> None:
         members = [job("running"), job("dead"), job("waiting"), join(0, 1, 2)]
         submit(harness, *members, job("end", on_end=3), job("last", 3))

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
+from itertools import groupby
 from typing import Any, TypeVar
 
 import msgspec
@@ -44,10 +45,15 @@ class WorkflowMixin:
     # --- changes ---
 
     def _push_with_workflows(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
-        """Enqueue jobs of which some are workflows. Each workflow gets its own transaction."""
-        plain = [job for job in jobs if not job.is_workflow]
-        replies = iter(self.push(plain, now) if plain else ())
-        return [self._push_workflow(job, now) if job.is_workflow else next(replies) for job in jobs]
+        """Enqueue jobs of which some are workflows, in order. Each workflow gets its own transaction."""
+        replies: list[RejectedError | None] = []
+        for is_workflow, group in groupby(jobs, lambda job: job.is_workflow):
+            run = list(group)
+            try:
+                replies += [self._push_workflow(job, now) for job in run] if is_workflow else self.push(run, now)
+            except RejectedError as error:  # The earlier jobs are already enqueued.
+                replies += [error] * len(run)
+        return replies
 
     def _push_workflow(self, envelope: Job, now: int) -> RejectedError | None:
         try:

@@ -15,17 +15,19 @@ class Intake:
 
     Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8. An id
     may be in use if it is a key of `jobs` or of the keyspace `workflows`.
+
+    Once a job is left to the caller, so are all later ones, which would otherwise overtake it.
     """
     def __init__(self, jobs: Keyspace, ready: JobIndex, workflows: Keyspace | None = None) -> None: ...
     def push(self, texts: list[bytes], now: int) -> tuple[dict[str, int], list[int]] | None:
-        """Enqueue those JSON jobs in `texts` that use only basic options, which the fast C parser supports.
+        """Enqueue the JSON jobs in `texts`, stopping at the first that the fast C parser does not support.
 
         Returns:
             The number of jobs added per queue, and the indexes in `texts` of the jobs that the caller must still
             handle. None if the caller must handle all of them.
         """
     def push_array(self, text: bytes, now: int, max_jobs: int) -> tuple[dict[str, int], list[tuple[int, bytes]]] | None:
-        """Enqueue those jobs of a JSON array that use only basic options, which the fast C parser supports.
+        """Enqueue the jobs of a JSON array, stopping at the first that the fast C parser does not support.
 
         Returns:
             The number of jobs added per queue, and (array index, JSON) for each job left to the caller. None if nothing

@@ -51,6 +51,8 @@ cdef class Intake:
 
     Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8. An id
     may be in use if it is a key of `jobs` or of the keyspace `workflows`.
+
+    Once a job is left to the caller, so are all later ones, which would otherwise overtake it.
     """
 
     cdef Writer jobs, workflows
@@ -70,7 +72,7 @@ cdef class Intake:
         free(self.packed)
 
     def push(self, list texts not None, uint64_t now):
-        """Enqueue those JSON jobs in `texts` that use only basic options, which the fast C parser supports.
+        """Enqueue the JSON jobs in `texts`, stopping at the first that the fast C parser does not support.
 
         Returns:
             The number of jobs added per queue, and the indexes in `texts` of the jobs that the caller must still
@@ -87,16 +89,15 @@ cdef class Intake:
             p = PyBytes_AS_STRING(text)
             end = p + PyBytes_GET_SIZE(text)
             p = self.read(fc_json_skip_space(p, end), end)
-            if p == NULL:
-                slow_path.append(index)
-            elif fc_json_skip_space(p, end) != end:
-                self.n -= 1
-                slow_path.append(index)
+            if p == NULL or fc_json_skip_space(p, end) != end:
+                self.n = index
+                slow_path.extend(range(index, len(texts)))
+                break
         cdef dict added = self.enqueue(now)
         return None if added is None else (added, slow_path)
 
     def push_array(self, bytes text not None, uint64_t now, size_t max_jobs):
-        """Enqueue those jobs of a JSON array that use only basic options, which the fast C parser supports.
+        """Enqueue the jobs of a JSON array, stopping at the first that the fast C parser does not support.
 
         Returns:
             The number of jobs added per queue, and (array index, JSON) for each job left to the caller. None if nothing
@@ -114,7 +115,7 @@ cdef class Intake:
             return None
         p = fc_json_skip_space(p + 1, end)
         while p != end and (index > 0 or p[0] != c"]"):
-            next = self.read(p, end)
+            next = <const char *>NULL if slow_path else self.read(p, end)
             if next == NULL:
                 next = fc_json_value(p, end, &other)
                 if next == NULL:
