@@ -1,19 +1,24 @@
 """Runs the store contract against PostgreSQL, directly and through a connection pooler."""
 
+import contextlib
 import json
 from collections import deque
 from collections.abc import Callable, Iterator
+from types import NoneType
 from unittest import mock
 
 import pytest
 from gevent.event import AsyncResult
+from psycopg.conninfo import make_conninfo
 
 from fastcore_services.tasks.data.dispatch import Dispatcher
 from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
-from fastcore_services.tasks.store.interface import JobStore, StoreRules
+from fastcore_services.tasks.store.interface import JobStore, RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
+from fastcore_services.tasks.store.postgres.changes import Change, ChangeWriter, Outcome, Push
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+from fastcore_services.tasks.store.postgres.rows import WAITING
 from tests.support.contracts.task_store.contract import StoreContract
 from tests.support.contracts.task_store.harness import OpenStore, StoreHarness
 from tests.support.postgres_server import Pooler, PostgresServer
@@ -73,6 +78,18 @@ class TestPostgresStore(StoreContract):
         GreenletExecutor(harness.store, Dispatcher(harness.store, mock.Mock()), lambda: harness.now).on_requests(client)
         assert replies.get(timeout=10) == [b"+OK\r\n"] * 5
         assert server.run("SELECT count(*), count(DISTINCT xmin::text) FROM fastcore.jobs") == [(5, 1)]
+
+
+@pytest.mark.full
+def test_job_that_the_database_cannot_store_does_not_fail_the_others_in_its_transaction(server: PostgresServer) -> None:
+    server.run("CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    dsn = make_conninfo(server.dsn, dbname="latin")
+    with contextlib.closing(PostgresStore(dsn)) as store, contextlib.closing(ConnectionPool(dsn, "fastcore")) as db:
+        texts = [f'{{"jid":"{jid}","jobtype":"t","args":[]}}'.encode() for jid in "a€é"]
+        assert [type(reply) for reply in store.push_texts(texts, 1)] == [NoneType, RejectedError, NoneType]
+        concurrent = [Change(pushes=[Push(jid, 1, 1, WAITING, b"")]) for jid in "b€c"]
+        assert list(map(type, ChangeWriter(db)._apply_batch(concurrent))) == [Outcome, RejectedError, Outcome]
+        assert db.run("SELECT string_agg(jid, '' ORDER BY id) FROM fastcore.jobs") == [("aébc",)]
 
 
 class TestBehindAPooler(TestPostgresStore):

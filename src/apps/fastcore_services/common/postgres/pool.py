@@ -62,7 +62,9 @@ class ConnectionPool:
         except (psycopg.Error, ValueError):
             # Do not pass on libpq's error message: it quotes the malformed text, which may contain the password.
             raise StoreUnavailableError("the connection string is malformed or has an unknown parameter") from None
-        self._conninfo = make_conninfo("", **(DEFAULT_TIMEOUTS | {"application_name": "fastcore"} | defaults | options))
+        # With UTF-8, the server rejects text that its encoding lacks. Otherwise psycopg raises UnicodeEncodeError.
+        session = {"application_name": "fastcore", "client_encoding": "UTF8"}
+        self._conninfo = make_conninfo("", **(DEFAULT_TIMEOUTS | session | defaults | options))
         self._idle: list[psycopg.Connection[Row]] = []
         # Once it is monkey-patched, the standard semaphore yields to the event loop on every release.
         locks = gevent.lock if gevent.monkey.is_module_patched("threading") else threading

@@ -192,11 +192,20 @@ class ChangeWriter:
                 for number in conflicting or included:
                     results[number] = ConflictError(conflict.names)
                     del remaining[number]
+            except RejectedError:  # The database cannot store a value of one change, which must not affect the others.
+                for number in included:
+                    results[number] = self._send_alone(remaining.pop(number))
             else:
                 for number in included:
                     results[number] = outcome
                     del remaining[number]
         return [results[number] for number in range(len(changes))]
+
+    def _send_alone(self, change: Change) -> Outcome | BaseException:
+        try:
+            return self._send_guarded(change)
+        except (ConflictError, RejectedError) as error:
+            return error
 
     def _send_guarded(self, change: Change) -> Outcome:
         """Send `change`, and again with guards for the pushes whose ids workflows hold, so that those are refused.

@@ -175,7 +175,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         try:
             return self.push(jobs, now)
         except RejectedError as error:
-            return [error] * len(jobs)
+            if len(jobs) == 1:
+                return [error]
+        # The database cannot store one of the jobs, which must not affect the others.
+        return [reply for job in jobs for reply in self._push_or_reject([job], now)]
 
     def _push_distinct(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
         ids = self._committer.ids
