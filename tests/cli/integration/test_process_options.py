@@ -116,18 +116,64 @@ def test_reload_cannot_return_the_workers_to_root(home: Path) -> None:
 
 @needs_root
 @pytest.mark.full
+def test_kv_shutdown_command_stops_the_root_master(home: Path) -> None:
+    settings = {"listen": f"unix:{home}/socket", "data": str(home / "own/data"), **SMALL_KV}
+    service = Service("kv", home, settings, "--user", "nobody", "--pid", f"{home}/pid")
+    service.start()
+    try:
+        with socket.socket(socket.AF_UNIX) as client:
+            client.settimeout(SECONDS)
+            client.connect(f"{home}/socket")
+            client.sendall(b"SHUTDOWN\r\n")
+            assert client.recv(100) == b""
+        assert service.process.wait(SECONDS) == 0 and not (home / "pid").exists()
+    finally:
+        service.kill()
+
+
+@needs_root
+@pytest.mark.full
+def test_upgraded_master_replaces_a_pid_file_that_the_user_has_planted(home: Path) -> None:
+    home.chmod(0o1777)
+    file, settings = home / "pid", {"listen": f"unix:{home}/socket", "workers": 1}
+    service = Service("gateway", home, settings, "--user", "nobody", "--pid", str(file))
+    service.start()
+    successor = 0
+    try:
+        service.process.send_signal(signal.SIGUSR2)
+        eventually((home / "pid.2").exists, "the new master")
+        successor = int((home / "pid.2").read_text())
+        eventually(lambda: children(successor), "the new worker")
+        os.kill(successor, signal.SIGSTOP)
+        service.process.terminate()
+        service.process.wait(SECONDS)
+        file.write_text(str(successor))
+        os.chown(file, NOBODY.pw_uid, NOBODY.pw_gid)
+        os.kill(successor, signal.SIGCONT)
+        eventually(lambda: file.stat().st_uid == 0, "root owns the pid file")
+    finally:
+        for pid in (successor, *children(successor)) if successor else ():
+            os.kill(pid, signal.SIGKILL)
+        service.kill()
+
+
+@needs_root
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("options", "message"),
     [
         ("--data HOME", "chown -R"),
         ("--data HOME/own/link/data", "chown -R"),
         ("--pid HOME/own/pid", "because root creates"),
+        ("--bind unix:HOME/sticky/missing/socket", "because root creates"),
         ("--grpc unix:HOME/grpc", "must be able to create"),
         ("--group no-such-group", "does not exist"),
     ],
 )
 def test_unusable_location_or_group_is_refused_at_start(home: Path, options: str, message: str) -> None:
     (home / "own/link").symlink_to(home)  # The user could have planted this link.
+    (home / "sticky").mkdir()
+    (home / "sticky").chmod(0o1777)
     settings = {"listen": f"unix:{home}/socket", "data": str(home / "own/data")}
     service = Service("tasks", home, settings, "--user", "nobody", *options.replace("HOME", str(home)).split())
     service.launch()
@@ -135,6 +181,21 @@ def test_unusable_location_or_group_is_refused_at_start(home: Path, options: str
         service.wait_log(message)
         assert service.process.wait(SECONDS) == 78
         assert home.stat().st_uid == 0 and not (home / "data").exists()
+    finally:
+        service.kill()
+
+
+@needs_root
+@pytest.mark.full
+def test_missing_import_directory_that_the_user_could_create_is_refused(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home.chmod(0o1777)
+    monkeypatch.setenv("PYTHONPATH", str(home / "lib"), prepend=os.pathsep)
+    service = Service("gateway", home, {"listen": f"unix:{home}/socket", "workers": 1}, "--user", "nobody")
+    service.launch()
+    try:
+        service.wait_log(f"because root loads {home}/lib")
     finally:
         service.kill()
 

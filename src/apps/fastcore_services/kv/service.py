@@ -2,8 +2,6 @@
 
 import errno
 import logging
-import os
-import signal
 import socket
 import sys
 import time
@@ -23,6 +21,7 @@ from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
+from fastcore_services.common.runtime.shutdown_request import request_shutdown
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
@@ -103,7 +102,7 @@ class KvService:
         self.node_metrics = NodeMetrics(self.node, self.cluster, worker.metrics)
         self.history = History(worker.metrics, CHARTED, self.node_metrics.publish_local)
         self._statsd = StatsdExporter("kv", self.settings.statsd, worker, self.node_metrics.publish)
-        self.node.watch_shutdown(lambda: _stop_master(worker))
+        self.node.watch_shutdown(lambda: request_shutdown(worker.ppid))
         self.node.start(reactor)
         for sock in peers:
             self.node.listen_peers(sock)
@@ -169,15 +168,6 @@ class KvService:
 
     def reopen_logs(self) -> None:
         pass  # This service logs only to standard error.
-
-
-def _stop_master(worker: FastcoreWorker) -> bool:
-    """Ask the gunicorn master to shut down, because it would replace a worker that exits. Return False on failure."""
-    try:
-        os.kill(worker.ppid, signal.SIGTERM)
-    except OSError:
-        return False
-    return True
 
 
 def _send_heartbeats(worker: FastcoreWorker) -> None:

@@ -24,6 +24,7 @@ from fastcore_services.common.runtime.container_init import remove_stale_pid_fil
 from fastcore_services.common.runtime.exits import UNAVAILABLE, CommandError
 from fastcore_services.common.runtime.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
+from fastcore_services.common.runtime.shutdown_request import accept_shutdown_requests, is_shutdown_requested
 
 if TYPE_CHECKING:
     from fastcore_services.common.runtime.gunicorn_app import ServiceApplication
@@ -46,6 +47,13 @@ class PendingReload:
     old_workers: set[int]
     new_workers: set[int] = field(default_factory=set)
     deferred_signals: set[int] = field(default_factory=set)
+
+
+class _ReplacingPidfile(Pidfile):  # type: ignore[misc]
+    """A pid file that replaces any existing file when it is created or renamed."""
+
+    def validate(self) -> None:
+        return None
 
 
 class ServiceArbiter(Arbiter):  # type: ignore[misc]
@@ -74,8 +82,21 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         # Suppress gunicorn's "exited with code 3" message, because a worker that cannot start logs the actual cause.
         self.log.error_log.addFilter(lambda record: not record.getMessage().endswith(BOOT_ERROR_SUFFIX))
         remove_stale_pid_file(self.cfg.pidfile)
+        if self.app.single_worker:
+            accept_shutdown_requests()
         super().start()
+        self._take_over_pid_file()
         self.app.plan.log_limits()
+
+    def _take_over_pid_file(self) -> None:
+        """Write the pid file again, after gunicorn has verified that it belongs to no other running process.
+
+        gunicorn keeps an existing file that has the right PID. In a directory like /tmp, another user could have
+        created it, and could later change it to make root signal any process.
+        """
+        if self.pidfile is not None:
+            self.pidfile = _ReplacingPidfile(self.pidfile.fname)
+            self.pidfile.create(self.pid)
 
     def halt(self, reason: str | None = None, exit_status: int = 0) -> None:
         if exit_status != self.WORKER_BOOT_ERROR:
@@ -104,6 +125,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             super().handle_usr2()
 
     def wait_for_signals(self, timeout: float = 1.0) -> Any:
+        if is_shutdown_requested():
+            return [signal.SIGTERM]
         if self._pending is None and self.app.plan.needs_reload():
             self.SIG_QUEUE.put_nowait(signal.SIGHUP)
         return super().wait_for_signals(timeout if self._pending is None else RELOAD_POLL_SECONDS)
@@ -147,6 +170,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         A reload in progress is settled first: it is committed if all new workers have started, and rolled back if one
         has exited. While they are still starting, this method does nothing.
         """
+        if is_shutdown_requested():
+            return
         if pending := self._pending:
             if not pending.new_workers <= self.WORKERS.keys():
                 self._roll_back(pending, WORKER_FAILED)
@@ -196,6 +221,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             try:
                 if self.pidfile is not None:
                     self.pidfile.create(self.pid)
+                    self._take_over_pid_file()
             except (OSError, RuntimeError) as error:
                 raise CommandError(f"pid_file: cannot create the PID file: {error}") from None
 

@@ -136,13 +136,18 @@ def find_writable(path: str | Path, *, allow_sticky: bool = False) -> Path | Non
         allow_sticky: Accept it if `path` itself is a directory like /tmp, in which users cannot replace root's files.
 
     Raises:
-        OSError: The path does not exist.
+        OSError: The path does not exist, and the user cannot create it.
     """
     current, pending, links = Path("/"), list(Path(path).absolute().parts), 0
     with _effective_root():
         while pending:
             step = Path(os.path.normpath(current / pending.pop(0)))
-            status = step.lstat()
+            try:
+                status = step.lstat()
+            except FileNotFoundError:
+                if os.access(current, os.W_OK):  # The sticky bit does not keep the user from creating the entry.
+                    return current
+                raise
             if status.st_uid == os.getuid():
                 return step
             if stat.S_ISLNK(status.st_mode):
