@@ -8,6 +8,8 @@
 
 /* Maximum connections accepted per event. The limit lets other workers on the same listener take part of a burst. */
 #define ACCEPT_BATCH 16
+/* Time after which an application server stops accepting, so that its other connections and its host loop can run. */
+#define ACCEPT_BUDGET_NS 2000000
 /* Time to pause accepting after running out of file descriptors or memory. New clients wait in the listen backlog. */
 #define ACCEPT_BACKOFF_MS 100
 /* While the admin server has fewer connections than this, it may use spare file descriptors beyond those reserved for
@@ -131,6 +133,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     fc_http_server *server = l->server;
     const char *rejection = l->settings->securer ? NULL : REJECTION;
     uint32_t clients_max = server->proxies ? fc_fd_clients_max(true) : UINT32_MAX;
+    uint64_t started_ns = loop->now_ns;
     /* An admin listener accepts only one connection per event. New connections evict idle ones, so a burst could
      * otherwise evict a health check before its request is read. */
     for (int i = 0; i < (server->admin ? 1 : ACCEPT_BATCH); i++) {
@@ -155,10 +158,20 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
         }
         server->accept_errno = 0;
         server->stats.accepted++;
-        if (full || fc_http_conn_start(server, fd, &peer, l->settings) < 0)
+        if (full || fc_http_conn_start(server, fd, &peer, l->settings) < 0) {
             fc_reject(loop, fd, rejection);
-        else
-            server->conns->borrowed = borrowed; /* The new connection is at the head of the list. */
+            continue;
+        }
+        fc_http_conn *c = server->conns; /* The new connection is at the head of the list. */
+        c->borrowed = borrowed;
+        if (server->proxies || server->admin || c->conn.dead)
+            continue;
+        /* An application may block the process. Serve this connection's request before accepting the next one, so that
+         * idle workers can take the rest of the backlog. */
+        fc_conn_event(&c->conn, EPOLLIN);
+        fc_loop_touch(loop);
+        if (server->draining || loop->now_ns - started_ns >= ACCEPT_BUDGET_NS)
+            return;
     }
 }
 

@@ -19,6 +19,7 @@ from typing import Any, ClassVar, Protocol
 
 import gevent
 import gevent.event
+import gevent.monkey
 from gunicorn.arbiter import Arbiter
 from gunicorn.config import Config
 from gunicorn.workers.ggevent import GeventWorker
@@ -51,6 +52,10 @@ REGION_SERIES = "FASTCORE_REGION_SERIES"
 SERVICE_POLL = 0.02
 # During a reload, the seconds between an old worker's checks of whether a new worker is accepting connections.
 SUCCESSOR_POLL = 0.02
+# Seconds that requests have for their cleanup code after the graceful timeout. The gevent worker allows the same.
+CLEANUP_SECONDS = 1.0
+# Open files to allow for each of `worker_connections`. A WebSocket over TLS uses four, and the application needs more.
+FILES_PER_CONNECTION = 8
 
 
 class Service(Protocol):
@@ -133,6 +138,9 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if problems := rejected_settings(cfg):
             log.error("%s", "; ".join(problems))
             sys.exit(1)
+        for name in cfg.secure_scheme_headers:
+            if name != name.upper():
+                log.warning("secure_scheme_headers: %r never matches, because names must be in upper case", name)
 
     def __init__(self, age: int, ppid: int, sockets: Any, app: Any, timeout: float, cfg: Config, log: Any) -> None:
         super().__init__(age, ppid, sockets, app, timeout, cfg, log)
@@ -251,11 +259,11 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         gc.collect()
         gc.freeze()  # Objects created by imports (about 10 MB) are never freed, so the collector can skip them.
         self.service = getattr(self.wsgi, "fastcore_service", None)
-        # Raise the open file limit only where many connections are expected: in a fastcore service, or if
-        # worker_connections was increased. An ordinary WSGI application may use select(2), which fails for descriptors
-        # above 1023.
-        if self.service is not None or self.cfg.worker_connections > self.cfg.settings["worker_connections"].default:
+        if self.service is not None:
             raise_file_limit()
+        else:
+            # The C server needs more descriptors than the gevent worker for the same connections, and reserves some.
+            raise_file_limit(FILES_PER_CONNECTION * self.cfg.worker_connections)
         if names := self._apply_settings():
             self.log.info("Serving with gunicorn's slower HTTP code because of these settings: %s", ", ".join(names))
             self._announce_start()
@@ -263,6 +271,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             return
         self.reactor = Reactor()
         self.reactor.start()
+        _isolate_from_forks(self.reactor)
         listeners: list[socket.socket] = list(self.sockets)
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
         service_listeners = self.service.start(self, self.reactor, listeners) if self.service is not None else []
@@ -355,6 +364,11 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if self.server is not None:
             self.server.stop()
             gevent.sleep(0)  # Let blocked request greenlets see the disconnect.
+            for greenlet in self.server.greenlets:
+                gevent.kill(greenlet)
+            deadline = time.monotonic() + CLEANUP_SECONDS
+            while self.server.greenlets and time.monotonic() < deadline:
+                gevent.sleep(SERVICE_POLL)
 
     def limit_reached(self) -> None:
         """Begin a graceful shutdown after `max_requests`, so that the master starts a new worker."""
@@ -362,6 +376,23 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.log.info("Autorestarting worker after current request.")
             self.alive = False
             self._stopping.set()
+
+
+def _isolate_from_forks(reactor: Reactor) -> None:
+    """Install a fork hook that gives the child's reactor an empty epoll set.
+
+    The child inherits gevent's hub, which keeps running the reactor. With the worker's epoll set, it would consume the
+    worker's events, and each process would receive pointers that are valid only in the other.
+    """
+    inherited = [reactor]
+
+    def replace_epoll_set() -> None:
+        if inherited:  # Only the worker's own children: they may close the descriptor and reuse its number.
+            with gevent.monkey.get_original("select", "epoll")() as empty:
+                os.dup2(empty.fileno(), inherited[0].fileno(), inheritable=False)
+            inherited.clear()
+
+    os.register_at_fork(after_in_child=replace_epoll_set)
 
 
 def _restrict_to_owner(listener: socket.socket, log: Any) -> None:

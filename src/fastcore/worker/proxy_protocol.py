@@ -8,15 +8,23 @@ from gunicorn.http.message import Request
 from gunicorn.http.unreader import IterUnreader
 from gunicorn.http.wsgi import proxy_environ
 
+from fastcore.worker.settings import is_allowed
+
 
 class ProxyHeader(Request):  # type: ignore[misc]  # gunicorn is untyped
-    """A gunicorn request that parses only the PROXY header, so that the versions and the access check are the same."""
+    """A gunicorn request that parses only the PROXY header, so that both workers accept the same headers."""
 
     def __init__(self, cfg: Config, data: bytes, peer: Any) -> None:
         self.cfg, self.peer_addr, self.proxy_protocol_info = cfg, peer, None
         rest = self._handle_proxy_protocol(IterUnreader(()), bytearray(data), cfg.proxy_protocol)
         self.length = len(data) - len(rest)
         self.environ: dict[str, Any] = proxy_environ(self)
+
+    def proxy_protocol_access_check(self) -> None:
+        """Raise PermissionError unless the peer is on a Unix socket or in `proxy_allow_ips`."""
+        cfg, peer = self.cfg, self.peer_addr
+        if peer and not is_allowed(peer[0], cfg.proxy_allow_ips, cfg.proxy_allow_networks()):
+            raise PermissionError(f"a PROXY header is not allowed from {peer[0]}")
 
 
 def parse_proxy_header(cfg: Config, data: bytes, peer: Any) -> ProxyHeader | None:
@@ -25,8 +33,6 @@ def parse_proxy_header(cfg: Config, data: bytes, peer: Any) -> ProxyHeader | Non
         header = ProxyHeader(cfg, data, peer)
     except errors.NoMoreData:
         raise EOFError from None
-    except errors.ForbiddenProxyRequest as error:
-        raise PermissionError(str(error)) from None
     except (errors.InvalidProxyLine, errors.InvalidProxyHeader) as error:
         raise ValueError(str(error)) from None
     return header if header.length else None

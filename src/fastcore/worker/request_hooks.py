@@ -69,7 +69,9 @@ class RequestObserver:
         worker.cfg.pre_request(worker, request)
         sock = original["gunicorn.socket"]
         if request.environ_inputs() != inputs:
-            _, self._environ = wsgi.create(request, sock, self._native.peer, sock.getsockname(), worker.cfg)
+            peer = self._native.peer  # The address of a Unix socket's peer is empty.
+            listener = (original["SERVER_NAME"], original["SERVER_PORT"]) if peer else sock.getsockname()
+            _, self._environ = wsgi.create(request, sock, peer, listener, worker.cfg)
             self._environ |= {key: original[key] for key in original if key in SERVER_KEYS or "fastcore." in key}
         self._response = wsgi.Response(request, sock, worker.cfg)
         if worker.nr + 1 >= worker.max_requests:  # A hook may have changed either value.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import ipaddress
 import logging
 import os
 import sys
@@ -17,6 +16,7 @@ from gunicorn.workers.base_async import ALREADY_HANDLED
 
 from fastcore.reactor import Reactor
 from fastcore.worker.request_hooks import RequestObserver, needs_observer
+from fastcore.worker.settings import is_allowed
 from fastcore.wsgi import FileWrapper, WSGIServer
 
 if TYPE_CHECKING:
@@ -42,12 +42,7 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
     cfg = worker.cfg
 
     def trusted(address: str) -> bool:
-        ip = ipaddress.ip_address(address)
-        # Also check the IPv4-mapped form (::ffff:a.b.c.d) against forwarded_allow_ips, because gunicorn's own workers
-        # see IPv4 clients in that form on a dual-stack listener.
-        mapped = ipaddress.ip_address(f"::ffff:{ip}") if ip.version == 4 else ip
-        networks = cfg.forwarded_allow_networks()
-        return "*" in cfg.forwarded_allow_ips or any(ip in network or mapped in network for network in networks)
+        return is_allowed(address, cfg.forwarded_allow_ips, cfg.forwarded_allow_networks())
 
     environ = wsgi.base_environ(cfg)
     environ.update({"wsgi.multithread": True, "wsgi.file_wrapper": FileWrapper})
@@ -87,7 +82,7 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
         limit_reached=worker.limit_reached,
         observer=observer,
         already_handled=ALREADY_HANDLED,
-        error_log=worker.log.error_log,
+        error_log=worker.log,  # A logger class can count the messages, as the one for statsd does.
         **options,
     )
 

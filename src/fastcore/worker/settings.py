@@ -1,7 +1,9 @@
 """Decides which of gunicorn's settings the C server applies, which need gunicorn's own HTTP code, and which fail."""
 
+import ipaddress
 import os
 import ssl
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +49,17 @@ def is_set(cfg: Config, name: str) -> bool:
     setting = cfg.settings[name]
     default: Any = type(setting)().get()  # Unlike `setting.default`, this has passed through the validator.
     return bool(setting.get() != default)
+
+
+def is_allowed(address: str, entries: Sequence[str], networks: Sequence[Any]) -> bool:
+    """Return whether a peer's IP address matches a setting such as `proxy_allow_ips`, given its parsed `networks`."""
+    ip = ipaddress.ip_address(address)
+    if "*" in entries or any(ip in network for network in networks):
+        return True
+    # gunicorn's own workers see the IPv4 clients of a dual-stack listener as ::ffff:a.b.c.d, so a setting may list them
+    # in that form. A wider IPv6 network, such as ::/0, must not admit the clients of an IPv4 listener.
+    mapped = ipaddress.ip_address(f"::ffff:{ip}") if ip.version == 4 else ip
+    return any(mapped in network and network.prefixlen >= 96 for network in networks)
 
 
 def rejected_settings(cfg: Config) -> list[str]:

@@ -11,6 +11,8 @@ from gevent.lock import Semaphore
 RELAY_BYTES = 65536
 # The attributes that describe or configure the TCP connection, and do not transfer data.
 CONNECTION_ATTRIBUTES = frozenset({"family", "type", "proto", "getpeername", "getsockname", "getsockopt", "setsockopt"})
+# The attributes that control how long the application's calls wait, and do not transfer data either.
+TIMEOUT_ATTRIBUTES = frozenset({"timeout", "gettimeout", "settimeout", "getblocking", "setblocking"})
 
 
 class PlainSocket(socket.socket):
@@ -22,6 +24,7 @@ class PlainSocket(socket.socket):
     def of(cls, connection: Any) -> Self:
         """Create the socket for a request's connection."""
         sock = cls(fileno=connection.duplicate())
+        sock.settimeout(None)  # As in gunicorn, `socket.setdefaulttimeout` does not apply to clients.
         sock.connection = connection
         return sock
 
@@ -52,6 +55,8 @@ class TlsSocket:
         self._cipher: tuple[str, str, int] = connection.cipher()
         self._tcp = PlainSocket.of(connection)
         self._application_end, self._relay_end = socket.socketpair()
+        self._application_end.settimeout(None)
+        self._relay_end.settimeout(None)
         self._relays: list[Any] = []
         self._sending = Semaphore()
 
@@ -73,7 +78,7 @@ class TlsSocket:
         if name in CONNECTION_ATTRIBUTES:
             return getattr(self._tcp, name)
         attribute = getattr(self._application_end, name)
-        if not self._relays and self._application_end.fileno() >= 0:
+        if name not in TIMEOUT_ATTRIBUTES and not self._relays and self._application_end.fileno() >= 0:
             self._connection.open_tunnel()
             self._relays = [gevent.spawn(self._relay_input), gevent.spawn(self._relay_output)]
         return attribute

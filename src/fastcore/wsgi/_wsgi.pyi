@@ -41,7 +41,7 @@ class WSGIServer:
         body_bytes_max: Maximum request body size. 0 means unlimited.
         out_high: Queued output per client at which the application is suspended.
         out_low: Queued output at which the application resumes.
-        secure_scheme_headers: Header values with which a trusted peer sets the scheme to https.
+        secure_scheme_headers: Upper-case header names, and the values with which a trusted peer selects https.
         forwarder_headers: Header names with an underscore that are accepted from trusted peers.
         header_map: Handling of other names with an underscore: "drop", "refuse" or "dangerous" (accept).
         trusted: Called with a peer's IP address; returns whether the peer is a trusted proxy.
@@ -59,6 +59,7 @@ class WSGIServer:
             that the application can stream the response from its own event handlers. None by default.
         requests: Number of requests passed to the application.
         active: Number of requests that are being handled, including those whose client has disconnected.
+        greenlets: With `connection_greenlets`, the greenlets that are running or waiting for a request.
         idle_max: While a listener has this many idle connections, each response closes its connection. The default of 0
             means no limit.
     """
@@ -105,6 +106,8 @@ class WSGIServer:
     def requests(self) -> int: ...
     @property
     def active(self) -> int: ...
+    @property
+    def greenlets(self) -> set[Any]: ...
     def listen(
         self,
         sock: socket.socket,

@@ -1,6 +1,7 @@
 """The implementation of `fastcore.wsgi`. Import these names from that package."""
 
 import errno
+import inspect
 import io
 import logging
 import os
@@ -36,6 +37,7 @@ class ClientDisconnectedError(ConnectionError):
 
 cdef extern from "Python.h":
     int PyUnicode_KIND(object text)
+    str PyUnicode_FromObject(object text)
     void *PyUnicode_DATA(object text)
     Py_ssize_t PyUnicode_GET_LENGTH(object text)
     PyObject *PyDict_SetDefault(object d, object key, object default) except NULL
@@ -91,7 +93,7 @@ cdef class WSGIServer:
         body_bytes_max: Maximum request body size. 0 means unlimited.
         out_high: Queued output per client at which the application is suspended.
         out_low: Queued output at which the application resumes.
-        secure_scheme_headers: Header values with which a trusted peer sets the scheme to https.
+        secure_scheme_headers: Upper-case header names, and the values with which a trusted peer selects https.
         forwarder_headers: Header names with an underscore that are accepted from trusted peers.
         header_map: Handling of other names with an underscore: "drop", "refuse" or "dangerous" (accept).
         trusted: Called with a peer's IP address; returns whether the peer is a trusted proxy.
@@ -109,18 +111,21 @@ cdef class WSGIServer:
             that the application can stream the response from its own event handlers. None by default.
         requests: Number of requests passed to the application.
         active: Number of requests that are being handled, including those whose client has disconnected.
+        greenlets: With `connection_greenlets`, the greenlets that are running or waiting for a request.
         idle_max: While a listener has this many idle connections, each response closes its connection. The default of 0
             means no limit.
     """
     cdef readonly Reactor reactor
     cdef object application, hub, run_callback, greenlet, getcurrent, waiter, switch_to_hub
     cdef readonly uint64_t requests, active
+    cdef readonly set greenlets
     cdef public frozenset stream_paths
     cdef public uint32_t idle_max
     cdef uint64_t max_requests
     cdef object limit_reached, observer, already_handled, error_log, trusted, drained_callback
     cdef dict base
     cdef list listeners
+    cdef dict queued   # The requests that wait in `await_capacity`, oldest first. The values are unused.
     cdef fc_http_settings settings
     cdef NameTable names
     cdef fc_date date
@@ -165,6 +170,8 @@ cdef class WSGIServer:
         self.error_log = error_log or log
         self.trusted = trusted
         self.listeners = []
+        self.greenlets = set()
+        self.queued = {}
         self.names = NameTable(secure_scheme_headers or ())
         self.keepalive = keepalive > 0
         self.sendfile = sendfile

@@ -20,16 +20,50 @@ cdef class ConnectionState:
     def __call__(self, _):
         cdef Request r
         cdef bint keep = True
+        self.server.greenlets.add(self.greenlet)
         try:
             while keep and self.await_request():
                 r, self.pending = self.pending, None
-                r.run()
+                if self.await_capacity(r):
+                    try:
+                        r.run()
+                    finally:
+                        self.wake_queued()
                 keep = r.keep
                 r = None
         finally:
+            self.server.greenlets.discard(self.greenlet)
             self.greenlet = None
             if self.pending is not None:
                 self.pending.abort()
+
+    cdef bint await_capacity(self, Request r) except -1:
+        """Wait until `r` may run. Return False if its client disconnects or the greenlet is killed first.
+
+        The connection limit alone does not bound the running requests, because they continue after a disconnect.
+        """
+        cdef WSGIServer server = self.server
+        while server.active >= <uint64_t>server.settings.connections_max * len(server.listeners):
+            if r.req is NULL:
+                return False
+            server.queued[r] = None
+            try:
+                r.park()
+            except BaseException:   # See `await_request`.
+                r.abort()
+                return False
+            finally:
+                server.queued.pop(r, None)
+        return True
+
+    cdef int wake_queued(self) except -1:
+        """Wake the request that has waited longest in `await_capacity`."""
+        cdef Request r
+        if self.server.queued:
+            r = next(iter(self.server.queued))
+            del self.server.queued[r]
+            r.wake_soon()
+        return 0
 
     cdef bint await_request(self) noexcept:
         """Suspend the greenlet until the next request. Return False if it is killed or the connection closes first."""

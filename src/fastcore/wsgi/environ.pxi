@@ -37,7 +37,7 @@ cdef class NameTable:
         self.slots = <NameEntry *>calloc(NAME_SLOTS, sizeof(NameEntry))
         if self.slots is NULL:
             raise MemoryError
-        self.scheme_names = {name.upper() for name in scheme_names}
+        self.scheme_names = set(scheme_names)
 
     def __dealloc__(self):
         cdef uint32_t i
@@ -216,17 +216,17 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
             raise InvalidRequestError(431, "Error parsing headers: 'limit request headers fields size'")
         key = server.names.key_of(base + f.name.off, f.name.len, &kind)
         value = latin1(base, f.value)
-        if kind == NAME_UNDERSCORE:
+        if kind == NAME_UNDERSCORE or kind == NAME_SCHEME:
             upper = latin1(base, f.name).upper()
-            if not accepts_underscore(server, upper):
+            if kind == NAME_SCHEME and server.last_peer_trusted:
+                this = "https" if value == server.secure_scheme_headers[upper] else "http"
+                if scheme is not None and scheme != this:
+                    raise InvalidRequestError(400, "Contradictory scheme headers")
+                scheme = this
+            if "_" in upper and not accepts_underscore(server, upper):
                 continue
             if upper == "SCRIPT_NAME":
                 script_name = value
-        elif kind == NAME_SCHEME and server.last_peer_trusted:
-            this = "https" if value == server.secure_scheme_headers[latin1(base, f.name).upper()] else "http"
-            if scheme is not None and scheme != this:
-                raise InvalidRequestError(400, "Contradictory scheme headers")
-            scheme = this
         if r.request_headers is not None:
             r.request_headers.append((latin1(base, f.name).upper(), value))
         size = len(env)

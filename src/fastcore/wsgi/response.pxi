@@ -26,6 +26,17 @@ cdef class FileWrapper:
             close()
 
 
+cdef object plain_file(filelike):
+    """Return the operating system's file whose bytes `filelike.read` returns unchanged, or None.
+
+    A `fileno` method does not prove that, because objects such as `gzip.GzipFile` transform the data that they read.
+    Proxies that only forward `read`, such as Django's `File` and named temporary files, are resolved.
+    """
+    file = getattr(inspect.unwrap(getattr(filelike, "read", None)), "__self__", None)
+    raw = file.raw if type(file) in (io.BufferedReader, io.BufferedRandom) else file
+    return file if type(raw) is io.FileIO else None
+
+
 # Valid header bytes (RFC 9110, sections 5.1 and 5.5). Flag 1: valid in a name. Flag 2: valid in a value.
 cdef uint8_t ALLOWED[256]
 for _byte in range(256):
@@ -369,7 +380,7 @@ cdef class Request:
         self.upgrade = False
         for name, value in headers:
             self.add_header(name, value)
-        self.status = status
+        self.status = PyUnicode_FromObject(status)   # Converts a subclass of str, such as a StrEnum member.
         self.code = (p[0] - c'0') * 100 + (p[1] - c'0') * 10 + p[2] - c'0'
         self.no_body = self.is_head or self.code == 204 or self.code == 304 or 100 <= self.code < 200
         if self.length >= 0 and (self.code == 204 or 100 <= self.code < 200):
@@ -636,13 +647,14 @@ cdef class Request:
         The descriptor is duplicated, so the caller may close the file immediately.
         """
         cdef char line[20]
-        if not self.server.sendfile or self.status is None or not hasattr(wrapper.filelike, "fileno"):
+        if not self.server.sendfile or self.status is None or (file := plain_file(wrapper.filelike)) is None:
             return False
         try:
-            fd = wrapper.filelike.fileno()
+            file.flush()
+            fd = file.fileno()
             file_stat = os.fstat(fd)
-            offset = wrapper.filelike.tell()
-        except (OSError, AttributeError, ValueError, io.UnsupportedOperation):
+            offset = file.tell()
+        except (OSError, ValueError):
             return False
         if not stat_module.S_ISREG(file_stat.st_mode):
             return False

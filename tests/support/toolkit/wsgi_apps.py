@@ -1,7 +1,10 @@
 """WSGI applications for the worker tests. `app` dispatches by path, so that one server can serve all tests."""
 
+import enum
+import gzip
 import hashlib
 import io
+import multiprocessing
 import os
 import socket
 import ssl
@@ -344,6 +347,68 @@ def socket_details(environ: Environ, start: Start) -> Iterable[bytes]:
     return [repr(details).encode()]
 
 
+def socket_timeout(environ: Environ, start: Start) -> Iterable[bytes]:
+    """Respond with the socket's timeout while a default one is set, and with the body after setting another."""
+    sock = environ["gunicorn.socket"]
+    socket.setdefaulttimeout(7)
+    try:
+        timeout = sock.gettimeout()
+    finally:
+        socket.setdefaulttimeout(None)
+    sock.settimeout(30)
+    start("200 OK", PLAIN)
+    return [repr((timeout, environ["wsgi.input"].read())).encode()]
+
+
+def gzip_file(environ: Environ, start: Start) -> Iterable[bytes]:
+    """Send an object whose `read` does not return the bytes of its `fileno`."""
+    with tempfile.NamedTemporaryFile(prefix="fastcore-test-") as named:
+        named.write(gzip.compress(b"uncompressed"))
+        named.flush()
+        stream = gzip.open(named.name)  # noqa: SIM115
+    start("200 OK", [*PLAIN, ("Content-Length", "12")])
+    wrapped: Iterable[bytes] = environ["wsgi.file_wrapper"](stream)
+    return wrapped
+
+
+class Status(enum.StrEnum):
+    """A status that is an instance of a subclass of `str`."""
+
+    OK = "200 OK"
+
+
+def enum_status(environ: Environ, start: Start) -> Iterable[bytes]:
+    start(Status.OK, PLAIN)
+    return []
+
+
+def forks(environ: Environ, start: Start) -> Iterable[bytes]:
+    """Start a process that keeps running gevent's hub, and respond with its PID."""
+    child = multiprocessing.get_context("fork").Process(target=gevent.sleep, args=(20,))
+    child.start()
+    body = str(child.pid).encode()
+    start("200 OK", [("Content-Length", str(len(body)))])
+    return [body]
+
+
+def cleans_up(environ: Environ, start: Start) -> Iterator[bytes]:
+    """Send the head and wait. When interrupted, yield to the hub and then write to the error log."""
+    start("200 OK", PLAIN)
+    try:
+        yield b""
+        gevent.sleep(600)
+    finally:
+        gevent.sleep(0.01)
+        print("cleaned up", file=environ["wsgi.errors"], flush=True)
+
+
+def blocks_on_pipe(environ: Environ, start: Start) -> Iterator[bytes]:
+    """Send the head, and then block the whole worker until the client opens the named pipe in the query."""
+    start("200 OK", PLAIN)
+    yield b""
+    os.close(os.open(environ["QUERY_STRING"], os.O_RDONLY))
+
+
 class Hello:
     """Falcon's hello world, as in the benchmark."""
 
@@ -367,7 +432,8 @@ APPS: dict[str, Callable[[Environ, Start], Iterable[bytes]]] = {
         hello, pid, environ_text, echo, digest, lines, unread, several, generator, lazy, writer, empty, no_content, not_modified,
         too_many, too_few, hop_by_hop, websocket_fields, raises, raises_late, raises_after_start, replaced, started_twice,
         never_started, bad_field, not_bytes, latin1, closing, closed, file, big, hints, slow, log_error, metrics,
-        take_over, blocking, own_response, socket_details, visits,
+        take_over, blocking, own_response, socket_details, visits, socket_timeout, gzip_file, enum_status, forks,
+        cleans_up, blocks_on_pipe,
     )
 }  # fmt: skip
 APPS["/falcon"] = falcon_app

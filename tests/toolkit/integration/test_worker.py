@@ -55,6 +55,8 @@ PARITY_CASES = {
     "list": request("GET", "/several"),
     "generator": request("GET", "/generator"),
     "lazy": request("GET", "/lazy"),
+    "status of a str subclass": request("GET", "/enum_status"),
+    "socket timeout": request("POST", "/socket_timeout", body=b"body"),
     "write callable": request("GET", "/writer"),
     "nothing": request("GET", "/empty"),
     "204": request("GET", "/no_content"),
@@ -540,9 +542,9 @@ def test_worker_connections_setting_limits_accepted_connections() -> None:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(("connections", "is_raised"), [(1000, False), (2000, True)])
-def test_open_file_limit_is_increased_only_if_more_connections_than_the_default_are_configured(
-    tmp_path: Path, connections: int, is_raised: bool
+@pytest.mark.parametrize(("connections", "expected"), [(10, 256), (1000, 512)])
+def test_open_file_limit_is_increased_only_if_worker_connections_needs_it(
+    tmp_path: Path, connections: int, expected: int
 ) -> None:
     config = tmp_path / "config.py"
     config.write_text("import resource\nresource.setrlimit(resource.RLIMIT_NOFILE, (256, 512))\n")
@@ -552,7 +554,7 @@ def test_open_file_limit_is_increased_only_if_more_connections_than_the_default_
     ):
         assert client.get("/hello")
         (worker,) = children(server.process.pid)
-        assert resource.prlimit(worker, resource.RLIMIT_NOFILE)[0] == (512 if is_raised else 256)
+        assert resource.prlimit(worker, resource.RLIMIT_NOFILE)[0] == expected
 
 
 def test_worker_is_replaced_after_max_requests() -> None:

@@ -1,5 +1,6 @@
 """Tests that each of gunicorn's settings works with FastcoreWorker, or is rejected at start."""
 
+import contextlib
 import os
 import signal
 import socket
@@ -15,6 +16,7 @@ import trustme
 from gunicorn.config import KNOWN_SETTINGS, Config
 
 from fastcore.worker import settings as worker_settings
+from fastcore.worker.proxy_protocol import parse_proxy_header
 from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, configured, request, without_date
 
 APP = "tests.support.toolkit.wsgi_apps:app"
@@ -128,7 +130,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory, statsd: socket.socket) -> 
     settings = f"""
         keepalive = 60
         limit_request_line, limit_request_fields, limit_request_field_size = 100, 5, 50
-        secure_scheme_headers = {{"X-SECURE": "yes"}}
+        secure_scheme_headers = {{"X-SECURE": "yes", "X-Mixed-Case": "yes", "X_UNDERSCORE": "yes"}}
         forwarder_headers, header_map = "REMOTE_USER", "refuse"
         permit_unconventional_http_method, sendfile = True, False
         proxy_protocol, proxy_allow_ips = "auto", "127.0.0.1"
@@ -163,6 +165,8 @@ def exchange(server: Gunicorn, *messages: bytes, source: str = "127.0.0.1") -> l
         (request("GET", "/", "A: " + "b" * 46), b"HTTP/1.1 431"),
         (request("GET", "/", "X-Secure: yes"), b"wsgi.url_scheme='https'"),
         (request("GET", "/", "X-Forwarded-Proto: https"), b"wsgi.url_scheme='http'"),
+        (request("GET", "/", "X-Mixed-Case: yes"), b"wsgi.url_scheme='http'"),
+        (request("GET", "/", "X_Underscore: yes"), b"HTTP/1.1 400"),
         (request("GET", "/", "REMOTE_USER: me"), b"HTTP_REMOTE_USER='me'"),
         (request("GET", "/", "Other_Name: 1"), b"HTTP/1.1 400"),
         (request("brew", "/"), b"REQUEST_METHOD='brew'"),
@@ -229,6 +233,22 @@ def test_statsd_gets_request_metrics_without_an_access_log(servers: list[Gunicor
         received.append(statsd.recv(1000))
     assert b"site.gunicorn.requests:1|c|@1.0|#a:b" in received
     assert any(line.startswith(b"site.gunicorn.request.duration:") for line in received)
+    for message, level in [(request("GET", "/raises"), b"exception"), (b"no request line\r\n\r\n", b"warning")]:
+        exchange(servers[0], message)
+        while not statsd.recv(1000).startswith(b"site.gunicorn.log.%b:1|c" % level):
+            pass
+
+
+def test_scheme_header_name_that_cannot_match_is_reported(servers: list[Gunicorn]) -> None:
+    servers[0].wait_for("'X-Mixed-Case' never matches")
+
+
+@pytest.mark.parametrize(
+    ("allowed", "expected"), [("192.0.2.0/24", True), ("::ffff:192.0.2.9", True), ("::/0", False), ("192.0.2.8", False)]
+)
+def test_proxy_allow_ips_matches_an_ipv4_peer_in_either_notation(allowed: str, expected: bool) -> None:
+    with contextlib.nullcontext() if expected else pytest.raises(PermissionError):
+        assert parse_proxy_header(config_with(proxy_protocol="auto", proxy_allow_ips=allowed), V1, ("192.0.2.9", 1))
 
 
 @pytest.mark.full
@@ -310,7 +330,11 @@ def test_tls_connection_looks_the_same_as_on_the_gevent_worker(tmp_path: Path) -
         tls.client.maximum_version = ssl.TLSVersion.TLSv1_2
         assert cipher.encode() in tls.details(ours)
         assert tls.details(ours) == tls.details(theirs)
-        for path in ("/file", "/own_response"):
+        for server in (ours, theirs):
+            with Client(server.address, tls.client) as client:
+                client.send(request("POST", "/socket_timeout", body=b"body"))
+                assert b"(None, b'body')" in client.read_response()
+        for path in ("/file", "/gzip_file", "/own_response"):
             with Client(ours.address, tls.client) as first, Client(theirs.address, tls.client) as second:
                 assert without_date(first.get(path)) == without_date(second.get(path))
         assert FALLBACK not in ours.log_text()
