@@ -60,14 +60,16 @@ def start(tmp_path: Path) -> Iterator[Start]:
         service.kill()
 
 
-def test_broker_worker_is_replaced_when_its_commit_greenlet_fails(start: Start) -> None:
-    broker = start("tasks", "data: {data}", "tasks.store.embedded.store:EmbeddedStore.sync")
+@pytest.mark.parametrize("method", ["sync", pytest.param("try_sync", marks=pytest.mark.full)])
+def test_broker_worker_is_replaced_when_its_commit_fails(start: Start, method: str) -> None:
+    broker = start("tasks", "data: {data}", f"tasks.store.embedded.store:EmbeddedStore.{method}")
     before = children(broker.process.pid)
-    with Peer(broker.port) as client:
+    with Peer(broker.port) as other, Peer(broker.port) as client:
         client.push("acknowledged")
         broker.trigger.touch()
         with pytest.raises((EOFError, ConnectionError)):
-            client.push("lost")
+            # The broker uses try_sync only for consecutive requests of one client.
+            (client if method == "try_sync" else other).push("lost")
     broker.trigger.unlink()
     with Peer(broker.port, "worker") as client:
         assert client.fetch("default")["jid"] == "acknowledged"

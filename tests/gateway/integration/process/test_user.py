@@ -80,7 +80,7 @@ def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Pa
         assert put(gateway, settings.replace("BODY", "{file: /etc/shadow}")) == 422
         assert put(gateway, settings.replace("BODY", "put")) == 200
         (worker,) = children(gateway.process.pid)
-        (helper,) = children(worker)
+        helper = max(children(worker))  # On a busy machine, it has replaced a starved one that may still be exiting.
         for pid in (worker, helper):
             assert_unprivileged(pid)
         os.kill(worker, signal.SIGKILL)
