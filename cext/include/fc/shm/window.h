@@ -15,8 +15,9 @@
  *   - No spare entry is free. Because of the key's reserved entry, units count for at most one more period.
  *
  * Invariants
- *   1. A key is removed only by a reset, or when all its units have expired. Expired keys are found by sampling, as in
- *      Redis, so a table in which nearly all keys are live can reject a new key as if it were full.
+ *   1. A key is removed only by a reset, when all its units have expired, or by eviction if its limit has
+ *      `admit_when_full`. Expired keys are found by sampling, as in Redis, so a table in which nearly all keys are live
+ *      can treat a new key as if it were full.
  *   2. One mutex protects the table, as in nginx's limit_req. It is a robust pthread mutex rather than an fc_pidlock,
  *      because it is taken for every request: it needs no system call, and it also excludes threads.
  *   3. Every change is preceded by an undo record. If the owner of the mutex dies, the next owner rolls back.
@@ -40,7 +41,7 @@ typedef struct fc_window {
      * Otherwise, after a backward step of more than FC_GCRA_BACK_NS, a key's units count as if they had just been
      * admitted. */
     bool monotonic;
-    bool admit_when_full; /* Admit requests that the table cannot count, instead of rejecting them. */
+    bool admit_when_full; /* If the table is full, evict a key, or else admit the request without counting it. */
 } fc_window;
 
 /* Process-local handle to a table of sliding windows. */
