@@ -113,7 +113,7 @@ class ForkedError(LogError, RuntimeError):
 
 @final
 class Log:
-    """An append-only write-ahead log, stored in fixed-size segment files.
+    """An append-only write-ahead log, stored in preallocated segment files.
 
     A log is safe to share between threads and greenlets. Using it in a forked child raises ForkedError, and the child
     keeps the directory locked until it exits or calls exec. After a crash, opening the log truncates incomplete records

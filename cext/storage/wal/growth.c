@@ -2,12 +2,17 @@
  *
  * An accepted append must not fail for lack of space when the log thread writes it. With full-size segments, the spare
  * segment or the ballast holds everything that can be buffered. Smaller segments cannot, so while the log grows, an
- * append reserves the space itself unless the spare segment is sufficient. */
+ * append that exceeds the spare segment checks the free space. If that is ample, the log thread creates the segment,
+ * because the caller may be an event loop. On a nearly full disk, the append reserves the space itself. */
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "wal_internal.h"
+
+/* Free space is ample if it exceeds this many full-size segments, plus a margin for other users of the disk. */
+#define AMPLE_SEGMENTS 4u
+#define AMPLE_MARGIN_BYTES (64u << 20)
 
 void wal_reserved_name(char out[WAL_NAME], uint64_t base)
 {
@@ -84,7 +89,16 @@ static bool take_ballast(fc_wal *w)
     return true;
 }
 
-/* Return the size of the next segment of a growing log, whose space is then secured, or 0 if the disk is full.
+/* Return whether the log thread can be left to create a segment of `size` bytes. Querying the free space does not wait
+ * for the disk, whereas creating or extending a file may wait for the file system's journal. */
+static bool can_defer_allocation(fc_wal *w, uint64_t size)
+{
+    uint64_t largest = w->options.segment_bytes;
+    return w->options.threaded && size <= largest &&
+           fc_disk_free_bytes(w->disk) >= (int64_t)(AMPLE_SEGMENTS * largest + AMPLE_MARGIN_BYTES);
+}
+
+/* Return the size of the next segment of a growing log, for which there is then space, or 0 if the disk is full.
  * Other errors are left to the log thread, which waits for a free descriptor or fails the log. */
 static uint64_t claim_while_growing(fc_wal *w, uint64_t needed, bool urgent)
 {
@@ -92,6 +106,8 @@ static uint64_t claim_while_growing(fc_wal *w, uint64_t needed, bool urgent)
     if (spare && w->spare_bytes >= needed)
         return w->spare_bytes;
     uint64_t least = size_for(w, needed);
+    if (can_defer_allocation(w, least))
+        return w->spare_target > least ? w->spare_target : least;
     if (!w->full || w->spare) { /* Without a spare, the maintenance thread is already polling for space. */
         if (w->spare_target > least && reserve(w, spare, w->spare_target) != -ENOSPC)
             return w->spare_target;

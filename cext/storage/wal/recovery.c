@@ -282,7 +282,8 @@ static int find_spare_file(void *ctx, const char *name)
     return 1;
 }
 
-/* Delete spare segments from the previous run. Keep the ballast file (reserved disk space) if its size is usable. */
+/* Delete spare segments from the previous run. Keep the ballast file (reserved disk space) if it is wanted and its size
+ * is usable. */
 static int remove_spare_files(fc_wal *w)
 {
     char name[WAL_NAME];
@@ -296,7 +297,8 @@ static int remove_spare_files(fc_wal *w)
     if (error < 0)
         return error == -ENOENT ? 0 : error;
     uint64_t size = w->ballast_bytes = (uint64_t)fc_file_size(file);
-    w->ballast = size >= w->options.first_segment_bytes && size <= w->options.segment_bytes && size % WAL_ALIGN == 0;
+    w->ballast = w->options.ballast && size >= w->options.first_segment_bytes && size <= w->options.segment_bytes &&
+                 size % WAL_ALIGN == 0;
     fc_file_close(file);
     if (!w->ballast)
         return fc_disk_remove(w->disk, WAL_BALLAST);

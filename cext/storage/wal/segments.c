@@ -8,6 +8,7 @@
 #include "wal_internal.h"
 
 #define DESCRIPTOR_RETRY_US 10000
+#define SPACE_RETRY_US 100000
 
 /* If `error` means that no file descriptor was free, pause and return whether to retry the failed call. Such a call has
  * neither written nor synced anything, so a retry is safe. Writers wait meanwhile, as they do for a slow disk. */
@@ -86,19 +87,48 @@ static void note_allocation(fc_wal *w, int error)
         w->full = error < 0;
 }
 
+/* Resize the preallocated file `name` to `size` bytes. Its first `kept` bytes stay allocated, even on error. */
+static int resize_file(fc_wal *w, const char *name, uint64_t kept, uint64_t size)
+{
+    fc_file *file;
+    int error = open_file(w, name, FC_FILE_WRITE, &file);
+    if (error < 0)
+        return error;
+    error = size > kept ? fc_file_allocate(file, size) : 0;
+    if (error < 0 || size == kept)
+        fc_file_truncate(file, kept);
+    fc_file_close(file);
+    return error;
+}
+
+/* Return whether the log thread waits for disk space instead of failing. REQUIRES: w->lock is held. */
+static bool waits_for_space(const fc_wal *w) { return w->options.threaded && wal_is_growing(w); }
+
+/* If `error` means that the disk filled up after a growing log had accepted an append, pause and return whether to
+ * retry. Writers wait meanwhile, as they do for a slow disk. */
+static bool await_space(fc_wal *w, int error)
+{
+    pthread_mutex_lock(&w->lock);
+    bool retry = error == -ENOSPC && waits_for_space(w) && !w->closing;
+    pthread_mutex_unlock(&w->lock);
+    if (retry)
+        usleep(SPACE_RETRY_US);
+    return retry;
+}
+
 /* Set *name to a file of at least `size` bytes that can become the next segment. Prefer the spare file that the
- * maintenance thread prepares, and wait if it is in progress, because two allocations would slow each other. Without a
- * spare, create a file. If the disk is full, the last resort is the ballast file, which reserves space for this case.
- */
+ * maintenance thread prepares, and wait if it is in progress, because two allocations would slow each other. A larger
+ * spare is left for a later segment. Without a spare, create a file. If the disk is full, the last resort is the
+ * ballast file, which reserves space for this case. */
 static int find_spare(fc_wal *w, uint64_t size, const char **name)
 {
     pthread_mutex_lock(&w->lock);
-    while (w->allocating == WAL_ALLOCATING_SPARE)
+    while (w->allocating == WAL_ALLOCATING_SPARE && w->spare_bytes <= size)
         pthread_cond_wait(&w->progress, &w->lock);
-    bool spare = w->spare && w->spare_bytes >= size;
+    uint64_t spare_bytes = w->spare && w->spare_bytes <= size ? w->spare_bytes : 0;
     pthread_mutex_unlock(&w->lock);
     *name = WAL_SPARE;
-    if (spare)
+    if (spare_bytes == size || (spare_bytes > 0 && resize_file(w, WAL_SPARE, spare_bytes, size) == 0))
         return 0;
     /* Use a different file name, because the maintenance thread may be creating WAL_SPARE concurrently. */
     *name = WAL_NEXT;
@@ -110,8 +140,8 @@ static int find_spare(fc_wal *w, uint64_t size, const char **name)
     if (error == -ENOSPC && w->spare && w->spare_bytes >= size) {
         *name = WAL_SPARE;
         error = 0;
-    } else if (error == -ENOSPC && w->ballast && w->ballast_bytes >= size) {
-        *name = WAL_BALLAST;
+    } else if (error == -ENOSPC && w->ballast && w->ballast_bytes >= size && !waits_for_space(w)) {
+        *name = WAL_BALLAST; /* While the log grows, an urgent append may rename this file at any time. */
         error = 0;
     }
     pthread_mutex_unlock(&w->lock);
@@ -145,7 +175,9 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
     wal_encode_segment(header, e);
     int error = open_file(w, reserved, FC_FILE_WRITE, out);
     if (error == -ENOENT) {
-        error = find_spare(w, e.size < w->options.segment_bytes ? e.size : w->options.segment_bytes, &spare);
+        do
+            error = find_spare(w, e.size < w->options.segment_bytes ? e.size : w->options.segment_bytes, &spare);
+        while (await_space(w, error));
         if (error == 0)
             error = open_file(w, spare, FC_FILE_WRITE, out);
     }
@@ -351,17 +383,10 @@ static int allocate_ballast(fc_wal *w)
  * uses only the first w->ballast_bytes bytes, which are left untouched. */
 static int resize_ballast(fc_wal *w)
 {
-    fc_file *file;
     uint64_t size = w->ballast_target, kept = size < w->ballast_bytes ? size : w->ballast_bytes;
     w->ballast_bytes = kept;
     pthread_mutex_unlock(&w->lock);
-    int error = open_file(w, WAL_BALLAST, FC_FILE_WRITE, &file);
-    if (error == 0) {
-        error = size > kept ? fc_file_allocate(file, size) : 0;
-        if (error < 0 || size == kept)
-            fc_file_truncate(file, kept);
-        fc_file_close(file);
-    }
+    int error = resize_file(w, WAL_BALLAST, kept, size);
     pthread_mutex_lock(&w->lock);
     if (error == 0)
         w->ballast_bytes = size;

@@ -1,6 +1,7 @@
 """The disk space of stores and logs follows the volume of their data."""
 
 import contextlib
+import re
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore.lsm import DiskFullError, Store
 from fastcore.wal import Log
+from tests.support.waiting import eventually
 
 MEGABYTE = 1_000_000
 
@@ -92,3 +94,28 @@ def test_write_that_exceeds_the_reserve_of_a_new_store_is_rejected_on_a_full_dis
         disk.faults(capacity=1)  # The disk fills up after the write was accepted, but before it is written.
         store.sync()
         disk.faults()
+
+
+def test_burst_on_a_new_log_leaves_allocation_to_the_log_thread_which_waits_for_space() -> None:
+    disk = SimDisk(1)
+    with Log(disk, threaded=True) as log:
+        eventually(lambda: "spare.tmp" in disk.list(), "the spare segment")
+        disk.faults(sync_stall=0.2)  # The log thread cannot finish the first new segment during the burst.
+        records = [bytes([i]) * (200_000 << i) for i in range(4)]
+        log.append_many(records)
+        assert not [name for name in disk.list() if re.fullmatch(r"[0-9a-f]{16}\.tmp", name)]
+        disk.faults(capacity=1)
+        eventually(lambda: log.report().full or log.durable == log.end, "the log to run out of space")
+        disk.faults()
+        log.sync()
+        assert [record.data for record in log.read_from()] == records
+
+
+def test_log_without_ballast_frees_the_ballast_of_an_earlier_run() -> None:
+    disk = SimDisk(1)
+    with Log(disk) as log:
+        while log.step():
+            pass
+    assert "ballast.tmp" in disk.list()
+    Log(disk, ballast=False).close()
+    assert "ballast.tmp" not in disk.list()
