@@ -247,6 +247,7 @@ cdef class Writer(Reader):
         This reclaims the space of deleted and expired keys and speeds up reads in the range. None means unbounded.
         """
         cdef bytes lower, upper
+        self.core.use()
         lower, upper = self.full_bounds(start, stop, None, True, False)
         if not is_empty(lower, upper):
             self.run_maintenance(False, lower or b"", upper or b"")

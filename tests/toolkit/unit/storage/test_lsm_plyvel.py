@@ -185,6 +185,20 @@ def test_every_public_attribute_of_plyvel_exists(tmp_path: Path) -> None:
         assert (store.name, view.prefix, view.db) == (str(tmp_path / "ours"), b"ab", store)
 
 
+def test_closed_store_rejects_calls_that_have_nothing_to_do() -> None:
+    store = Store(SimDisk())
+    store.close()
+    calls: list[Callable[[], object]] = [
+        lambda: store.compact_range(b"", b""),
+        lambda: store.delete_range(b"b", b"a"),
+        lambda: store.approximate_size(b"a", b"a"),
+        lambda: store.multi_get([]),
+    ]
+    for call in calls:
+        with pytest.raises(lsm.ClosedError):
+            call()
+
+
 @pytest.mark.parametrize(
     "options", [{"comparator": max}, {"max_open_files": 10}, {"compression": "snappy"}, {"block_size": -1}]
 )
