@@ -27,8 +27,8 @@
  * a segment gets its first record and before one is removed. A missing segment is therefore corruption, as is an
  * invalid last record after a clean stop. A log without a state file is accepted and gets one.
  *
- * The first segment is small, and each further one doubles in size up to segment_bytes. While the log grows, an append
- * that the spare segment cannot hold reserves disk space with fc_file_reserve on the calling thread.
+ * The first segment is small, and each further one doubles in size up to segment_bytes. If the log is growing on a
+ * nearly full disk, an append that the spare segment cannot hold calls fc_file_reserve on the calling thread.
  *
  * The random per-segment salt prevents a payload from being mistaken for a record, by accident or by an attacker's
  * design.
