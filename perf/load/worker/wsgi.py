@@ -99,7 +99,7 @@ def main() -> None:
         for row in compare(framework, options.seconds, options.pairs, raw):
             rows.append(row)
             print(row, flush=True)
-    versions = {"gunicorn": loadlib.version("gunicorn", "--version"), "wrk": loadlib.version("wrk", "-v")}
+    versions = {"gunicorn": metadata.version("gunicorn"), "wrk": loadlib.version("wrk", "-v")}
     if importlib.util.find_spec("granian"):
         versions["granian"] = metadata.version("granian")
     loadlib.write_results("worker", rows, raw, versions)
