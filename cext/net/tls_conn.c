@@ -86,6 +86,13 @@ BIO_METHOD *tls_socket_method(void)
 
 /* --- OpenSSL results --- */
 
+/* SSL_get_error requires an empty error queue before each call. Testing for that is much cheaper than clearing it. */
+static void clear_errors(void)
+{
+    if (FC_UNLIKELY(ERR_peek_error() != 0))
+        ERR_clear_error();
+}
+
 static void note_handshake(tls_conn *t)
 {
     if (t->handshake_done || !SSL_is_init_finished(t->ssl))
@@ -149,7 +156,7 @@ static int tls_connect(fc_conn *c)
 {
     tls_conn *t = tls_conn_of(c);
     t->reads = 0;
-    ERR_clear_error();
+    clear_errors();
     int rc = t->error ? t->error : SSL_do_handshake(t->ssl) == 1 ? 0 : classify_error(t);
     if (rc == 0 && t->ended)
         rc = record_failure(t);
@@ -164,7 +171,7 @@ static bool has_input(tls_conn *t)
     size_t got;
     if (t->error || t->ended || SSL_pending(t->ssl) > 0)
         return true;
-    ERR_clear_error();
+    clear_errors();
     bool available = SSL_peek_ex(t->ssl, &one, 1, &got) == 1 || classify_error(t) != -EAGAIN;
     note_handshake(t);
     return available;
@@ -209,7 +216,7 @@ static int tls_send(fc_conn *c)
     while ((n = fc_outq_peek(&c->out, scratch, sizeof scratch, &p)) > 0) {
         if (t->error)
             return t->error;
-        ERR_clear_error();
+        clear_errors();
         /* Handshake messages must not be delayed, because OpenSSL waits for the peer's reply before it writes more. */
         t->more_follows = t->handshake_done && c->out.bytes > (size_t)n;
         int written = SSL_write_ex(t->ssl, p, (size_t)n, &sent);
@@ -229,9 +236,11 @@ static int tls_finish(fc_conn *c)
     tls_conn *t = tls_conn_of(c);
     if (t->error || !SSL_is_init_finished(t->ssl))
         return 0;
-    ERR_clear_error();
+    clear_errors();
+    t->more_follows = true; /* The caller closes the socket next, so close_notify and FIN can share a segment. */
     bool blocked = SSL_shutdown(t->ssl) < 0 && SSL_get_error(t->ssl, -1) == SSL_ERROR_WANT_WRITE;
-    ERR_clear_error();
+    t->more_follows = false;
+    clear_errors();
     return blocked ? -EAGAIN : 0;
 }
 
