@@ -240,8 +240,9 @@ static void apply_full_policy(fc_limiter *l, const bucket_pair *w, uint64_t now_
     }
 }
 
-bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
-                    fc_gcra_result *result)
+/* Evaluate and charge a request. Returns false, without charging it, if the key is new and its buckets are full. */
+static inline bool try_hit(fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
+                           fc_gcra_result *result)
 {
     bucket_pair w = buckets_of(l, fingerprint);
     for (;;) {
@@ -262,13 +263,19 @@ bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, u
             continue;
         }
         outcome status = insert(l, &w, fingerprint, now_ns, new);
-        if (status == DONE)
-            return true;
-        if (status == FULL) {
-            apply_full_policy(l, &w, now_ns, result);
-            return false;
-        }
+        if (status != RETRY)
+            return status == DONE;
     }
+}
+
+bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
+                    fc_gcra_result *result)
+{
+    if (FC_LIKELY(try_hit(l, quota, fingerprint, now_ns, cost, result)))
+        return true;
+    bucket_pair w = buckets_of(l, fingerprint);
+    apply_full_policy(l, &w, now_ns, result);
+    return false;
 }
 
 void fc_limiter_peek(const fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
@@ -290,28 +297,50 @@ void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t finge
     } while (e && state > charge && !swap_state(e, state, state - charge));
 }
 
+/* Return the sliding window that counts a key of a GCRA limit in the overflow table. It admits `burst` units in the time
+ * that the bucket needs to refill them, which never exceeds the bound of GCRA. */
+static fc_window overflow_window(const fc_gcra *quota)
+{
+    return (fc_window){.limit = quota->burst, .period_ns = quota->span, .monotonic = true, .admit_when_full = true};
+}
+
 void fc_limiter_limit_hit(fc_limiter_limit *limit, uint64_t now_ns)
 {
     uint64_t key = limit->fingerprint;
-    limit->full = limit->windows
-                      ? !fc_windows_hit(limit->windows, limit->window, key, now_ns, limit->cost, &limit->result)
-                      : !fc_limiter_hit(limit->limiter, limit->quota, key, now_ns, limit->cost, &limit->result);
+    if (limit->windows) {
+        limit->full = !fc_windows_hit(limit->windows, limit->window, key, now_ns, limit->cost, &limit->result);
+    } else if (!limit->overflow) {
+        limit->full = !fc_limiter_hit(limit->limiter, limit->quota, key, now_ns, limit->cost, &limit->result);
+    } else {
+        fc_window window = overflow_window(limit->quota);
+        limit->overflowed = !try_hit(limit->limiter, limit->quota, key, now_ns, limit->cost, &limit->result);
+        limit->full =
+            limit->overflowed && !fc_windows_hit(limit->overflow, &window, key, now_ns, limit->cost, &limit->result);
+    }
 }
 
 void fc_limiter_limit_peek(fc_limiter_limit *limit, uint64_t now_ns)
 {
-    if (limit->windows)
+    if (limit->windows) {
         fc_windows_peek(limit->windows, limit->window, limit->fingerprint, now_ns, limit->cost, &limit->result);
-    else
+    } else if (limit->overflowed) {
+        fc_window window = overflow_window(limit->quota);
+        fc_windows_peek(limit->overflow, &window, limit->fingerprint, now_ns, limit->cost, &limit->result);
+    } else {
         fc_limiter_peek(limit->limiter, limit->quota, limit->fingerprint, now_ns, limit->cost, &limit->result);
+    }
 }
 
 void fc_limiter_limit_refund(const fc_limiter_limit *limit, uint64_t charged_ns)
 {
-    if (limit->windows)
+    if (limit->windows) {
         fc_windows_refund(limit->windows, limit->window, limit->fingerprint, charged_ns, limit->cost);
-    else
+    } else if (limit->overflowed) {
+        fc_window window = overflow_window(limit->quota);
+        fc_windows_refund(limit->overflow, &window, limit->fingerprint, charged_ns, limit->cost);
+    } else {
         fc_limiter_refund(limit->limiter, limit->quota, limit->fingerprint, limit->cost);
+    }
 }
 
 bool fc_limiter_hit_all(fc_limiter_limit *limits, uint32_t n, uint64_t now_ns)

@@ -95,8 +95,10 @@ static fc_limiter_limit rate_of(const fc_limit_use *use)
                               .quota = &limit->quota,
                               .windows = limit->windows,
                               .window = &limit->window,
+                              .overflow = limit->overflow,
                               .fingerprint = use->fingerprint,
-                              .cost = limit->cost};
+                              .cost = limit->cost,
+                              .overflowed = use->overflowed};
 }
 
 static void peek(fc_limit_use *use, uint64_t now_ns)
@@ -219,6 +221,7 @@ static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state,
         by_rate[i]->result = rates[i].result;
         by_rate[i]->charged = allowed && !needs_fetch && !rates[i].full;
         by_rate[i]->charged_ns = now_ns;
+        by_rate[i]->overflowed = rates[i].overflowed;
     }
     return !allowed ? REFUSED : needs_fetch ? NEEDS_FETCH : CHARGED;
 }
@@ -234,6 +237,7 @@ static void check_dry_run(struct fc_limit_state *state, fc_limit_use *use, uint6
         use->result = rate.result;
         use->charged = !rate.full && rate.result.allowed;
         use->charged_ns = now_ns;
+        use->overflowed = rate.overflowed;
     } else {
         acquire_permit(use);
     }

@@ -180,6 +180,28 @@ static void test_full_table_applies_policy(fc_limiter_full on_table_full)
     close_table(&l);
 }
 
+static void test_key_that_does_not_fit_is_limited_and_refunded_in_overflow_table(void)
+{
+    fc_limiter l = table(8, FC_LIMITER_FULL_OPEN);
+    fc_gcra q = quota(1, S, 2);
+    fc_gcra_result a;
+    fc_windows overflow;
+    uint64_t size = fc_windows_size(8, 8);
+    void *base = shared(size);
+    CHECK(fc_windows_open(&overflow, base, 8, 8, &KEY) == 0);
+    for (uint64_t i = 0; i < 16; i++)
+        CHECK(fc_limiter_hit(&l, &q, fc_hash_mix(i + 1), NOW, 2, &a));
+    fc_limiter_limit limit = {.limiter = &l, .quota = &q, .overflow = &overflow, .fingerprint = 99, .cost = 1};
+    CHECK(fc_limiter_hit_all(&limit, 1, NOW) && fc_limiter_hit_all(&limit, 1, NOW) && limit.overflowed && !limit.full);
+    CHECK(!fc_limiter_hit_all(&limit, 1, NOW) && limit.result.retry_ns >= 2 * S);
+    fc_limiter_limit_refund(&limit, NOW);
+    fc_limiter_limit_peek(&limit, NOW);
+    CHECK(limit.result.remaining == 1 && l.full == 0);
+    CHECK(fc_limiter_hit_all(&limit, 1, NOW + 3 * S) && !limit.overflowed);
+    munmap(base, size);
+    close_table(&l);
+}
+
 static void test_multi_limit_check_charges_all_limits_or_none(void)
 {
     fc_limiter l = table(64, FC_LIMITER_FULL_CLOSED), tiny = table(8, FC_LIMITER_FULL_CLOSED);
@@ -508,6 +530,7 @@ int main(void)
     test_rate_limit_table_holds_the_configured_number_of_keys_and_reuses_expired_entries();
     test_full_table_applies_policy(FC_LIMITER_FULL_OPEN);
     test_full_table_applies_policy(FC_LIMITER_FULL_CLOSED);
+    test_key_that_does_not_fit_is_limited_and_refunded_in_overflow_table();
     test_multi_limit_check_charges_all_limits_or_none();
     test_threads_racing_on_a_new_key_admit_exactly_the_burst_size_in_total();
     test_concurrent_multi_limit_check_never_exceeds_limits();

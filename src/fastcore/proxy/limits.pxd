@@ -101,6 +101,7 @@ cdef extern from "fc/proxy/limit.h" nogil:
         fc_gcra quota
         fc_windows *windows
         fc_window window
+        fc_windows *overflow
         uint64_t cost
         fc_limiter *allowances
         fc_slice shared_name

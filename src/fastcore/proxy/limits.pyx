@@ -602,9 +602,9 @@ cdef class Limits:
             raise ValueError(f"{spec.name}: cost must be between 1 and the limit of {quota.limit}, not {spec.cost}")
         limit.cost = spec.cost
         limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
+        if self.held.windows.head is NULL and not (quota.burst and limit.reject_when_full):
+            self.pinned += open_windows(&self.held, self.region)
         if not quota.burst:
-            if self.held.windows.head is NULL:
-                self.pinned += open_windows(&self.held, self.region)
             limit.windows = &self.held.windows
             limit.window.limit, limit.window.period_ns = quota.as_window()
             limit.window.monotonic, limit.window.admit_when_full = True, not limit.reject_when_full
@@ -617,6 +617,8 @@ cdef class Limits:
             )
         # Turn off the rate limiter's check for a clock that jumped backwards, because it uses the monotonic clock here.
         limit.quota.back_ns = <uint64_t>-1
+        if not limit.reject_when_full:
+            limit.overflow = &self.held.windows
         return 0
 
     cdef int _count(self, fc_limit *limit, str name, Metrics metrics, str prefix) except -1:
@@ -674,7 +676,8 @@ cdef class Limits:
             fc_limiter_reset(limit.allowances, key, fc_monotonic_ns())
         if limit.windows is not NULL:
             return fc_windows_reset(limit.windows, key, fc_monotonic_ns())
-        return fc_limiter_reset(limit.table, key, fc_monotonic_ns())
+        overflowed = limit.overflow is not NULL and fc_windows_reset(limit.overflow, key, fc_monotonic_ns())
+        return fc_limiter_reset(limit.table, key, fc_monotonic_ns()) or overflowed
 
     def shared_key(self, str name, values):
         """Return the data that is needed to reset a rate limit key in Redis. Arguments and errors are those of `reset`.

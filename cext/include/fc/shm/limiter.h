@@ -79,9 +79,13 @@ typedef struct fc_limiter_limit {
     const fc_gcra *quota;
     fc_windows *windows; /* If not NULL, the limit is a sliding window, and `limiter` and `quota` are unused. */
     const fc_window *window;
+    /* If not NULL, a GCRA key that does not fit in `limiter` is counted in this table, which can evict keys. The key
+     * gets a new burst when it moves to `limiter`. The clock must be monotonic. */
+    fc_windows *overflow;
     uint64_t fingerprint, cost;
     fc_gcra_result result;
     bool full;
+    bool overflowed; /* The request was counted in `overflow`. Pass it on when refunding the request. */
 } fc_limiter_limit;
 
 /* Return the table size in bytes for `keys` live keys, or 0 if `keys` is out of range. */

@@ -375,13 +375,14 @@ def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gate
 
 @pytest.mark.parametrize(
     "options",
-    ["", "on_table_full: refuse", pytest.param("burst: 2", marks=pytest.mark.full)],
+    ["", "on_table_full: refuse", "burst: 2", pytest.param("burst: 2, on_table_full: refuse", marks=pytest.mark.full)],
 )
 def test_full_rate_limit_table_admits_or_rejects_requests_with_new_keys_as_configured(
     start_gateway: Callable[..., Gateway], serving: RawUpstream, options: str
 ) -> None:
     limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', {options}}}"
-    limit += "\n  login: {rate: 2, period: 1h, by: ip}"
+    limit += f"\n  login: {{rate: 2, period: 1h, by: ip, {options}}}"
+    refuses = "refuse" in options
     routes = "  - {path: /, upstream: u, rate_limits: keyed}\n  - {path: /login, upstream: u, rate_limits: login}"
     gateway = start_gateway(settings(serving, limit, routes, "rate_limit_keys: 1024"))
     found: collections.Counter[int] = collections.Counter()
@@ -394,13 +395,15 @@ def test_full_rate_limit_table_admits_or_rejects_requests_with_new_keys_as_confi
             found[client.read_response().status] += 1
         gateway.get("/metrics")
         full = gateway.metrics()["limit_table_full_total"]
-        assert full > 1000, "4000 keys must overflow a table of 2048 slots"
-        assert found == ({200: 4000 - full, 429: full} if options else {200: 4000})
+        assert full > 500, "4000 keys must overflow the tables"
+        assert found == ({200: 4000 - full, 429: full} if refuses else {200: 4000})
         client.send(get("/", "k: exhausted"))
         assert client.read_response().status == 429, "a key that is already in the table must still be limited"
     assert gateway.get("/limits")[1]["table"]["live"] == 4001 - full
-    if not options:
+    if not refuses:
         assert statuses(gateway, *[get("/login")] * 3) == [200, 200, 429], "a new client must be admitted and counted"
+        assert post_control(gateway, "/limits/reset", {"name": "login", "key": {"ip": "127.0.0.1"}})[0] == 200
+        assert statuses(gateway, get("/login")) == [200]
     eventually(lambda: any("the table is full" in line for line in gateway.log), "the full table is logged")
 
 

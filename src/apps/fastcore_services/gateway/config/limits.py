@@ -70,9 +70,9 @@ class RateLimit(Section):
     send_headers: Literal["refused", "always"] = "refused"
     """When to send the `RateLimit-Policy` and `RateLimit` headers: only on `refused` requests, or `always`."""
     on_table_full: Literal["admit", "refuse"] | None = None
-    """Whether to admit or refuse a request with a new key when the key table is full. A sliding window defaults to
-    `admit`, and evicts a little-used key to count the new one. Limits with `burst` or `concurrent` cannot count such a
-    request, so they default to `refuse`.
+    """Whether to admit or refuse a request with a new key when the key table is full. A rate limit defaults to
+    `admit`, and evicts a little-used key to count the new one. A limit with `concurrent` cannot count such a request,
+    so it defaults to `refuse`.
     """
     shared: bool = False
     """Enforce the rate across all gateways that use the same `redis`. With `burst`, workers reserve quota from Redis in
@@ -102,7 +102,7 @@ class RateLimit(Section):
             dry_run=self.dry_run,
             send_headers=self.send_headers == "always",
             cost=self.cost,
-            on_table_full=self.on_table_full or ("refuse" if self.burst or self.concurrent else "admit"),
+            on_table_full=self.on_table_full or ("refuse" if self.concurrent else "admit"),
             shared=self.shared,
             lease=self.lease / 1000,
             on_redis_error=self.on_redis_error,
