@@ -6,6 +6,7 @@ import re
 import socket
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -214,6 +215,16 @@ class TestProbe:
         [port] = free_ports(1)
         for _ in range(2):
             listeners.probe([Address("127.0.0.1", port)])
+
+    def test_probe_does_not_accept_connections_before_the_service_starts(self) -> None:
+        [port] = free_ports(1)
+
+        def addresses() -> Iterator[Address]:
+            yield Address("127.0.0.1", port)
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(("127.0.0.1", port)).close()
+
+        listeners.probe(addresses())
 
     def test_overlapping_listen_addresses_are_rejected(self) -> None:
         [port] = free_ports(1)

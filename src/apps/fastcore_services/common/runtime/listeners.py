@@ -30,12 +30,15 @@ log = logging.getLogger("fastcore")
 
 def probe(addresses: Iterable[Address]) -> None:
     """Raise CommandError unless this process can currently listen on all `addresses` at once."""
-    with contextlib.ExitStack() as held:
-        for address in addresses:
-            if address.path:
-                _probe_path(address)
-            else:
-                held.enter_context(_listen_on(address))
+    resolved: list[Address] = []
+    for address in addresses:
+        if address.path:
+            _probe_path(address)
+            continue
+        bound = _probe_port(address)
+        if address.port and any(collide(bound, earlier) for earlier in resolved):
+            raise bind_error(address, OSError(errno.EADDRINUSE, ""))
+        resolved.append(bound)
 
 
 def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
@@ -76,17 +79,18 @@ def is_inherited() -> bool:
     return "GUNICORN_FD" in os.environ or os.environ.get("LISTEN_PID") == str(os.getpid())
 
 
-def _listen_on(address: Address) -> socket.socket:
-    listener = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET, socket.SOCK_STREAM)
-    try:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind((address.host, address.port))
-        # Call listen() too: with SO_REUSEADDR, bind() alone does not detect that two sockets share an address.
-        listener.listen(1)
-    except OSError as error:
-        listener.close()
-        raise bind_error(address, error) from None
-    return listener
+def _probe_port(address: Address) -> Address:
+    """Raise CommandError if a TCP address cannot be bound, and otherwise return it with its host name resolved.
+
+    The socket never listens, because a script that waits for the port would take that for the start of the service.
+    """
+    with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET, socket.SOCK_STREAM) as sock:
+        try:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.bind((address.host, address.port))
+        except OSError as error:
+            raise bind_error(address, error) from None
+        return Address(sock.getsockname()[0], address.port)
 
 
 def _probe_path(address: Address) -> None:
