@@ -14,14 +14,13 @@ static bool is_token68(fc_slice s)
 {
     while (s.n && s.p[s.n - 1] == '=')
         s.n--;
-    if (!s.n)
-        return false;
-    for (size_t i = 0; i < s.n; i++) {
-        char c = s.p[i], lower = (char)(c | 0x20);
-        if (!((c >= '0' && c <= '9') || (lower >= 'a' && lower <= 'z') || (c && memchr("-._~+/", c, 6))))
-            return false;
-    }
-    return true;
+    /* Tokens are long and random, so a branch on the kind of each character would often be mispredicted. */
+    static const uint8_t allowed[256] = {['0' ... '9'] = 1, ['A' ... 'Z'] = 1, ['a' ... 'z'] = 1, ['-'] = 1, ['.'] = 1,
+                                         ['_'] = 1,         ['~'] = 1,         ['+'] = 1,         ['/'] = 1};
+    uint8_t valid = s.n > 0;
+    for (size_t i = 0; i < s.n; i++)
+        valid &= allowed[(uint8_t)s.p[i]];
+    return valid;
 }
 
 static bool is_visible(fc_slice s)
