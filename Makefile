@@ -127,8 +127,7 @@ refs: dev ## check for reference leaks under python3-dbg (LEAKS="http shm" selec
 
 fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new inputs are saved in build/fuzz
 	@tools/system-packages fuzz
-	$(CEXT) fuzzers
-	$(MAKE) -C cext fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
+	$(CEXT) -j$(JOBS) fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
 
 bench: dev $(VENV)/.installed-bench ## run the benchmarks and write build/benchmarks/index.html (BENCH="cache kv" selects some)
 	@tools/system-packages bench

@@ -5,7 +5,7 @@
 #   make -j2 check VARIANT=unsafe                 verify that the simulations detect each omitted safety step (fc/base/unsafe.h)
 #   make -j2 check-unit VARIANT=release           run the quick tests against the library that `make build` produced
 #   make run-test_wal VARIANT=asan                build and run one test; run-replay_wal replays one fuzz corpus
-#   make fuzzers; make fuzz FUZZ_SECONDS=60       run the libFuzzer targets in fuzz/; new inputs are kept in build/fuzz
+#   make -j2 fuzz FUZZ_SECONDS=60                 run the fuzzers (fuzz-wal runs one); new inputs are kept in build/fuzz
 #   make cover-report                             print a gcov summary of the last `check VARIANT=cover`
 SHELL := /bin/bash
 VARIANT ?= gcc
@@ -60,7 +60,7 @@ REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))
 # The simulations start first, so that no CPU is idle while the last of them finishes.
 RUNS := $(addprefix run-,$(filter $(SIMULATIONS),$(TESTS)) $(filter-out $(SIMULATIONS),$(TESTS)) $(REPLAYS))
 
-.PHONY: modules check check-unit $(RUNS) fuzzers fuzz fuzz-binaries cover-report
+.PHONY: modules check check-unit $(RUNS) fuzzers fuzz $(FUZZERS:fuzz_%=fuzz-%) fuzz-binaries cover-report
 .PRECIOUS: $(OUT)/%.o
 
 ifeq ($(strip $(CC_$(VARIANT))),)
@@ -122,15 +122,16 @@ fuzz-binaries: $(FUZZERS:%=$(OUT)/%)
 fuzzers:
 	@$(MAKE) fuzz-binaries VARIANT=fuzz
 
+fuzz: $(FUZZERS:fuzz_%=fuzz-%)
+	@echo "cext: $(words $^) fuzzers found nothing in $(FUZZ_SECONDS) s each"
+
 # libFuzzer writes new inputs to the first directory, so the seed corpus in git is not modified.
-fuzz: fuzzers
-	@for fuzzer in $(FUZZERS); do \
-	    entry=$${fuzzer#fuzz_}; mkdir -p $(FUZZ_OUT)/$$entry fuzz/corpus/$$entry; \
-	    echo "$$fuzzer: $(FUZZ_SECONDS) s"; \
-	    $(BUILD)/fuzz/$$fuzzer -max_total_time=$(FUZZ_SECONDS) -timeout=10 -rss_limit_mb=2048 -print_final_stats=1 -verbosity=0 \
-	        -artifact_prefix=$(FUZZ_OUT)/$$entry- $(FUZZ_OUT)/$$entry fuzz/corpus/$$entry \
-	        || { echo "FOUND by $$fuzzer: see the artifact named above" >&2; exit 1; }; \
-	done
+$(FUZZERS:fuzz_%=fuzz-%): fuzz-%: fuzzers
+	@mkdir -p $(FUZZ_OUT)/$* fuzz/corpus/$*
+	@$(BUILD)/fuzz/fuzz_$* -max_total_time=$(FUZZ_SECONDS) -timeout=10 -rss_limit_mb=2048 -print_final_stats=1 -verbosity=0 \
+	    -artifact_prefix=$(FUZZ_OUT)/$*- $(FUZZ_OUT)/$* fuzz/corpus/$* >$(FUZZ_OUT)/$*.log 2>&1 \
+	    || { tail -n 100 $(FUZZ_OUT)/$*.log; echo "FAILED: fuzz_$*; the output names the file with its input"; exit 1; }
+	@echo "ok fuzz_$* ($$(awk '/number_of_executed_units/ { print $$2 }' $(FUZZ_OUT)/$*.log) inputs)"
 
 cover-report:
 	@for source in $(SOURCES); do \
