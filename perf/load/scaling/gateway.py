@@ -18,7 +18,7 @@ Samples = Iterator[tuple[str, str, float]]
 DEFAULT_ROUTE = '  - {path: "/", upstream: backend}'
 START_SECONDS = 120
 TIMEOUTS = "idle: 10m, header: 10m"  # A connection may wait long for its first request.
-CONNECTIONS_PER_PROCESS = 12_500
+CONNECTIONS_PER_PROCESS = 10_000  # With a limit of 20,000 open files, a worker accepts about 11,800 clients.
 RATE = 2000
 CONNECTS_PER_SECOND = 2500  # A low estimate, from which the warm-up time follows.
 GENERATOR_START_SECONDS = 2
@@ -87,7 +87,7 @@ def connections(count: int, directory: Path, seconds: int, runs: int) -> Samples
             cpu = loadlib.cpu_seconds(service.pid) - cpu
             loads = [generator.result() for generator in generators]
         if opened < count:
-            loadlib.note(f"{count} connections: the gateway had only {opened} open files during the measurement")
+            raise RuntimeError(f"the gateway must hold {count} connections, but had only {opened} open files")
         _note_failures(f"{count} connections", *loads)
         if not any(load.requests for load in loads):
             raise RuntimeError(f"{count} connections: no request completed, so the machine is probably overloaded")

@@ -16,6 +16,7 @@ CLIENTS = 64
 
 def jobs(count: int, directory: Path, seconds: int, runs: int) -> Samples:
     broker = servers.fastcore(directory)
+    broker.environ = {**broker.environ, "FASTCORE_TASKS_LIMITS_JOBS": str(count + 1_000_000)}
     with load_client.client(directory, {broker.name: "faktory"}) as client:
         with loadlib.running(broker, directory):
             client.load(broker, "push", s=TIMEOUT_SECONDS, j=1)  # This waits for the worker to start.

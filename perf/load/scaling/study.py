@@ -3,7 +3,7 @@
 usage: python -m perf.load.scaling.study [--only NAMES] [--seconds S] [--runs N] [--routes N,N ...] ...
 
   routes       The gateway's CPU time per request, memory and start time. Requests are spread over all routes.
-  connections  The gateway at 2,000 requests/s in total. Each 12,500 connections add a worker and a generator, because
+  connections  The gateway at 2,000 requests/s in total. Each 10,000 connections add a worker and a generator, because
                the limit on open files is often 20,000.
   websockets   The same for the real-time server, with channels of 100 clients and one message per second in each.
   workers      The saturated gateway. Unless there are more cores than workers, it shares one with the backend
