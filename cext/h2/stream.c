@@ -8,6 +8,10 @@
 #include "fc/ds/list.h"
 #include "internal.h"
 
+/* The time between the end of an early response and the reset that cancels the rest of its request. curl 7.88 discards
+ * a response if it receives the reset in the same read. */
+#define CANCEL_DELAY_MS 100
+
 static const fc_transport_ops transport_ops;
 
 static fc_h2_stream *stream_of(const fc_conn *c) { return (fc_h2_stream *)c->transport; }
@@ -74,11 +78,18 @@ static uint64_t progress_ms(fc_h2_stream *s)
     return s->progress_ms;
 }
 
-/* Reset a stream that the application has already closed, if the peer has stopped reading its remaining output. */
+/* Reset a stream that the application has already closed, if its output is sent or the peer has stopped reading it. */
 static void on_linger(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     fc_h2_stream *s = FC_CONTAINER_OF(timer, fc_h2_stream, linger);
+    if (s->closed)
+        return;
+    if (s->h2->server && s->out_sent) {
+        nghttp2_submit_rst_stream(s->h2->session, NGHTTP2_FLAG_NONE, s->id, NGHTTP2_NO_ERROR);
+        h2_schedule(s->h2);
+        return;
+    }
     uint64_t at = progress_ms(s) + s->h2->settings.linger_ms;
     if (at > fc_loop_now_ms(loop)) {
         fc_loop_timer(loop, timer, at);
@@ -354,12 +365,18 @@ int h2_stream_send_data(fc_h2_stream *s, const uint8_t *frame_head, size_t n)
     return rc;
 }
 
+/* Cancel the rest of a request whose response is complete (RFC 9113 8.1). */
+static void cancel_request_later(fc_h2_stream *s)
+{
+    fc_loop *loop = s->h2->conn->loop;
+    fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + CANCEL_DELAY_MS);
+}
+
 void h2_stream_out_sent(fc_h2_stream *s)
 {
     s->out_sent = true;
-    /* The response is complete, so cancel the rest of the request (RFC 9113 8.1). */
-    if (!s->conn && !s->in_end)
-        nghttp2_submit_rst_stream(s->h2->session, NGHTTP2_FLAG_NONE, s->id, NGHTTP2_NO_ERROR);
+    if (s->h2->server && !s->conn && !s->in_end)
+        cancel_request_later(s);
 }
 
 static int stream_send(fc_conn *c)
@@ -420,8 +437,10 @@ static void stream_free(fc_conn *c)
              * are still sending a fully queued response. As a client, we have the whole response except for
              * END_STREAM. */
             fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + h2->settings.linger_ms);
+        } else if (h2->server && complete && !s->in_end) {
+            cancel_request_later(s);
         } else if (!s->in_end || !s->out_sent) {
-            uint32_t code = h2->server ? complete ? NGHTTP2_NO_ERROR : NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;
+            uint32_t code = h2->server ? NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;
             nghttp2_submit_rst_stream(h2->session, NGHTTP2_FLAG_NONE, s->id, code);
         }
         h2_schedule(h2);

@@ -225,6 +225,18 @@ void fc_http_conn_fail(fc_http_conn *c, fc_http_failure why)
     }
 }
 
+/* Make a close reset the connection while it could truncate a response that ends with the connection, as one to an
+ * HTTP/1.0 client may. The client would otherwise take the response for complete (RFC 9112 6.3 and 9.8). */
+static void guard_against_truncation(fc_http_conn *c)
+{
+    if (c->stream || c->state == FC_HTTP_TUNNEL || c->state == FC_HTTP_SESSION)
+        return;
+    bool incomplete = c->req && !c->req->ended ? c->req->head.minor == 0 && c->req->bytes_out > 0
+                                               : c->close_after && c->conn.out.len > 0;
+    if (incomplete != c->conn.aborting)
+        fc_conn_reset_on_close(&c->conn, incomplete);
+}
+
 static void linger_or_close(fc_http_conn *c)
 {
     /* An HTTP/2 stream can close at once, because unread request data cannot cause a TCP reset there. */
@@ -280,6 +292,7 @@ static void await_request(fc_http_conn *c)
 
 void fc_http_conn_after_response(fc_http_conn *c)
 {
+    guard_against_truncation(c);
     if (c->close_after) {
         if (c->conn.out.len == 0)
             linger_or_close(c);
@@ -299,6 +312,8 @@ void fc_http_conn_after_response(fc_http_conn *c)
 
 void fc_http_conn_flush(fc_http_conn *c)
 {
+    if (c->req && !c->req->ended)
+        guard_against_truncation(c);
     int rc = fc_conn_flush(&c->conn);
     if (rc < 0) {
         /* Let a deferred read event report the write failure. The application may be the caller of this function, so
@@ -308,6 +323,7 @@ void fc_http_conn_flush(fc_http_conn *c)
         fc_conn_schedule_read(&c->conn);
         return;
     }
+    guard_against_truncation(c);
     write_deadline(c);
 }
 

@@ -240,12 +240,17 @@ void fc_conn_attach(fc_conn *c, fc_transport *transport)
 
 void fc_transport_free(fc_transport *transport) { transport->ops->free(&(fc_conn){.transport = transport}); }
 
+void fc_conn_reset_on_close(fc_conn *c, bool reset)
+{
+    struct linger linger = {.l_onoff = reset, .l_linger = 0};
+    if (!c->dead && c->io.fd >= 0)
+        setsockopt(c->io.fd, SOL_SOCKET, SO_LINGER, &linger, sizeof linger);
+    c->aborting = reset; /* Prevents the transport from sending a clean shutdown. */
+}
+
 void fc_conn_abort(fc_conn *c)
 {
-    struct linger reset = {.l_onoff = 1, .l_linger = 0};
-    if (!c->dead && c->io.fd >= 0)
-        setsockopt(c->io.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
-    c->aborting = true; /* Prevents the transport from sending a clean shutdown. */
+    fc_conn_reset_on_close(c, true);
     fc_conn_close(c);
 }
 

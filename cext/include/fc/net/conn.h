@@ -133,6 +133,8 @@ void fc_conn_attach(fc_conn *c, fc_transport *transport);
 void fc_transport_free(fc_transport *transport);
 /* Close with a TCP reset. The peer may lose unread data (RFC 9112 9.6), so use this only after errors. */
 void fc_conn_abort(fc_conn *c);
+/* Choose whether a later close resets the connection. This also applies if the process is killed. */
+void fc_conn_reset_on_close(fc_conn *c, bool reset);
 
 /* Receive up to `n` bytes. Returns their number, 0 at EOF, -EAGAIN if there is no input, or another -errno. */
 ssize_t fc_conn_recv(fc_conn *c, void *p, size_t n);
