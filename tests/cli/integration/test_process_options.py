@@ -6,6 +6,8 @@ import os
 import signal
 import socket
 import ssl
+import subprocess
+import sys
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -220,3 +222,11 @@ def test_unsupported_option_is_rejected_with_its_alternative(
 def test_process_option_before_a_subcommand_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["kv", "--user", "nobody", "backup", "directory"]) == 2
     assert "--user applies only to the service" in capsys.readouterr().err
+
+
+def test_pid_file_that_cannot_be_created_is_reported_without_a_traceback(tmp_path: Path) -> None:
+    listen, control = (f"127.0.0.1:{port}" for port in free_ports(2))
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "kv", "--data", str(tmp_path / "data")]
+    command += ["--listen", listen, "--control", control, "--pid", str(tmp_path / "missing/kv.pid")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
+    assert done.returncode == 69 and "cannot create the PID file" in done.stderr and "Traceback" not in done.stderr

@@ -13,6 +13,7 @@ import pytest
 
 from fastcore import __version__
 from fastcore_services.cli.main import main
+from fastcore_services.common.config.addresses import collide
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CommandError
@@ -230,6 +231,10 @@ class TestProbe:
         [port] = free_ports(1)
         with pytest.raises(CommandError, match="is in use"):
             listeners.probe([Address("127.0.0.1", port), Address("0.0.0.0", port)])
+
+    def test_ipv4_wildcard_does_not_overlap_an_ipv6_address(self) -> None:
+        assert not collide(Address("0.0.0.0", 80), Address("::1", 80))
+        assert collide(Address("127.0.0.1", 80), Address("::", 80))
 
     def test_non_local_listen_address_is_rejected(self) -> None:
         with pytest.raises(CommandError, match="no such address") as error:

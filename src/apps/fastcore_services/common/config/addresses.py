@@ -33,4 +33,9 @@ def collide(first: Address, second: Address) -> bool:
     """Return whether two addresses cannot both be bound: they are equal, or share a port and one is a wildcard."""
     if first.path or second.path:
         return first.path == second.path
-    return first.port == second.port and (first.host == second.host or first.is_any or second.is_any)
+    return first.port == second.port and (_covers(first, second) or _covers(second, first))
+
+
+def _covers(wide: Address, narrow: Address) -> bool:
+    """Return whether `wide` includes the host of `narrow`. [::] includes IPv4 addresses, but 0.0.0.0 no IPv6 ones."""
+    return wide.host == narrow.host or (wide.is_any and (":" in wide.host or ":" not in narrow.host))

@@ -84,7 +84,12 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         remove_stale_pid_file(self.cfg.pidfile)
         if self.app.single_worker:
             accept_shutdown_requests()
-        super().start()
+        try:
+            super().start()
+        except (OSError, RuntimeError) as error:
+            if not self.cfg.pidfile or self.LISTENERS:  # gunicorn writes the PID file before it binds.
+                raise
+            raise CommandError(f"pid_file: cannot create the PID file: {error}", UNAVAILABLE) from None
         self._take_over_pid_file()
         self.app.plan.log_limits()
 
