@@ -297,8 +297,8 @@ void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t finge
     } while (e && state > charge && !swap_state(e, state, state - charge));
 }
 
-/* Return the sliding window that counts a key of a GCRA limit in the overflow table. It admits `burst` units in the time
- * that the bucket needs to refill them, which never exceeds the bound of GCRA. */
+/* Return the sliding window that counts a key of a GCRA limit in the overflow table. It admits `burst` units in the
+ * time that the bucket needs to refill them, which never exceeds the bound of GCRA. */
 static fc_window overflow_window(const fc_gcra *quota)
 {
     return (fc_window){.limit = quota->burst, .period_ns = quota->span, .monotonic = true, .admit_when_full = true};
@@ -323,11 +323,12 @@ void fc_limiter_limit_peek(fc_limiter_limit *limit, uint64_t now_ns)
 {
     if (limit->windows) {
         fc_windows_peek(limit->windows, limit->window, limit->fingerprint, now_ns, limit->cost, &limit->result);
-    } else if (limit->overflowed) {
+        return;
+    }
+    fc_limiter_peek(limit->limiter, limit->quota, limit->fingerprint, now_ns, limit->cost, &limit->result);
+    if (limit->overflow && limit->result.reset_ns == 0) { /* The key has no token bucket. */
         fc_window window = overflow_window(limit->quota);
         fc_windows_peek(limit->overflow, &window, limit->fingerprint, now_ns, limit->cost, &limit->result);
-    } else {
-        fc_limiter_peek(limit->limiter, limit->quota, limit->fingerprint, now_ns, limit->cost, &limit->result);
     }
 }
 

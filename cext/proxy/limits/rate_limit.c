@@ -56,7 +56,7 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
     case FC_LIMIT_USER:
         return ex->subject;
     case FC_LIMIT_ROUTE:
-        return ex->route->name;
+        return ex->route->limit_key;
     case FC_LIMIT_HOST:
         value = exchange_host(req, s->host);
         value.n -= value.n && value.p[value.n - 1] == '.';

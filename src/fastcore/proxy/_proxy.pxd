@@ -347,7 +347,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_mirror *mirror
         const fc_coding_policy *coding
         const fc_route_hooks *hooks
-        fc_slice name
+        fc_slice name, limit_key
         fc_upstream *upstream
         const fc_path_part *parts
         uint32_t parts_len

@@ -390,6 +390,7 @@ class Route:
         buffer_requests: Receive the whole request body before contacting the upstream.
         buffer_responses: Store the part of a response that the client has not read, instead of pausing the upstream.
         limits: Names of the rate and concurrency limits that apply.
+        limit_key: Identifies the route in limits that are keyed by route. The default is `name`.
         auth: Authentication requirements. None allows all clients.
         ip_filter: A result of `fastcore.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
         request_edits: Transforms of the request headers.
@@ -420,6 +421,7 @@ class Route:
     buffer_requests: bool = False
     buffer_responses: bool = False
     limits: tuple[str, ...] = ()
+    limit_key: str = ""
     auth: RouteAuth | None = None
     ip_filter: bytes = b""
     request_edits: tuple[Edit, ...] = ()

@@ -82,8 +82,14 @@ cdef class QuotaRequest:
 
     cdef void record_debt(self, uint64_t now, uint64_t debt) noexcept:
         cdef uint64_t tat = now + debt
-        fc_limiter_update(&self.queue.held.rates[1 if self.reject_when_full else 0], self.fingerprint, now,
-                          _later, &tat)
+        cdef fc_limiter *table = &self.queue.held.rates[1 if self.reject_when_full else 0]
+        cdef fc_window_usage usage
+        if fc_limiter_update(table, self.fingerprint, now, _later, &tat) or self.reject_when_full or not debt:
+            return
+        # The table is full, so the key is counted in a sliding window; see fc_limiter_limit.overflow.
+        usage.used = (debt - 1) // self.interval + 1
+        usage.oldest_units, usage.oldest_ns, usage.newest_ns = 1, (debt - 1) % self.interval + 1, debt
+        fc_windows_set(&self.queue.held.windows, self.fingerprint, now, &usage)
 
 
 cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
@@ -203,15 +209,18 @@ cdef class QuotaQueue:
         request.name = wait.text.p[raw.name_at:raw.name_at + raw.name_len]
         request.key = wait.text.p[raw.text_at:raw.text_at + raw.text_len] if raw.text_len else b""
         request.cost, request.lease, request.window = raw.cost, raw.lease_ns, raw.window_ns
+        if self.held.windows.head is NULL and (raw.window_ns or not raw.reject_when_full):
+            self.pinned += open_windows(&self.held, self.region)
         if raw.window_ns:
-            if self.held.windows.head is NULL:
-                self.pinned += open_windows(&self.held, self.region)
             fc_windows_get(&self.held.windows, raw.fingerprint, fc_monotonic_ns(), &usage)
             request.used, request.debt, request.charged_locally = usage.used, usage.newest_ns, usage.charged
             request.burst, request.refund = raw.window_limit, raw.charged_ns if raw.refund else 0
             return request
         fc_limiter_peek(&self.held.rates[0], &raw.quota, raw.fingerprint, fc_monotonic_ns(), 1, &known)
         request.debt = known.reset_ns
+        if not request.debt and not raw.reject_when_full:
+            fc_windows_get(&self.held.windows, raw.fingerprint, fc_monotonic_ns(), &usage)
+            request.debt = min(usage.newest_ns, usage.used * raw.quota.interval)
         request.interval, request.span, request.burst = raw.quota.interval, raw.quota.span, raw.quota.burst
         return request
 

@@ -126,6 +126,7 @@ cdef class _Table:
         cdef fc_path_part *parts
         cdef uint32_t k
         r.name = self.slice(spec.name)
+        r.limit_key = self.slice(spec.limit_key) if spec.limit_key else r.name
         if spec.files is not None:
             if spec.fixed is not None or spec.hooks is not None:
                 raise ValueError(f"route {spec.name}: files cannot be combined with a direct response or hooks")

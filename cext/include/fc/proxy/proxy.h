@@ -190,6 +190,7 @@ typedef struct fc_grpc_policy {
 
 struct fc_route {
     fc_slice name;
+    fc_slice limit_key; /* Identifies the route in the keys of limits. */
     /* The upstream to forward to. NULL if the route responds by itself (`fixed`) or uses several upstreams
      * (`split`). */
     fc_upstream *upstream;

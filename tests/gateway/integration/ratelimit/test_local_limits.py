@@ -358,6 +358,19 @@ def test_reload_keeps_consumed_quota_only_for_rate_limits_whose_settings_are_unc
     assert [gateway.request(get("/")).status for _ in range(4)] == [200, 200, 200, 429]
 
 
+def test_unnamed_route_keeps_its_usage_when_a_route_is_inserted_before_it(
+    start_gateway: Callable[..., Gateway], serving: RawUpstream
+) -> None:
+    limit, route = "  k: {rate: 1, period: 1h, by: route}", "  - {path: /%s, upstream: u, rate_limits: k}\n"
+    gateway = start_gateway(settings(serving, limit, route % "login"), workers=1)
+    assert statuses(gateway, get("/login"), get("/login")) == [200, 429]
+    gateway.write(settings(serving, limit, route % "new" + route % "login"))
+    eventually(lambda: gateway.get("/limits")[1]["limits"][0]["routes"] == ["#0", "#1"], "the route is added")
+    assert statuses(gateway, get("/new"), get("/login")) == [200, 429]
+    assert post_control(gateway, "/limits/reset", {"name": "k", "key": {"route": "#1"}})[1]["had_usage"]
+    assert statuses(gateway, get("/new"), get("/login")) == [429, 200]
+
+
 @pytest.mark.full
 def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
     gateway = start_gateway(settings(serving, KEPT % 1, KEPT_ROUTES))

@@ -236,6 +236,22 @@ def test_redis_outage_applies_the_on_redis_error_setting(
     assert statuses(gateway, *[get("/", "k: new")] * 4) == [200, 200, 200, 429]
 
 
+def test_shared_token_bucket_keeps_its_last_known_state_while_the_table_is_full(
+    gateways: Callable[..., Gateway], redis_server: RedisServer
+) -> None:
+    limit = "k: {rate: 3, period: 1h, burst: 3, by: 'header:k', shared: true}"
+    gateway = gateways(limit, more="rate_limit_keys: 1024", workers=1)
+    statuses(gateway, *[get("/", f"k: {number}") for number in range(2300)])
+    key = get("/", "k: a")
+    assert statuses(gateway, key, key, key) == [200] * 3
+    assert int(gateway.request(key)["Retry-After"] or 0) > 1000
+    redis_server.stop()
+    assert statuses(gateway, key, get("/", "k: during the outage")) == [429, 200]
+    redis_server.start()
+    eventually(lambda: not redis_unreachable(gateway), "the gateway has reconnected to Redis")
+    assert statuses(gateway, key, *[get("/", "k: during the outage")] * 3) == [429, 200, 200, 429]
+
+
 @pytest.mark.full
 def test_hanging_redis_falls_back_to_local_limit(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
     gateway = gateways("k: {rate: 3, period: 1h, shared: true, on_redis_error: local}", timeout="200ms", workers=1)

@@ -1,5 +1,6 @@
 """Compiles the match rules of routes for the router, and validates the route table as a whole."""
 
+import hashlib
 import re
 from collections.abc import Callable, Hashable, Iterator, Mapping
 
@@ -11,10 +12,35 @@ from fastcore_services.gateway.config.model import Condition, Gateway, Route
 from fastcore_services.gateway.config.reachability import find_fallbacks, find_shadows
 from fastcore_services.gateway.config.transforms import edits_of
 
+MATCH_KEYS = {
+    "host",
+    "hosts",
+    "path",
+    "exact",
+    "template",
+    "regex",
+    "methods",
+    "headers",
+    "query",
+    "scheme",
+    "listeners",
+}
+
 
 def route_name(index: int, route: Route) -> str:
     """Return the route's name in logs and metrics."""
     return route.name or f"#{index}"
+
+
+def route_limit_key(route: Route) -> str:
+    """Return the text that identifies the route in limits with `by: route`.
+
+    An unnamed route is identified by its match conditions, because its index changes when another route is added.
+    """
+    if route.name and not route.name.startswith("#"):  # A sub-route of an unnamed route is named after the index.
+        return route.name
+    conditions = route.model_dump_json(include=MATCH_KEYS, exclude_defaults=True)
+    return "#" + hashlib.sha256(conditions.encode()).hexdigest()[:32]
 
 
 def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuilder:

@@ -17,7 +17,7 @@ from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.health import Retries, failure_status_codes
 from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.model import Gateway, Rewrite, Route
-from fastcore_services.gateway.config.route_table import route_name
+from fastcore_services.gateway.config.route_table import route_limit_key, route_name
 from fastcore_services.gateway.config.transforms import edits_of
 from fastcore_services.gateway.data.caching import route_id
 
@@ -161,13 +161,15 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
     if route.split is not None:
         return _split_route(settings, index, route, dependencies)
     compress = settings.compress if route.compress is None else route.compress
+    limits = limits_of(settings, route)
     common: dict[str, Any] = {
         "name": route_name(index, route),
         "body_bytes_max": settings.limits.body_bytes if route.limits.body_bytes is None else route.limits.body_bytes,
         "log": route.access_log,
         "allows_http": route.scheme == "http",
         "ignore_client_abort": route.ignore_client_abort,
-        "limits": limits_of(settings, route),
+        "limits": limits,
+        "limit_key": route_limit_key(route) if limits else "",
         "auth": dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
         "ip_filter": filter_table(route.ip_filter),
         "reply_edits": reply_edits(settings, route),
@@ -185,8 +187,8 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         return (default if override is None else override) / 1000
 
     def first_byte(default: int) -> float:
-        limits = seconds(overrides.first_byte, default), seconds(target.retries.per_try_timeout, 0)
-        return min(filter(None, limits), default=0)
+        candidates = seconds(overrides.first_byte, default), seconds(target.retries.per_try_timeout, 0)
+        return min(filter(None, candidates), default=0)
 
     grpc = None
     if calls := target.grpc_settings():

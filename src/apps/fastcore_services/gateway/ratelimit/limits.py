@@ -15,7 +15,7 @@ from fastcore.shm import Region
 from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.config.route_table import route_name
+from fastcore_services.gateway.config.route_table import route_limit_key, route_name
 from fastcore_services.gateway.data.routing import limits_of
 
 log = logging.getLogger("fastcore.gateway")
@@ -133,7 +133,7 @@ class RouteLimits:
         """
         if self.engine is None:
             raise KeyError(name)
-        return self.engine.reset(name, _normalize_key(key))
+        return self.engine.reset(name, self._normalize_key(key))
 
     def shared_key(self, name: str, key: Mapping[str, str]) -> tuple[bytes, bytes, int, bool] | None:
         """Return the arguments for `QuotaClient.reset`, or None if rate limit `name` is not shared through Redis.
@@ -144,9 +144,12 @@ class RouteLimits:
         """
         if self.engine is None:
             raise KeyError(name)
-        found = self.engine.shared_key(name, _normalize_key(key))
+        found = self.engine.shared_key(name, self._normalize_key(key))
         return None if found is None else (*found, not self._settings.rate_limits[name].burst)
 
-
-def _normalize_key(key: Mapping[str, str]) -> dict[str, str]:
-    return {source.lower() if source[:7].lower() == "header:" else source: key[source] for source in key}
+    def _normalize_key(self, key: Mapping[str, str]) -> dict[str, str]:
+        values = {source.lower() if source[:7].lower() == "header:" else source: key[source] for source in key}
+        for index, route in enumerate(self._settings.routes):
+            if route_name(index, route) == key.get("route"):
+                values["route"] = route_limit_key(route)
+        return values
