@@ -6,9 +6,9 @@ import os
 import signal
 import socket
 import ssl
+import stat
 import subprocess
 import sys
-import stat
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
