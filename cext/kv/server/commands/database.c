@@ -8,7 +8,7 @@
 
 static bool is_nonzero_number(fc_slice text)
 {
-    int64_t number;
+    int64_t number = 0;
     return arg_number(text, &number) && number != 0;
 }
 
