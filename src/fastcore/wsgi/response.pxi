@@ -495,10 +495,7 @@ cdef class Request:
         if self.stage is NULL:
             self.stage = fc_buf_get(self.server.reactor.loop.bufs, n)
             if self.stage is NULL:
-                raise MemoryError(
-                    "cannot allocate a response buffer: the headers are too large, or the reactor's buffer "
-                    "limit is reached"
-                )
+                raise MemoryError("cannot allocate a response buffer: the reactor's buffer limit is reached")
         return self.stage.data + self.stage.used
 
     cdef int commit(self, size_t n) except -1:
@@ -559,13 +556,19 @@ cdef class Request:
         cdef size_t size
         cdef char *start
         cdef char *at
+        cdef bytes large_head = None   # Holds a head that does not fit into one output buffer.
         cdef WSGIServer server = self.server
         if self.status is None:
             raise AssertionError("the application did not call start_response")
         if self.socket is not None:
             self.socket.flush()
         size = HEAD_FIXED + len(server.server_field) + PyUnicode_GET_LENGTH(self.status) + self.headers_bytes
-        start = at = self.reserve(size + extra if size + extra <= FC_BUF_LARGE else size)
+        if size <= FC_BUF_LARGE:
+            start = at = self.reserve(size + extra if size + extra <= FC_BUF_LARGE else size)
+        else:
+            self.require_active()
+            large_head = PyBytes_FromStringAndSize(NULL, size)
+            start = at = PyBytes_AS_STRING(large_head)
         self.keep = (server.keepalive and not self.must_close and fc_http_can_keep_alive(self.req)
                      and (not server.idle_max or self.req.server.stats.idle < server.idle_max)
                      and self.req.head.method_id != FC_METHOD_CONNECT
@@ -589,7 +592,10 @@ cdef class Request:
             at = put(at, b"\r\n", 2)
         at = put(at, b"\r\n", 2)
         self.head_sent = True
-        self.commit(at - start)
+        if large_head is None:
+            self.commit(at - start)
+        else:
+            self.put_bytes(start, at - start)
         return 0
 
     cdef int write_body(self, data, bint flush) except -1:
@@ -656,7 +662,8 @@ cdef class Request:
             offset = file.tell()
         except (OSError, ValueError):
             return False
-        if not stat_module.S_ISREG(file_stat.st_mode):
+        # Files in /proc and /sys occupy no blocks, and their st_size is unrelated to their content.
+        if not (stat_module.S_ISREG(file_stat.st_mode) and file_stat.st_size and file_stat.st_blocks):
             return False
         left = max(file_stat.st_size - offset, 0)
         if self.length >= 0:

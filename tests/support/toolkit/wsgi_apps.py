@@ -10,6 +10,7 @@ import socket
 import ssl
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
 from typing import IO, Any
 from wsgiref.validate import validator
 
@@ -371,6 +372,19 @@ def gzip_file(environ: Environ, start: Start) -> Iterable[bytes]:
     return wrapped
 
 
+def named_file(environ: Environ, start: Start) -> Iterable[bytes]:
+    """Send the file that the query names through wsgi.file_wrapper."""
+    start("200 OK", PLAIN)
+    wrapped: Iterable[bytes] = environ["wsgi.file_wrapper"](Path(environ["QUERY_STRING"]).open("rb"))  # noqa: SIM115
+    return wrapped
+
+
+def large_head(environ: Environ, start: Start) -> Iterable[bytes]:
+    """Send a header whose value has as many bytes as the query specifies."""
+    start("200 OK", [("X-Large", "x" * int(environ["QUERY_STRING"])), ("Content-Length", "5")])
+    return [b"hello"]
+
+
 class Status(enum.StrEnum):
     """A status that is an instance of a subclass of `str`."""
 
@@ -433,7 +447,7 @@ APPS: dict[str, Callable[[Environ, Start], Iterable[bytes]]] = {
         too_many, too_few, hop_by_hop, websocket_fields, raises, raises_late, raises_after_start, replaced, started_twice,
         never_started, bad_field, not_bytes, latin1, closing, closed, file, big, hints, slow, log_error, metrics,
         take_over, blocking, own_response, socket_details, visits, socket_timeout, gzip_file, enum_status, forks,
-        cleans_up, blocks_on_pipe,
+        cleans_up, blocks_on_pipe, named_file, large_head,
     )
 }  # fmt: skip
 APPS["/falcon"] = falcon_app

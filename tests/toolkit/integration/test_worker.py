@@ -350,6 +350,18 @@ def test_file_wrapper_sends_complete_file(client: Client) -> None:
         assert got == FILE_BYTES
 
 
+@pytest.mark.parametrize("path", ["/proc/version", "/sys/devices/system/cpu/online"])
+def test_file_wrapper_sends_the_content_of_a_file_that_reports_another_size(client: Client, path: str) -> None:
+    content = Path(path).read_bytes()
+    assert body_of(client.get(f"/named_file?{path}")) == b"%X\r\n%s\r\n0\r\n\r\n" % (len(content), content)
+
+
+def test_response_head_larger_than_an_output_buffer_is_sent(client: Client) -> None:
+    for size in (65_000, 66_000, 1_000_000):
+        response = client.get(f"/large_head?{size}")
+        assert response.endswith(b"X-Large: %s\r\nContent-Length: 5\r\n\r\nhello" % (b"x" * size))
+
+
 def test_output_buffer_is_bounded_for_slow_reader(fastcore_server: Gunicorn) -> None:
     pid = fastcore_server.pids()[-1]
 
