@@ -154,6 +154,59 @@ class TestTokens:
         assert webhooks.requests[-1][1]["meta"] == {"role": "guest"}
 
 
+class TestRefreshedClaims:
+    """A refreshed token gives the rights of a new connection with that token, or the client must reconnect."""
+
+    def test_omitted_meta_and_info_are_removed(self, server: RealtimeProcess, webhooks: WebhookBackend) -> None:
+        with server.connect(token=signed(sub="ann", meta="admin", info="admin", subs={"a": {"info": 1}})) as client:
+            client.command("refresh", token=signed(sub="ann", channels=["a"]))
+            [present] = server.api("presence", channel="a")["presence"].values()
+            assert present.keys() == {"user", "client"}
+            client.subscribe("hooked:x")
+        assert "meta" not in webhooks.requests[-1][1]
+
+    @pytest.mark.parametrize(
+        ("old", "new", "code"), [(True, True, 0), (None, False, 0), (True, False, 3010), (True, None, 3010)]
+    )
+    def test_override_must_result_in_the_same_options(
+        self, server: RealtimeProcess, old: bool | None, new: bool | None, code: int
+    ) -> None:
+        first, second = (
+            {"override": {} if value is None else {"force_push_join_leave": {"value": value}}} for value in (old, new)
+        )
+        with server.connect(token=signed(sub="ann", subs={"$b": first})) as client:
+            assert outcome(client, "refresh", token=signed(sub="ann", subs={"$b": second})) == code
+        with server.connect(token=signed(sub="ann")) as client:
+            client.subscribe("$b", token=signed(sub="ann", channel="$b", **first))
+            token = signed(sub="ann", channel="$b", **second)
+            assert outcome(client, "sub_refresh", channel="$b", token=token) == code
+
+    def test_subs_entry_for_a_subscription_of_another_origin_is_not_ignored(self, server: RealtimeProcess) -> None:
+        with server.connect(token=signed(sub="ann")) as client:
+            token = signed(sub="ann", subs={"personal#ann": {"expire_at": int(time.time()) + 60}})
+            assert outcome(client, "refresh", token=token) == 3010
+
+    @pytest.mark.parametrize(("meta", "has_token", "code"), [("admin", False, 0), ("", False, 3010), ("", True, 0)])
+    def test_subscription_that_the_webhook_authorized_requires_the_same_meta(
+        self, server: RealtimeProcess, meta: str, has_token: bool, code: int
+    ) -> None:
+        with server.connect(token=signed(sub="ann", meta="admin")) as client:
+            client.subscribe("hooked:x", token=signed(sub="ann", channel="hooked:x") if has_token else "")
+            assert outcome(client, "refresh", token=signed(sub="ann", meta=meta)) == code
+
+    def test_refresh_does_not_overtake_a_subscription_that_waits_for_the_webhook(self, server: RealtimeProcess) -> None:
+        with server.connect(token=signed(sub="ann", meta="admin")) as client:
+            commands = [
+                {"id": 8, "subscribe": {"channel": "hooked:x"}},
+                {"id": 9, "refresh": {"token": signed(sub="ann")}},
+            ]
+            client.socket.send("\n".join(map(json.dumps, commands)))
+            assert json.loads(client.socket.recv(SECONDS))["id"] == 8
+            with pytest.raises(ConnectionClosed) as closed:
+                client.socket.recv(SECONDS)
+            assert close_code(closed.value) == 3010
+
+
 class TestWebhooks:
     @pytest.mark.parametrize(
         "reply", [{"detail": "not authenticated"}, {"allowed": False}, {"result": None}, {}, {"result": False}], ids=str

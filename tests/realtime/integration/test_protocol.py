@@ -5,9 +5,7 @@ import contextlib
 import http.client
 import itertools
 import json
-import socket
 import time
-import urllib.parse
 from collections.abc import Iterator
 from typing import Any
 
@@ -19,6 +17,7 @@ from websockets.sync.client import ClientConnection, connect
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.process import ALLOWED, OPEN, Client, RealtimeProcess
+from tests.support.realtime.stalled_client import StalledClient
 from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = f"""{OPEN}{TOKENS}\
@@ -299,24 +298,6 @@ def test_publication_reaches_clients_with_and_without_compression(server: Realti
                 assert json.loads(message)["push"]["pub"]["data"] == text
 
 
-class StalledClient:
-    """A client with a tiny receive buffer that does not read."""
-
-    def __init__(self, server: RealtimeProcess, channel: str, **request: Any):
-        address = urllib.parse.urlsplit(server.url)
-        sock = socket.socket()
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        sock.connect((address.hostname, address.port))
-        self.client = Client(server.url, {}, sock=sock, max_queue=1)
-        self.client.subscribe(channel, **request)
-
-    def overrun(self, server: RealtimeProcess, channel: str) -> None:
-        """Publish more than the socket buffers and the ring buffer can hold."""
-        item = {"publish": {"channel": channel, "data": "x" * 7000}}
-        for _ in range(3):
-            server.call("batch", {"commands": [item] * 1000})
-
-
 class TestSlowClients:
     """The `slow` policies, which apply when the 64 KB ring buffer overwrites a client's undelivered messages."""
 
@@ -328,7 +309,7 @@ class TestSlowClients:
         assert close_code(stalled.client.socket) == 3008
 
     def test_slow_client_policy_latest_skips_to_the_latest_publication(self, server: RealtimeProcess) -> None:
-        stalled = StalledClient(server, "latest:s", recoverable=True)
+        stalled = StalledClient(server, "latest:s")
         stalled.overrun(server, "latest:s")
         server.api("publish", channel="latest:s", data="last")
         offsets = []

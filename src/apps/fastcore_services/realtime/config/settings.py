@@ -113,7 +113,7 @@ class ChannelOptions(Section):
     slow: Literal["disconnect", "latest", "recover"] = "disconnect"
     """Policy for a slow client whose undelivered messages were overwritten in the ring buffer. `disconnect` closes it
     with code 3008, `latest` skips to the latest publication, and `recover` makes it resubscribe and recover from the
-    history.
+    history. A positioned or recoverable subscription skips publications only with `force_recovery_mode: cache`.
     """
     batch: Duration = 0
     """Maximum time that a publication is delayed so that it can be sent in one write with later ones."""

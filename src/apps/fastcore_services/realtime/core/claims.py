@@ -38,6 +38,10 @@ class Grant(NamedTuple):
         """Return the channel's `options` with this subscription's overrides (`self.override`) applied."""
         return options.model_copy(update=dict(self.override)) if self.override else options
 
+    def results_in(self, actual: ChannelOptions, configured: ChannelOptions) -> bool:
+        """Return whether the overrides turn a channel's `configured` options into a subscription's `actual` ones."""
+        return all(getattr(actual, name) == self.override.get(name, getattr(configured, name)) for name in OVERRIDES)
+
 
 class Identity(NamedTuple):
     """The result of authenticating a connection."""

@@ -60,6 +60,11 @@ def epoch_text(epoch: int) -> str:
     return f"{epoch:08x}" if epoch else ""
 
 
+def stored_offset(publication: bytes) -> int:
+    """Return the offset of a publication from the history. `push_parts` makes it the object's last member."""
+    return int(publication[publication.rindex(b":") + 1 : -1])
+
+
 def push_parts(channel: str, entry: Entry, numbered: bool) -> tuple[bytes, bytes, tuple[int, int]]:
     """Encode the JSON message that delivers a publication to subscribers.
 

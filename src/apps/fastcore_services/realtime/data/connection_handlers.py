@@ -158,10 +158,10 @@ def _may_request(session: "Session", channel: str) -> bool:
 
 
 def refresh(session: "Session", request: RefreshRequest) -> bytes:
-    """Execute a `refresh` command: take the connection's expiry time from a new token, and return the JSON result.
+    """Execute a `refresh` command: replace the connection's claims with a new token's, and return the JSON result.
 
-    The client is disconnected if the token belongs to another user. If the token adds or removes server-side
-    subscriptions, the client has to reconnect with it.
+    The client is disconnected if the token belongs to another user. If a new connection with the token could have
+    other subscriptions, the client has to reconnect with it.
     """
     if not request.token:
         raise DisconnectError(codes.BAD_COMMAND, "the command must have a token")
@@ -170,30 +170,40 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     principal = _verify_token(session, request.token)
     if principal.user != session.user:
         raise DisconnectError(codes.INVALID_TOKEN, f"the new token is for another user, {principal.user!r}")
-    subscriptions = {subscription.channel: subscription for subscription in session.subscriptions}
-    from_token = {name for name, subscription in subscriptions.items() if subscription.is_from_token}
-    if not from_token <= principal.channels.keys() <= subscriptions.keys():
+    from_token = [each for each in session.subscriptions if each.is_server_side and each.is_from_token]
+    if {subscription.channel for subscription in from_token} != principal.channels.keys():
         raise DisconnectError(codes.MISSED, "the new token has other server-side subscriptions; the client reconnects")
-    session.expires, session.meta = principal.expires, principal.meta or session.meta
+    for subscription in from_token:
+        subscription_handlers.require_same_overrides(session, subscription, principal.channels[subscription.channel])
+    if principal.meta != session.meta and _has_webhook_subscription(session):
+        raise DisconnectError(
+            codes.MISSED, "the subscribe webhook must see the new token's meta; the client reconnects"
+        )
+    session.expires, session.meta = principal.expires, principal.meta
     session.update_next_expiry()
     change_info(session, principal.info)
-    for name in from_token:
-        subscription, grant = subscriptions[name], principal.channels[name]
+    for subscription in from_token:
+        grant = principal.channels[subscription.channel]
         expires = grant.expires
         if subscription.options.sub_refresh_webhook:  # Only the webhook may postpone the expiry.
             expires = min(filter(None, (expires, subscription.expires)), default=0)
-        subscription_handlers.extend(session, subscription, expires, grant.info or subscription.info)
+        subscription_handlers.extend(session, subscription, expires, grant.info)
     return encode(
         RefreshResult(session.id, __version__, expires=bool(principal.expires), ttl=seconds_left(principal.expires))
     )
 
 
-def change_info(session: "Session", info: bytes) -> None:
-    """Replace the client's `info`, the JSON that other clients see about it, and update its presence entries.
+def _has_webhook_subscription(session: "Session") -> bool:
+    """Return whether the subscribe webhook, which receives the client's `meta`, authorized any of its subscriptions."""
+    return any(
+        not (each.is_server_side or each.is_from_token) and session.node.rules.needs_webhook(each.channel, each.options)
+        for each in session.subscriptions
+    )
 
-    An empty `info` changes nothing.
-    """
-    if info and info != session.info:
+
+def change_info(session: "Session", info: bytes) -> None:
+    """Replace the client's `info`, the JSON that other clients see about it, and update its presence entries."""
+    if info != session.info:
         session.info = info
         for subscription in session.subscriptions:
             subscription_handlers.update_presence(session, subscription)

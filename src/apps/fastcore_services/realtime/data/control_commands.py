@@ -124,7 +124,7 @@ def _subscribe(session: "Session", channel: str, request: SubscribeRequest, chan
 
 
 def _refresh(session: "Session", expires: int | None, info: bytes) -> None:
-    connection_handlers.change_info(session, info)
+    connection_handlers.change_info(session, info or session.info)
     if expires is not None:
         session.expires = expires
         session.update_next_expiry()

@@ -41,7 +41,8 @@ class PendingCommands:
     """The unfinished commands of a session, in order of arrival. A session has this object only while there are any.
 
     A command waits for the earlier ones on its channel, and a publication for all earlier publications. An RPC waits
-    for all earlier commands except RPCs, because it may start work that publishes to a new subscription.
+    for all earlier commands except RPCs, because it may start work that publishes to a new subscription. A `refresh`
+    waits for earlier subscriptions, and all later commands wait for it, because webhooks receive its `meta`.
     """
 
     __slots__ = ("_commands", "_session")
@@ -113,9 +114,11 @@ class PendingCommands:
 
     def _must_wait(self, pending: PendingCommand, channels: set[str], kinds: Counter[str]) -> bool:
         """Return whether `pending` depends on an earlier unfinished command, given their `channels` and `kinds`."""
-        if pending.channel in channels:
+        if pending.channel in channels or "refresh" in kinds:
             return True
         match pending.kind:
+            case "refresh":
+                return "subscribe" in kinds
             case "publish":
                 return "publish" in kinds
             case "rpc":

@@ -101,4 +101,4 @@ def _apply(session: "Session", subscription: Subscription | None, expires: int, 
     else:
         session.expires, session.meta = extension.expires, extension.meta or session.meta
         session.update_next_expiry()
-        connection_handlers.change_info(session, extension.info)
+        connection_handlers.change_info(session, extension.info or session.info)

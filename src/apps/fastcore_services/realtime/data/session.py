@@ -412,13 +412,13 @@ class Session:
         """Handle a client so slow that its undelivered messages were overwritten in the ring buffer.
 
         The client is disconnected if any of its channels sets `slow: disconnect`. Otherwise it must resubscribe to the
-        channels with `slow: recover`, and skips to the latest message in the others.
+        channels that have `slow: recover` or forbid gaps, and skips to the latest message in the others.
         """
         if any(subscription.options.slow == "disconnect" for subscription in self.subscriptions):
             self.disconnect(codes.SLOW, "the client fell further behind than memory.ring holds")
             return
         for subscription in self.subscriptions:
-            if subscription.options.slow == "recover":
+            if subscription.options.slow == "recover" or subscription.forbids_gaps:
                 self._force_resubscribe(subscription)
             else:
                 # Stop sending the channel's backlog. `skip_to_latest` resumes delivery at the newest message.

@@ -6,6 +6,8 @@ from operator import attrgetter
 import msgspec
 
 from fastcore_services.realtime.config.settings import ChannelOptions
+from fastcore_services.realtime.core.interning import interned
+from fastcore_services.realtime.core.publications import Position
 from fastcore_services.realtime.data.delivery_options import PLAIN, DeliveryOptions
 
 
@@ -28,9 +30,29 @@ class Subscription(msgspec.Struct, eq=False, gc=False):
     """Whether the server, rather than the client, created the subscription."""
     delivery: DeliveryOptions = PLAIN
     is_from_token: bool = False
-    """Whether the `channels` or `subs` claim of the connection token created the subscription."""
+    """Whether a token created the subscription: the connection token if `is_server_side`, or else its own token."""
     joins: int | None = None
     """The `slot` of the internal channel for join and leave events, or None if the client does not receive them."""
+
+    @property
+    def forbids_gaps(self) -> bool:
+        """Whether the client must receive every publication, or else be told to resubscribe."""
+        return self.is_positioned and self.options.force_recovery_mode == "stream"
+
+
+class SkippingSubscription(Subscription):
+    """A subscription to a channel with history and `slow: latest`. Other subscriptions do not need these fields."""
+
+    start_offset: int = 0
+    start_epoch: str = ""
+
+    def start_after(self, position: Position) -> None:
+        """Record that the client must not be sent the publications up to `position` from the history."""
+        self.start_offset, self.start_epoch = interned(position.offset), interned(position.epoch)
+
+    def last_excluded_offset(self, epoch: str) -> int:
+        """Return the last such offset in the channel's current `epoch`. A later epoch has only newer publications."""
+        return self.start_offset if epoch == self.start_epoch else 0
 
 
 Subscriptions = tuple[Subscription, ...]

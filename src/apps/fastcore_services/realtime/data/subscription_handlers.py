@@ -24,10 +24,11 @@ from fastcore_services.realtime.core.messages import (
     push,
     reject_keyed_fields,
 )
-from fastcore_services.realtime.core.publications import Position
+from fastcore_services.realtime.core.publications import Position, stored_offset
 from fastcore_services.realtime.data.delivery_options import RecoveryBudget, negotiate
 from fastcore_services.realtime.data.pending_commands import BackendCall, Completion
 from fastcore_services.realtime.data.subscription import (
+    SkippingSubscription,
     Subscription,
     joins_channel,
     with_subscription,
@@ -77,7 +78,9 @@ def _check_can_add(session: "Session", channel: str) -> None:
 
 
 def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant) -> bytes:
-    result = add_subscription(session, request.channel, request, grant, is_server_side=False)
+    result = add_subscription(
+        session, request.channel, request, grant, is_server_side=False, is_from_token=bool(request.token)
+    )
     # Report the expiry time only to clients that have to refresh a subscription token. For the others, the sub_refresh
     # webhook is called on expiry. Without one, they are unsubscribed, and are authorized again when they resubscribe.
     if request.token and not session.node.rules.options(request.channel).sub_refresh_webhook:
@@ -135,7 +138,8 @@ def add_subscription(
     delivery = negotiate(request, options)
     cursor = _open_cursor(session, channel, options, since)
     channel, slot = interned(channel), interned(cursor.slot)
-    subscription = Subscription(
+    subscription_type = SkippingSubscription if options.slow == "latest" and options.history_size else Subscription
+    subscription = subscription_type(
         channel, slot, options, grant.info, grant.expires, positioned, is_server_side, delivery, is_from_token
     )
     result = SubscribeResult(
@@ -150,6 +154,8 @@ def add_subscription(
         delivery.apply(session, cursor.slot)
         if may_recover and options.force_recovery_mode == "cache":
             cursor = _recover_latest(session, subscription, request, cursor, result, budget)
+        if isinstance(subscription, SkippingSubscription):
+            subscription.start_after(cursor.position)
         if positioned:
             result.offset, result.epoch = cursor.position
         if by_stream and cursor.missed is not None:
@@ -209,11 +215,17 @@ def _recover_latest(
 def _latest_publication(
     session: "Session", subscription: Subscription, budget: RecoveryBudget
 ) -> tuple[list[bytes], Position]:
-    """Return the latest publication that passes the subscription's filter, if any, and the channel's position."""
+    """Return the latest publication that passes the subscription's filter, if any, and the channel's position.
+
+    A SkippingSubscription gets none from before its start, because the client may not be allowed to read the history.
+    """
     node, delivery = session.node, subscription.delivery
     limit = 1 if delivery.tag_filter is None else node.settings.limits.history
     newest, position = node.engine.history(subscription.channel, subscription.options, None, limit, True)
     budget.charge(newest, delivery)
+    if isinstance(subscription, SkippingSubscription):
+        excluded = subscription.last_excluded_offset(position.epoch)
+        newest = [entry for entry in newest if stored_offset(entry) > excluded]
     return delivery.rewrite(list(islice(delivery.select(newest), 1)), session, subscription.options), position
 
 
@@ -361,15 +373,19 @@ def skip_to_latest(session: "Session", subscription: Subscription) -> None:
     cursor = _open_cursor(session, channel, options)
     subscription.slot = cursor.slot
     subscription.delivery.apply(session, cursor.slot)
-    latest, position = _latest_publication(session, subscription, RecoveryBudget())
-    for entry in latest:
-        session.push(channel, "pub", entry)
-    session.schedule_delivery(cursor._replace(position=position))
+    if isinstance(subscription, SkippingSubscription):
+        latest, position = _latest_publication(session, subscription, RecoveryBudget())
+        for entry in latest:
+            session.push(channel, "pub", entry)
+        if position.epoch:  # Otherwise Redis has no history for the channel.
+            subscription.start_after(position)
+            cursor = cursor._replace(position=position)
+    session.schedule_delivery(cursor)
     session.start_delivery()
 
 
 def refresh(session: "Session", request: SubRefreshRequest) -> bytes:
-    """Execute a `sub_refresh` command: take a subscription's expiry from a new token, and return the JSON result."""
+    """Execute a `sub_refresh` command: apply a new subscription token, and return the JSON result."""
     reject_keyed_fields(request, "type", "track", "untrack")
     subscription = session.subscription(request.channel)
     if subscription is None:
@@ -380,8 +396,16 @@ def refresh(session: "Session", request: SubRefreshRequest) -> bytes:
         raise DisconnectError(codes.BAD_COMMAND, "a token cannot extend a subscription with sub_refresh_webhook")
     # Clients get another token after a failed refresh only if the error is marked as temporary.
     grant = _verify_token(session, request.channel, request.token, codes.TOKEN_EXPIRED._replace(temporary=True))
+    require_same_overrides(session, subscription, grant)
     extend(session, subscription, grant.expires, grant.info)
     return encode(RefreshResult(expires=bool(grant.expires), ttl=seconds_left(grant.expires)))
+
+
+def require_same_overrides(session: "Session", subscription: Subscription, grant: Grant) -> None:
+    """Make the client reconnect if a refreshed token's `grant` would give the subscription other options."""
+    if not grant.results_in(subscription.options, session.node.rules.options(subscription.channel)):
+        detail = f"the new token has another override for {subscription.channel!r}; the client reconnects"
+        raise DisconnectError(codes.MISSED, detail)
 
 
 def extend(session: "Session", subscription: Subscription, expires: int, info: bytes) -> None:
