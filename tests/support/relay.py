@@ -10,7 +10,7 @@ class Relay:
     """Forwards connections to a local port, and delays the data by `latency` seconds in each direction."""
 
     def __init__(self, port: int, latency: float = 0):
-        self._to, self._latency = port, latency
+        self.target, self._latency = port, latency
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         self._open: list[tuple[socket.socket, socket.socket]] = []
@@ -26,7 +26,7 @@ class Relay:
             except OSError:
                 return
             try:
-                server = socket.create_connection(("127.0.0.1", self._to))
+                server = socket.create_connection(("127.0.0.1", self.target))
             except OSError:
                 client.close()
             else:

@@ -45,10 +45,8 @@ def _fetch_rows(
 class ConnectionPool:
     """Runs statements on a bounded number of reusable connections."""
 
-    def __init__(self, dsn: str, schema: str = "fastcore", max_size: int = 8, **defaults: str):
+    def __init__(self, dsn: str, schema: str = "fastcore", max_size: int = 8):
         """Create a pool of up to `max_size` connections, without connecting yet.
-
-        `defaults` are libpq connection parameters that `dsn` can override.
 
         Raises ValueError if `schema` is not a plain identifier, and StoreUnavailableError if `dsn` is malformed.
         """
@@ -64,7 +62,8 @@ class ConnectionPool:
             raise StoreUnavailableError("the connection string is malformed or has an unknown parameter") from None
         # With UTF-8, the server rejects text that its encoding lacks. Otherwise psycopg raises UnicodeEncodeError.
         session = {"application_name": "fastcore", "client_encoding": "UTF8"}
-        self._conninfo = make_conninfo("", **(DEFAULT_TIMEOUTS | session | defaults | options))
+        self._conninfo = make_conninfo("", **(DEFAULT_TIMEOUTS | session | options))
+        self._requires_primary = "target_session_attrs" not in options
         self._idle: list[psycopg.Connection[Row]] = []
         # Once it is monkey-patched, the standard semaphore yields to the event loop on every release.
         locks = gevent.lock if gevent.monkey.is_module_patched("threading") else threading
@@ -75,6 +74,8 @@ class ConnectionPool:
         """The number of statements that failed because the database could not be used."""
         self.lost_results = 0
         """Number of statements whose outcome is unknown because the connection broke."""
+        self.generation = 0
+        """Incremented when the server turns out to be read-only. Connections from `connect` must then be reopened."""
 
     def connect(self) -> psycopg.Connection[Row]:
         """Open a connection outside the pool. The caller must close it.
@@ -82,9 +83,29 @@ class ConnectionPool:
         It uses autocommit and no prepared statements, so that it works through a pooler such as PgBouncer.
         """
         try:
-            return psycopg.connect(self._conninfo, autocommit=True, prepare_threshold=None)
+            return self._connect_to_primary() if self._requires_primary else self._open()
         except psycopg.Error as error:
             raise self._failed(error) from error
+
+    def _open(self, **options: Any) -> psycopg.Connection[Row]:
+        return psycopg.connect(self._conninfo, autocommit=True, prepare_threshold=None, **options)
+
+    def _connect_to_primary(self) -> psycopg.Connection[Row]:
+        """Open a writable connection. During a switchover, the address can briefly lead to a standby."""
+        try:
+            return self._open(target_session_attrs="read-write")
+        except psycopg.OperationalError as error:
+            if "read-only" not in str(error):
+                raise
+            # libpq trusts the handshake, but PgBouncer replays that of its first server connection, even after that
+            # server has been promoted. Only a query shows the current state.
+            with contextlib.ExitStack() as cleanup:
+                connection = self._open()
+                cleanup.callback(connection.close)
+                if connection.execute("SHOW transaction_read_only").fetchone() != ("off",):
+                    raise
+                cleanup.pop_all()
+                return connection
 
     def in_schema(self, statement: str) -> bytes:
         """Replace the schema name `fastcore` in `statement` with the configured schema."""
@@ -123,6 +144,12 @@ class ConnectionPool:
                     result = execute(connection, query, parameters)
                 except (errors.DeadlockDetected, errors.SerializationFailure):
                     self._idle.append(connection)
+                    continue
+                except errors.ReadOnlySqlTransaction as error:
+                    connection.close()
+                    if not used:
+                        raise self._failed(error) from error
+                    self._discard_read_only()  # A new connection may reach the new primary.
                     continue
                 except psycopg.Error as error:
                     if not connection.broken:
@@ -198,7 +225,14 @@ class ConnectionPool:
         except IndexError:
             return self.connect(), False
 
+    def _discard_read_only(self) -> None:
+        """Close the idle connections, which would stay read-only after the address leads to a primary again."""
+        self.generation += 1
+        self.close()
+
     def _failed(self, error: psycopg.Error) -> StoreUnavailableError:
+        if isinstance(error, errors.ReadOnlySqlTransaction):
+            self._discard_read_only()
         self.failure = " ".join(str(error).split())
         return StoreUnavailableError(f"the database cannot be used: {self.failure}")
 

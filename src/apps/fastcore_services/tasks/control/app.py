@@ -25,6 +25,7 @@ from fastcore_services.tasks.control.statistics import StatisticsViews
 from fastcore_services.tasks.control.store_access import StoreAccess, describe_failure
 from fastcore_services.tasks.control.workers import WorkerViews
 from fastcore_services.tasks.control.workflows import WorkflowViews
+from fastcore_services.tasks.store.interface import DATABASE_BLOCKED
 
 PRODUCER_PATHS = ("/jobs", "/workflows", "/batches", "/batches/{bid}/commit")
 """The endpoints that applications use to enqueue jobs. Requests to them are not written to the audit log."""
@@ -79,6 +80,7 @@ class BrokerStatus:
         return [
             *(["stopping"] if self._service.draining else []),
             *([describe_failure(server, server.executor.failed)] if server.executor.failed else []),
+            *([DATABASE_BLOCKED] if server.store.is_blocked() else []),
         ]
 
     def status(self) -> dict[str, Any]:

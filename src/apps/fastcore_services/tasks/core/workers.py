@@ -40,6 +40,8 @@ class Worker:
     """
     recorded: int = 0
     """The last heartbeat time (`seen`) that has been written to PostgreSQL."""
+    rejection: str = ""
+    """Why PostgreSQL rejected the worker's last heartbeat, or empty if it did not."""
 
     def add_queues(self, queues: Iterable[str]) -> None:
         """Record that the worker fetches from `queues`.

@@ -22,7 +22,12 @@ from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import Dispatcher
 from fastcore_services.tasks.data.replies import DeferredReply, leases_in
 from fastcore_services.tasks.data.waiters import Waiter, WaiterRegistry
-from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobStore, StoreUnavailableError
+from fastcore_services.tasks.store.interface import (
+    DATABASE_BLOCKED,
+    DATABASE_UNAVAILABLE,
+    JobStore,
+    StoreUnavailableError,
+)
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -54,6 +59,7 @@ class GreenletExecutor:
         """The number of greenlets that `_spawn` has started and that have not finished."""
         self._finished = gevent.event.Event()
         self._stopping = False
+        self._was_blocked = False
 
     def start(self) -> None:
         self._store.on_change = self.wake
@@ -192,6 +198,7 @@ class GreenletExecutor:
         while not self._stopping:
             self._wakeup.wait(self._seconds_to_next())
             self._wakeup.clear()
+            self._log_blocking()  # Unlike the maintenance loop, this one never waits for the database.
             now = self._checked_at = self._clock()
             for jid in list(self._store.ended):
                 self._store.ended.discard(jid)
@@ -209,6 +216,13 @@ class GreenletExecutor:
                     # requests, which could block this loop.
                     waiter.is_polling = True
                     self._spawn(waiter.client, self._resume, waiter, waiter.deferred.timeout_reply)
+
+    def _log_blocking(self) -> None:
+        was_blocked, self._was_blocked = self._was_blocked, self._store.is_blocked()
+        if self._was_blocked and not was_blocked:
+            log.warning("%s; look for locks and long transactions in pg_stat_activity", DATABASE_BLOCKED)
+        elif was_blocked and not self._was_blocked:
+            log.warning("database statements are no longer blocked")
 
     def _seconds_to_next(self) -> float:
         now = self._clock()

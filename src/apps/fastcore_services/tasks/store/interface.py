@@ -39,6 +39,7 @@ CLAIM_BYTES_MAX = 1 << 20
 
 DATABASE_UNAVAILABLE = "the broker cannot use its database; see the broker's log"
 """The message sent to clients instead of the database's own error, which names hosts and roles."""
+DATABASE_BLOCKED = "a database statement has been blocked for about 10 seconds or longer"
 
 
 class RejectedError(Exception):
@@ -279,6 +280,9 @@ class JobStore(Protocol):
 
     The server wakes the clients that wait for these ids, and then removes the ids from the set.
     """
+
+    def is_blocked(self) -> bool:
+        """Return whether a database statement has been running for so long that clients time out."""
 
     # --- producers ---
 

@@ -28,8 +28,8 @@ HAS_SPARE_CONNECTIONS = "SELECT sum(numbackends) <= 0.8 * current_setting('max_c
 class ElasticPool(ConnectionPool):
     """A pool of 1 to CONNECTIONS_MAX connections. A greenlet that holds one must not wait for another."""
 
-    def __init__(self, dsn: str, schema: str, **defaults: str):
-        super().__init__(dsn, schema, CONNECTIONS_MAX, **defaults)
+    def __init__(self, dsn: str, schema: str):
+        super().__init__(dsn, schema, CONNECTIONS_MAX)
         self._permits = self
         self._size, self._free = 1, Semaphore(1)
         self._waiters: dict[object, None] = {}

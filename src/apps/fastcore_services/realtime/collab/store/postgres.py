@@ -150,10 +150,7 @@ class PostgresStore:
         """Raise StoreUnavailableError if the URL is malformed. `on_failure` is called for each failed operation."""
         assert settings.store is not None
         self._settings, self._notifies, self._on_failure = settings, notifies, on_failure
-        # During a failover, the host name can briefly lead to a replica. Such a connection must not enter the pool.
-        self._pool = ElasticPool(
-            settings.store.get_secret_value(), settings.store_schema, target_session_attrs="read-write"
-        )
+        self._pool = ElasticPool(settings.store.get_secret_value(), settings.store_schema)
         self._large_writers = Semaphore(LARGE_WRITERS)
         self._migration = Semaphore()
         self._is_migrated = False

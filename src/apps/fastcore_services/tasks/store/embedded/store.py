@@ -542,6 +542,9 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def group_commit(self) -> AbstractContextManager[None]:
         return self._db.group_commit()
 
+    def is_blocked(self) -> bool:
+        return False
+
     def close(self) -> None:
         self._history.flush(self._now)
         with contextlib.suppress(RejectedError, StoreUnavailableError):

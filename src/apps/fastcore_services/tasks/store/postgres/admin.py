@@ -183,11 +183,13 @@ class AdminMixin(HistoryMixin):
 
     def _change_job(self, jid: str, now: int, change: Callable[[Transaction, JobRow], None]) -> bool:
         """Apply `change` to a waiting or dead job, retrying on conflict. Return False if it is missing or leased."""
+        lost_results = self._db.lost_results
         while (row := self._lookup.one(jid)) is not None and not row.is_leased:
             txn = self._committer.begin(now)
             change(txn, row)
             if self._committer.try_commit(txn):
                 return True
+        self._db.check_not_resent(lost_results)
         return False
 
     # --- queues ---

@@ -4,8 +4,31 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
+from fastcore_services.tasks.store.interface import RejectedError
+
 RequestT = TypeVar("RequestT")
 ResultT = TypeVar("ResultT")
+
+
+def isolate_rejected(
+    execute: Callable[[list[RequestT]], list[ResultT]],
+    requests: list[RequestT],
+    on_rejected: Callable[[RequestT, RejectedError], object],
+) -> list[ResultT]:
+    """Return `execute(requests)`, leaving out the requests that have a value which the database cannot store.
+
+    Such a request fails its whole batch on every attempt, so it is found by bisection and passed to `on_rejected`.
+    """
+    try:
+        return execute(requests)
+    except RejectedError as error:
+        if len(requests) <= 1:
+            for request in requests:
+                on_rejected(request, error)
+            return []
+    half = len(requests) // 2
+    first = isolate_rejected(execute, requests[:half], on_rejected)
+    return first + isolate_rejected(execute, requests[half:], on_rejected)
 
 
 class _Call(Generic[RequestT, ResultT]):

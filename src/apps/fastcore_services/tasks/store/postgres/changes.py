@@ -230,6 +230,9 @@ class ChangeWriter:
             expected = {end.jid: f"{end.was}{end.token}" for end in change.ends}
             self._db.run("SELECT fastcore.delete_jobs(%s)", (_encode(expected).decode(),))
             return Outcome({}, [])
+        for entries, field in ((change.tracks, "told"), (change.results, "result")):
+            for entry in entries:
+                entry[field] = self._db.storable_json(entry[field])
         sections = [(name, getattr(change, name)) for name in used if name in SECTIONS[:-6]]
         if not sections and not change.workflows:
             return Outcome({}, [])

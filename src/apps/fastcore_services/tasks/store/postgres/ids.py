@@ -5,13 +5,13 @@ from collections.abc import Sequence
 
 import msgspec
 
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.job import Custom, Job
 from fastcore_services.tasks.core.workflow_records import Workflow
 from fastcore_services.tasks.store.duplicates import IdHolder, Receipt, resolve_id_conflict
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.job_counts import TIME_FRACTION_MAX
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow
+from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow, storable
 
 PRUNE_MAX = 10_000  # Maximum number of expired records that one cleanup statement deletes.
 
@@ -62,6 +62,13 @@ class JobIds:
             query = "SELECT id, record FROM fastcore.workflows JOIN fastcore.held_ids USING (id) WHERE id = ANY (%s)"
             found |= {id: msgspec.msgpack.decode(record, type=Workflow) for id, record in self._db.run(query, (free,))}
         return found
+
+    def check_keys(self, job: Job, options: Custom | None) -> None:
+        """Raise RejectedError if the database cannot store the fairness key, limit key or enqueue token of `job`."""
+        keys = storable(job.fairness_key)
+        if options is not None:
+            keys += (options.enqueue_token or "") + ("" if options.limit is None else storable(options.limit.key))
+        self._db.check_storable(keys)
 
     def reject_new(self, jobs: Sequence[Job], error: RejectedError, now: int) -> dict[str, RejectedError | None]:
         """Return the replies, by job id, to a request to enqueue `jobs` in a store that is full.

@@ -10,6 +10,7 @@ from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.store.duplicates import DUPLICATE, dead_letter_under_new_id
+from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.ids import Holder, JobIds
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -115,13 +116,24 @@ class Inbox:
     def _move(self, rows: list[Row], base: Transaction, now: int) -> bool:
         """Delete the inbox rows and enqueue their jobs in one transaction. Return whether it committed.
 
-        Invalid jobs are moved to the dead set.
+        Invalid jobs are moved to the dead set. If the database rejects a job, each gets a transaction of its own.
         """
+        try:
+            return self._move_together(rows, base.copy(), now)
+        except RejectedError as error:
+            if len(rows) == 1:
+                return self._move_together(rows, base.copy(), now, rejection=str(error))
+        base.change.seen.clear()  # Later polls must find the remaining rows if one of these transactions fails.
+        return all(self._move([row], base, now) for row in rows)
+
+    def _move_together(self, rows: list[Row], base: Transaction, now: int, rejection: str = "") -> bool:
         jobs: list[Job] = []
         for xid, id, jid, text, size, *_ in rows:
             if text is None:
                 break
             try:
+                if rejection:
+                    raise InvalidJobError(rejection)
                 if size > BYTES_MAX:
                     raise InvalidJobError(f"a job must not have more than {BYTES_MAX} bytes")
                 job = read_job(text.encode(), now)

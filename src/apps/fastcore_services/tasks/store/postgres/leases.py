@@ -3,19 +3,25 @@
 A lease is recorded in the job's database row, so any broker can end it, not only the one that granted it.
 """
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from itertools import islice
 
 from fastcore_services.tasks.core import reports
 from fastcore_services.tasks.core.job import RESERVE_RANGE
 from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.counters import QueueCounters
+from fastcore_services.tasks.store.interface import RejectedError
+from fastcore_services.tasks.store.postgres.batching import isolate_rejected
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import TAKEN, JobLookup, JobRow
 from fastcore_services.tasks.store.postgres.transaction import Transaction
+
+log = logging.getLogger("fastcore.tasks")
 
 # Number of jobs updated per transaction. It is small to bound memory use, because a job can be a megabyte.
 BATCH_JOBS = 200
@@ -158,14 +164,23 @@ class Leases:
         Leases that have already ended are skipped. If `counter` is given, it counts the affected jobs by queue name.
         """
         for batch in _batches(leases):
-            while True:
-                txn, rows = self._committer.begin(now), self._current(batch)
-                for row in rows:
-                    end(txn, row)
-                if self._committer.try_commit(txn):
-                    break
+            rows = isolate_rejected(partial(self._commit, now, end), list(batch.items()), _log_rejected)
             if counter is not None:
                 counter.update(row.job.queue for row in rows if row.is_leased)
+
+    def _commit(
+        self, now: int, end: Callable[[Transaction, JobRow], object], leases: list[tuple[str, int]]
+    ) -> list[JobRow]:
+        while True:
+            txn, rows = self._committer.begin(now), self._current(dict(leases))
+            for row in rows:
+                end(txn, row)
+            if self._committer.try_commit(txn):
+                return rows
+
+
+def _log_rejected(lease: tuple[str, int], error: RejectedError) -> None:
+    log.error("the lease of job %r cannot end, because the database rejects a job that follows: %s", lease[0], error)
 
 
 def _expire(txn: Transaction, row: JobRow) -> None:

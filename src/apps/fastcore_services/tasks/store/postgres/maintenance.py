@@ -1,8 +1,9 @@
 """Periodic maintenance of the PostgreSQL job store. Only the broker that is elected leader runs it."""
 
+import logging
 from functools import partial
 
-from fastcore_services.tasks.store.interface import StoreRules
+from fastcore_services.tasks.store.interface import RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.history import HistoryTable
 from fastcore_services.tasks.store.postgres.inbox import Inbox
@@ -12,6 +13,8 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
+
+log = logging.getLogger("fastcore.tasks")
 
 INBOX_MS = 50
 """Milliseconds between polls for jobs that applications have enqueued through SQL.
@@ -103,7 +106,11 @@ class Maintenance:
         query = "SELECT id FROM fastcore.workflows WHERE wake_at <= %s ORDER BY wake_at LIMIT %s"
         rows = self._db.run(query, (now, WORKFLOWS_PER_STEP))
         for (id,) in rows:
-            self._committer.change_workflow(id, now, partial(WorkflowChanges.maintain, id=id))
+            try:
+                self._committer.change_workflow(id, now, partial(WorkflowChanges.maintain, id=id))
+            except RejectedError as error:
+                log.error("workflow %r cannot continue, because the database rejects a step: %s", id, error)
+                self._db.run("UPDATE fastcore.workflows SET wake_at = %s WHERE id = %s", (now + PURGE_INTERVAL_MS, id))
         return len(rows) == WORKFLOWS_PER_STEP
 
     def _prune_turns(self) -> bool:

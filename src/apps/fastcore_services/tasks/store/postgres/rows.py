@@ -5,7 +5,7 @@ from msgspec import Struct
 
 from fastcore_services.tasks.core.job import Job, to_json
 from fastcore_services.tasks.store.interface import Track
-from fastcore_services.tasks.store.postgres.batching import CallBatcher
+from fastcore_services.tasks.store.postgres.batching import CallBatcher, isolate_rejected
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
 encode_job = msgspec.msgpack.Encoder().encode
@@ -95,8 +95,10 @@ class JobLookup:
         return self([jid]).get(jid)
 
     def _lookup_batch(self, requests: list[list[str]]) -> list[dict[str, JobRow]]:
-        # Skip ids that contain NUL. PostgreSQL rejects them, which would fail the query for all batched callers.
+        # No job has an id that PostgreSQL rejects. Those with NUL are recognized without a query.
         jids = list({jid for request in requests for jid in request if "\0" not in jid})
-        rows = self._db.run("SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = ANY (%s)", (jids,))  # noqa: S608
-        by_jid = {row[0]: row for row in rows}
+        by_jid = {row[0]: row for row in isolate_rejected(self._select, jids, lambda jid, error: None)}
         return [{jid: decode_row(by_jid[jid]) for jid in request if jid in by_jid} for request in requests]
+
+    def _select(self, jids: list[str]) -> list[Row]:
+        return self._db.run("SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = ANY (%s)", (jids,))  # noqa: S608

@@ -3,15 +3,19 @@
 Each run is enqueued exactly once, because one transaction inserts its job and updates the schedule's last run time.
 """
 
+import logging
 from collections.abc import Callable, Collection
 
 import msgspec
 
 from fastcore_services.tasks.core.cron import Schedule, ScheduleTable, earliest_run
 from fastcore_services.tasks.core.job import build_job
+from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+
+log = logging.getLogger("fastcore.tasks")
 
 _decode_schedule = msgspec.json.Decoder(Schedule).decode
 
@@ -68,6 +72,7 @@ class Schedules:
 
     def edit(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
         """Apply `edit` to the stored schedules, again if they change meanwhile, and return the previous ones."""
+        lost_results = self._db.lost_results
         while True:
             before, texts = self._load(names)
             after = dict(before)
@@ -89,6 +94,7 @@ class Schedules:
                 if (tick := earliest_run(after.values())) is not None:
                     self.next_tick = min(tick, self.next_tick or tick)
                 return before
+            self._db.check_not_resent(lost_results)
 
     def push_due(self, now: int) -> None:
         """Enqueue a job for each scheduled run that is due. Only the broker that is elected leader may call this."""
@@ -96,13 +102,21 @@ class Schedules:
         for schedule in schedules:
             if schedule.paused or not (ticks := schedule.due(now)):
                 continue
-            txn = self._committer.begin(now)
-            for tick in ticks:
-                txn.admit_or_dead_letter(build_job(schedule.job_at(tick), now))
-            txn.change.terms.append(self._membership.condition())
-            txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
-            # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs
-            # that are still due are enqueued the next time that the leader calls this method.
-            if self._committer.try_commit(txn):
-                schedule.last = ticks[-1]
+            try:
+                self._push(schedule, ticks, ticks[-1], now)
+            except RejectedError as error:
+                log.error("schedule %r: skipped a run, because the database rejects its job: %s", schedule.name, error)
+                self._push(schedule, [], ticks[-1], now)
         self.next_tick = earliest_run(schedules)
+
+    def _push(self, schedule: Schedule, ticks: list[int], last: int, now: int) -> None:
+        """Enqueue the runs at `ticks`, and advance the schedule's last run time to `last`."""
+        txn = self._committer.begin(now)
+        for tick in ticks:
+            txn.admit_or_dead_letter(build_job(schedule.job_at(tick), now))
+        txn.change.terms.append(self._membership.condition())
+        txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": last})
+        # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs that
+        # are still due are enqueued the next time that the leader calls `push_due`.
+        if self._committer.try_commit(txn):
+            schedule.last = last

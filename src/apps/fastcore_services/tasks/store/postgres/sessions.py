@@ -12,9 +12,10 @@ from msgspec import Struct
 
 from fastcore_services.tasks.core.nesting import is_too_deep
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.store.postgres.batching import CallBatcher
+from fastcore_services.tasks.store.interface import RejectedError
+from fastcore_services.tasks.store.postgres.batching import CallBatcher, isolate_rejected
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
 FLUSH_MS = 250
 """Milliseconds for which updates to workers' last-seen times are buffered before they are written to the database."""
@@ -52,6 +53,12 @@ def _is_small(hello: dict[str, Any]) -> bool:
     """Return whether a worker's self-reported details (`hello`) are within the size and nesting limits for storage."""
     text = _encode(hello)
     return len(text) <= HELLO_BYTES_MAX and not is_too_deep(text)
+
+
+def check_accepted(worker: Worker) -> None:
+    """Raise RejectedError if the database cannot store the worker's session."""
+    if worker.rejection:
+        raise RejectedError("ERR", f"the database cannot store the worker {worker.wid!r}: {worker.rejection}")
 
 
 class Sessions:
@@ -111,6 +118,7 @@ class Sessions:
         self._disconnected.discard(worker.wid)
         self._schedule(worker, now)
         self.flush()
+        check_accepted(worker)
 
     def _schedule(self, worker: Worker, now: int) -> None:
         self._unrecorded[worker.wid] = worker
@@ -118,7 +126,10 @@ class Sessions:
             self.flush_at = now + FLUSH_MS
 
     def flush(self) -> None:
-        """Write the pending heartbeats. If that raises StoreUnavailableError, they are kept for the next call."""
+        """Write the pending heartbeats. If that raises StoreUnavailableError, they are kept for the next call.
+
+        A heartbeat that the database rejects is dropped; see `check_accepted`.
+        """
         self._write(None)
 
     def _write_unrecorded(self, callers: list[None]) -> Sequence[None]:
@@ -128,10 +139,12 @@ class Sessions:
             return callers
         self._unrecorded, self._greeted, self._disconnected, self.flush_at = {}, set(), set(), None
         beats = {wid: self._session(worker, wid in greeted, wid in disconnected) for wid, worker in workers.items()}
+
+        def reject(beat: dict[str, Any], error: RejectedError) -> None:
+            workers[beat["wid"]].rejection = str(error)
+
         try:
-            rows = self._db.run(
-                "SELECT * FROM fastcore.heartbeat(%s, %s)", (self._membership.id, _encode([*beats.values()]).decode())
-            )
+            rows = isolate_rejected(self._write_beats, [*beats.values()], reject)
         except BaseException:
             self._greeted |= greeted
             self._disconnected |= disconnected - self._unrecorded.keys()
@@ -140,7 +153,14 @@ class Sessions:
         for wid, state, cancelled in rows:
             worker = workers[wid]
             worker.recorded, worker.state, worker.cancelled = beats[wid]["seen"], state, set(cancelled)
+            worker.rejection = ""
         return callers
+
+    def _write_beats(self, beats: list[dict[str, Any]]) -> list[Row]:
+        return self._db.run("SELECT * FROM fastcore.heartbeat(%s, %s)", (self._membership.id, _encode(beats).decode()))
+
+    def _to_json(self, value: object) -> str:
+        return self._db.storable_json(_encode(value).decode())
 
     def _session(self, worker: Worker, greeted: bool, disconnected: bool) -> dict[str, Any]:
         hello = worker.hello
@@ -151,8 +171,8 @@ class Sessions:
             "seen": worker.seen,
             "timeout": worker.timeout,
             "expires": self._membership.at(worker.seen) + lifetime,
-            "process": _encode([hello.get("hostname"), hello["pid"]]).decode() if "pid" in hello else None,
-            "info": _encode(Info(worker.started, worker.connections, worker.rss_kb, hello, queues)).decode(),
+            "process": self._to_json([hello.get("hostname"), hello["pid"]]) if "pid" in hello else None,
+            "info": self._to_json(Info(worker.started, worker.connections, worker.rss_kb, hello, queues)),
             "greeted": greeted,
         }
 

@@ -45,6 +45,7 @@ from fastcore_services.tasks.store.postgres.migrations import migrate
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import DEAD, PARKED, TAKEN, WAITING, JobRow, storable
 from fastcore_services.tasks.store.postgres.schedules import Schedules
+from fastcore_services.tasks.store.postgres.sessions import check_accepted
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
 from fastcore_services.tasks.store.push import PushMixin
@@ -228,6 +229,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
         wanted = list(jids)
         self._inbox.import_jobs(wanted, now)
+        lost_results = self._db.lost_results
         while True:
             rows, txn, outcomes = self._lookup(wanted), self._committer.begin(now), dict.fromkeys(wanted, "unknown")
             for jid, row in rows.items():
@@ -238,7 +240,11 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                     outcomes[jid] = "cancelled"
                     txn.drop(row, "cancelled")
             if self._committer.try_commit(txn):
-                return self._cancel_in_workflows(outcomes, now)
+                break
+        outcomes = self._cancel_in_workflows(outcomes, now)
+        if "unknown" in outcomes.values():
+            self._db.check_not_resent(lost_results)
+        return outcomes
 
     def workflow(self, id: str, now: int, start: int = 0, limit: int = 1000) -> WorkflowInfo | None:
         self._inbox.import_jobs([id], now)
@@ -246,11 +252,17 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def cancel_workflow(self, id: str, now: int) -> str:
         self._inbox.import_jobs([id], now)
-        return super().cancel_workflow(id, now)
+        lost_results = self._db.lost_results
+        if (outcome := super().cancel_workflow(id, now)) == "unknown":
+            self._db.check_not_resent(lost_results)
+        return outcome
 
     def resume_workflow(self, id: str, now: int) -> int:
         self._inbox.import_jobs([id], now)
-        return super().resume_workflow(id, now)
+        lost_results = self._db.lost_results
+        if not (resumed := super().resume_workflow(id, now)):
+            self._db.check_not_resent(lost_results)
+        return resumed
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
         for jid, track in zip(jids, super().track_many(jids, now), strict=True):
@@ -267,6 +279,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         # If the database is down, the worker's registration stays buffered, and a later flush writes it.
         with contextlib.suppress(StoreUnavailableError):
             self._sessions.flush()
+        if worker.rejection:
+            self._sessions.disconnect(worker, now)
+        check_accepted(worker)
         return worker
 
     def release_unheld(self, worker: Worker, holds: Collection[str], epoch: int, now: int) -> bool:
@@ -306,8 +321,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._sessions.touch(worker, now, force=has_new_queues)
         # Write the worker's heartbeat first. Otherwise the leader broker could consider it dead and requeue the new
         # jobs.
-        if now - worker.recorded > worker.timeout // 2:
+        if not worker.recorded or now - worker.recorded > worker.timeout // 2:
             self._sessions.flush()
+        check_accepted(worker)  # Its id would fail the statement that it shares with other workers' fetches.
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
         if worker is not None:
@@ -460,7 +476,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 "INSERT INTO fastcore.tracks AS t (jid, until, ended, told)"
                 " SELECT jid, %s, false, %s FROM fastcore.jobs WHERE jid = %s AND state IN ('l', 'c')"
                 " ON CONFLICT (jid) DO UPDATE SET until = excluded.until, told = excluded.told WHERE NOT t.ended",
-                (now + PROGRESS_MS, msgspec.json.encode(status).decode(), jid),
+                (now + PROGRESS_MS, self._db.storable_json(msgspec.json.encode(status).decode()), jid),
             )
         if reserve_until is not None and (row := self._lookup.one(jid)) is not None and row.is_leased:
             self._leases.set_timers([(row, max(now, reserve_until))], replace=True)
@@ -489,6 +505,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def sync(self) -> None:
         """Do nothing, because every change is durable once it is committed."""
+
+    def is_blocked(self) -> bool:
+        return self._db.is_blocked
 
     def health(self) -> dict[str, Any]:
         """Return the state of the database connection, the number of brokers, and whether this one is the leader.

@@ -90,9 +90,13 @@ class Transaction:
                 receive an error, so the job is stored as permanently failed instead of raising RejectedError.
 
         Raises:
-            RejectedError: The job would exceed the maximum number of distinct (queue, priority) pairs.
+            RejectedError: The job would exceed the maximum number of distinct (queue, priority) pairs, or the
+                database cannot store its queue name or one of its keys.
         """
+        options = job.options if job.linked else None
         try:
+            if options is not None or job.fairness_key:
+                self._ids.check_keys(job, options)
             lane = self._lanes.lane(job.queue, job.priority + (KEYED if job.fairness_key else 0))
         except RejectedError as full:
             if not follows and not job.died:
@@ -105,8 +109,7 @@ class Transaction:
         if job.fairness_key:
             self.change.fairness_keys.append({"jid": job.jid, "key": storable(job.fairness_key)})
         self.awaited.append((lane.id, push.run_at))
-        if job.linked:
-            options = job.options
+        if options is not None:
             self.change.added_steps += _steps_of(job, options)
             if job.died:
                 self.ended += [job.jid, *options.later_steps]

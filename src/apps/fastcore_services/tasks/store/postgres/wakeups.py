@@ -121,6 +121,7 @@ class Wakeups:
 
     def _listen(self) -> None:
         while not self._closing.is_set():
+            generation = self._db.generation
             with contextlib.suppress(psycopg.Error, StoreUnavailableError), self._db.connect() as connection:
                 if not _is_direct(connection):
                     log.info("the database is behind a pooler, which does not support LISTEN; polling instead")
@@ -137,15 +138,21 @@ class Wakeups:
                 # Announce this broker, because a broker that believes it is alone sends no notifications.
                 self._send(Notification(self._membership.id))
                 self._first_attempt_done.set()
-                for message in connection.notifies():
-                    if self._closing.is_set():
-                        break
-                    notification = _decode_notification(message.payload)
-                    if notification.broker != self._membership.id:
-                        self._on_notification(notification)
+                # A former primary may keep this connection open, but the notifications go to its successor.
+                while generation == self._db.generation and not self._closing.is_set():
+                    self._receive(connection)
             self.listens = False
             self._first_attempt_done.set()
             self._closing.wait(RECONNECT_SECONDS)
+
+    def _receive(self, connection: psycopg.Connection[Row]) -> None:
+        """Deliver the notifications that arrive within RECONNECT_SECONDS."""
+        for message in connection.notifies(timeout=RECONNECT_SECONDS):
+            if self._closing.is_set():
+                break
+            notification = _decode_notification(message.payload)
+            if notification.broker != self._membership.id:
+                self._on_notification(notification)
 
 
 def _is_direct(connection: psycopg.Connection[Row]) -> bool:
