@@ -8,6 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
@@ -44,6 +45,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError("the destination is missing; set collab.store to a PostgreSQL URL in the config file", USAGE)
     if not Path(arguments.directory, FILE).exists():
         raise CommandError(f"{arguments.directory}: {FILE} is missing; pass the previous collab.directory", NO_INPUT)
+    become_owner(arguments.directory)
     try:
         copied, failed = _copy(arguments.directory, settings.collab)
     except (OSError, sqlite3.Error) as error:

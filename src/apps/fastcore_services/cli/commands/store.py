@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from fastcore import directories
 from fastcore_services.cli.commands.common import command, format_table, parse_argument, positive
+from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.dump_format import json_line, text_line, unescaped
 from fastcore_services.common.runtime.exits import FAILED, OK, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
@@ -75,6 +76,8 @@ def _run_action(run: Callable[[argparse.Namespace], int], arguments: argparse.Na
     """Run an action, and convert store errors to CommandError."""
     from fastcore import lsm
 
+    if directory := arguments.path if run is _restore else arguments.dir:
+        become_owner(directory)
     try:
         return run(arguments)
     except lsm.CorruptionError as error:

@@ -1,6 +1,7 @@
 """`fastcore kv convert`: make a stopped standalone node the first node of a cluster in replicated mode."""
 
 import argparse
+import functools
 import json
 import os
 import shlex
@@ -8,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from fastcore_services.cli.commands.common import command, flags
+from fastcore_services.cli.directory_owner import become_owner, find_other_owner
 from fastcore_services.cli.kv import setup
 from fastcore_services.cli.kv.node_directory import (
     CLIENTS_SECRET,
@@ -21,7 +23,6 @@ from fastcore_services.cli.kv.node_directory import (
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
-from fastcore_services.kv.cluster.metadata.state import Node
 from fastcore_services.kv.cluster.startup import describe_node, peer_address
 from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked, load_settings
 
@@ -61,14 +62,20 @@ def run(arguments: argparse.Namespace) -> int:
     if old.is_clustered:
         _check_cluster_settings(old, arguments)
 
-    def prepare_node() -> Node:
-        if not old.is_clustered:
-            overrides = {str(name): value for (name,), (_, value) in flags(arguments, "write", "read").items()}
-            _write_cluster_settings(file, old, {**(loaded.document.data or {}), **overrides}, arguments)
-        return describe_node(old if old.is_clustered else _read_cluster_settings(file, path))
+    @functools.cache
+    def prepare_settings() -> Kv:
+        if old.is_clustered:
+            return old
+        overrides = {str(name): value for (name,), (_, value) in flags(arguments, "write", "read").items()}
+        _write_cluster_settings(file, old, {**(loaded.document.data or {}), **overrides}, arguments)
+        return _read_cluster_settings(file, path)
 
+    owner, settings_owner = find_other_owner(path), None if old.is_clustered else find_other_owner(file.parent)
+    if owner and not (settings_owner and settings_owner[0] == owner[0]):
+        prepare_settings()  # The owner of the data may be unable to write --dir, so root does that first.
+    become_owner(path)
     try:
-        record = convert(path, prepare_node)
+        record = convert(path, lambda: describe_node(prepare_settings()))
     except RepairError as error:
         raise CommandError(f"cannot convert {path}: {error}", FAILED) from None
     except OSError as error:
@@ -80,7 +87,7 @@ def run(arguments: argparse.Namespace) -> int:
     if old.is_clustered:
         print("Start the node. Other nodes then join it with `fastcore kv join`.")
     else:
-        _print_next_steps(file, old, _read_cluster_settings(file, path))
+        _print_next_steps(file, old, prepare_settings())
     return OK
 
 

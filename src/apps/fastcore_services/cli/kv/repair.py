@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.kv.node_directory import read_settings
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.kv.cluster.metadata.state import EntryId
@@ -104,6 +105,7 @@ def run(arguments: argparse.Namespace) -> int:
         arguments.allow_empty_groups,
         has_cluster_settings=bool(settings and settings.is_clustered),
     )
+    become_owner(path)
     try:
         needed = repair(path, options, lambda line: print(line, flush=True))
     except RepairError as error:

@@ -12,6 +12,7 @@ from typing import Any
 
 from fastcore import directories
 from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.kv.node_directory import (
     CLIENTS_SECRET,
     PEERS_SECRET,
@@ -130,6 +131,7 @@ def join(arguments: argparse.Namespace) -> int:
 @contextmanager
 def _new_directory(name: str) -> Iterator[Path]:
     directory = Path(name)
+    become_owner(directory / "data")
     with preparing(directory, CONFIG_FILE, "data"):
         if (directory / CONFIG_FILE).exists() or directories.identify(directory / "data") is not None:
             raise CommandError(f"{directory} already contains a node; choose another directory with --dir", CONFIG)

@@ -14,6 +14,7 @@ from fastcore.lsm.backup import backup_from, purge
 from fastcore.lsm.backup import restore as restore_store
 from fastcore_services.cli.commands.common import command, flags, positive
 from fastcore_services.cli.control_client import ControlClient, add_control_flags
+from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
@@ -108,6 +109,7 @@ def restore(arguments: argparse.Namespace) -> int:
                 raise lsm.FormatError(errno.EBADMSG, "this is not a backup of a task broker", arguments.dir)
             store.keyspace("meta").put(RESTORED, b"", sync=True)
 
+    become_owner(settings.data)
     with _translate_errors(), Progress("restore") as progress:
         info = restore_store(arguments.dir, settings.data, arguments.number, progress=progress, prepare=mark_restored)
     print(f"{settings.data}: restored from backup {info.number}, {readable_bytes(info.bytes)}")

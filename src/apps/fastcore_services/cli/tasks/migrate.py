@@ -5,6 +5,7 @@ from contextlib import closing
 
 from fastcore import directories, lsm
 from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.tasks.backup import add_data_flags, read_settings
 from fastcore_services.common.runtime.exits import NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress
@@ -39,6 +40,7 @@ def run(arguments: argparse.Namespace) -> int:
     settings, now = read_settings(arguments), now_ms()
     if settings.store is None and not arguments.unlock:
         raise CommandError("the destination is missing; pass --store postgresql://user@host/database", USAGE)
+    become_owner(settings.data)
     if directories.identify(settings.data) is None:
         raise CommandError(f"{settings.data}: no broker has stored data here; pass its directory as --data", NO_INPUT)
     try:

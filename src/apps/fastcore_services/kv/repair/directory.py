@@ -8,7 +8,6 @@ import contextlib
 import errno
 import itertools
 import json
-import os
 import re
 import shlex
 import shutil
@@ -118,6 +117,16 @@ def commit(path: Path, replaced: Iterable[str], prefix: str = BACKUP) -> Path:
     return path / backup
 
 
+def _read_manifest(file: Path) -> tuple[str, list[str]]:
+    """Return the names of the backup directory and of the replaced files. Raises RepairError if any is a path."""
+    with contextlib.suppress(ValueError, KeyError, TypeError):
+        manifest = json.loads(file.read_text())
+        backup, replaced = manifest["backup"], list(manifest["replaced"])
+        if all(re.fullmatch(r"\w[\w.-]*", name) for name in (backup, *replaced)):
+            return backup, replaced
+    raise RepairError(f"{PENDING}/{MANIFEST} is invalid: it must name only files in the data directory")
+
+
 def complete(path: Path) -> None:
     """Move the replaced files to the backup directory, and the repaired files from `repair.pending` into `path`.
 
@@ -125,10 +134,10 @@ def complete(path: Path) -> None:
     """
     pending = path / PENDING
     if (pending / MANIFEST).exists():
-        manifest = json.loads((pending / MANIFEST).read_text())
-        backup = path / manifest["backup"]
+        backup_name, replaced = _read_manifest(pending / MANIFEST)
+        backup = path / backup_name
         backup.mkdir(0o700, exist_ok=True)
-        for name in manifest["replaced"]:
+        for name in replaced:
             if name in PREALLOCATED:
                 (path / name).unlink(missing_ok=True)
             elif not (backup / name).exists():
@@ -138,12 +147,6 @@ def complete(path: Path) -> None:
         durable.remove(pending / MANIFEST)
     for file in list(pending.iterdir()):
         file.rename(path / file.name)
-    # When run as root, give the new files to the directory's owner, so that the node can open them.
-    if os.geteuid() == 0:
-        owner = path.stat()
-        files = [path / name for name in (*data_files(path), LOCK)]
-        for file in [*files, *path.glob(LEADERLESS), *(path / LEADERLESS).rglob("*")]:
-            os.chown(file, owner.st_uid, owner.st_gid, follow_symlinks=False)
     durable.sync(path)
     pending.rmdir()
     durable.sync(path)

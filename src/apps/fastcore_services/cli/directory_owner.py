@@ -1,0 +1,64 @@
+"""Makes root's offline commands run as the owner of the data directory that they open.
+
+Root would follow any link that the owner has placed in the directory, and would leave files that the service cannot
+open.
+"""
+
+import os
+import pwd
+import stat
+import sys
+from pathlib import Path
+
+from fastcore_services.common.runtime.exits import NO_PERMISSION, CommandError
+from fastcore_services.common.runtime.privileges import LINKS_MAX
+
+NO_GROUP = 65534
+
+
+def find_other_owner(path: str | Path) -> tuple[int, int] | None:
+    """Return the owner and group of `path`, or of its nearest existing parent, if root must switch to that user.
+
+    Raises CommandError if the path leads through a symbolic link of a user who does not own the target.
+    """
+    if os.geteuid() != 0:
+        return None
+    current, pending = Path("/"), list(Path(path).absolute().parts)
+    status, links = current.lstat(), list[tuple[Path, int]]()
+    while pending and len(links) <= LINKS_MAX:
+        step = Path(os.path.normpath(current / pending.pop(0)))
+        try:
+            found = step.lstat()
+            if stat.S_ISLNK(found.st_mode):
+                pending[:0] = step.readlink().parts
+                links.append((step, found.st_uid))
+            else:
+                current, status = step, found
+        except OSError:
+            break
+    for link, uid in links:
+        if uid not in (0, status.st_uid):
+            reason = f"the symbolic link {link} belongs to user {uid}, who does not own {current}"
+            raise CommandError(f"{path}: {reason}; check the link, and name its target instead", NO_PERMISSION)
+    return (status.st_uid, status.st_gid) if status.st_uid else None
+
+
+def become_owner(path: str | Path) -> None:
+    """Give up root permanently if the directory `path` belongs to another user. Raises CommandError."""
+    if (owner := find_other_owner(path)) is None:
+        return
+    uid, gid = owner
+    try:
+        entry = pwd.getpwuid(uid)
+    except KeyError:  # The users of containers often have no entry.
+        name, gid, groups = str(uid), gid or NO_GROUP, []
+    else:
+        name, gid, groups = entry.pw_name, gid or entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
+        os.environ["HOME"] = entry.pw_dir
+    try:
+        os.setgroups(groups)
+        os.setresgid(gid, gid, gid)
+        os.setresuid(uid, uid, uid)
+    except OSError as error:
+        raise CommandError(f"{path}: cannot switch to its owner {name}: {error.strerror}", NO_PERMISSION) from None
+    print(f"fastcore: running as user {name}, the owner of {path}", file=sys.stderr)

@@ -1,0 +1,100 @@
+"""Offline commands that root runs on another user's data directory have only that user's rights."""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from fastcore import lsm
+from fastcore._internal.kvserver import Node
+from fastcore.lsm.backup import backup
+from fastcore_services.cli.directory_owner import find_other_owner
+from fastcore_services.common.runtime.exits import CommandError
+from tests.support.unprivileged import NOBODY, home_directory, prepare_master
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+
+
+@pytest.fixture
+def home() -> Iterator[Path]:
+    with home_directory() as directory:
+        yield directory
+
+
+def run(*arguments: str | Path) -> "subprocess.CompletedProcess[str]":
+    command = [sys.executable, "-m", "fastcore_services.cli.main", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, preexec_fn=prepare_master, cwd="/", check=False)
+
+
+def give_away(directory: Path) -> None:
+    for path in directory, *directory.rglob("*"):
+        os.chown(path, NOBODY.pw_uid, NOBODY.pw_gid, follow_symlinks=False)
+
+
+def owners(directory: Path) -> set[int]:
+    return {path.lstat().st_uid for path in directory.rglob("*")}
+
+
+def create_kv_directory(home: Path) -> Path:
+    Node(home / "own", request_bytes=1 << 16, segment_bytes=1 << 20)
+    give_away(home / "own")
+    return home / "own"
+
+
+def test_kv_repair_does_not_give_away_linked_files(home: Path) -> None:
+    data = create_kv_directory(home)
+    (data / "repair.pending").mkdir()
+    (data / "available").symlink_to(home / "private")
+    give_away(data)
+    result = run("kv", "repair", "--data", data)
+    assert result.returncode == 0, result.stderr
+    assert owners(home / "private") == {0}
+
+
+@pytest.mark.full
+def test_kv_repair_rejects_a_manifest_that_names_files_outside_the_directory(home: Path) -> None:
+    data = create_kv_directory(home)
+    (data / "repair.pending").mkdir()
+    (data / "repair.pending/manifest.json").write_text(json.dumps({"backup": "b", "replaced": ["../private/secret"]}))
+    give_away(data)
+    assert "must name only files in the data directory" in run("kv", "repair", "--data", data).stderr
+
+
+@pytest.mark.full
+def test_kv_convert_writes_the_data_as_its_owner_and_the_settings_as_root(home: Path) -> None:
+    data = create_kv_directory(home)
+    result = run("kv", "convert", "--data", data, "--dir", home / "private/node")
+    assert result.returncode == 0, result.stderr
+    assert (owners(data), owners(home / "private")) == ({NOBODY.pw_uid}, {0})
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "command",
+    [
+        "store stats HOME/own/store",
+        "store restore HOME/own/backups HOME/own/new",
+        "tasks restore HOME/own/backups --data HOME/own/new",
+        "kv init --dir HOME/own/new",
+    ],
+)
+def test_command_creates_files_as_the_owner(home: Path, command: str) -> None:
+    with lsm.Store(home / "own/store", segment_bytes=1 << 20, ballast=False) as store:
+        store.keyspace("jobs").put(b"key", b"value")
+        backup(store, home / "own/backups")
+    give_away(home / "own")
+    result = run(*command.replace("HOME", str(home)).split())
+    assert result.returncode == 0 and "running as user nobody" in result.stderr, result.stderr
+    assert owners(home / "own") == {NOBODY.pw_uid}
+
+
+def test_link_to_a_directory_of_root_is_refused_unless_root_owns_the_link(home: Path) -> None:
+    (link := home / "own/data").symlink_to("../private")
+    assert find_other_owner(link) is None
+    give_away(home / "own")
+    with pytest.raises(CommandError, match="does not own"):
+        find_other_owner(link / "new")
