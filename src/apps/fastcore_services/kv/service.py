@@ -17,7 +17,7 @@ from fastcore._internal.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.control.history import History
-from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime import background, unsaved_data
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
@@ -31,6 +31,7 @@ from fastcore_services.kv.cluster.startup import client_address, create_runtime,
 from fastcore_services.kv.config import Flags, Kv
 from fastcore_services.kv.config.peer_tls import PeerTlsWatcher
 from fastcore_services.kv.control.app import create_app
+from fastcore_services.kv.control.local_client import LocalCommandError, execute
 from fastcore_services.kv.events import flush_events, forward_events
 from fastcore_services.kv.loading import reject_clients
 from fastcore_services.kv.metrics import CHARTED, NodeMetrics
@@ -42,6 +43,8 @@ log = logging.getLogger("fastcore.kv")
 WORKER_EXIT_SECONDS = 5.0  # An upper bound on the time that a drained worker needs to exit.
 HEARTBEAT_INTERVAL = 0.5
 """Seconds between worker heartbeats while the data loads, which may take longer than gunicorn's worker timeout."""
+SAVE_POLL_SECONDS = 0.1
+SAVE_TIMEOUT = 600.0  # Seconds after which a reload stops waiting for its snapshot, and is refused.
 
 
 class KvService:
@@ -57,7 +60,7 @@ class KvService:
         self.history: History | None = None
         self.draining = False
         self._peer_tls: PeerTlsWatcher | None = None
-        self._loggers: list[Any] = []
+        self._greenlets: list[Any] = []
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Load the data, start serving, and return the listeners that the node has taken over.
@@ -68,7 +71,7 @@ class KvService:
         clients = [sock for sock, address in assigned.items() if address in self.settings.listen]
         clustered = self.settings.is_clustered
         peers = [sock for sock, address in assigned.items() if clustered and address == self.settings.peer_listen]
-        self.metrics = worker.metrics
+        self.metrics, self._worker = worker.metrics, worker
         use_one_heap()
         tls = watched_context(self.settings.tls, worker.region)
         worker.tls = control_context(self.settings.control_tls, worker.region)
@@ -111,12 +114,33 @@ class KvService:
         for sock in clients:
             self.node.listen(sock, None if sock.family == socket.AF_UNIX else tls)
         self.history.start()
-        self._loggers = [
+        self._greenlets = [
             background.spawn(log_storage_errors, self.node, self.settings.data),
             background.spawn(log_disk_space, self.settings.data, self._is_disk_full),
             background.spawn(forward_events),
         ]
+        unsaved_data.set_at_risk(False)
+        if self.settings.write == "memory":
+            self._greenlets.append(background.spawn(self._serve_save_requests))
         return [*clients, *peers]
+
+    def save_data(self) -> bool:
+        """Write a snapshot while clients are being served, and return whether that succeeded."""
+        heartbeats = background.spawn(_send_heartbeats, self._worker)
+        try:
+            execute(self, "SAVE", timeout=SAVE_TIMEOUT)
+        except LocalCommandError as error:
+            log.error("cannot save the keys in %s before a reload: %s", self.settings.data, error)
+            return False
+        finally:
+            heartbeats.kill(block=False)
+        return True
+
+    def _serve_save_requests(self) -> None:
+        while True:
+            if unsaved_data.save_state() is unsaved_data.Save.REQUESTED:
+                unsaved_data.set_save_state(unsaved_data.Save.DONE if self.save_data() else unsaved_data.Save.FAILED)
+            gevent.sleep(SAVE_POLL_SECONDS)
 
     def _is_disk_full(self) -> bool:
         return self.node is not None and bool(self.node.stats()["full"])
@@ -139,6 +163,9 @@ class KvService:
     def drain(self) -> None:
         """Transfer the leadership of this node's Raft groups to other nodes, and then stop accepting clients."""
         self.draining = True
+        unsaved_data.set_at_risk(
+            self.settings.write == "memory"
+        )  # The master may kill this worker before it has saved.
         if self.cluster is not None:
             self.cluster.announce_leave()
         if self.node is not None:
@@ -156,7 +183,7 @@ class KvService:
         if self.history is not None:
             self.history.stop()
             self._statsd.stop()
-        gevent.killall(self._loggers, block=False)
+        gevent.killall(self._greenlets, block=False)
         if self.cluster is not None:
             self.cluster.stop()
         if self.node is not None:
@@ -164,6 +191,9 @@ class KvService:
                 self.node.stop()
             except OSError as error:
                 log.error("cannot close the data directory %s cleanly: %s", self.settings.data, error.strerror)
+                unsaved_data.set_at_risk(True)
+            else:
+                unsaved_data.set_at_risk(False)
         flush_events()
 
     def reopen_logs(self) -> None:

@@ -27,6 +27,7 @@ def plan(launch: Launch, settings: Kv) -> Plan:
         resources.log,
         values_of(settings, ["data"]),
         exclusive=True,
+        saves_before_reload=settings.write == "memory",
     )
 
 

@@ -9,6 +9,7 @@ import contextlib
 import logging
 import signal
 import sys
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -20,8 +21,9 @@ from gunicorn.sock import close_sockets
 from fastcore import logformat
 from fastcore.worker.logger import use_formatter
 from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.runtime import unsaved_data
 from fastcore_services.common.runtime.container_init import remove_stale_pid_file
-from fastcore_services.common.runtime.exits import UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.exits import FAILED, UNAVAILABLE, CommandError
 from fastcore_services.common.runtime.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
 from fastcore_services.common.runtime.shutdown_request import accept_shutdown_requests, is_shutdown_requested
@@ -47,6 +49,8 @@ class PendingReload:
     old_workers: set[int]
     new_workers: set[int] = field(default_factory=set)
     deferred_signals: set[int] = field(default_factory=set)
+    awaits_save: bool = False
+    """Whether the new workers have yet to be started, because the old worker is saving its data."""
 
 
 class _ReplacingPidfile(Pidfile):  # type: ignore[misc]
@@ -84,6 +88,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         remove_stale_pid_file(self.cfg.pidfile)
         if self.app.single_worker:
             accept_shutdown_requests()
+            unsaved_data.share_with_workers()
         try:
             super().start()
         except (OSError, RuntimeError) as error:
@@ -105,7 +110,13 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
 
     def halt(self, reason: str | None = None, exit_status: int = 0) -> None:
         if exit_status != self.WORKER_BOOT_ERROR:
-            super().halt(reason, exit_status)
+            try:
+                super().halt(reason, exit_status)
+            except SystemExit:
+                if exit_status or not unsaved_data.is_at_risk():
+                    raise
+            log.error("the worker stopped without writing all its data to disk")
+            sys.exit(FAILED)
         with contextlib.suppress(SystemExit, HaltServer):
             super().halt()
         sys.exit(UNAVAILABLE)
@@ -144,17 +155,39 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         old_workers = set(self.WORKERS) - self._draining
         pending = PendingReload(self.app.plan, self.cfg, self.num_workers, self.LISTENERS, self.pidfile, old_workers)
         self._pending = pending
-        try:
+        with self._rolling_back_on_error(pending):
             self._switch_plan(pending.plan)
-            for _ in range(self.num_workers):
-                pending.new_workers.add(self.spawn_worker())
+            if pending.plan.saves_before_reload:
+                pending.awaits_save = True
+                unsaved_data.set_save_state(unsaved_data.Save.REQUESTED)
+            else:
+                self._start_generation(pending)
+
+    @contextlib.contextmanager
+    def _rolling_back_on_error(self, pending: PendingReload) -> Iterator[None]:
+        try:
+            yield
         except Exception as error:
             if not isinstance(error, START_ERRORS):
                 log.exception("unexpected error in a reload")
             self._roll_back(pending, str(error))
-            return
+
+    def _start_generation(self, pending: PendingReload) -> None:
+        for _ in range(self.num_workers):
+            pending.new_workers.add(self.spawn_worker())
         if pending.plan.exclusive and self.app.plan.exclusive:
-            self._drain(old_workers)
+            self._drain(pending.old_workers)
+
+    def _continue_after_save(self, pending: PendingReload) -> None:
+        """Start the new workers if the old worker has saved its data or has exited. Roll back if it failed to save."""
+        state = unsaved_data.save_state()
+        if state is unsaved_data.Save.FAILED:
+            self._roll_back(pending, unsaved_data.SAVE_FAILED)
+        elif state is unsaved_data.Save.DONE or not pending.old_workers & self.WORKERS.keys():
+            pending.awaits_save = False
+            unsaved_data.set_save_state(unsaved_data.Save.DONE)
+            with self._rolling_back_on_error(pending):
+                self._start_generation(pending)
 
     def reap_workers(self) -> None:
         """Reap exited workers. A worker that fails to boot during a reload does not shut down the master."""
@@ -176,6 +209,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         has exited. While they are still starting, this method does nothing.
         """
         if is_shutdown_requested():
+            return
+        if self._pending and self._pending.awaits_save:
+            self._continue_after_save(self._pending)
             return
         if pending := self._pending:
             if not pending.new_workers <= self.WORKERS.keys():

@@ -56,6 +56,10 @@ class Plan:
     """Whether the worker locks a data directory. If so, a reload must stop the old worker before the new one can
     start.
     """
+    saves_before_reload: bool = False
+    """Whether the worker has data only in memory. If so, a reload is refused unless the worker can save it first, and
+    the service must have the method `save_data`, which returns whether that succeeded.
+    """
     on_commit: Callable[[], None] = _ignore
     """Called when a reload to this plan has succeeded. May raise InvalidSettingsError."""
     on_refusal: Callable[[str], None] = _ignore

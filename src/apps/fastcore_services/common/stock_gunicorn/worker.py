@@ -4,6 +4,7 @@ import contextlib
 import fcntl
 import logging
 import os
+import signal
 import socket
 import sys
 import time
@@ -22,7 +23,7 @@ from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore.worker.logger import Logger, use_formatter
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime import background, process_log
+from fastcore_services.common.runtime import background, process_log, unsaved_data
 from fastcore_services.common.runtime.exits import CommandError
 from fastcore_services.common.runtime.listeners import bound_address, is_listening
 from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, LogSettings
@@ -341,12 +342,19 @@ class StockWorker(FastcoreWorker):
     def _await_refusal(self) -> bool:
         """Wait for the outcome of a reload. Return True if it failed, in which case this old worker keeps serving."""
         successors = self._find_successors()
+        service: Any = self.service
+        must_stay = bool(successors) and self._state.load_plan().saves_before_reload and not service.save_data()
         while True:
             is_starting = any(is_alive(pid) and not self._is_new_master(pid) for pid in successors)
             if not is_alive(self._store_pid):
                 self._refresh_state()
             try:
                 with self._edit_state() as state:
+                    if must_stay and state.pending_plan and self.pid in state.previous_workers:
+                        for pid in state.workers:  # The new worker is waiting for the data directory.
+                            with contextlib.suppress(ProcessLookupError):
+                                os.kill(pid, signal.SIGTERM)
+                        state.roll_back(unsaved_data.SAVE_FAILED)
                     if (is_refused := self._check_refusal(state, is_starting)) is not None:
                         return is_refused
             except OSError:

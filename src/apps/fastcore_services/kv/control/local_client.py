@@ -21,7 +21,7 @@ class LocalCommandError(Exception):
     """The local node did not respond, or returned an error."""
 
 
-def execute(service: ServiceState, *command: str | bytes | int) -> Any:
+def execute(service: ServiceState, *command: str | bytes | int, timeout: float = TIMEOUT) -> Any:
     """Run a command on a new connection and return the reply, with strings decoded. Raises LocalCommandError."""
     if service.node is None or service.draining:
         raise LocalCommandError("cannot run the command while the node is starting or shutting down")
@@ -31,7 +31,7 @@ def execute(service: ServiceState, *command: str | bytes | int) -> Any:
     try:
         # Connect through a socket pair, which needs neither a TLS client certificate nor an ACL user.
         node, server_side = socket.socketpair()
-        with gevent.Timeout(TIMEOUT), node, server_side:
+        with gevent.Timeout(timeout), node, server_side:
             service.node.add_client(server_side)
             node.sendall(pack_many([*commands, command]))
             for _ in (*commands, command):
