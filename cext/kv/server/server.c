@@ -33,6 +33,9 @@
 #define OUT_RETAINED_BYTES (1u << 20)
 #define KEEPALIVE_S 300 /* The same as the Redis default. */
 #define WAITING_BYTES_MAX (16u << 20)
+/* On a full disk, the pause between snapshots is this long, plus the time to write the last one at this rate. */
+#define FULL_DISK_PAUSE_MS 1000u
+#define FULL_DISK_BYTES_PER_MS 10000u
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
@@ -360,7 +363,7 @@ void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)
 
 /* --- housekeeping ------------------------------------------------------------------------------------------------- */
 
-static bool is_snapshot_due(const shard *sh)
+static bool is_snapshot_due(const shard *sh, bool disk_full)
 {
     const server *s = sh->s;
     uint64_t since = sh->applied_bytes - sh->applied_bytes_at_snapshot;
@@ -368,6 +371,11 @@ static bool is_snapshot_due(const shard *sh)
         return false;
     if (!sh->log)
         return fc_loop_now_ms(s->loop) >= s->last_snapshot_ms + s->settings.snapshot_interval_ms;
+    /* Only a snapshot lets the log release its space, and a log on a full disk cannot grow to the usual threshold. */
+    if (disk_full && since &&
+        fc_loop_now_ms(s->loop) >=
+            s->last_snapshot_ms + FULL_DISK_PAUSE_MS + sh->snapshot.bytes / FULL_DISK_BYTES_PER_MS)
+        return true;
     return since >= s->settings.snapshot_log_bytes / s->shards_end && since >= sh->snapshot.bytes;
 }
 
@@ -376,10 +384,12 @@ static void start_next_snapshot(server *s)
 {
     if (fc_monotonic_ns() / FC_NS_PER_MS < s->snapshot_retry_ms)
         return;
+    fc_wal_report log;
+    fc_kvserver_log_report(s, &log);
     for (uint32_t i = 0; i < s->shards_end && !s->snapshot_writer; i++) {
         shard *sh = s->shards[s->next_snapshot_shard++ % s->shards_end];
         if (!sh || (s->host && !sh->replica.group) || sh->diverged || sh->error == -EILSEQ ||
-            !(sh->snapshot_requested || is_snapshot_due(sh)))
+            !(sh->snapshot_requested || is_snapshot_due(sh, log.full)))
             continue;
         sh->snapshot_requested = !shard_is_committed(sh);
         if (sh->snapshot_requested)

@@ -21,12 +21,17 @@
 
 #define BLOCK_BYTES (256u << 10)
 #define TEMP_NAME "unfinished.copy~"
-#define RETRY_MS 1000u /* Delay before a failed snapshot is retried. The usual cause is a full disk. */
+/* A failed snapshot is retried after RETRY_MS plus RETRY_FACTOR times its duration, but within RETRY_MAX_MS. The usual
+ * cause is a full disk, and each attempt occupies the remaining space while it runs. */
+#define RETRY_MS 1000u
+#define RETRY_FACTOR 10u
+#define RETRY_MAX_MS 60000u
 
 struct snapshot_writer {
     shard *sh;
     snapshot_header header;
     uint64_t applied_bytes; /* Total size of the log entries that had been applied when the snapshot started. */
+    uint64_t started_ms;
     fc_file *file;
     fc_grow block; /* The current block, including its header. */
     uint32_t crc;
@@ -190,6 +195,7 @@ static snapshot_writer *new_writer(shard *sh)
         return NULL;
     }
     w->sh = sh;
+    w->started_ms = fc_monotonic_ns() / FC_NS_PER_MS;
     w->header = (snapshot_header){.clock_ms = sh->written_ms,
                                   .applied = sh->applied,
                                   .position = s->host ? raft.index : sh->committed,
@@ -223,7 +229,9 @@ static int finish_writer(snapshot_writer *w)
         s->snapshot_failures++;
         /* Retry the failed snapshot later. Raft may be waiting for it, and requests it only once. */
         sh->snapshot_requested = true;
-        s->snapshot_retry_ms = fc_monotonic_ns() / FC_NS_PER_MS + RETRY_MS;
+        uint64_t now_ms = fc_monotonic_ns() / FC_NS_PER_MS;
+        uint64_t delay_ms = RETRY_MS + RETRY_FACTOR * (now_ms - w->started_ms);
+        s->snapshot_retry_ms = now_ms + (delay_ms < RETRY_MAX_MS ? delay_ms : RETRY_MAX_MS);
     }
     free_writer(w);
     return error;

@@ -1,4 +1,4 @@
-/* Moves leadership away from this node when its disk stalls or fails. */
+/* Moves leadership away from this node when its disk stalls or fails, and detects groups that full disks block. */
 #include "internal.h"
 
 /* A leader whose disk stalls transfers leadership only after it has led for at least TENURE * stall_ms milliseconds. */
@@ -51,4 +51,32 @@ void raft_health_tick(host *h)
             if (g->saves && has_tenure(g))
                 raft_group_try_transfer(g, fc_raft_status_of(g->r).durable_index + 1);
         }
+}
+
+static bool lacks_space_among(const group *g, uint32_t role)
+{
+    const fc_raft_members *members = fc_raft_members_of(g->r);
+    uint32_t voters = 0, full = 0, usable = 0;
+    for (uint32_t i = 0; i < members->len; i++) {
+        if (!(members->all[i].role & role))
+            continue;
+        const peer *p = raft_id_map_find(&g->h->peers, members->all[i].id);
+        voters++;
+        full += p && p->full;
+        usable += members->all[i].id == g->h->o.id || (p && p->connected && !p->full);
+    }
+    return full && 2 * usable <= voters;
+}
+
+bool raft_health_quorum_lacks_space(const group *g)
+{
+    return lacks_space_among(g, FC_RAFT_VOTER) || lacks_space_among(g, FC_RAFT_OLD_VOTER);
+}
+
+bool raft_health_is_out_of_space(const group *g)
+{
+    if (!g->h->full || !g->h->journal.backlog.len)
+        return false;
+    fc_raft_status s = fc_raft_status_of(g->r);
+    return s.durable_index < s.last_log_index;
 }

@@ -86,6 +86,10 @@ static bool on_messages(peer *p, fc_slice content)
         group *g = raft_id_map_find(&h->groups, header[0]);
         if (!g || g->failed || m.kind == FC_RAFT_INSTALL_SNAPSHOT || group_excludes(g, p->id))
             continue;
+        /* A member that cannot store its log acts as if it were down. If it still answered heartbeats, a leader that
+         * depends on it would stay in office without committing anything, and clients would wait indefinitely. */
+        if (raft_health_is_out_of_space(g))
+            continue;
         if (fc_raft_step(g->r, now_ms, &m) == FC_RAFT_EFORMAT)
             return false;
         raft_group_schedule(g);

@@ -110,14 +110,17 @@ static void send_messages(group *g)
 }
 
 /* Compact the log up to the latest snapshot, but keep retained_bytes so that slightly lagging followers can catch
- * up. */
+ * up. On a full disk, keep nothing. */
 static void compact(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);
     uint64_t upto = g->compact_index < s.durable_index ? g->compact_index : s.durable_index, kept = 0;
     if (upto <= s.snapshot_index)
         return;
-    while (upto > s.snapshot_index && (kept += fc_raft_entry_at(g->r, upto).n + ENTRY_EXTRA) <= g->h->o.retained_bytes)
+    fc_wal_report log;
+    fc_wal_get_report(g->h->journal.wal, &log);
+    uint64_t retained_bytes = log.full ? 0 : g->h->o.retained_bytes;
+    while (upto > s.snapshot_index && (kept += fc_raft_entry_at(g->r, upto).n + ENTRY_EXTRA) <= retained_bytes)
         upto--;
     g->compact_index = 0; /* Compact only once per snapshot. */
     fc_raft_compact(g->r, upto);
@@ -329,7 +332,7 @@ int fc_raft_group_propose(group *g, const char *p, size_t n, uint32_t flags, uin
     /* An entry that the WAL cannot take would hold up all later records until disk space is freed. */
     bool fits = fc_wal_has_space(h->journal.wal, n + 2 * SAVE_HEAD);
     h->full |= !fits;
-    if (!fits || (!(flags & FC_RAFT_URGENT) && h->full))
+    if (!fits || (!(flags & FC_RAFT_URGENT) && (h->full || raft_health_quorum_lacks_space(g))))
         return -ENOSPC;
     int64_t rc = fc_raft_propose(g->r, p, n, flags & FC_RAFT_UNSYNCED);
     if (rc < 0)

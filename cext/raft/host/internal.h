@@ -213,6 +213,9 @@ enum {
     FRAME_SNAPSHOT_CHUNK, /* Snapshot data: group, index, offset, last-chunk flag, bytes. */
     FRAME_APPLICATION,    /* Opaque payload from fc_raft_host_send. */
 };
+/* No group has number 0. A FRAME_SNAPSHOT_ACK for it reports, in place of the index, whether the sender's disk is full.
+ * Earlier releases ignore that frame, whereas a new frame kind would make them close the connection. */
+#define DISK_STATUS_GROUP 0u
 #define FRAME_HEAD 9u
 #define FRAME_MAX (64u << 20)
 
@@ -289,6 +292,8 @@ struct peer {
     link_t *link;
     bool connected;
     bool dropped;
+    bool full;           /* The peer has reported on this connection that its disk is full. */
+    bool announced_full; /* The value of host.full that was last sent on this connection. */
     uint64_t since_ms;
     uint32_t backoff_ms;
     fc_timer retry;
@@ -346,6 +351,10 @@ void raft_rollback_end(group *g); /* Close the snapshot that a rollback was read
 
 void raft_health_tick(host *h);
 void raft_health_failed(host *h, int error);
+/* Return whether full disks leave the group without a quorum of connected voters that have free space. */
+bool raft_health_quorum_lacks_space(const group *g);
+/* Return whether the group has entries that this node cannot store, because even its reserved space is used up. */
+bool raft_health_is_out_of_space(const group *g);
 
 /* --- host.c ------------------------------------------------------------------------------------------------------- */
 

@@ -82,7 +82,7 @@ void raft_peer_disconnected(peer *p)
     host *h = p->h;
     if (!p->connected)
         return;
-    p->connected = false;
+    p->connected = p->full = p->announced_full = false;
     p->since_ms = now_of(h);
     h->stats.connected--;
     p->out.len = 0;
@@ -173,8 +173,18 @@ void fc_raft_host_send(host *h, uint64_t to, fc_slice text)
     }
 }
 
+/* Report a change of this node's disk status. The report precedes the acknowledgement of the first entry in the WAL's
+ * reserved space, so the leader can stop accepting writes before that space is used up. */
+static void announce_disk_status(peer *p)
+{
+    if (p->connected && p->announced_full != p->h->full &&
+        raft_peer_write(p, FRAME_SNAPSHOT_ACK, (uint64_t[]){DISK_STATUS_GROUP, p->h->full, 0}, 3, (fc_slice){"", 0}))
+        p->announced_full = p->h->full;
+}
+
 void raft_peer_flush(peer *p)
 {
+    announce_disk_status(p);
     end_messages(p);
     if (!p->connected || !p->out.len)
         return;

@@ -115,7 +115,7 @@ class Host:
         self.leaderless_nodes = set(nodes)
 
     def stats(self) -> dict[str, int]:
-        return {"leaderless_keys": 0}
+        return {"leaderless_keys": 0, "full": 0}
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
         raise AssertionError("simulated entries can always be applied")

@@ -36,8 +36,10 @@ static bool save_must_wait(client *c, const fc_slice *args)
     (void)args;
     FOR_SHARDS (s, sh)
         sh->snapshot_requested |= !c->saving;
-    if (!c->saving)
+    if (!c->saving) {
         c->snapshot_failures = s->snapshot_failures;
+        s->snapshot_retry_ms = 0; /* Only automatic retries back off. */
+    }
     c->saving = true;
     if (kvs_snapshot_failed_for(c))
         return false;

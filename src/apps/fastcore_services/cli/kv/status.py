@@ -27,8 +27,9 @@ EXAMPLES = """\
 lag: log entries that the node has not applied yet. A learner is receiving the data and does not vote yet. In sharded
 mode, leads: groups that the node leads. replicas: groups that it stores.
 
-The exit status is 0 if the cluster is healthy, 1 if it is degraded or unavailable (a node is down, a replica lags, is
-missing or has diverged, or a group has no leader), and 69 if the node does not respond. Warnings do not change it."""
+The exit status is 0 if the cluster is healthy, 1 if it is degraded or unavailable (a node is down, a disk is full, a
+replica lags, is missing or has diverged, or a group has no leader), and 69 if the node does not respond. Warnings do
+not change it."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:

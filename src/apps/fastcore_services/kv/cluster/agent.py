@@ -274,9 +274,9 @@ class Agent:
             return IDLE_INTERVAL
         pending = pending_skips(self.cluster, self.record.unappliable)
         replicas, led_groups = self._replicas.reconcile(self.cluster, closed={number for number, _, _ in pending})
-        self._broadcast_status(
-            NodeStatus(self.cluster.epoch, "", replicas, led_groups, self._host.stats()["leaderless_keys"], pending)
-        )
+        stats = self._host.stats()
+        status = NodeStatus(self.cluster.epoch, "", replicas, led_groups, stats["leaderless_keys"], pending)
+        self._broadcast_status(replace(status, disk_full=bool(stats["full"])))
         self.checksums.tick(self.cluster, self.me.id, self.status_table.statuses(now), now)
         self._ensure_registered(self.cluster)
         self._confirm_metadata()

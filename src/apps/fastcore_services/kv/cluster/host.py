@@ -93,7 +93,8 @@ class Host(Protocol):
     def stats(self) -> Mapping[str, int]:
         """Return the server's counters and gauges by name.
 
-        They must include `leaderless_keys`, the number of local keys that are replicated by quorum instead of by Raft.
+        They must include `leaderless_keys`, the number of local keys that are replicated by quorum instead of by Raft,
+        and `full`, which is true if the disk is full.
         """
 
     def groups(self) -> list[GroupState]:

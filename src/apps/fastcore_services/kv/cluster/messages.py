@@ -58,6 +58,7 @@ class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
     """The sender's wall clock, in seconds since 1970."""
     ahead: dict[int, float] = {}
     """The nodes whose clocks are ahead of the sender's, with the difference in seconds."""
+    disk_full: bool = False
 
 
 class MetadataUpdate(Struct, frozen=True, tag=2, array_like=True):

@@ -49,6 +49,8 @@ class NodeView(Struct, frozen=True):
     """The number of leaderless (quorum-replicated) keys on the node. Some of them may exist only on this node."""
     clock_offset: float = 0.0
     """Seconds by which the node's clock is ahead of the cluster's median; negative if it is behind."""
+    disk_full: bool = False
+    """Whether the node's disk has no space for another segment of the log."""
 
 
 class GroupView(Struct, frozen=True):
@@ -224,6 +226,7 @@ def _node(
         member.profile.stalled if member else False,
         status.leaderless_keys,
         clock_offset,
+        status.disk_full,
     )
 
 

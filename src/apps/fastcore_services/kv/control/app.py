@@ -84,6 +84,7 @@ class Plane:
             *([error] if error else []),
             *(["the node is read-only because the log cannot be written"] if has_failed(stats) else []),
             *([NO_LEADER if self.settings.is_replicated else NO_GROUP_LEADER] if lacks_leader else []),
+            *(["the disk is full"] if lacks_leader and stats["full"] else []),
         ]
 
     def status(self) -> dict[str, Any]:

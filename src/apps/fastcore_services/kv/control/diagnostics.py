@@ -38,7 +38,7 @@ def diagnose_node(stats: Mapping[str, int]) -> Iterator[Diagnostic]:
     elif stats["full"]:
         yield Diagnostic(
             "The disk is full: this node will soon reject all writes except deletions.",
-            "Free disk space; writes then resume without a restart. Deleting keys does not free a full disk.",
+            "Free disk space; writes then resume without a restart. Deleting keys helps only if a snapshot fits.",
             True,
         )
     if stats["snapshot_error"]:
@@ -78,6 +78,12 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
     yield from _check_leaders(cluster)
     yield from _check_checksums(cluster.groups)
     yield from _check_liveness(cluster)
+    if nodes := [node for node in cluster.nodes if node.disk_full]:
+        yield Diagnostic(
+            f"{_names(nodes)} {_conjugate('has', nodes)} a full disk. Writes need a majority of replicas with space.",
+            "Free disk space, and do not stop another node until then. No restart is needed.",
+            degraded=True,
+        )
     if groups := find_degraded_groups(cluster):
         yield Diagnostic(
             "A replica is down, lagging or missing."

@@ -1,0 +1,151 @@
+"""Reloads, shutdowns, replication and snapshots on full disks."""
+
+import contextlib
+import signal
+import urllib.error
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from fastcore_services.cli.kv.node_directory import bootstrap_nodes
+from fastcore_services.cli.main import main
+from tests.support.kv.cluster import KvCluster, single_node_cluster
+from tests.support.kv.process import KvProcess
+from tests.support.ports import free_ports
+from tests.support.small_disk import SmallDisk
+from tests.support.stock_gunicorn import StockGunicorn
+from tests.support.waiting import eventually
+
+SMALL = "limits: {request: 64KB, segment: 1MB}\n"
+VALUE = "x" * 10_000
+REFUSAL = "cannot save its data"
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[SmallDisk]:
+    with SmallDisk(tmp_path / "disk", 8 << 20) as small:
+        yield small
+
+
+def write_until_full(client: "redis.Redis") -> None:
+    with pytest.raises(redis.ResponseError, match="disk is full"):
+        for number in range(10_000):
+            client.set(str(number), VALUE)
+
+
+def accepts_writes(node: KvProcess) -> bool:
+    with node.client() as client, contextlib.suppress(redis.RedisError):
+        return bool(client.set("probe", VALUE))
+    return False
+
+
+def is_ready(node: KvProcess) -> bool:
+    with contextlib.suppress(urllib.error.HTTPError):
+        return bool(node.get("/readyz"))
+    return False
+
+
+def test_unsaved_keys_refuse_a_reload_and_fail_a_shutdown(tmp_path: Path, disk: SmallDisk) -> None:
+    node = KvProcess(tmp_path, SMALL + "write: memory\n", data=disk.path)
+    try:
+        with node.client() as client:
+            client.set("first", VALUE)
+            disk.fill()
+            node.process.send_signal(signal.SIGHUP)
+            eventually(lambda: REFUSAL in node.log_text(), "the refusal")
+            assert client.get("first") == VALUE
+        disk.free()
+        node.process.send_signal(signal.SIGHUP)
+        node.wait_for_line("reload complete")
+        with node.client() as client:
+            assert client.get("first") == VALUE
+            client.set("second", VALUE)
+        disk.fill()
+        assert node.terminate() == 1
+    finally:
+        node.kill()
+
+
+@pytest.mark.full
+def test_unsaved_keys_refuse_a_reload_of_stock_gunicorn(tmp_path: Path, disk: SmallDisk) -> None:
+    node = KvProcess(tmp_path, SMALL + "write: memory\n", data=disk.path, start=False)
+    server = StockGunicorn("kv", node.file, node.control, ["--preload", "-b", f"127.0.0.1:{node.control}"])
+    try:
+        with node.client() as client:
+            client.set("key", VALUE)
+            disk.fill()
+            server.refuse_reload(REFUSAL)
+            assert client.get("key") == VALUE
+        disk.free()
+        server.reload()
+        with node.client() as client:
+            assert client.get("key") == VALUE
+    finally:
+        server.kill()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("clustered", [False, True], ids=["standalone", "cluster"])
+def test_flushall_frees_a_full_disk(tmp_path: Path, disk: SmallDisk, clustered: bool) -> None:
+    cluster = (
+        single_node_cluster(disk.path, *free_ports(1)) + "peer_secret: a secret of all nodes\n" if clustered else ""
+    )
+    (reserve := disk.path.with_name("reserve")).write_bytes(bytes(16_000))  # Space for the empty snapshot.
+    node = KvProcess(tmp_path, SMALL + cluster, data=disk.path)
+    try:
+        with node.client() as client:
+            write_until_full(client)
+            client.flushall()
+            reserve.unlink()
+        eventually(lambda: sum(file.stat().st_size for file in disk.path.glob("*.wal")) < 4 << 20, "a shorter log")
+        eventually(lambda: accepts_writes(node), "a write")
+    finally:
+        node.kill()
+
+
+@pytest.mark.full
+def test_full_followers_cause_errors_instead_of_hanging_clients(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with contextlib.ExitStack() as stack:
+        cluster, disks = KvCluster(tmp_path, settings=SMALL, replicated=True, start=False), {}
+        for number, node in cluster.nodes.items():
+            disks[node] = stack.enter_context(SmallDisk(tmp_path / f"disk-{number}", 32 << 20))
+            node.file.write_text(node.file.read_text().replace(str(node.data), str(disks[node].path)))
+        bootstrap_nodes([node.file for node in disks])
+        cluster.launch()
+        stack.callback(cluster.kill)
+        eventually(lambda: all(node.ready() for node in disks), "the cluster is ready")
+        cluster.wait_until_balanced()
+        leader, (first, second) = cluster.leader(), cluster.followers()
+        client = stack.enter_context(leader.client())
+        client.mset({"kept": 1, "deleted": 1})
+
+        # Without a quorum that has space, the cluster behaves like one node with a full disk.
+        disks[first].fill()
+        disks[second].fill()
+        write_until_full(client)
+        assert client.delete("deleted") == 1
+        for node in disks:
+            with node.client() as reader:
+                assert reader.get("kept") == "1" and is_ready(node)
+            assert not accepts_writes(node)
+        eventually(lambda: sum(node["disk_full"] for node in leader.get("/cluster")["nodes"]) == 2, "the reports")
+        assert main(["kv", "status", "-c", str(leader.file)]) == 1
+        assert "have a full disk" in capsys.readouterr().out
+
+        # A follower that has used up its reserved space counts as down.
+        disks[second].free()
+        eventually(lambda: accepts_writes(leader), "a write")
+        for number in range(100):
+            client.set(str(number), VALUE)
+        eventually(lambda: not is_ready(first), "the full follower is not ready")
+        second.kill()
+        with pytest.raises((redis.ResponseError, redis.ConnectionError)):
+            client.set("lost", VALUE)
+        assert not is_ready(leader)
+
+        disks[first].free()
+        eventually(lambda: accepts_writes(first), "a write")
