@@ -113,7 +113,7 @@ typedef struct fc_limit_use {
     uint64_t charged_ns; /* When the rate limit was charged, by the clock of Redis if `allowance` is set. */
     bool charged;
     bool overflowed; /* The request was counted in the limit's `overflow` table. */
-    bool allowance; /* The request's cost was deducted from the quota that this machine has leased from Redis. */
+    bool allowance;  /* The request's cost was deducted from the quota that this machine has leased from Redis. */
     /* This distributed limit has already admitted or rejected the request (see `result`), so it must not be checked a
      * second time. */
     bool decided;
