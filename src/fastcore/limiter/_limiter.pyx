@@ -10,7 +10,7 @@ from cpython.float cimport PyFloat_FromDouble
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memset
 from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_PRIVATE, PROT_READ, PROT_WRITE, mmap, munmap
 
 from fastcore._internal.cbase cimport fc_monotonic_ns
@@ -509,6 +509,7 @@ cdef class RateLimiter:
 
 cdef int describe_request(RateLimiter limiter, fc_limiter_limit *limit, key, uint64_t cost,
                           bint explicit_time) except -1:
+    memset(limit, 0, sizeof(fc_limiter_limit))
     limit.limiter = &limiter.table
     limit.quota = &limiter.explicit_gcra if explicit_time else &limiter.monotonic_gcra
     limit.windows = &limiter.windows if limiter.windows.head != NULL else NULL
