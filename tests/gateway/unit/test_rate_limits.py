@@ -45,7 +45,8 @@ def problems(limits: str, more: str = "") -> list[str]:
 def test_rate_limit_settings_are_converted_to_limit_objects_and_assigned_to_routes() -> None:
     settings = load(ROUTES).settings
     assert settings is not None
-    assert settings.rate_limits["one"].limit("one") == Limit("one", rate=100, period=60, burst=20, by=("ip",))
+    one = settings.rate_limits["one"].limit("one")
+    assert one == Limit("one", rate=100, period=60, burst=20, by=("ip",), on_table_full="admit")
     two = settings.rate_limits["two"].limit("two")
     assert two == Limit("two", max_concurrent=10, by=("user", "header:x-api-key"))
     assert [limits_of(settings, route) for route in settings.routes] == [("one",), ("two", "one"), ()]
