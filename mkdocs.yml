@@ -228,6 +228,7 @@ nav:
       - deployment/wheels.md
       - deployment/checklist.md
       - deployment/sizing.md
+      - deployment/scaling.md
       - Runbooks:
           - deployment/runbooks/index.md
           - deployment/runbooks/gateway.md
@@ -251,5 +252,6 @@ nav:
       - shared-memory.md
       - testing.md
       - benchmarks.md
+      - performance-limits.md
       - profiling.md
       - dependencies.md
