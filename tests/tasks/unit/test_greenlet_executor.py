@@ -44,6 +44,9 @@ class FakeStore:
     def report(self, worker: str, report: Report, now: int) -> None:
         self.released += report.released
 
+    def is_blocked(self) -> bool:
+        return False
+
     def next_at(self) -> None:
         return None
 

@@ -382,8 +382,9 @@ def test_renewed_certificate_is_reloaded_and_invalid_key_is_ignored(
     assert serial(pki) == second
     assert eventually(lambda: gateway.metrics()["tls_reload_failing"] == 1)
     pki.issue("server", "api.test")
-    gateway.wait_log("reloaded the certificates", times=2)
-    assert serial(pki) != second
+    # Counting log lines would not work: a renewal is loaded twice if the watcher polls between its two files.
+    assert eventually(lambda: serial(pki) != second)
+    assert eventually(lambda: gateway.metrics()["tls_reload_failing"] == 0)
     gateway.process.send_signal(signal.SIGHUP)  # TLS must also work after a full reload.
     assert eventually(lambda: serial(pki))
 
