@@ -181,16 +181,34 @@ static memory_change unapplied_change(shard *sh)
     return total;
 }
 
+/* Frees a record by merging the two neighbours with the fewest bytes. A record counts in full until its last entry is
+ * applied, so a large one would count applied writes twice, and keys would be evicted although memory is free. */
+static void merge_smallest_changes(shard_eviction *e)
+{
+    memory_change *smallest = e->changes;
+    uint64_t fewest = UINT64_MAX;
+    for (memory_change *c = e->changes; c + 1 < e->changes + e->count; c++) {
+        uint64_t bytes = c[0].added + c[0].freed + c[1].added + c[1].freed;
+        if (bytes < fewest) {
+            smallest = c;
+            fewest = bytes;
+        }
+    }
+    smallest[1].added += smallest->added;
+    smallest[1].freed += smallest->freed;
+    e->count--;
+    memmove(smallest, smallest + 1, (size_t)(e->changes + e->count - smallest) * sizeof *smallest);
+}
+
 void kvs_eviction_on_proposed(shard *sh, const batch *b)
 {
     shard_eviction *e = &sh->eviction;
     if (!b->entry.len || !(b->grows || b->evicted_bytes))
         return;
     unapplied_change(sh);
-    if (e->count < FC_ARRAY_LEN(e->changes))
-        e->changes[e->count++] = (memory_change){0};
-    memory_change *last = &e->changes[e->count - 1];
-    *last = (memory_change){b->position, last->added + growth_of(b), last->freed + b->evicted_bytes};
+    if (e->count == FC_ARRAY_LEN(e->changes))
+        merge_smallest_changes(e);
+    e->changes[e->count++] = (memory_change){b->position, growth_of(b), b->evicted_bytes};
     kvs_reclaim_soon(sh->s); /* The estimate may prove too low. */
 }
 

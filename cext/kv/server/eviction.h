@@ -10,7 +10,7 @@ typedef struct memory_change {
 } memory_change;
 
 typedef struct shard_eviction {
-    memory_change changes[16]; /* Entries that are proposed but not applied yet, oldest first. */
+    memory_change changes[64]; /* Entries that are proposed but not applied yet, oldest first. */
     uint32_t count;
     bool exhausted; /* The last search found no key to evict. */
 } shard_eviction;

@@ -112,6 +112,17 @@ def test_pipelined_copies_of_a_new_value_stay_near_the_limit(client: redis.Redis
     assert max(pipeline.execute()[2::2]) <= LIMIT // size + 2
 
 
+def test_nothing_is_evicted_while_many_writes_that_fit_wait_for_the_log(client: redis.Redis) -> None:
+    keys = names("key", 410)
+    connection = client.connection_pool.get_connection()
+    for _ in range(30):
+        client.flushall()
+        for key in keys:  # Each write tends to become a log entry of its own.
+            connection.send_command("SET", key, VALUE)
+        assert all(connection.read_response() for _ in keys)
+        assert client.dbsize() == len(keys)
+
+
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
 def test_keys_that_are_read_outlive_those_that_are_not(client: redis.Redis, policy: str) -> None:
     client.config_set("maxmemory-policy", policy)
