@@ -1,5 +1,6 @@
 """Libraries, tools and services identify a directory of another format in their error, and leave it unchanged."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -50,6 +51,7 @@ def make_postgresql(directory: Path) -> None:
     created = make_directory_for(user, "postgres")
     subprocess.run([binary("initdb"), "--no-sync", created], check=True, capture_output=True, cwd="/", **run_as(user))
     shutil.move(created, directory)
+    os.chown(directory, os.getuid(), os.getgid())  # Otherwise main() would switch pytest to the directory's owner.
 
 
 def make_kv(directory: Path) -> None:
