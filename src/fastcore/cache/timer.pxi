@@ -11,7 +11,6 @@ cdef double COARSE_LAG = 4 * coarse_tick()
 
 
 @cython.final
-@cython.internal
 @cython.freelist(8)
 cdef class _FrozenTime:
     pass
