@@ -19,9 +19,14 @@ def create_secrets(directory: Path) -> dict[str, str]:
     return dict(line.split("=") for line in (directory / ".env").read_text().splitlines())
 
 
+def install_compose() -> str:
+    """Return the path of docker-compose. The first call may download it."""
+    return conda.program("docker-compose", "5.5.1")
+
+
 def compose_config(file: Path, env_file: Path) -> subprocess.CompletedProcess[str]:
     """Validate a Compose file. The output is the project as JSON, with variables, anchors and paths resolved."""
-    command = [conda.program("docker-compose", "5.5.1"), "-f", file, "--env-file", env_file, "config", "--format=json"]
+    command = [install_compose(), "-f", file, "--env-file", env_file, "config", "--format=json"]
     return subprocess.run(command, capture_output=True, text=True, env={"PATH": os.environ["PATH"]})
 
 

@@ -29,6 +29,7 @@ import pytest
 import redis
 
 from tests.support.compose.orders import OrderResult, Orders
+from tests.support.compose.project import install_compose
 from tests.support.compose.runner import Deployment
 from tests.support.contracts.monitoring import SERVICES
 from tests.support.namespaces import UNSHARE
@@ -274,6 +275,7 @@ def run_high_availability(scenario: Scenario, seconds: float) -> None:
 
 def run(name: str, directory: Path, seed: int, seconds: float) -> Result:
     """Run the scenario of the project `name` in namespaces that no process outlives."""
+    install_compose()  # The namespace has no network.
     unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
     command = [*unshare, sys.executable, "-m", __name__, name, str(directory), str(seed), str(seconds)]
     return msgspec.json.decode(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, type=Result)
