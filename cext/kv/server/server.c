@@ -672,7 +672,8 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     fc_kvserver_log_report(s, &log);
     stats.syncs = log.syncs;
     stats.sync_ns = log.sync_ns_total;
-    stats.full = log.full || kvs_leaderless_is_full(s);
+    /* Do not report a recovery while writes are still rejected. In a cluster, other nodes' disks may be the cause. */
+    stats.full = log.full || kvs_leaderless_is_full(s) || (s->standalone && is_disk_full(s));
     return stats;
 }
 
