@@ -17,6 +17,7 @@ from tests.support.waiting import SECONDS, eventually
 
 KINDS = ("pipe", "socket", "terminal", "fifo")
 FLOOD_SIGNAL = signal.SIGRTMIN + 1
+WAKE_SIGNAL = signal.SIGRTMIN + 2
 FLOOD_BYTES = 1 << 20
 SITE_CUSTOMIZE = f"""\
 import logging, os, signal, sys, warnings
@@ -37,6 +38,7 @@ def flood(*_):
         file.write(b".")
 
 signal.signal({int(FLOOD_SIGNAL)}, flood)
+signal.signal({int(WAKE_SIGNAL)}, lambda *_: None)
 """
 WATCH = """
 def handle(logger, record, original=logging.Logger.handle):
@@ -142,7 +144,14 @@ class Flooder:
         return marker
 
     def flood(self, pid: int, times: int = 1) -> None:
+        def has_logged(before: int) -> bool:
+            if self._finished.stat().st_size > before:
+                return True
+            # If a signal arrives just before a blocking call, Python runs its handler only when that call returns.
+            os.kill(pid, WAKE_SIGNAL)
+            return False
+
         for _ in range(times):
             before = self._finished.stat().st_size
             os.kill(pid, FLOOD_SIGNAL)
-            eventually(lambda before=before: self._finished.stat().st_size > before, f"process {pid} has logged")
+            eventually(lambda before=before: has_logged(before), f"process {pid} has logged")

@@ -107,7 +107,8 @@ def test_node_with_a_failed_disk_recovers_after_a_restart(cluster: KvCluster) ->
     cluster.retry("SET", "key", "kept")
     wait_for_advice(failing, "The disk failed", "restart the node")
     eventually(lambda: kv(first, "status") == 1, "a degraded cluster", 60)
-    failing.stop()
+    assert failing.terminate() != 0 and "stopped without writing all its data" in failing.log_text()
+    assert "Traceback" not in failing.log_text()
     failing.start()
     assert_recovers(cluster, first)
 

@@ -311,7 +311,14 @@ def test_wrong_command_or_server_is_explained(source: RedisServer, fastcore: Fas
 @pytest.mark.full
 def test_examples_of_the_migration_guide_produce_documented_output(source: RedisServer, node: KvProcess) -> None:
     ports = {" 6379": f" {source.port}", ":6379": f":{source.port}", " 6380": f" {node.port}"}
-    tutorial = Tutorial("docs/kv/migrate.md", source.directory, ports, {"XDG_CACHE_HOME": str(source.directory)})
+
+    class MigrationGuide(Tutorial):
+        def check(self, command: str, expected: str = "") -> None:
+            # Redis rejects SAVE until it has reaped the process that sent the previous import's snapshot.
+            eventually(lambda: not source.client().info("persistence")["rdb_bgsave_in_progress"], "an idle Redis")
+            super().check(command, expected)
+
+    tutorial = MigrationGuide("docs/kv/migrate.md", source.directory, ports, {"XDG_CACHE_HOME": str(source.directory)})
     assert len(tutorial.commands()) == 12
     tutorial.run({})
 
