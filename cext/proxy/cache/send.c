@@ -93,9 +93,6 @@ static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *b
     uint64_t n = use->item.value_len;
     use->body_at = 0;
     use->body_left = n;
-    head->framing = FC_BODY_LENGTH;
-    head->has_length = head->status != 204;
-    head->content_length = n;
     if (head->status != 200)
         return;
     /* Without Last-Modified, If-Modified-Since is compared with Date (RFC 9111 4.3.2). */
@@ -107,7 +104,11 @@ static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *b
         use->body_left = 0;
         return;
     }
-    switch (fc_range_of(q, use->forwarded_base, etag, modified, n, &use->range_from, &use->range_len)) {
+    fc_range_result range = fc_range_of(q, use->forwarded_base, etag, modified, n, &use->range_from, &use->range_len);
+    /* The offsets of a client that receives the body decompressed do not apply to the stored bytes. */
+    if (range != FC_RANGE_NONE && ex->route->coding && exchange_needs_decompression(ex, base, head))
+        return;
+    switch (range) {
     case FC_RANGE_NONE:
         return;
     case FC_RANGE_PART:
@@ -136,13 +137,19 @@ bool exchange_cache_serve(fc_exchange *ex)
     const char *base = use->text->data + sizeof(cached_head);
     if (fc_http1_parse_response(base, use->head.text_len, 0, &proxy->settings.http.parse, FC_METHOD_GET, &head) <= 0)
         return false;
+    head.framing = FC_BODY_LENGTH;
+    head.has_length = head.status != 204;
+    head.content_length = use->item.value_len;
+    /* A 206 or 304 has the Vary header of the whole response (RFC 9110 15.3.7 and 15.4.5). */
+    bool varies = ex->route->coding && exchange_may_recode(ex, base, &head);
     apply_conditions(ex, &head, base);
     if (req->head.method_id == FC_METHOD_HEAD)
         use->body_left = 0;
     size_t capacity = use->head.text_len + HEAD_EXTRA + exchange_cache_headers_size(ex) +
                       exchange_route_headers_size(ex) + (ex->limit_state ? exchange_limit_headers_size(ex) : 0);
-    if (ex->route->coding)
+    if (varies)
         exchange_select_encoding(ex, base, &head);
+    ex->coding_varies = varies;
     size_t inline_len =
         !ex->encoder && !ex->response_decoder && use->body_left + capacity <= FC_BUF_LARGE ? (size_t)use->body_left : 0;
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs,

@@ -99,9 +99,21 @@ static bool is_compressible(const fc_coding_policy *policy, body_info info, cons
            (policy->gzip_level || policy->br_quality >= 0);
 }
 
-bool exchange_may_compress(const fc_exchange *ex, const char *base, const fc_http1_head *head)
+static bool is_decompressible(const fc_coding_policy *policy, body_info info)
 {
-    return is_compressible(ex->route->coding, inspect_body(ex, base, head), head);
+    return policy->decompress_responses && !info.immutable && info.codings == 1 && info.coding != FC_CODING_IDENTITY;
+}
+
+bool exchange_may_recode(const fc_exchange *ex, const char *base, const fc_http1_head *head)
+{
+    body_info info = inspect_body(ex, base, head);
+    return is_compressible(ex->route->coding, info, head) || is_decompressible(ex->route->coding, info);
+}
+
+bool exchange_needs_decompression(const fc_exchange *ex, const char *base, const fc_http1_head *head)
+{
+    body_info info = inspect_body(ex, base, head);
+    return is_decompressible(ex->route->coding, info) && !client_accepts(ex, info.coding);
 }
 
 void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head)
@@ -110,8 +122,7 @@ void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_
     const fc_coding_policy *policy = ex->route->coding;
     body_info info = inspect_body(ex, base, head);
     bool can_compress = is_compressible(policy, info, head);
-    bool can_decompress = policy->decompress_responses && info.codings == 1 && info.coding != FC_CODING_IDENTITY;
-    ex->coding_varies = !info.immutable && (can_compress || can_decompress);
+    ex->coding_varies = can_compress || is_decompressible(policy, info);
     bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
                     (head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || head->content_length);
     if (!ex->coding_varies || !has_body || ex->background || proxy->coders >= proxy->settings.coders_max)

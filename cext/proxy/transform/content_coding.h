@@ -10,8 +10,10 @@
  * requires chunked framing. Decompression sets ex->response_decoder and makes the length unknown. REQUIRES
  * ex->route->coding. */
 void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head);
-/* Return whether the route compresses this response for clients that accept it. REQUIRES ex->route->coding. */
-bool exchange_may_compress(const fc_exchange *ex, const char *base, const fc_http1_head *head);
+/* Return whether the route compresses or decompresses this response for some clients. REQUIRES ex->route->coding. */
+bool exchange_may_recode(const fc_exchange *ex, const char *base, const fc_http1_head *head);
+/* Return whether the route decompresses this response for this client. REQUIRES ex->route->coding. */
+bool exchange_needs_decompression(const fc_exchange *ex, const char *base, const fc_http1_head *head);
 /* Parse the request's Accept-Encoding headers. */
 fc_accept_coding exchange_accepted_codings(const fc_exchange *ex);
 /* Write the Content-Encoding and Vary headers. REQUIRES ex->coding_varies. */

@@ -184,6 +184,27 @@ def test_decompression_weakens_etag_and_removes_range_and_digest_headers(gateway
     assert (response["content-encoding"], response["vary"]) == ("br", "Accept-Encoding")
 
 
+@pytest.mark.parametrize("start", [10, 10_000])
+def test_range_of_a_cached_response_is_ignored_if_the_client_needs_it_decompressed(
+    gateway: Gateway, origin: Origin, start: int
+) -> None:
+    """`curl -C -` would append compressed bytes to the decompressed ones that it already has."""
+    origin.response = compressed_response("gzip")
+    fetch(gateway, None, "/cached/resumed")
+    response = fetch(gateway, None, "/cached/resumed", f"Range: bytes={start}-")
+    assert (response.status, response.body) == (200, TEXT)
+
+
+def test_206_and_304_from_the_cache_vary_like_the_200(gateway: Gateway, origin: Origin) -> None:
+    """RFC 9110, sections 15.3.7 and 15.4.5."""
+    origin.response = compressed_response("gzip", 'ETag: "v1"')
+    fetch(gateway, "gzip", "/cached/varied")
+    part = fetch(gateway, "gzip", "/cached/varied", "Range: bytes=10-")
+    assert (part.status, part.body, part["vary"]) == (206, COMPRESSED["gzip"][10:], "Accept-Encoding")
+    unchanged = fetch(gateway, "gzip", "/cached/varied", 'If-None-Match: "v1"')
+    assert (unchanged.status, unchanged["vary"]) == (304, "Accept-Encoding")
+
+
 def test_route_overrides_global_decompression_settings(gateway: Gateway, origin: Origin) -> None:
     origin.response = compressed_response("gzip")
     for path in ("/off", "/packs"):
