@@ -397,6 +397,7 @@ def test_purge_by_url_prefix_or_tag_removes_only_matching_entries(gateway: Gatew
         {"url": "http://a.test/", "tag": "x"},
         {"prefix": "http://a.test/shop"},
         {"x": 1},
+        {"all": "false"},
     ):
         assert post(gateway, "/cache/purge", **bad)[0] == 400, bad
     status, stats = gateway.get("/cache")

@@ -72,6 +72,7 @@ class CacheViews:
             len(kinds) != 1
             or not all(isinstance(value, str) for value in selector.values())
             or not isinstance(soft, bool)
+            or not isinstance(document.get("all", False), bool)
         ):
             raise falcon.HTTPBadRequest(description=PURGE_USAGE)
         details(req).update(selector or {"all": True}, soft=soft)
