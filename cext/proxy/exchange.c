@@ -4,6 +4,7 @@
 #include "proxy/auth/access_control.h"
 #include "proxy/cache/response_cache.h"
 #include "proxy/transform/content_coding.h"
+#include "proxy/url.h"
 
 /* --- completion and errors ---------------------------------------------------------------------------------------- */
 
@@ -342,18 +343,28 @@ static bool is_last_hop(const fc_http_req *req)
            (req->head.target_form == FC_TARGET_ASTERISK || (exchange_max_forwards(req, &hops) && hops == 0));
 }
 
-/* Return whether to forward the Upgrade header. h2c is excluded, because requests inside that tunnel would bypass
- * routing. */
+/* Return whether an Upgrade header names a protocol that carries further HTTP requests: a version of HTTP, a draft of
+ * HTTP/2 such as h2c-14, or TLS (RFC 2817), which Apache HttpClient offers with ordinary requests. */
+static bool offers_http_tunnel(fc_slice protocols)
+{
+    while (protocols.n) {
+        fc_slice protocol = take_member(&protocols, ","), name = take_until(&protocol, "/-");
+        if (fc_slice_is_nocase(name, "h2c") || fc_slice_is_nocase(name, "h2") || fc_slice_is_nocase(name, "HTTP") ||
+            fc_slice_is_nocase(name, "TLS"))
+            return true;
+    }
+    return false;
+}
+
+/* Return whether to forward the Upgrade header. HTTP requests inside a tunnel would bypass routing. */
 static bool may_upgrade(const fc_http_req *req)
 {
     const fc_http1_head *head = &req->head;
     if (!head->has_upgrade || head->framing != FC_BODY_NONE || head->minor == 0)
         return false;
-    for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice list = fc_http_slice(req, head->fields[i].value);
-        if (head->fields[i].id == FC_FIELD_UPGRADE && fc_http_list_has(list.p, list.n, "h2c", 3))
+    for (uint32_t i = 0; i < head->fields_len; i++)
+        if (head->fields[i].id == FC_FIELD_UPGRADE && offers_http_tunnel(fc_http_slice(req, head->fields[i].value)))
             return false;
-    }
     return true;
 }
 

@@ -333,6 +333,14 @@ static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc
     return exchange_forwards_header(ex, id, name) && exchange_request_header_action(ex->route, name) == FC_ACTION_KEEP;
 }
 
+/* Return whether to forward a response trailer, which is dropped if the route removes or replaces such a header. */
+static bool forwards_response_trailer(const fc_exchange *ex, fc_slice name)
+{
+    uint64_t seen = 0;
+    fc_slice renamed;
+    return !ex->route->reply_edits || exchange_edit(ex->route->reply_edits, name, &seen, &renamed) != FC_ACTION_DROP;
+}
+
 int exchange_put_last_chunk(fc_exchange *ex, fc_outq *to, const char *base, const fc_http1_head *trailers)
 {
     bool to_upstream = ex->lease.conn && to == &exchange_upstream(ex)->out;
@@ -342,7 +350,8 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_outq *to, const char *base, cons
         const fc_http1_field *f = &trailers->fields[i];
         fc_slice name = {base + f->name.off, f->name.len};
         if (!trailer_allowed(f->id) || exchange_is_restricted_header(f->id, name) ||
-            exchange_is_identity_header(ex->table, name) || (to_upstream && !forwards_request_trailer(ex, f->id, name)))
+            exchange_is_identity_header(ex->table, name) ||
+            !(to_upstream ? forwards_request_trailer(ex, f->id, name) : forwards_response_trailer(ex, name)))
             continue;
         if ((rc = fc_outq_push_copy(to, pool, name.p, name.n)) == 0 && (rc = put_framing(ex, to, ": ", 2)) == 0 &&
             (rc = fc_outq_push_copy(to, pool, base + f->value.off, f->value.len)) == 0)

@@ -573,15 +573,13 @@ static bool is_strong_etag(const char *base, const fc_http1_field *field)
            base[field->value.off] == '"';
 }
 
-/* Write the end-to-end response headers and return whether Date was among them. If `ex` is NULL, no transforms
- * apply. */
+/* Write the end-to-end response headers and return whether Date was among them. */
 static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head, bool keep_trailer,
                        const fc_exchange *ex, bool coded, uint64_t *seen)
 {
-    const fc_route *route = ex ? ex->route : NULL;
     bool has_date = false;
-    const fc_edits *edits = route ? route->reply_edits : NULL;
-    bool own_cors = route && route->cors;
+    const fc_edits *edits = ex->route->reply_edits;
+    bool own_cors = ex->route->cors != NULL;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
         if (response_header_class[f->id] && !(f->id == FC_FIELD_TRAILER && keep_trailer))
@@ -602,7 +600,7 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
             put_edited(out, base, f, edits, seen);
         else
             put_field(out, base, f);
-        if ((f->name.len == strlen("Location") || f->name.len == strlen("Refresh")) && ex && out->p != line)
+        if ((f->name.len == strlen("Location") || f->name.len == strlen("Refresh")) && out->p != line)
             exchange_rewrite_location(out, ex, fc_slice_at(base, f->name), fc_slice_at(base, f->value));
     }
     return has_date;
@@ -665,9 +663,10 @@ bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head,
 void exchange_build_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out)
 {
     put_status_line(out, head->status, fc_slice_at(base, head->reason));
-    put_fields(out, base, head, false, NULL, false, NULL);
+    uint64_t seen = 0;
+    put_fields(out, base, head, false, ex, false, &seen);
     if (head->status == 101) {
-        fc_text_slice(out, exchange_auth_cookies(ex));
+        exchange_put_route_headers(ex, seen, out);
         put_via(out, ex, head->minor);
         put_upgrade_fields(out, base, head);
         FC_TEXT_LIT(out, "Connection: upgrade\r\n");

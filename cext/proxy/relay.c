@@ -230,7 +230,8 @@ static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head 
         return true; /* Drop a 100 Continue that the client is not waiting for. */
     if (req->head.minor == 0)
         return true; /* HTTP/1.0 clients must not receive 1xx responses (RFC 9110 15.2). */
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, head_len + 512 + exchange_auth_cookies(ex).n);
+    size_t capacity = head_len + 2 * head->fields_len + 512 + exchange_route_headers_size(ex);
+    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, capacity);
     if (!buf) {
         exchange_fail_no_buffers(ex);
         return false;

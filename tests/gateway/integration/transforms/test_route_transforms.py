@@ -12,7 +12,7 @@ from fastcore.proxy.router import RouterBuilder
 from fastcore.reactor import Reactor
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Message, Wire
+from tests.support.http1 import Message, Wire, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
@@ -20,6 +20,12 @@ UPSTREAM_RESPONSE = (
     b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Powered-By: old\r\nX-Frame-Options: SAMEORIGIN\r\nX-Old: 1\r\nX-Old: 2\r\n"
     b"Access-Control-Allow-Origin: *\r\nVary: Accept\r\n\r\nok"
 )
+SPECIAL_RESPONSES = {
+    "/fields/socket": b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+    b"X-Powered-By: old\r\nX-Old: 1\r\n\r\n",
+    "/fields/stream": b"HTTP/1.1 103 Early Hints\r\nX-Powered-By: old\r\nLink: </a>\r\n\r\n"
+    b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nX-Powered-By: old\r\nX-Sum: 1\r\n\r\n",
+}
 
 SETTINGS = """\
 access_log: "-"
@@ -81,8 +87,7 @@ routes:
 def upstream() -> Iterator[RawUpstream]:
     def serve(wire: Wire) -> None:
         while True:
-            wire.read_request()
-            wire.send(UPSTREAM_RESPONSE)
+            wire.send(SPECIAL_RESPONSES.get(wire.read_request().start.split()[1], UPSTREAM_RESPONSE))
 
     upstream = RawUpstream().serve(serve)
     yield upstream
@@ -379,3 +384,20 @@ def test_error_for_an_invalid_header_transform_does_not_reveal_the_header_value(
     with pytest.raises(ValueError, match="CR, LF or NUL") as error:
         proxy.Proxy(Reactor()).set_routes(RouterBuilder().build(), [route])
     assert "hunter2" not in str(error.value)
+
+
+def test_response_headers_apply_to_a_websocket_handshake(gateway: Gateway) -> None:
+    echo = "e" * 5000  # The head must grow beyond the smallest buffer.
+    with gateway.connect() as wire:
+        wire.send(get("/fields/socket", "Connection: Upgrade", "Upgrade: websocket", f"X-Echo: {echo}"))
+        head = wire.read_head()
+    assert (head.status, head["upgrade"], head["connection"]) == (101, "websocket", "upgrade")
+    assert (head["x-powered-by"], head["x-old"], head["x-new"], head["x-echo"]) == (None, None, "1", echo)
+
+
+def test_removed_response_header_is_also_removed_from_early_hints_and_trailers(gateway: Gateway) -> None:
+    with gateway.connect() as wire:
+        wire.send(get("/fields/stream", "TE: trailers", "Connection: close"))
+        received = wire.read_rest()
+    assert b"Link: </a>" in received and received.endswith(b"X-Sum: 1\r\n\r\n")
+    assert b"X-Powered-By" not in received

@@ -434,11 +434,15 @@ def test_unsolicited_101_gives_502(client: Wire, upstream: RawUpstream) -> None:
     [
         get("/", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAMAAABkAAQAAP__"),
         get("/", "Connection: Upgrade", "Upgrade: websocket, h2c"),
+        get("/", "Connection: Upgrade", "Upgrade: h2c-14"),
+        get("/", "Connection: Upgrade", "Upgrade: H2"),
+        get("/", "Connection: Upgrade", "Upgrade: HTTP/2.0"),
+        get("/", "Connection: Upgrade", "Upgrade: TLS/1.2"),
         get("/", "Connection: Upgrade", "Upgrade: websocket", version="1.0"),
         get("/", "Upgrade: websocket"),
         b"POST / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 2\r\n\r\nhi",
     ],
-    ids=["h2c", "list with h2c", "HTTP/1.0", "not in Connection", "with a body"],
+    ids=["h2c", "list with h2c", "draft", "h2", "HTTP/2.0", "TLS", "HTTP/1.0", "not in Connection", "with a body"],
 )
 def test_h2c_and_invalid_upgrades_are_not_forwarded(client: Wire, upstream: RawUpstream, request_bytes: bytes) -> None:
     forwarded, _ = exchange(client, upstream, request_bytes)
