@@ -188,7 +188,11 @@ def test_minimum_tls_version_is_enforced_and_alpn_is_negotiated(
     context.set_alpn_protocols(["h2", "http/1.1"])
     with pki.connect(context=context) as wire:
         assert wire.sock.selected_alpn_protocol() == "h2"
-    context.set_alpn_protocols(["http/1.1"])
+    context.set_alpn_protocols(["http/1.0"])  # As `curl --http1.0` does.
+    with pki.connect(context=context) as wire:
+        wire.send(b"GET / HTTP/1.0\r\n\r\n")
+        assert wire.read_response().status == 200
+    context.set_alpn_protocols(["http/1.0", "http/1.1"])
     with pki.connect(context=context) as wire:
         assert wire.sock.selected_alpn_protocol() == "http/1.1"
         assert wire.sock.version() == "TLSv1.3"

@@ -18,7 +18,7 @@ from fastcore_services.common.runtime.threads import in_thread
 log = logging.getLogger("fastcore")
 
 SECRET_BYTES = 32
-HTTP1 = ("http/1.1",)
+HTTP1 = ("http/1.1", "http/1.0")
 
 
 class TlsWatcher:

@@ -31,7 +31,7 @@ class Http2(Section):
 
     def protocols(self) -> tuple[str, ...]:
         """Return the ALPN protocols in order of preference."""
-        return ("h2", "http/1.1") if self.enabled else ("http/1.1",)
+        return ("h2", "http/1.1", "http/1.0") if self.enabled else ("http/1.1", "http/1.0")
 
 
 Http2OrSwitch = Annotated[Http2, BoolAsEnabled]
