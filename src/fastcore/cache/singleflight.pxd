@@ -19,8 +19,11 @@ cdef class Flight:
     cdef object value
     cdef object error
     cdef list waiters
+    cdef object task  # A weak reference to the asyncio task that runs the computation, or None.
     cdef bint is_owner(self) except -1
     cdef bint can_join(self, Flight caller) except -1
+    cdef bint depends_on(self, object waiter, list enclosing) except -1
+    cdef bint awaits_task(self, object task) except -1
     cdef list add_waiter(self, object waiter)
     cdef int remove_waiter(self, object waiter, list enclosing) except -1
     cdef int wake_waiters(self) except -1

@@ -8,6 +8,7 @@ asyncio tasks of any event loop can wait for the same computation.
 
 import os
 import sys
+import weakref
 from contextvars import ContextVar
 
 from cpython.exc cimport PyErr_CheckSignals, PyErr_SetObject, PyErr_WriteUnraisable
@@ -33,6 +34,14 @@ cdef extern from "pythread.h" nogil:
 cdef object innermost = ContextVar("fastcore.cache.singleflight", default=None)
 # Maps each waiter to the computation that it waits for.
 cdef dict waiting = {}
+# asyncio does not always reveal whether a function awaits a task that it has created. If that would be a deadlock, the
+# task waits for this long before it reports one.
+_POSSIBLE_DEADLOCK_SECONDS = 60.0
+
+cdef str DEADLOCK = (
+    "deadlock: the computation of this key cannot finish while the caller waits for it; a function must not request "
+    "the key that it is computing"
+)
 
 
 cdef object current():
@@ -97,12 +106,14 @@ cdef class _HubWaiter:
 cdef class _TaskWaiter:
     """Suspends an asyncio task."""
 
-    cdef object loop, event
+    cdef object loop, event, task
+    cdef bint may_deadlock
 
     def __cinit__(self):
         import asyncio
         self.loop = asyncio.get_running_loop()
         self.event = asyncio.Event()
+        self.task = asyncio.current_task()
 
     def wake(self):
         if not self.loop.is_closed():
@@ -116,6 +127,8 @@ cdef class Flight:
     def __cinit__(self, key, loop):
         self.key = key
         self.loop = loop
+        if loop is not None and (task := sys.modules["asyncio"].current_task(loop)) is not None:
+            self.task = weakref.ref(task)
         self.owner = current()
         self.thread = PyThread_get_thread_ident()
         self.process = getpid()
@@ -139,17 +152,11 @@ cdef class Flight:
         # A finished computation stays registered if the key's `__eq__` raised during its removal.
         return self.state == RUNNING and not self.stale
 
-    cdef list add_waiter(self, object waiter):
-        """Register `waiter`, and return the computations that enclose the caller and therefore wait too.
-
-        Raises RuntimeError if waiting would deadlock.
-        """
-        cdef list enclosing = [], pending = [self]
+    cdef bint depends_on(self, object waiter, list enclosing) except -1:
+        """Return whether this computation waits for the caller, assuming that all `enclosing` computations do."""
+        cdef list pending = [self]
         cdef set seen = set()
-        cdef Flight flight = innermost.get()
-        while flight is not None:
-            enclosing.append(flight)
-            flight = flight.parent
+        cdef Flight flight
         while pending:
             flight = pending.pop()
             if flight.state != RUNNING or flight in seen:
@@ -159,12 +166,48 @@ cdef class Flight:
                 or (isinstance(waiter, _HubWaiter) and flight.is_owner())
                 or (isinstance(waiter, _ThreadWaiter) and flight.thread == PyThread_get_thread_ident())
             ):
-                raise RuntimeError(
-                    "deadlock: the computation of this key cannot finish while the caller waits for it; a function "
-                    "must not request the key that it is computing"
-                )
+                return True
             seen.add(flight)
             pending += flight.awaited
+        return False
+
+    cdef bint awaits_task(self, object task) except -1:
+        """Return whether this computation is known to await `task`, through `await`, `gather` or other computations."""
+        cdef dict joined = {
+            (<_TaskWaiter>waiter).task: flight
+            for waiter, flight in waiting.copy().items() if isinstance(waiter, _TaskWaiter)
+        }
+        cdef list pending = [self]
+        cdef set seen = set()
+        while pending:
+            awaited = pending.pop()
+            if awaited is task:
+                return True
+            if awaited is None or awaited in seen:
+                continue
+            seen.add(awaited)
+            if not isinstance(awaited, Flight):
+                # asyncio has no public API for these two attributes. Without them, the time limit detects the deadlock.
+                pending += [joined.get(awaited), getattr(awaited, "_fut_waiter", None)]
+                pending += getattr(awaited, "_children", ())
+            elif (<Flight>awaited).state == RUNNING and (<Flight>awaited).task is not None:
+                pending.append((<Flight>awaited).task())
+        return False
+
+    cdef list add_waiter(self, object waiter):
+        """Register `waiter`, and return the computations that enclose the caller and therefore may wait too.
+
+        Raises RuntimeError if waiting would deadlock.
+        """
+        cdef list enclosing = []
+        cdef Flight flight = innermost.get()
+        while flight is not None:
+            enclosing.append(flight)
+            flight = flight.parent
+        if self.depends_on(waiter, enclosing):
+            if not isinstance(waiter, _TaskWaiter) or self.task is None or self.awaits_task((<_TaskWaiter>waiter).task):
+                raise RuntimeError(DEADLOCK)
+            (<_TaskWaiter>waiter).may_deadlock = True
         for flight in enclosing:
             flight.awaited.append(self)
         self.waiters.append(waiter)
@@ -213,11 +256,16 @@ cdef class Flight:
         """Suspend the current task until the computation finishes. See `succeeded` for the result."""
         cdef _TaskWaiter waiter = _TaskWaiter()
         enclosing = self.add_waiter(waiter)
+        timer = waiter.loop.call_later(_POSSIBLE_DEADLOCK_SECONDS, waiter.event.set) if waiter.may_deadlock else None
         try:
             if self.state == RUNNING:
                 await waiter.event.wait()
         finally:
             self.remove_waiter(waiter, enclosing)
+            if timer is not None:
+                timer.cancel()
+        if timer is not None and self.depends_on(waiter, enclosing):
+            raise RuntimeError(DEADLOCK)
         return self.succeeded()
 
 

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import gevent
 import pytest
 
-from fastcore.cache import LRUCache, TTLCache
+from fastcore.cache import LRUCache, TTLCache, singleflight
 from tests.support.endurance import USES_GREENLETS
 from tests.support.forks import run_in_child
 from tests.support.threads import in_thread
@@ -203,6 +203,58 @@ def test_cycle_of_async_computations_raises(wrap, keys):
         return await asyncio.gather(*map(request, range(len(keys))), return_exceptions=True)
 
     assert [str(error)[:8] for error in asyncio.run(main())] == ["deadlock"] * len(keys)
+
+
+@pytest.mark.parametrize("wrap", [lambda coroutine: coroutine, asyncio.gather], ids=["await", "gather"])
+def test_background_task_of_the_function_receives_its_result(wrap):
+    cache, tasks = LRUCache(5), []
+
+    async def request():
+        return await wrap(cache.aget_or_compute("a", compute))
+
+    async def compute():
+        tasks.append(asyncio.create_task(request()))
+        for _ in range(5):
+            await asyncio.sleep(0)
+        return 1
+
+    async def main():
+        assert await cache.aget_or_compute("a", compute) == 1
+        (task,) = tasks
+        assert await task in (1, [1])
+
+    asyncio.run(main())
+
+
+def test_background_task_may_wait_for_a_computation_that_waits_for_its_creator():
+    cache, tasks = LRUCache(5), []
+
+    async def compute_a():
+        tasks.append(asyncio.create_task(cache.aget_or_compute("b", compute_b)))
+        for _ in range(5):
+            await asyncio.sleep(0)
+        return 1
+
+    async def compute_b():
+        return await cache.aget_or_compute("a", compute_a) + 1
+
+    async def main():
+        assert (await cache.aget_or_compute("a", compute_a), await tasks[0]) == (1, 2)
+
+    asyncio.run(main())
+
+
+def test_cycle_through_a_task_group_raises_after_the_time_limit(monkeypatch):
+    monkeypatch.setattr(singleflight, "_POSSIBLE_DEADLOCK_SECONDS", 0.01)
+    cache = LRUCache(5)
+
+    async def compute():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(cache.aget_or_compute("a", compute))
+
+    with pytest.raises(ExceptionGroup) as raised:
+        asyncio.run(asyncio.wait_for(cache.aget_or_compute("a", compute), SECONDS))
+    assert raised.group_contains(RuntimeError, match="deadlock")
 
 
 def test_get_or_compute_rejects_an_async_function():
