@@ -145,6 +145,11 @@ RESPONSES: dict[str, tuple[Any, Any]] = {
         {"code": 500, "message": "busy", "temporary": True},
     ),
     "a disconnect": ({"disconnect": {"code": 4000, "reason": "bye"}}, (4000, "bye")),
+    "an error with null fields": (
+        {"error": {"code": 401, "message": None, "temporary": None}},
+        {"code": 401, "message": ""},
+    ),
+    "a disconnect with a null reason": ({"disconnect": {"code": 4500, "reason": None}}, (4500, "")),
     "invalid disconnect code": ({"disconnect": {"code": 1}}, TEMPORARY),
     "expired result": ({"result": {"user": "ann", "expire_at": 1}}, {"code": 110, "message": "expired"}),
     "a status of 500": (b"", TEMPORARY),

@@ -36,13 +36,13 @@ Result = TypeVar("Result")
 
 class _Error(msgspec.Struct, frozen=True):
     code: Annotated[int, msgspec.Meta(ge=1, le=(1 << 32) - 1)]
-    message: str = ""
-    temporary: bool = False
+    message: str | None = None
+    temporary: bool | None = None
 
 
 class _Disconnect(msgspec.Struct, frozen=True):
     code: CloseCode
-    reason: str = ""
+    reason: str | None = None
 
 
 class _Response(msgspec.Struct, frozen=True):
@@ -177,10 +177,10 @@ class _Endpoint:
         response = _parse_response(body)
         if (disconnect := response.disconnect) is not None:
             detail = f"the {self._name} webhook requested a disconnect: {disconnect.reason!r}"
-            raise DisconnectError(CloseReason(disconnect.code, disconnect.reason), detail)
+            raise DisconnectError(CloseReason(disconnect.code, disconnect.reason or ""), detail)
         if (error := response.error) is not None:
             detail = f"the {self._name} webhook returned the error {error.message!r}"
-            raise CommandError(ErrorCode(error.code, error.message, error.temporary), detail)
+            raise CommandError(ErrorCode(error.code, error.message or "", bool(error.temporary)), detail)
         if response.result is None:
             raise ValueError("the webhook's reply must contain one of the fields `result`, `error` or `disconnect`")
         webhook_results.check_supported(response.result)

@@ -281,7 +281,7 @@ def test_read_only_editor_receives_updates_but_cannot_write(server: RealtimeProc
     ("room", "claims", "code"),
     [
         ("plans", {"collab": {"plans": "none"}}, 4403),
-        ("plans", {"collab": ["notes"]}, 4403),
+        ("plans", {"sub": "7", "collab": ["notes"]}, 4403),
         ("plans", {"exp": 1}, 4401),
         ("plans", {"collab": "plans"}, 4401),
         ("p" * 41, {"collab": ["*"]}, 4414),
@@ -293,6 +293,22 @@ def test_unauthorized_editor_is_closed_with_a_code_that_forbids_reconnecting(
     with Editor(url(server), room, token=token(**claims)) as editor:
         assert "Permission denied" in editor.wait("denied")
         assert editor.wait("closed")["code"] == code
+
+
+@pytest.mark.full
+def test_token_without_a_user_does_not_get_the_access_of_authenticated_clients(tmp_path: Path) -> None:
+    settings = f"tokens: {{keys: [{{alg: HS256, env: SECRET}}]}}\ncollab: {{directory: {tmp_path}/a, clients: write}}\n"
+    server = RealtimeProcess(tmp_path, settings, environment={"SECRET": SECRET}, workers=1)
+    message = sync_message(UPDATE, Typist().write("a"))
+    try:
+        with connect(f"{url(server)}/plans?token={token()}") as guest:
+            assert receive(guest) == permission_denied_message("access to this room is denied")
+        for room, claims in (("plans", {"sub": "7"}), ("lobby", {"collab": ["lobby"]})):
+            with connect(f"{url(server)}/{room}?token={token(**claims)}") as editor:
+                editor.send(message)
+                assert receive(editor) == message
+    finally:
+        server.stop()
 
 
 def test_editor_is_closed_when_token_expires(server: RealtimeProcess) -> None:
@@ -387,6 +403,18 @@ def test_disconnect_api_closes_editor_with_a_code_that_forbids_reconnecting(serv
         eve.wait("sync", True)
         server.api("disconnect", user="eve")
         assert eve.wait("closed")["code"] == 4403
+
+
+@pytest.mark.parametrize(("requested", "sent"), [(3000, 3000), (4000, 4000), (4401, 4401), (4500, 4403), (4999, 4403)])
+def test_disconnect_api_translates_final_codes_for_editors(server: RealtimeProcess, requested: int, sent: int) -> None:
+    user = f"user-{requested}"
+    with connect(f"{url(server)}/codes?token={token(sub=user, collab=['codes'])}") as editor:
+        editor.send(sync_message(STEP1, b"\0"))
+        receive(editor)
+        server.api("disconnect", user=user, disconnect={"code": requested, "reason": "bye"})
+        with pytest.raises(ConnectionClosed, match=f"received {sent}"):
+            while True:
+                receive(editor)
 
 
 # --- limits ---

@@ -200,14 +200,14 @@ def test_joining_editor_gets_only_as_many_awareness_states_as_fit_in_its_output_
 def test_collab_claim_in_the_jwt_determines_which_rooms_an_editor_may_access(
     claim: Any, room: str, access: str
 ) -> None:
-    permit = room_access.from_token({"sub": "42", "exp": 99, "collab": claim}, room, "read")
+    permit = room_access.from_token({"sub": "42", "exp": 99, "collab": claim}, room, "read", "none")
     assert permit == (access, "42", 99)
 
 
 @pytest.mark.parametrize("claim", ["notes", 7, {"notes": "own"}, {"notes": ["write"]}])
 def test_malformed_collab_claim_is_rejected(claim: Any) -> None:
     with pytest.raises(ValueError, match=r"must be one of|list of rooms"):
-        room_access.from_token({"collab": claim}, "notes", "write")
+        room_access.from_token({"collab": claim}, "notes", "write", "write")
 
 
 def test_invalid_collab_settings_are_reported(tmp_path: Path) -> None:

@@ -61,7 +61,8 @@ class Authorizer:
         elif not token and not self._node.settings.anonymous:
             raise AccessDeniedError(UNAUTHORIZED, "a token is required in the URL's `token` parameter")
         if permit.access == "none":
-            granted_by = "the token's collab claim or collab.clients" if token else "collab.anonymous"
+            setting = "collab.clients" if permit.user else "collab.anonymous"
+            granted_by = f"the token's collab claim or {setting}" if token else setting
             source = granted_by if self._node.settings.webhooks.collab is None else "the collab webhook"
             detail = f"{source} must grant access to the room"
             raise AccessDeniedError(FORBIDDEN, "access to this room is denied", detail, permit.user)
@@ -71,7 +72,8 @@ class Authorizer:
         if self._node.tokens is None:
             raise AccessDeniedError(UNAUTHORIZED, "token authentication is not configured on this server")
         try:
-            return room_access.from_token(self._node.tokens.claims(token), room, self._settings.clients)
+            claims = self._node.tokens.claims(token)
+            return room_access.from_token(claims, room, self._settings.clients, self._settings.anonymous)
         except CredentialError as error:
             reason = EXPIRED_REASON if error.reason == "expired" else "invalid token"
             raise AccessDeniedError(UNAUTHORIZED, reason, f"invalid token: {error}") from None

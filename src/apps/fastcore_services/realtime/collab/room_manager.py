@@ -32,6 +32,7 @@ from fastcore_services.realtime.collab.store.base import Position, Store
 from fastcore_services.realtime.collab.store.local import LocalStore
 from fastcore_services.realtime.config.collab import Collab
 from fastcore_services.realtime.core.client_address import client_address
+from fastcore_services.realtime.core.codes import CloseReason
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.upgrade import RejectedSession, UpgradeHandler
 from fastcore_services.realtime.engine.base import EngineError
@@ -191,12 +192,12 @@ class RoomManager:
     def _disconnect(self, details: Mapping[str, Any]) -> None:
         """Disconnect a user's Yjs editors, as requested through the server API.
 
-        The API uses Centrifugo's close codes, where 3500 to 3999 mean "do not reconnect". Yjs clients would reconnect
-        after those, so they get 4403 instead.
+        The API uses Centrifugo's close codes, where 3500 to 3999 and 4500 to 4999 mean "do not reconnect". Yjs clients
+        would reconnect after those, so they get 4403 instead.
         """
-        code = details["code"]
+        requested = CloseReason(details["code"], details["reason"])
         for editor in self._selected_editors(details):
-            editor.reject(FORBIDDEN if 3500 <= code < 4000 else code, details["reason"])
+            editor.reject(FORBIDDEN if requested.is_final else requested.code, requested.reason)
 
     def _refresh(self, details: Mapping[str, Any]) -> None:
         for editor in self._selected_editors(details):

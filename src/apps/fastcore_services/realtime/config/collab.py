@@ -50,7 +50,8 @@ class Collab(Section):
     clients: Access = "none"
     """Access that authenticated clients have to rooms that their token does not list."""
     anonymous: Access = "none"
-    """Access for clients without a token. Also requires the top-level setting `anonymous`."""
+    """Access for clients without a token, or whose token has no `sub`. Also requires the top-level setting `anonymous`.
+    """
     memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
     """Size of each worker's document cache, counted in stored bytes. Actual memory use is a few times higher."""
     compact_after: Annotated[int, Field(ge=1, le=100_000), Whole] = 500

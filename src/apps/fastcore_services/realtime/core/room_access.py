@@ -17,11 +17,12 @@ class Permit(NamedTuple):
     """Expiry as Unix time in seconds. 0 means never."""
 
 
-def from_token(claims: Mapping[str, Any], room: str, default: Access) -> Permit:
+def from_token(claims: Mapping[str, Any], room: str, clients: Access, anonymous: Access) -> Permit:
     """Return the access rights that a JWT's `collab` claim grants to the collaborative document named `room`.
 
     The claim is a list of writable rooms, or an object that maps rooms to access levels. A name that ends in `*`
-    matches by prefix. An exact match wins, then the longest prefix. If nothing matches, `default` applies.
+    matches by prefix. An exact match wins, then the longest prefix. If nothing matches, `clients` applies, or
+    `anonymous` if the token names no user.
     """
     principal = identity(claims)
     rooms = claims.get("collab") or {}
@@ -30,6 +31,7 @@ def from_token(claims: Mapping[str, Any], room: str, default: Access) -> Permit:
     if not isinstance(rooms, Mapping):
         raise ValueError("the collab claim must be a list of rooms or an object that maps rooms to access levels")
     names = [name for name in rooms if name == room or (name.endswith("*") and room.startswith(name[:-1]))]
+    default = clients if principal.user else anonymous
     access = rooms[max(names, key=lambda name: (name == room, len(name)))] if names else default
     return Permit(_access(access), principal.user, principal.expires)
 
