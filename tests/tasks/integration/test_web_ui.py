@@ -151,6 +151,18 @@ def test_ui_creates_runs_and_removes_schedule(browser: Browser, broker: BrokerPr
 
 
 @pytest.mark.full
+def test_editing_a_schedule_preserves_its_numbers(browser: Browser, broker: BrokerProcess) -> None:
+    broker.request("PUT", "/schedules/exact", {"every": 86_400, "job": {"jobtype": "t", "args": [2**63 - 1, 2.0]}})
+    navigate(browser, "schedules")
+    browser.click("Edit…")
+    browser.click("Save", "dialog")
+    browser.wait_for("exact is saved.")
+    saved = broker.get("/schedules/exact")
+    broker.request("DELETE", "/schedules/exact")
+    assert json.dumps(saved["job"]["args"]) == "[9223372036854775807, 2.0]"
+
+
+@pytest.mark.full
 def test_ui_marks_a_declared_schedule_and_removes_it_once_paused(browser: Browser, broker: BrokerProcess) -> None:
     schedule = {"name": "nightly", "cron": "@yearly", "job": {"jobtype": "t", "args": []}}
     with broker.connect(fastcore=1) as peer:

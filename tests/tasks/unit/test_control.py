@@ -240,6 +240,13 @@ def test_invalid_bulk_filter_returns_400_and_changes_nothing(api: ControlPlane, 
 # --- queues, workers, schedules, batches ---
 
 
+def test_deleting_the_queue_named_asterisk_spares_other_queues(api: ControlPlane) -> None:
+    api.push("a", queue="*")
+    api.push("b", queue="mail")
+    assert api.request("DELETE", "/queues/%2A").status_code == 204
+    assert [job["jid"] for job in api.get("/jobs?state=ready")] == ["b"]
+
+
 def test_queue_can_be_inspected_paused_limited_and_deleted(api: ControlPlane) -> None:
     name, path = "a/b é?", "/queues/a%2Fb%20%C3%A9%3F"
     api.push("a", queue=name)

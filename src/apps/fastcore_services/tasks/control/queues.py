@@ -106,7 +106,8 @@ class QueueViews:
         for _ in time_slices(unbounded=True):
             if not self._access.change(lambda store, now: _discard_chunk(store, now, queue)):
                 break
-        self._access.change(lambda store, now: store.remove_queues([queue]))
+        if queue != "*":  # The store would take this name for all queues.
+            self._access.change(lambda store, now: store.remove_queues([queue]))
         resp.status = falcon.HTTP_204
 
     def pause(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:

@@ -1,13 +1,13 @@
 // The page that lists and edits periodic job schedules.
 
-import { get, post, put, remove } from "./api.js";
+import { exact, post, put, remove } from "./api.js";
 import { act, dangerButton, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { duration, json, moment } from "./format.js";
 import { table } from "./table.js";
 
 export async function schedules() {
-  const found = await get(["schedules"]);
+  const found = await exact(["schedules"]);
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Schedules"), h("button", { onclick: () => edit() }, "New schedule…")),
     found.length === 0
