@@ -19,6 +19,7 @@ JOB = {"jobtype": "t", "args": []}
     ("fields", "message"),
     [
         ({"cron": "61 * * * *"}, "five-field cron expression"),
+        ({"cron": "0 3 * * * *"}, "five-field cron expression"),
         ({"cron": "@reboot"}, "or one of @yearly"),
         ({"cron": "0 0 30 2 *"}, "matches a future time"),
         ({"cron": "@daily", "tz": "Mars/Olympus"}, "unknown time zone"),

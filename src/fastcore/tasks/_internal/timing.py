@@ -45,6 +45,8 @@ def check_schedule(name: str, cron: str | None, every: int | None, tz: str, miss
     except (KeyError, ValueError, OSError, TypeError):
         raise ValueError(f"tz: unknown time zone {tz!r}; use an IANA name such as Europe/Berlin") from None
     try:
+        if len(cron.split()) > 5:  # cronsim would take the first of six fields for seconds, and shift the others.
+            raise CronSimError("too many fields")
         next(run_times(cron, datetime.now(UTC)))
     except (CronSimError, StopIteration, AttributeError):
         raise ValueError(

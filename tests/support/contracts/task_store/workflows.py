@@ -417,6 +417,14 @@ class Workflows(Contract):
         harness.advance(0)
         assert harness.fetch() is None
 
+    def test_latest_run_counts_as_missed_if_it_is_long_overdue(self, harness: StoreHarness) -> None:
+        for name, missed in (("none", 0), ("one", 1)):
+            harness.store.set_schedule(Schedule(name, msgspec.Raw(job("t")), every=3600, missed=missed), harness.now)
+        latest = harness.now // S + 3 * 3600
+        harness.advance(3 * 3600 + 600)
+        assert harness.jids("ready") == [f"cron-one-{latest}"]
+        assert [schedule.last for schedule in harness.store.schedules()] == [latest * S] * 2
+
     def test_changing_when_a_schedule_runs_discards_missed_runs_but_other_edits_keep_them(
         self, harness: StoreHarness
     ) -> None:

@@ -19,6 +19,9 @@ from fastcore.tasks._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, che
 from fastcore_services.tasks.core.job import InvalidJobError, read_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
 
+LATE_MS = 60_000
+"""A run counts as missed once it is this overdue. That is longer than the replacement of a failed leader takes."""
+
 
 class Declaration(Struct, omit_defaults=True):
     """One version of a schedule, as an application's code declares it. See `declarations`."""
@@ -131,6 +134,10 @@ class Schedule(Struct, omit_defaults=True):
             if start == self.last or len(found) > self.missed:
                 return list(found)
             period *= 4
+
+    def to_enqueue(self, due: list[int], now: int) -> list[int]:
+        """Return the runs to enqueue, given the result of `due`. If the latest was missed too, it counts as such."""
+        return due if now - due[-1] < LATE_MS else due[max(0, len(due) - self.missed) :]
 
     def job_at(self, tick: int) -> bytes:
         """Return the JSON of the job for the run scheduled at `tick` (Unix time in milliseconds).

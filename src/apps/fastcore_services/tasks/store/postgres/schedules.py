@@ -103,7 +103,7 @@ class Schedules:
             if schedule.paused or not (ticks := schedule.due(now)):
                 continue
             try:
-                self._push(schedule, ticks, ticks[-1], now)
+                self._push(schedule, schedule.to_enqueue(ticks, now), ticks[-1], now)
             except RejectedError as error:
                 log.error("schedule %r: skipped a run, because the database rejects its job: %s", schedule.name, error)
                 self._push(schedule, [], ticks[-1], now)
