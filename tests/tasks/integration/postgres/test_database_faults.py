@@ -11,6 +11,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from fastcore.tasks.job import WORKFLOW_JOBTYPE
 from fastcore_services.common.postgres.pool import ConnectionPool
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
@@ -156,11 +157,11 @@ def test_schedule_with_an_unstorable_job_does_not_stop_the_others(harness: Store
         harness.store.set_schedule(schedule, harness.now)
     harness.advance(60)
     assert [job.jobtype for job in harness.jobs("ready")] == ["good"]
-    assert [job.jobtype for job in harness.jobs("dead")] == ["fair"]
+    assert sorted(job.jobtype for job in harness.jobs("dead")) == ["batch", "fair"]
 
 
-@pytest.mark.parametrize(("option", "dead"), [("fairness_key", 2), ("bid", 0)])
-def test_unstorable_batch_callback_does_not_keep_other_leases(harness: StoreHarness, option: str, dead: int) -> None:
+@pytest.mark.parametrize("option", ["fairness_key", "bid"])
+def test_unstorable_batch_callback_does_not_keep_any_lease(harness: StoreHarness, option: str) -> None:
     callback = json.dumps({"jobtype": "t", "args": [], "custom": {option: "日本"}}).encode()
     harness.store.open_group(Group("b", harness.now, complete=callback), harness.now)
     harness.push("bad", retry=-1, reserve_for=60, custom={"bid": "b"})
@@ -170,27 +171,84 @@ def test_unstorable_batch_callback_does_not_keep_other_leases(harness: StoreHarn
     for _ in range(3):
         harness.store.beat(harness.worker, harness.now)
         harness.advance(21)
-    assert (len(harness.jids("dead")), harness.jids("retries")) == (dead, ["good"])
+    assert (len(harness.jids("dead")), harness.jids("retries")) == (2, ["good"])
 
 
-@pytest.mark.parametrize("operation", ["cancel", "discard"])
-def test_change_whose_result_is_lost_does_not_report_an_unknown_job(
-    harness: StoreHarness, monkeypatch: pytest.MonkeyPatch, operation: str
-) -> None:
+@pytest.mark.parametrize("custom", [{"bid": "日本"}, {"limit": {"key": "日本", "concurrency": 1}}])
+def test_unstorable_follow_up_is_dead_lettered_and_can_be_retried(harness: StoreHarness, custom: Any) -> None:
+    harness.push("a", custom={"then": [{"jid": "b", "jobtype": "t", "args": [], "custom": custom}]})
+    harness.ack(harness.fetch_jid())
+    assert harness.jids("dead") == ["b"] and harness.store.requeue("b", harness.now)
+    harness.ack(harness.fetch_jid())
+    assert harness.counts() == {}
+
+
+def lose_next_change(monkeypatch: pytest.MonkeyPatch, *, commits: bool = True, reconnects: bool = True) -> None:
+    """Break the connection that sends the next change, after or before it commits."""
     execute = psycopg.Connection.execute
 
-    def lose_result(connection: psycopg.Connection[Any], query: Any, *parameters: Any, **options: Any) -> Any:
-        cursor = execute(connection, query, *parameters, **options)
-        if isinstance(query, bytes) and b"delete_jobs" in query:
-            monkeypatch.undo()
-            connection.execute("SELECT pg_terminate_backend(pg_backend_pid())")
-        return cursor
+    def refuse(*_: Any, **__: Any) -> None:
+        monkeypatch.undo()
+        raise psycopg.OperationalError("connection refused")
 
-    harness.push("a")
+    def lose_result(connection: psycopg.Connection[Any], query: Any, *parameters: Any, **options: Any) -> Any:
+        if not (isinstance(query, bytes) and (b"delete_jobs" in query or b"fastcore.change(" in query)):
+            return execute(connection, query, *parameters, **options)
+        monkeypatch.undo()
+        if commits:
+            execute(connection, query, *parameters, **options)
+        if not reconnects:
+            monkeypatch.setattr(ConnectionPool, "_open", refuse)
+        return connection.execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
     monkeypatch.setattr(psycopg.Connection, "execute", lose_result)
+
+
+def test_discard_whose_result_is_lost_does_not_report_an_unknown_job(
+    harness: StoreHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness.push("a")
+    lose_next_change(monkeypatch)
     with pytest.raises(StoreUnavailableError, match="outcome of a change is unknown"):
-        getattr(harness.store, operation)(["a"] if operation == "cancel" else "a", harness.now)
+        harness.store.discard("a", harness.now)
     assert harness.counts() == {}
+
+
+@pytest.mark.parametrize(("id", "remaining"), [("first", {}), ("second", {"ready": 1}), ("flow", {})])
+def test_cancel_whose_result_is_lost_reports_the_cancellation(
+    harness: StoreHarness, monkeypatch: pytest.MonkeyPatch, id: str, remaining: dict[str, int]
+) -> None:
+    first, second = ({"jid": jid, "jobtype": "t", "args": []} for jid in ("first", "second"))
+    harness.push("flow", jobtype=WORKFLOW_JOBTYPE, args=[{"job": first}, {"job": second, "after": 0}])
+    lose_next_change(monkeypatch)
+    assert harness.store.cancel([id], harness.now) == {id: "cancelled"}
+    assert harness.counts() == remaining
+
+
+@pytest.mark.parametrize(("commits", "outcome"), [(True, "cancelled"), (False, "unknown")])
+def test_cancel_that_is_repeated_after_an_outage_reports_whether_it_removed_the_job(
+    harness: StoreHarness, monkeypatch: pytest.MonkeyPatch, commits: bool, outcome: str
+) -> None:
+    harness.push("a")
+    lose_next_change(monkeypatch, commits=commits, reconnects=False)
+    with pytest.raises(StoreUnavailableError):
+        harness.store.cancel(["a"], harness.now)
+    if not commits:
+        harness.ack(harness.fetch_jid())
+    assert harness.store.cancel(["a", "b"], harness.now) == {"a": outcome, "b": "unknown"}
+    assert harness.store.cancel(["a"], harness.now) == {"a": "unknown"}
+
+
+@pytest.mark.parametrize(("outcome", "counts"), [("fail", {"retries": 1}), ("release", {"ready": 1}), ("ack", {})])
+def test_report_whose_result_is_lost_is_accepted_and_counted(
+    harness: StoreHarness, monkeypatch: pytest.MonkeyPatch, outcome: str, counts: dict[str, int]
+) -> None:
+    harness.push("a")
+    jid = harness.fetch_jid()
+    lose_next_change(monkeypatch)
+    getattr(harness, outcome)(jid)
+    [queue] = harness.store.queues(harness.now)
+    assert (harness.counts(), queue.done, queue.failed) == (counts, outcome == "ack", outcome == "fail")
 
 
 @pytest.mark.full

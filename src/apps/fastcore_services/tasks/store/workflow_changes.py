@@ -120,6 +120,8 @@ class WorkflowChanges:
             return False
         if not workflow.is_cancelled and (run := self._open(id)) is not None:
             run.cancel()
+        elif workflow.backlog:  # An earlier request was interrupted. Opening the workflow continues with its backlog.
+            self._open(id)
         return True
 
     def cancel_step(self, id: str, number: int) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from fastcore_services.tasks.core.job import Custom, Job
+from fastcore_services.tasks.core.job import Custom, Job, to_json
 from fastcore_services.tasks.core.workflow_records import Workflow
 from fastcore_services.tasks.store.duplicates import IdHolder, Receipt, resolve_id_conflict
 from fastcore_services.tasks.store.interface import RejectedError
@@ -64,11 +64,21 @@ class JobIds:
         return found
 
     def check_keys(self, job: Job, options: Custom | None) -> None:
-        """Raise RejectedError if the database cannot store the fairness key, limit key or enqueue token of `job`."""
+        """Raise RejectedError if the database cannot store the fairness key, limit key or batch id of `job`."""
         keys = storable(job.fairness_key)
         if options is not None:
-            keys += (options.enqueue_token or "") + ("" if options.limit is None else storable(options.limit.key))
+            keys += "".join(_keys_by_option(options).values())
         self._db.check_storable(keys)
+
+    def remove_unstorable_options(self, job: Job) -> None:
+        """Remove the batch and the limit from `job` if the database cannot store their names."""
+        for option, key in _keys_by_option(job.options).items():
+            try:
+                self._db.check_storable(key)
+            except RejectedError:
+                custom = msgspec.json.decode(b"{%b}" % job.custom, type=dict[str, msgspec.Raw])
+                del custom[option]
+                job.custom = to_json(custom)[1:-1]
 
     def reject_new(self, jobs: Sequence[Job], error: RejectedError, now: int) -> dict[str, RejectedError | None]:
         """Return the replies, by job id, to a request to enqueue `jobs` in a store that is full.
@@ -128,6 +138,10 @@ class JobIds:
     def prune(self, now: int) -> bool:
         """Delete a batch of expired deduplication and Idempotency-Key records. Return whether more may remain."""
         return max(len(self._db.run(query, {"now": now, "most": PRUNE_MAX})) for query in _PRUNE) == PRUNE_MAX
+
+
+def _keys_by_option(options: Custom) -> dict[str, str]:
+    return {"bid": storable(options.bid or ""), "limit": "" if options.limit is None else storable(options.limit.key)}
 
 
 _COUNT = (

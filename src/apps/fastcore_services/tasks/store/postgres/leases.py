@@ -77,6 +77,11 @@ class Leases:
         self.release({jid: token for jid, token in rows if jid not in holds}, now)
         return True
 
+    def were_ended_by(self, txn: Transaction) -> bool:
+        """Return whether the jobs are as `txn`, which only ends leases, would leave them."""
+        ends, moves = txn.change.ends, txn.change.moves
+        return not self._lookup([end.jid for end in ends]) and not self._current({m.jid: m.token for m in moves})
+
     def set_timers(self, ends: list[tuple[JobRow, int]], *, replace: bool) -> None:
         """Store when the leases of running jobs expire.
 

@@ -35,6 +35,7 @@ from fastcore_services.tasks.store.interface import (
     too_many_jobs,
 )
 from fastcore_services.tasks.store.postgres.admin import AdminMixin
+from fastcore_services.tasks.store.postgres.cancellations import Cancellations
 from fastcore_services.tasks.store.postgres.changes import ID_TAKEN
 from fastcore_services.tasks.store.postgres.claims import ClaimRequest, Claims, Lease
 from fastcore_services.tasks.store.postgres.inbox import Inbox
@@ -111,6 +112,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self.ended = self._committer.ended
         self._leases = Leases(db, self._committer, self._lookup, membership, self.counters)
         self._claims = Claims(db, self._lanes, self._limits, self._committer, self._leases, self._membership)
+        self._cancellations = Cancellations(db)
         self._schedules = Schedules(db, self._committer, self._membership)
         self._inbox = Inbox(db, self._committer, membership)
         self._maintenance = Maintenance(
@@ -239,11 +241,17 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 elif row.state != DEAD:
                     outcomes[jid] = "cancelled"
                     txn.drop(row, "cancelled")
+            self._cancellations.record(txn)
             if self._committer.try_commit(txn):
                 break
+        missing = [jid for jid in wanted if jid not in rows]
+        outcomes |= dict.fromkeys(self._cancellations.committed(missing, now), "cancelled")
         outcomes = self._cancel_in_workflows(outcomes, now)
-        if "unknown" in outcomes.values():
-            self._db.check_not_resent(lost_results)
+        if self._db.lost_results != lost_results:  # A pending workflow step has no receipt, but it keeps its state.
+            for jid in missing:
+                if outcomes[jid] == "unknown" and self.track(jid, now).state == "cancelled":
+                    outcomes[jid] = "cancelled"
+        self._cancellations.forget(wanted)
         return outcomes
 
     def workflow(self, id: str, now: int, start: int = 0, limit: int = 1000) -> WorkflowInfo | None:
@@ -363,11 +371,14 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                     outcome = (isinstance(item, Done) and row.job.linked and reject_result(item)) or item
                     settled.append((outcome, row.job.queue, row.claimed))
                     _apply_report(txn, row, outcome)
+            lost_results = self._db.lost_results
             try:
                 self._committer.commit(txn)
             except ConflictError as conflict:
-                cached = {jid: lease for jid, lease in cached.items() if jid not in conflict.names}
-                continue
+                # A statement that is sent again after its result was lost conflicts with its own first attempt.
+                if self._db.lost_results == lost_results or not self._leases.were_ended_by(txn):
+                    cached = {jid: lease for jid, lease in cached.items() if jid not in conflict.names}
+                    continue
             for item, queue, claimed in settled:
                 if not isinstance(item, Released):
                     (self.counters.done if isinstance(item, Done) else self.counters.failed)[queue] += 1

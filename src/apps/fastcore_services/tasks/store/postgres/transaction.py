@@ -103,6 +103,9 @@ class Transaction:
                 raise
             job.failure, job.died = job.failure or Failure.truncated(self.now, "BadJob", str(full)), self.now
             job.queue, job.priority, job.fairness_key = "default", DEFAULT_PRIORITY, ""
+            if options is not None:
+                self._ids.remove_unstorable_options(job)
+                options = job.options
             lane = self._lanes.lane(job.queue, job.priority, beyond_limit=True)
         push = Push(job.jid, lane.id, job.died or job.run_at, DEAD if job.died else WAITING, encode_job(job))
         self.change.pushes.append(push)
