@@ -187,7 +187,7 @@ static snapshot_writer *new_writer(shard *sh)
     fc_raft_snapshot_meta raft = s->host ? fc_raft_group_snapshot_meta(sh->replica.group) : sh->snapshot.raft;
     if (s->host && !raft.index) /* The group has applied nothing yet, or its state is being replaced. */
         return NULL;
-    if (s->snapshot_writer || fc_keyspace_snapshot_begin(sh->keyspace) < 0)
+    if (s->snapshot_writer || kvs_snapshot_is_installing(sh) || fc_keyspace_snapshot_begin(sh->keyspace) < 0)
         return NULL;
     snapshot_writer *w = calloc(1, sizeof *w);
     if (!w) {
@@ -286,11 +286,11 @@ void kvs_snapshot_start(shard *sh)
     sem_post(&w->ready);
 }
 
-void kvs_snapshot_cancel(shard *sh)
+bool kvs_snapshot_cancel(shard *sh)
 {
     snapshot_writer *w = sh->s->snapshot_writer;
     if (!w || w->sh != sh)
-        return;
+        return false;
     sh->s->snapshot_writer = NULL;
     __atomic_store_n(&w->cancelled, true, __ATOMIC_RELAXED);
     sem_post(&w->ready);
@@ -298,6 +298,7 @@ void kvs_snapshot_cancel(shard *sh)
     fc_keyspace_snapshot_end(sh->keyspace);
     if (!w->job_posted) /* If a job is still posted, its callback on_written frees the writer instead. */
         free_writer(w);
+    return true;
 }
 
 int kvs_snapshot_save_blocking(shard *sh)

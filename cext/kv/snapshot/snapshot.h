@@ -27,8 +27,8 @@ void kvs_snapshot_restore_position(shard *sh, const snapshot_header *head);
 /* Starts a background snapshot. If that is not possible now, sets sh->snapshot_requested so that it is tried again
  * later. */
 void kvs_snapshot_start(shard *sh);
-/* Cancels the shard's background snapshot, if there is one. */
-void kvs_snapshot_cancel(shard *sh);
+/* Cancels the shard's background snapshot, and returns whether there was one. */
+bool kvs_snapshot_cancel(shard *sh);
 /* Writes a complete snapshot on the calling thread. Returns 0 or -errno. */
 int kvs_snapshot_save_blocking(shard *sh);
 
@@ -39,5 +39,7 @@ void kvs_snapshot_send_close(void *owner, void *file);
 int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta);
 int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size_t n, bool last);
 void kvs_snapshot_receive_cancel(shard *sh);
+/* Returns whether a thread is syncing, loading and renaming a snapshot that the shard has received. */
+bool kvs_snapshot_is_installing(const shard *sh);
 
 #endif

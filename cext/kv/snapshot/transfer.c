@@ -74,12 +74,14 @@ static void free_receiver(snapshot_receiver *t)
     free(t);
 }
 
+bool kvs_snapshot_is_installing(const shard *sh) { return sh->replica.receiver && sh->replica.receiver->loading; }
+
 int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
 {
     shard *sh = owner;
     fc_disk *disk = sh->s->disk;
     char name[SNAPSHOT_NAME_MAX];
-    if (sh->replica.receiver && sh->replica.receiver->loading)
+    if (kvs_snapshot_is_installing(sh))
         return -EBUSY;
     kvs_snapshot_receive_cancel(sh);
     snapshot_receiver *t = calloc(1, sizeof *t);
@@ -141,7 +143,6 @@ static void on_loaded(fc_loop *loop, fc_job *job)
     if (t->error) {
         fc_raft_group_snapshot_reject(sh->replica.group);
     } else if (fc_raft_group_restore(sh->replica.group, &t->header.raft) == 0) {
-        kvs_snapshot_cancel(sh);
         kvs_shard_set_keyspace(sh, t->keyspace);
         t->keyspace = NULL;
         kvs_snapshot_restore_position(sh, &t->header);
@@ -172,6 +173,9 @@ int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size
     fc_raft_group_snapshot_ack(sh->replica.group, t->written);
     if (!last)
         return 0;
+    /* A local snapshot deletes the shard's other snapshot files when it is complete, so it must not run while the
+     * loader thread installs this one. It is repeated afterwards, because the installation can still fail. */
+    sh->snapshot_requested |= kvs_snapshot_cancel(sh);
     t->job.done = on_loaded;
     t->keyspace = kvs_keyspace_new(sh->s);
     t->loading = t->keyspace && fc_thread_start(&t->thread, load, t) == 0;

@@ -10,7 +10,9 @@
 #include "fc/base/hash.h"
 #include "fc/kv/kvserver.h"
 #include "fc/storage/disk_sim.h"
+#include "kv/server/data_dir.h"
 #include "kv/server/server.h"
+#include "kv/snapshot/snapshot.h"
 #include "test/support/check.h"
 
 #define NODES 3u
@@ -177,6 +179,35 @@ static bool eventually_replies(const char *text, const char *expected)
     return false;
 }
 
+/* A local snapshot deletes the group's other snapshot files when it is complete. Slow syncs make it overlap with the
+ * installation of the leader's snapshot, which can begin before or after it. */
+static void test_local_snapshot_does_not_delete_a_received_snapshot(bool local_first)
+{
+    node *n = &nodes[3];
+    stop(3, false);
+    for (int i = 0; i < 200; i++)
+        write_one();
+    start(3);
+    fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 50});
+    shard *sh = n->s->shards[1];
+    uint64_t received = 0;
+    for (uint64_t until = fc_monotonic_ns() + 30 * FC_NS_PER_S; received < GROUPS && fc_monotonic_ns() < until;) {
+        if (!n->s->snapshot_writer && (local_first || sh->replica.receiver))
+            kvs_snapshot_start(sh);
+        fc_loop_run(loop, 1, FC_NS_PER_MS);
+        if (received == fc_kvserver_stats(n->s).snapshots_received)
+            continue;
+        received = fc_kvserver_stats(n->s).snapshots_received;
+        char name[SNAPSHOT_NAME_MAX];
+        kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
+        /* A newer local snapshot may be about to replace the file. */
+        CHECK(n->s->snapshot_writer || kvs_data_dir_has(n->disk, name));
+    }
+    CHECK(received > 0);
+    fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = 1});
+    wait_until_caught_up(3);
+}
+
 static void test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_error_if_it_fills_midway(void)
 {
     replicas = 1;
@@ -227,6 +258,8 @@ int main(void)
         snapshots += fc_kvserver_stats(nodes[victim].s).snapshots_received;
     }
     CHECK(snapshots > 0);
+    test_local_snapshot_does_not_delete_a_received_snapshot(true);
+    test_local_snapshot_does_not_delete_a_received_snapshot(false);
     for (uint64_t id = 1; id <= NODES; id++)
         wait_until_caught_up(id);
     for (uint64_t id = 1; id <= NODES; id++)
