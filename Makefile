@@ -61,21 +61,23 @@ run: build ## build, then start all services with the demos; Ctrl-C stops them
 	@exec $(VENV)/bin/fastcore up
 
 test-fast: lint ## lint, C unit tests, Python unit and property tests (about 3 minutes on two cores)
-	$(CEXT) check-unit VARIANT=release
-	$(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) tests/*/unit
+	FASTCORE_SHORT=1 $(CEXT) check-unit VARIANT=release
+	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) -m 'not full' tests/*/unit
 
-# The storage crash simulation is three times slower under ASan, so it is shortened here. check-c runs it in full.
-test: lint ## test-fast plus integration tests, and all C tests and the fuzz corpus under sanitizers (15 minutes)
+test: lint ## lint, all C tests and the fuzz corpus under sanitizers, Python unit and integration tests (15 minutes)
+	@tools/system-packages test
+	FASTCORE_SHORT=1 $(CEXT) check VARIANT=asan
+	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -m 'not full'
+
+# The storage crash simulation is three times slower under ASan, so it is shortened there. check-c runs it in full.
+# Chaos tests depend on real timers, such as election timeouts, so they run one at a time. The packaging tests compile
+# at a low priority, so they run in the background and use the CPU time that the other tests leave.
+test-full: lint check-c docs ## every test at its full size: adds check-c, docs, chaos, leaks, Celery, RQ and packaging
 	@tools/system-packages test
 	$(CEXT) check-unit VARIANT=release
 	FASTCORE_CRASH_RUNS=$${FASTCORE_CRASH_RUNS:-250} $(CEXT) check VARIANT=asan
-	$(PYTEST_PARALLEL) -m 'not full'
-
-# Chaos tests depend on real timers, such as election timeouts, so they run one at a time. The packaging tests compile
-# at a low priority, so they run in the background and use the CPU time that the other tests leave.
-test-full: test check-c docs ## test plus check-c, docs, chaos, leaks, all browser tests, Celery, RQ and packaging (45 minutes)
-	$(PY) -m pytest -m full tests/packaging >build/packaging.log 2>&1 & \
-	$(PYTEST_PARALLEL) -m full --ignore-glob '*/chaos/*' --ignore tests/packaging && $(PY) -m pytest tests/*/chaos; \
+	$(PY) -m pytest tests/packaging >build/packaging.log 2>&1 & \
+	$(PYTEST_PARALLEL) --ignore-glob '*/chaos/*' --ignore tests/packaging && $(PY) -m pytest tests/*/chaos; \
 	status=$$?; wait $$! || status=1; cat build/packaging.log; exit $$status
 
 chaos: dev ## run the fault tests of all services, and print the operations that were acknowledged, lost and duplicated
@@ -115,7 +117,7 @@ check-c: ## run all C tests with gcc and clang (-Werror), and verify that the si
 asan: dev ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
 	$(CEXT) check VARIANT=asan
 	FASTCORE_SANITIZE=address,undefined $(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
-	$(ASAN) $(PY) -m pytest $(IN_PROCESS_TESTS)
+	$(ASAN) $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) $(IN_PROCESS_TESTS)
 
 tsan: ## threaded C tests under the thread sanitizer
 	@tools/system-packages build

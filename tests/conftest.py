@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.support import processes
 from tests.support.fork_server import FORK_SERVERS
+from tests.support.short_runs import runs
 
 # Test classes inherit from the contracts, whose failed assertions should show their values too.
 pytest.register_assert_rewrite("tests.support.contracts")
@@ -25,6 +26,7 @@ settings.register_profile(
     "fastcore",
     derandomize="FASTCORE_SEED" not in os.environ,
     deadline=None,
+    max_examples=runs(100),
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("fastcore")
@@ -68,13 +70,17 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests that belong to `make test-full` by their directory, and put the short unit modules last.
+    """Mark the tests that belong to `make test-full` by their directory or as `sampled`, and sort the modules.
 
-    In that order, parallel workers finish at about the same time.
+    The short unit modules come last, so that parallel workers finish at about the same time.
     """
+    sampled: set[str] = set()
     for item in items:
-        if item.path.parent.name in ("chaos", "packaging"):
+        test = item.nodeid.partition("[")[0]
+        if item.path.parent.name in ("chaos", "packaging") or test in sampled:
             item.add_marker(pytest.mark.full)
+        elif item.get_closest_marker("sampled") and not item.get_closest_marker("full"):
+            sampled.add(test)
     items.sort(key=lambda item: "unit" in item.path.parts[-3:-1])
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.seeds import SEED
+from tests.support.short_runs import runs
 
 SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "3"))
 LEAK_OPERATIONS = int(os.environ.get("FASTCORE_LEAK_OPERATIONS", "200000"))
@@ -30,7 +31,7 @@ PAGE = os.sysconf("SC_PAGE_SIZE")
 
 def seeds(default_count: int) -> range:
     """Return the seeds for a randomized test. FASTCORE_SOAK_RUNS overrides their number."""
-    return range(SEED, SEED + int(os.environ.get("FASTCORE_SOAK_RUNS", default_count)))
+    return range(SEED, SEED + int(os.environ.get("FASTCORE_SOAK_RUNS", runs(default_count))))
 
 
 @contextlib.contextmanager

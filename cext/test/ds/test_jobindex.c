@@ -39,7 +39,7 @@ static void test_random_operations_match_model(uint64_t max_jobs, uint32_t oldes
     fc_jobindex *ix = new_index(max_jobs, oldest_every);
     model m = {.oldest_every = oldest_every, .max_jobs = max_jobs};
     const char *error = NULL;
-    for (int step = 0; step < 20000 && error == NULL; step++) {
+    for (int step = 0; step < check_runs(20000) && error == NULL; step++) {
         uint64_t word = fc_hash_next(&seed);
         uint8_t s[6];
         memcpy(s, &word, sizeof s);

@@ -171,7 +171,7 @@ static void test_random_operations_match_model(void)
         fc_skiplist l;
         CHECK(fc_skiplist_open(&l, 0, 1 << 30) == 0);
         model_n = 0;
-        for (int n = 0; n < 20000 && model_n < MODEL_MAX; n++) {
+        for (int n = 0; n < check_runs(20000) && model_n < MODEL_MAX; n++) {
             apply_random_operation(&l, ranges[r]);
             if (n % 1000 == 0)
                 check_all(&l);
@@ -192,7 +192,7 @@ static void test_bulk_insert_and_remove_keep_structure_valid(void)
     enum { N = 300000 };
     fc_skiplist l;
     CHECK(fc_skiplist_open(&l, 0, FC_SKIPLIST_MAX_BYTES) == 0);
-    for (uint64_t round = 0; round < 2; round++) {
+    for (int round = 0; round < check_runs(2); round++) {
         for (uint64_t i = 0; i < N; i++) {
             uint64_t word = __builtin_bswap64((i * 7919) % N);
             CHECK(fc_skiplist_put(&l, (fc_slice){(char *)&word, 8}, (fc_slice){(char *)&i, 8}) == 1);
@@ -249,7 +249,7 @@ static void test_range_removal_and_reinsertion_keep_structure_valid(void)
     fc_skiplist l;
     uint64_t word, count = 0, errors = 0;
     CHECK(fc_skiplist_open(&l, 0, FC_SKIPLIST_MAX_BYTES) == 0);
-    for (int wave = 0; wave < 400; wave++) {
+    for (int wave = 0; wave < check_runs(400); wave++) {
         uint64_t begin = random_word() % N, end = begin + random_word() % 4000;
         for (uint64_t n = begin; n < end && n < N; n++) {
             int removed = fc_skiplist_remove(&l, word_key(&word, n), NULL);

@@ -248,7 +248,7 @@ int main(void)
     fc_grow snapshots[2];
     fc_grow_init(&snapshots[0], SIZE_MAX);
     fc_grow_init(&snapshots[1], SIZE_MAX);
-    for (int round = 0; round < ROUNDS; round++) {
+    for (int round = 0; round < check_runs(ROUNDS); round++) {
         if (round % 500 == 0) {
             tried.call = plain.call;
             fill(&tried);

@@ -133,9 +133,9 @@ static void test_random_zset_operations_match_model(uint32_t names, uint32_t sco
 
 int main(void)
 {
-    test_random_zset_operations_match_model(60, 20, 20000);
-    test_random_zset_operations_match_model(60, 1, 20000);
-    test_random_zset_operations_match_model(NAMES, 1, 20000);
-    test_random_zset_operations_match_model(NAMES, 100, 30000);
+    test_random_zset_operations_match_model(60, 20, check_runs(20000));
+    test_random_zset_operations_match_model(60, 1, check_runs(20000));
+    test_random_zset_operations_match_model(NAMES, 1, check_runs(20000));
+    test_random_zset_operations_match_model(NAMES, 100, check_runs(30000));
     return check_done("kv_zset");
 }

@@ -194,6 +194,8 @@ static void test_cache_recovers_from_crash_at_any_instruction(void)
 {
     step_through(act_set, "set", true);
     step_through(act_delete, "delete", false);
+    if (check_is_short())
+        return;
     step_through(act_stream, "stream", true);
     step_through(act_expire, "expire", false);
     step_through(act_clear, "clear", false);

@@ -2,7 +2,9 @@
 #ifndef FC_TEST_SUPPORT_CHECK_H
 #define FC_TEST_SUPPORT_CHECK_H
 
+#include <stdbool.h>
 #include <stdio.h>
+#include <stdlib.h>
 
 static unsigned long check_count, check_failed;
 
@@ -14,6 +16,16 @@ static unsigned long check_count, check_failed;
             fprintf(stderr, "%s:%d: CHECK(%s) failed\n", __FILE__, __LINE__, #cond); \
         }                                                                            \
     } while (0)
+
+/* Return whether this is a short run. `make test` sets FASTCORE_SHORT, and `make test-full` does not. */
+static inline bool check_is_short(void)
+{
+    const char *value = getenv("FASTCORE_SHORT");
+    return value && *value;
+}
+
+/* Return the number of repetitions of a randomized test: `full`, or a quarter of it in a short run. */
+static inline int check_runs(int full) { return check_is_short() ? (full + 3) / 4 : full; }
 
 static inline int check_done(const char *name)
 {

@@ -75,6 +75,7 @@ def service(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     started.stop()
 
 
+@pytest.mark.sampled
 def test_reload_adds_moves_and_removes_listen_addresses(service: Service) -> None:
     added, control = free_ports(2)
     path, listen = service.directory / "socket", service.settings["listen"]
@@ -107,6 +108,7 @@ def test_reload_with_unusable_settings_is_refused_and_keeps_the_running_worker(s
     assert children(service.process.pid) == workers
 
 
+@pytest.mark.full
 def test_reload_picks_up_new_hook_code_and_broken_hook_code_cannot_stop_the_master(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         gateway = Service("gateway", tmp_path)
@@ -128,6 +130,7 @@ def test_reload_picks_up_new_hook_code_and_broken_hook_code_cannot_stop_the_mast
         assert gateway.serves(gateway.port)
 
 
+@pytest.mark.full
 def test_service_refuses_a_reload_and_keeps_serving_if_a_user_module_exits_on_import(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,6 +143,7 @@ def test_service_refuses_a_reload_and_keeps_serving_if_a_user_module_exits_on_im
         assert realtime.serves(realtime.port)
 
 
+@pytest.mark.full
 def test_sigterm_during_a_reload_does_not_wait_for_the_new_workers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,6 +162,7 @@ def test_sigterm_during_a_reload_does_not_wait_for_the_new_workers(
             eventually(lambda: old_worker not in children(realtime.process.pid), "the old worker has exited")
 
 
+@pytest.mark.sampled
 def test_reload_creates_or_removes_the_pid_file_when_its_setting_changes(service: Service) -> None:
     file = service.directory / "pid"
     assert COMPLETE in service.reload(pid_file=str(file))
@@ -183,6 +188,7 @@ def test_old_broker_worker_keeps_serving_if_a_reload_names_an_unreachable_databa
         assert children(broker.process.pid) == workers and broker.serves(broker.port)
 
 
+@pytest.mark.full
 def test_removed_address_is_released_while_the_old_worker_drains(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         gateway = Service("gateway", tmp_path)

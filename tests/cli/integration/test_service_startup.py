@@ -28,6 +28,7 @@ def run(service: str, file: Path, before: str = "pass") -> subprocess.CompletedP
     return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("service", ["kv", "tasks"])
 def test_second_service_process_fails_to_start_on_a_data_directory_in_use(service: str, tmp_path: Path) -> None:
     settings = f"data: {tmp_path / 'missing/parent/data'}\n{SMALL[service]}"

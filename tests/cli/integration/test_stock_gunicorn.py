@@ -108,6 +108,7 @@ def refusal(service: str, directory: Path, settings: str, *options: str) -> str:
     return ended.stderr
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("preload", [(), ("--preload",)], ids=["no-preload", "preload"])
 def test_gateway_workers_share_one_rate_limit_across_a_reload(
     start: Start, upstream: RawUpstream, tmp_path: Path, preload: tuple[str, ...]
@@ -139,6 +140,7 @@ def test_gateway_workers_share_one_rate_limit_across_a_reload(
     eventually(lambda: counted() == BURST + 1, "the metrics include the requests of all four workers")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("stop", [signal.SIGHUP, signal.SIGTERM], ids=["HUP", "TERM"])
 def test_gateway_finishes_an_in_flight_request_after_a_signal_stops_its_worker(
     start: Start, upstream: RawUpstream, tmp_path: Path, stop: signal.Signals
@@ -355,6 +357,7 @@ def test_reload_with_preload_applies_valid_gunicorn_options_and_refuses_invalid_
     socket.create_server(("127.0.0.1", port)).close()
 
 
+@pytest.mark.full
 def test_http_and_redis_listeners_on_the_same_port_of_different_ips_keep_their_protocols(
     start: Start, tmp_path: Path
 ) -> None:

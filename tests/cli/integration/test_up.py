@@ -54,6 +54,7 @@ def test_second_fastcore_up_in_the_same_directory_fails_without_writing(up: Up, 
     assert up.curl(f"curl {up.front}/echo")[0] == 200
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["FASTCORE_TASKS_TLS", "FASTCORE_KV_CONTROL_TLS_KEY", "FASTCORE_REALTIME_TLS_KEY"])
 def test_fastcore_up_rejects_tls_settings_for_the_services_behind_the_gateway(tmp_path: Path, name: str) -> None:
     command = [sys.executable, "-m", "fastcore_services.cli.main", "up"]

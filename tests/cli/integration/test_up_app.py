@@ -21,6 +21,8 @@ from tests.support.processes import children, command_line
 from tests.support.up_command import DONE, Up, up_command
 from tests.support.waiting import SECONDS, eventually
 
+pytestmark = pytest.mark.full
+
 FLASK = """
 import os, flask, redis
 from fastcore.tasks import App
@@ -146,7 +148,6 @@ def test_log_lines_are_json_with_the_name_of_their_service_and_without_secrets(u
     assert not [file for file in up.directory.glob("var/*.secret") if file.read_text() in text]
 
 
-@pytest.mark.full
 def test_services_are_restarted_after_their_masters_are_killed(up: Up) -> None:
     masters, before = children(up.process.pid), descendants(up.process.pid)
     for pid in masters:
@@ -163,7 +164,6 @@ def test_services_are_restarted_after_their_masters_are_killed(up: Up) -> None:
     assert len(children(up.process.pid)) == len(masters) == 6
 
 
-@pytest.mark.full
 def test_hup_loads_new_code_and_keeps_the_old_code_if_the_new_code_is_broken(up: Up) -> None:
     source = up.directory / "shop.py"
     for version in ("the second", "first"):
@@ -178,7 +178,6 @@ def test_hup_loads_new_code_and_keeps_the_old_code_if_the_new_code_is_broken(up:
         eventually(lambda version=version: up.curl(f"curl {up.front}/job")[1] == version, "the worker has reloaded")
 
 
-@pytest.mark.full
 def test_asgi_application_is_served_and_reloaded_and_no_process_survives_sigkill(tmp_path: Path) -> None:
     (tmp_path / "main.py").write_text(FASTAPI)
     flags = "--app=main:app", "--app-workers=2", "--reload", f"--statsd=127.0.0.1:{free_ports(1)[0]}"
@@ -197,7 +196,6 @@ def test_asgi_application_is_served_and_reloaded_and_no_process_survives_sigkill
         eventually(lambda: not processes_in(tmp_path), "all processes have ended")
 
 
-@pytest.mark.full
 def test_django_project_gets_admin_files_and_closing_the_terminal_stops_everything(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-m", "django", "startproject", "mysite", tmp_path], check=True)
     front, control = free_ports(2)
@@ -225,7 +223,6 @@ def test_django_project_gets_admin_files_and_closing_the_terminal_stops_everythi
     eventually(lambda: not processes_in(tmp_path), "all processes have ended")
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("flags", "message"),
     [

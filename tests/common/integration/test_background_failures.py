@@ -77,6 +77,7 @@ def test_broker_worker_is_replaced_when_its_commit_fails(start: Start, method: s
     assert "OSError: injected failure" in "".join(broker.log)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("service", "settings", "method"),
     [

@@ -22,6 +22,8 @@ from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
+pytestmark = pytest.mark.full
+
 TOKEN = "one-token"
 SHARED = f"control_token: {TOKEN}\n"
 HOSTILE = "<img src=x onerror=alert(1)>/a"
@@ -122,7 +124,6 @@ def test_landing_page_shows_the_state_and_numbers_of_every_instance(browser: Bro
     audit(browser.page)
 
 
-@pytest.mark.full
 def test_landing_page_gives_the_reasons_for_an_unhealthy_state(browser: Browser, stack: Stack) -> None:
     stack.gateway.post("/drain", {"on": True})
     try:
@@ -141,7 +142,6 @@ def test_landing_page_gives_the_reasons_for_an_unhealthy_state(browser: Browser,
         browser.page.unroute_all(behavior="ignoreErrors")
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("path", "status", "state"),
     [("diagnostics", 401, "sign-in required"), ("diagnostics", 403, "access denied"), ("status", 421, "misconfigured")],
@@ -154,7 +154,6 @@ def test_instance_that_refuses_a_request_is_not_shown_as_ready(
         expect(card(signed_in, "kv").locator(".head .badge")).to_have_text(state)
 
 
-@pytest.mark.full
 def test_page_is_marked_as_out_of_date_while_the_host_hangs(browser: Browser, stack: Stack) -> None:
     expect(card(browser, "kv")).to_be_visible()
     browser.run("{ const timeout = AbortSignal.timeout.bind(AbortSignal); AbortSignal.timeout = () => timeout(100); }")
@@ -162,13 +161,11 @@ def test_page_is_marked_as_out_of_date_while_the_host_hangs(browser: Browser, st
         expect(browser.page.locator("#alert")).to_contain_text("This page is out of date")
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("name", ["gateway", "realtime", "kv"])
 def test_every_view_in_the_navigation_works_under_the_prefix(browser: Browser, stack: Stack, name: str) -> None:
     visit_every_view(browser, stack.url, name)
 
 
-@pytest.mark.full
 def test_keys_under_the_prefix_require_a_user_of_the_store(browser: Browser, stack: Stack) -> None:
     with stack.kv.client() as client:
         client.execute_command("ACL", "SETUSER", "reader", "on", ">pw", "~*", "+@read")
@@ -215,7 +212,6 @@ def visit_every_view(browser: Browser, url: str, name: str) -> None:
     assert requests and [one for one in requests if not one.startswith(prefix)] == []
 
 
-@pytest.mark.full
 def test_one_login_and_one_sign_out_apply_to_all_instances(browser: Browser, stack: Stack) -> None:
     browser.click("kv", "#instances")
     expect(browser.page.locator("#state")).to_have_text("ready")
@@ -259,7 +255,6 @@ def test_axis_labels_state_their_grid_lines_exactly(
     assert signed_in.page.evaluate(script, [formatter, values]) == labels
 
 
-@pytest.mark.full
 def test_config_history_names_the_client_of_a_forwarded_change(stack: Stack) -> None:
     text = f"{stack.gateway.file.read_text()}compress: true\n"
     headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/yaml"}
@@ -285,7 +280,6 @@ def test_hung_instance_gets_a_limited_number_of_requests_and_delays_no_other(sta
         assert stack.host.get("/instances/kv/status")["keys"] == 2
 
 
-@pytest.mark.full
 def test_console_reaches_a_unix_socket_and_applies_a_changed_list_on_reload(
     browser: Browser, stack: Stack, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

@@ -158,6 +158,7 @@ def connect(stack: contextlib.ExitStack, port: int) -> Wire:
     return Wire(stack.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS)))
 
 
+@pytest.mark.full
 def test_gateway_at_its_connection_limit_can_open_an_upstream_connection_for_every_client(
     stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
@@ -220,6 +221,7 @@ def test_http2_streams_of_one_client_do_not_use_up_all_upstream_connections(
     assert {client.read_response(stream).status for client, stream in streams} == {200}
 
 
+@pytest.mark.full
 def test_stalled_upstream_leaves_file_descriptors_for_connections_to_other_upstreams(
     stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
@@ -249,6 +251,7 @@ def test_stalled_mirror_does_not_use_up_the_upstream_connections_that_http2_stre
         healthy.accept().read_request()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("path", "status"), [("/other", 200), ("/json", 200), ("/short-timeout", 500)])
 def test_stalled_hook_does_not_delay_other_hooks_and_its_own_calls_time_out(
     stack: contextlib.ExitStack, tmp_path: Path, path: str, status: int
@@ -271,6 +274,7 @@ def test_stalled_hook_does_not_delay_other_hooks_and_its_own_calls_time_out(
         gateway.wait_log("did not start within 0.01 s")
 
 
+@pytest.mark.full
 def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextlib.ExitStack, tmp_path: Path) -> None:
     upstream = stack.enter_context(contextlib.closing(RawUpstream().serve()))
     backend = stack.enter_context(contextlib.closing(RawUpstream()))
@@ -535,6 +539,7 @@ def test_realtime_stays_healthy_while_all_its_ports_are_flooded(
     assert_healthy_and_reporting(server, limit)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["tasks", "gateway", *(pytest.param(name, marks=full) for name in ("realtime", "kv"))])
 def test_control_port_may_use_spare_descriptors_but_flooding_it_does_not_block_the_data_port(
     stack: contextlib.ExitStack, tmp_path: Path, name: str
@@ -576,6 +581,7 @@ def test_grpc_flood_leaves_descriptors_for_the_broker_connection(stack: contextl
     health.Check(health_pb2.HealthCheckRequest(), timeout=SECONDS)
 
 
+@pytest.mark.full
 def test_kv_resumes_writing_after_descriptors_ran_out_and_closes_unauthenticated_clients(
     stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:

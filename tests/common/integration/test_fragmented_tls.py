@@ -144,6 +144,7 @@ def test_kv_replies_to_pipelined_commands_over_fragmented_tls(pki: Pki, tmp_path
         kv.stop()
 
 
+@pytest.mark.full
 def test_kv_cluster_replicates_over_fragmented_tls_peer_links(pki: Pki, tmp_path: Path, transfers: int) -> None:
     """The relays carry no UDP gossip, which replication does not need. A stalled link would have to reconnect."""
     relays: list[FragmentingRelay] = []

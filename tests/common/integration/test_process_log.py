@@ -106,12 +106,14 @@ def test_audit_entry_has_the_request_and_trace_id(service: Service) -> None:
     assert_all_lines_are_json(service)
 
 
+@pytest.mark.full
 def test_stock_gunicorn_logs_json_when_started_with_the_fastcore_logger_class(service: Service) -> None:
     options = ["-b", f"127.0.0.1:{service.port}", "--logger-class", "fastcore.worker.Logger"]
     service.start("gateway", command=gunicorn_command("gateway", *options))
     assert_all_lines_are_json(service)
 
 
+@pytest.mark.full
 def test_log_level_suppresses_lower_levels_but_not_audit_entries(service: Service) -> None:
     service.start("realtime", "log_level: error")
     request(service.control, "/missing", "DELETE")
@@ -129,6 +131,7 @@ def test_reload_changes_the_log_level_and_log_format(service: Service) -> None:
         assert re.match(r"\d{4}-\d\d-\d\dT[\d:.]{12}Z \[\d+\] [A-Z]+ ", line)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("hook", ["on_request", "on_response"])
 def test_hook_failure_is_logged_with_the_request_and_trace_id(service: Service, hook: str) -> None:
     (service.directory / "failing.py").write_text("def hook(request):\n    raise KeyError('two\\nlines')\n")
@@ -142,6 +145,7 @@ def test_hook_failure_is_logged_with_the_request_and_trace_id(service: Service, 
     assert_all_lines_are_json(service)
 
 
+@pytest.mark.full
 def test_task_worker_and_grpc_server_log_json_with_job_ids(service: Service) -> None:
     service.start("tasks", f"grpc: {{listen: ['127.0.0.1:{service.spare_port}']}}")
     (service.directory / "jobs.py").write_text(f"""\
@@ -163,6 +167,7 @@ open("job-id", "w").write(fail.enqueue().id)
     assert_all_lines_are_json(service)
 
 
+@pytest.mark.full
 def test_job_that_crashes_its_worker_process_is_logged_with_its_id(service: Service) -> None:
     service.start("tasks")
     (service.directory / "jobs.py").write_text(f"""\

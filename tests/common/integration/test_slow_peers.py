@@ -285,6 +285,7 @@ def test_stalled_peers_time_out_but_slow_peers_that_make_progress_do_not(
     results[scenario].result()
 
 
+@pytest.mark.full
 def test_broker_keeps_replies_for_a_client_that_reads_late(tmp_path_factory: pytest.TempPathFactory) -> None:
     broker = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs")
     try:

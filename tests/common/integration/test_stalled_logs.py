@@ -322,6 +322,7 @@ def test_kv_fatal_error_is_logged_last_and_the_worker_exits_even_if_the_log_pipe
         assert b"flood x" not in command.output.data.partition(b"CRITICAL")[2]
 
 
+@pytest.mark.full
 def test_gateway_opens_and_reopens_a_fifo_access_log_without_a_reader(command: Command, tmp_path: Path) -> None:
     os.mkfifo(path := tmp_path / "access")
     (tmp_path / "gateway.yaml").write_text(
@@ -357,6 +358,7 @@ def test_gateway_logs_to_dev_stdout_when_it_is_a_socket(command: Command, monkey
     command.output.wait_for(b"/logged")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("options", [[], ["--preload"]], ids=["plain", "preload"])
 def test_stock_gunicorn_discards_the_access_log_when_stdout_is_closed(command: Command, options: list[str]) -> None:
     command.prefix = ["sh", "-c", 'exec "$@" </dev/null >&-', "sh"]
@@ -365,6 +367,7 @@ def test_stock_gunicorn_discards_the_access_log_when_stdout_is_closed(command: C
     assert os.devnull in open_files(command.worker())[3:]
 
 
+@pytest.mark.full
 def test_kv_fatal_error_message_is_not_written_to_descriptor_2_if_stderr_was_closed_at_startup(
     command: Command,
 ) -> None:
@@ -381,6 +384,7 @@ def test_kv_fatal_error_message_is_not_written_to_descriptor_2_if_stderr_was_clo
     assert Path(f"/proc/{command.pid}/fd/2").stat().st_size == 8
 
 
+@pytest.mark.full
 def test_hook_module_that_prints_on_import_passes_validation_even_if_stderr_is_closed(tmp_path: Path) -> None:
     (tmp_path / "noisy.py").write_text("print('imported'); hook = print")
     code = (

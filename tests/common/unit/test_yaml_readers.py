@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from ruamel.yaml import YAML
 
 from fastcore_services.common.config.yaml_source import Bounds, _parse_in_python, parse
+from tests.support.short_runs import runs
 
 LINES = """\
 listen: ["127.0.0.1:8080", '[::1]:8080']  # a comment
@@ -66,7 +67,7 @@ def mutated_yaml(draw: st.DrawFn) -> str:
     return text
 
 
-@settings(max_examples=500)
+@settings(max_examples=runs(500))
 @given(dumped_yaml() | mutated_yaml())
 @example("a: http://x:80/\n")
 @example("{a: [b, c: d, 'e':f]}\n")

@@ -3,9 +3,13 @@
 import urllib.request
 from pathlib import Path
 
+import pytest
+
 from tests.support.ports import free_ports
 from tests.support.tutorial import Tutorial
 from tests.support.waiting import SECONDS
+
+pytestmark = pytest.mark.full
 
 
 def responds(url: str) -> bool:

@@ -16,6 +16,7 @@ from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail,
 from fastcore_services.kv.cluster.metadata.state import META, Node
 from fastcore_services.kv.cluster.node_record import Record
 from tests.support.models.kv_simulation import World
+from tests.support.short_runs import runs
 
 
 def new_node(number: int, zone: int = 0) -> Node:
@@ -188,7 +189,7 @@ events = st.lists(
 )
 
 
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=runs(20), deadline=None)
 @example(387, 6, 3, [])  # A leader with stale metadata must not undo a newer membership change.
 @given(st.integers(0, 2**32), st.integers(3, 6), st.integers(1, 3), events)
 def test_cluster_converges_after_random_faults_and_membership_changes(seed, nodes, zones, scenario):
@@ -222,6 +223,7 @@ def start_all(world: World) -> None:
         world.start(world.node_configs[node], world.plan if world.plan and node in world.plan.nodes else None)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_partitioned_node_loses_its_replicas_and_gets_replicas_again_after_healing(seed):
     world = World(seed)

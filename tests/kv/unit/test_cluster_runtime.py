@@ -12,6 +12,8 @@ from fastcore_services.kv.cluster.view import build_view
 from tests.support.models.kv_in_process import InProcessCluster
 from tests.support.ports import free_ports
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def live(tmp_path: Path) -> Iterator[InProcessCluster]:
@@ -47,7 +49,6 @@ def test_nodes_can_bootstrap_join_drain_and_restart(live: InProcessCluster) -> N
     )
 
 
-@pytest.mark.full
 def test_wiped_node_rejoins_although_its_seed_has_left(live: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fastcore_services.kv.cluster.runtime.SEED_TIMEOUT", 0)
     *_, last = live.start_cluster(3, replicas=3)

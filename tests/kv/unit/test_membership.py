@@ -33,6 +33,7 @@ def network(seed: int, members: int, **kwargs) -> Network:
     return net
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("members", "dying", "bound"), [(3, 1, 12), (10, 2, 15), (100, 3, 20)])
 def test_all_members_detect_dead_members_despite_packet_loss(members, dying, bound):
     net = network(members, members, loss=0.05)
@@ -64,12 +65,14 @@ def count_false_deaths(seed: int, shortest: float, longest: float, options=DEFAU
     return sum(node > 4 for node, _ in deaths), sum(node <= 4 for node, _ in deaths)
 
 
+@pytest.mark.full
 def test_short_pauses_rarely_cause_false_failure_detection():
     results = [count_false_deaths(seed, 0.5, 3) for seed in range(3)]
     assert sum(healthy for healthy, _ in results) == 0
     assert sum(slow for _, slow in results) <= 1  # Out of several hundred pauses.
 
 
+@pytest.mark.full
 def test_lifeguard_reduces_false_positives_compared_with_plain_swim():
     """With Lifeguard, no healthy member is declared dead, and stalled members less than half as often."""
     with_lifeguard = [count_false_deaths(seed, 5, 9) for seed in (1, 2)]
@@ -78,6 +81,7 @@ def test_lifeguard_reduces_false_positives_compared_with_plain_swim():
     assert 2 * sum(slow for _, slow in with_lifeguard) < sum(slow for _, slow in without)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(6))
 def test_membership_converges_after_partitions_restarts_and_leaves(seed):
     net = network(seed, 12, loss=0.1)

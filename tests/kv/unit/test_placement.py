@@ -24,6 +24,7 @@ from fastcore_services.kv.cluster.metadata.commands import (
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group, Node
 from fastcore_services.kv.cluster.placement.planner import PlannerOptions, Report, next_move, plan_actions
 from fastcore_services.kv.cluster.placement.targets import compute_goals, fair_shares, initial_metadata, zone_limit
+from tests.support.short_runs import runs
 
 
 def node(number: int, zone: int = 0, weight: float = 1) -> Node:
@@ -73,7 +74,7 @@ changes = st.one_of(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=runs(150), deadline=None)
 @given(clusters(), st.lists(changes, max_size=6))
 def test_placement_respects_weights_and_zones_after_any_change(cluster, scenario):
     check_rules(cluster, compute_goals(cluster))
@@ -89,7 +90,7 @@ def test_placement_respects_weights_and_zones_after_any_change(cluster, scenario
         assert state.decode(state.encode(cluster)) == cluster
 
 
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=runs(80), deadline=None)
 @given(st.integers(3, 20), st.sampled_from([16, 64, 100]), st.sampled_from([1, 3]))
 def test_join_or_failure_moves_a_near_minimal_number_of_replicas(nodes, groups, replicas):
     cluster = initial_metadata([node(i) for i in range(1, nodes + 1)], groups=groups, replicas=replicas)
@@ -200,7 +201,7 @@ events = st.lists(
 )
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=runs(40), deadline=None)
 @given(st.integers(3, 8), st.integers(1, 4), st.integers(0, 2**32), events.filter(lambda drawn: len(drawn) <= 6))
 def test_rebalancing_finishes_without_any_raft_group_losing_its_quorum(nodes, zones, seed, scenario):
     """At most one node is down at a time, so every group must have a majority throughout."""
@@ -229,7 +230,7 @@ def test_rebalancing_finishes_without_any_raft_group_losing_its_quorum(nodes, zo
     world.check_settled()
 
 
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=runs(20), deadline=None)
 @given(st.integers(0, 2**32), st.sets(st.integers(1, 7), min_size=2, max_size=3), st.integers(0, 10))
 def test_groups_without_a_quorum_do_not_block_the_repair_of_others(seed, dying, ticks):
     """A group that loses its majority, even during a move, waits until its nodes return."""

@@ -7,8 +7,12 @@ import sys
 import sysconfig
 from pathlib import Path
 
+import pytest
+
 from tests.support.installation import build_environ, hide_headers, run_checked
 from tests.support.processes import ROOT
+
+pytestmark = pytest.mark.full
 
 
 def fail_to_build(directory: Path, **variables: str) -> str:

@@ -29,6 +29,7 @@ def test_extras_and_development_packages_are_not_importable_in_a_core_install(in
     assert installation.run("-c", script, *names).split() == ["gevent"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("command", COMMANDS)
 def test_subcommand_prints_help_with_only_core_dependencies(installation: Installation, command: str) -> None:
     assert installation.fastcore(command, "--help").startswith(f"usage: fastcore {command}")
@@ -76,6 +77,7 @@ def test_helper_processes_do_not_import_from_the_working_directory(installation:
     assert not sources, "start Python with -P"
 
 
+@pytest.mark.full
 def test_helper_processes_find_packages_on_gunicorns_pythonpath(installation: Installation, tmp_path: Path) -> None:
     """The interpreter has no packages of its own, as after `pip install --target`."""
     bare = Installation(tmp_path / "bare")

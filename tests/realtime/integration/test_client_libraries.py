@@ -194,6 +194,7 @@ def test_invalid_token_ends_the_connection_for_good(deployment: Deployment, vari
     assert client.wait("disconnected")["code"] == 3500
 
 
+@pytest.mark.full
 @each_group
 def test_clients_refresh_tokens_before_they_expire(
     server: RealtimeProcess, deployment: Deployment, variants: list[Variant], name: str

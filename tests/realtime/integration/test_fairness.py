@@ -76,6 +76,7 @@ def test_client_cannot_delay_a_server_side_unsubscribe_by_pipelining_commands(se
         assert replies < COMMANDS / 2
 
 
+@pytest.mark.sampled
 def test_subscription_flood_does_not_evict_history_or_presence(server: RealtimeProcess) -> None:
     channels = [f"real-{n}" for n in range(20)]
     published = [server.api("publish", channel=channel, data=channel) for channel in channels]

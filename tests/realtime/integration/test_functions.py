@@ -69,6 +69,7 @@ def test_only_the_text_of_an_rpc_error_reaches_the_client(server: RealtimeProces
     eventually(lambda: "RPC function fail failed: ValueError" in server.log_text(), "the exception is logged")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("how", ["block", "spin"])
 def test_function_that_never_yields_blocks_nothing_and_its_process_is_replaced_when_killed(
     server: RealtimeProcess, tmp_path: Path, how: str
@@ -246,6 +247,7 @@ def test_process_with_a_blocked_event_loop_is_replaced_and_shows_the_cause(
         functions.stop()
 
 
+@pytest.mark.full
 def test_function_that_cannot_be_imported_fails_the_start() -> None:
     functions = pool.FunctionPool(Realtime(functions={"a": "no_such_module:a"}), MagicMock())
     with pytest.raises(pool.FunctionImportError, match="No module named 'no_such_module'"):

@@ -28,8 +28,9 @@ from tests.support.realtime.raw_sessions import (
     varint,
 )
 from tests.support.seeds import SEED
+from tests.support.short_runs import runs
 
-MESSAGES = int(os.environ.get("FASTCORE_FUZZ_MESSAGES", "40"))
+MESSAGES = int(os.environ.get("FASTCORE_FUZZ_MESSAGES", runs(40)))
 pytestmark = pytest.mark.timeout(120 + MESSAGES // 10)
 
 SETTINGS = f"""{TOKENS}\

@@ -389,6 +389,7 @@ class TestFinalOrTemporary:
                 paused._line()
             assert outcome(server.url, login(token)) == 3504
 
+    @pytest.mark.full
     def test_connections_of_a_killed_node_do_not_count_against_the_users_limit(self, tmp_path: Path) -> None:
         with contextlib.ExitStack() as stack:
             redis = stack.enter_context(contextlib.closing(RedisServer(tmp_path)))

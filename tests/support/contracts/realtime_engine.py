@@ -17,6 +17,7 @@ from websockets.exceptions import ConnectionClosed
 from tests.support.realtime.functions import ENVIRONMENT as ENVIRONMENT
 from tests.support.realtime.functions import TOKENS, signed
 from tests.support.realtime.process import ALLOWED, OPEN, Client, RealtimeProcess
+from tests.support.short_runs import runs
 from tests.support.waiting import eventually
 
 HISTORY_SIZE = 3
@@ -87,7 +88,7 @@ history_queries = st.tuples(st.none() | st.integers(0, 12), st.integers(1, 5), s
 
 class EngineContract:
     def test_random_publishes_and_history_queries_match_a_reference_implementation(self, machines: Machines) -> None:
-        @settings(max_examples=15)
+        @settings(max_examples=runs(15))
         @given(st.lists(publications | history_queries, max_size=25))
         def check(steps: list[tuple[Any, ...]]) -> None:
             channel, model = f"few:model-{next(names)}", Model()

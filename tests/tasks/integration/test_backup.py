@@ -107,6 +107,7 @@ def test_backup_requires_the_control_token(broker: BrokerProcess, tmp_path: Path
     assert "control_token" in capsys.readouterr().err and lsm.backups(tmp_path) == []
 
 
+@pytest.mark.full
 def test_stalled_download_blocks_only_other_backups(broker: BrokerProcess, tmp_path: Path, capsys: Capture) -> None:
     with broker.connect() as peer:
         for number in range(24):  # More than the sockets can buffer.
@@ -120,6 +121,7 @@ def test_stalled_download_blocks_only_other_backups(broker: BrokerProcess, tmp_p
     eventually(lambda: back_up(broker, tmp_path) == 0, "the abandoned snapshot to be released")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["truncated", "flipped", "escaping name"])
 def test_damaged_download_makes_no_backup(broker: BrokerProcess, tmp_path: Path, fault: str) -> None:
     connection, response = request_snapshot(broker)

@@ -33,6 +33,7 @@ def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         database.close()
 
 
+@pytest.mark.sampled
 def test_http_api_manages_jobs_queues_and_schedules_end_to_end(broker: BrokerProcess) -> None:
     with broker.connect("w", hostname="h") as peer:
         peer.send("FETCH", "mail")

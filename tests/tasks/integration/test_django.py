@@ -70,6 +70,7 @@ def test_settings_and_transactions(site: Project) -> None:
     run_cases(site, "configuration", "transactions")
 
 
+@pytest.mark.full
 def test_backend_for_the_tasks_api(site: Project) -> None:
     with site.running(*WORKER, "--pool=threads") as worker:
         run_cases(site, "tasks_api")
@@ -92,6 +93,7 @@ def terminate_connections(database: PostgresServer) -> None:
     eventually(lambda: not connections(database))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("pool", [*(pytest.param(pool, marks=pytest.mark.full) for pool in POOLS[:2]), *POOLS[2:]])
 def test_jobs_succeed_after_their_connections_are_terminated(
     site: Project, app: App, database: PostgresServer, pool: str
@@ -142,6 +144,7 @@ def test_async_tasks_run_if_asgiref_does_not_accept_an_executor(
         eventually(lambda: not connections(database), "the connections of finished threads to close")
 
 
+@pytest.mark.full
 def test_own_app_gets_setup_autodiscovery_cleanup_and_logs(site: Project, app: App, database: PostgresServer) -> None:
     # This LOGGING disables all existing loggers.
     overrides = json.dumps({"INSTALLED_APPS": ["shop", "crm"], "LOGGING": {"version": 1}})
@@ -176,6 +179,7 @@ def copy(site: Project, tmp_path: Path) -> Project:
     return Project(tmp_path / "site", **site.variables)
 
 
+@pytest.mark.full
 def test_import_error_in_a_tasks_module_surfaces(copy: Project) -> None:
     (copy.directory / "apps/crm/tasks.py").write_text("import missing_library")
     assert "No module named 'missing_library'" in copy.run(*WORKER, "--check", status=1)

@@ -97,6 +97,7 @@ def test_wrong_passwords_do_not_delay_an_authenticated_client(broker: BrokerProc
             attackers[0].read_reply()
 
 
+@pytest.mark.full
 def test_broker_stops_executing_requests_of_a_client_that_does_not_read_its_replies(broker: BrokerProcess) -> None:
     with authenticated(broker) as greedy, authenticated(broker) as other:
         jobs = [{"jid": f"j{n}", "jobtype": "t", "args": [], "queue": f"{n:0200}"} for n in range(500)]

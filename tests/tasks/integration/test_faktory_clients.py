@@ -88,6 +88,7 @@ def test_faktory_worker_runs_job_from_another_client_library(
     assert info["pid"] and info["state"] == "running"
 
 
+@pytest.mark.full
 def test_faktory_worker_receives_failed_job_again(
     broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path
 ) -> None:
@@ -100,6 +101,7 @@ def test_faktory_worker_receives_failed_job_again(
     eventually(lambda: not broker.counts())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("worker", "push"), [("faktory-worker", push_with_faktory), ("pyfaktory", push_with_node)], indirect=["worker"]
 )

@@ -378,6 +378,7 @@ def test_all_jobs_of_concurrent_producers_are_stored(broker: BrokerProcess) -> N
     assert broker.counts() == {"ready": 800}
 
 
+@pytest.mark.full
 def test_tls_listener_accepts_tls_and_rejects_plaintext(start: Callable[..., BrokerProcess], tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert("localhost")

@@ -101,6 +101,7 @@ def test_killing_a_grpc_worker_requeues_its_job_and_increments_the_jobs_crash_co
     eventually(lambda: client.call("Queue/GetJob", id="a")["state"] == "JOB_STATE_DEAD")
 
 
+@pytest.mark.full
 def test_work_stream_survives_broker_restart(
     broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
 ) -> None:
@@ -206,6 +207,7 @@ def test_work_stream_survives_database_outage(
         database.close()
 
 
+@pytest.mark.full
 def test_shutdown_sends_reconnect_directive_to_workers(
     broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
 ) -> None:
@@ -223,6 +225,7 @@ def test_shutdown_sends_reconnect_directive_to_workers(
     assert broker.counts() == {"ready": 1}
 
 
+@pytest.mark.full
 def test_shutdown_closes_streams_after_drain_timeout(
     broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client], tmp_path: Path
 ) -> None:
@@ -281,6 +284,7 @@ def test_grpc_over_tls_requires_password_and_reloads_certificate(
     connect(port, authority=tmp_path / "another.pem", password="open/sesame").enqueue("b")
 
 
+@pytest.mark.full
 def test_admin_calls_reach_a_control_plane_that_requires_tls(
     broker: BrokerProcess, connect: Callable[..., Client], tmp_path: Path
 ) -> None:

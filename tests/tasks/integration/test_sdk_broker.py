@@ -352,6 +352,7 @@ def test_enqueue_raises_unavailable_after_broker_dies(tmp_path: Path) -> None:
     app.close()
 
 
+@pytest.mark.full
 def test_transactional_enqueue_creates_the_job_on_commit_but_not_on_rollback() -> None:
     app = App("tcp://127.0.0.1:1")  # Use a closed port, so that no local broker supplies its schema.
     mail = app.task(name="mail", priority=7)(lambda to: None)

@@ -3,8 +3,12 @@
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.ports import free_ports
 from tests.support.tutorial import Tutorial
+
+pytestmark = pytest.mark.full
 
 
 def test_tutorial_commands_produce_documented_output(tmp_path: Path) -> None:

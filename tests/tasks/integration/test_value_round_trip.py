@@ -15,6 +15,7 @@ from pydantic import SecretStr
 from fastcore.tasks import JobFailedError, chain, chord
 from fastcore.tasks.client import Client
 from tests.support.postgres_server import PostgresServer
+from tests.support.short_runs import runs
 from tests.support.tasks import typed_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.typed_jobs import describe
@@ -22,7 +23,7 @@ from tests.support.tasks.value_strategies import ANNOTATED_VALUES, VALUES
 from tests.support.tasks.worker_process import WorkerProcess
 from tests.support.waiting import SECONDS
 
-RUNS = int(os.environ.get("FASTCORE_SOAK_RUNS", "40"))
+RUNS = int(os.environ.get("FASTCORE_SOAK_RUNS", runs(40)))
 CODECS = st.sampled_from([None, "msgpack"])
 
 

@@ -200,6 +200,7 @@ def expect_nodes(browser: Browser, *nodes: str) -> None:
         raise
 
 
+@pytest.mark.full
 def test_ui_draws_resumes_and_cancels_a_workflow(browser: Browser, broker: BrokerProcess) -> None:
     steps = [step("split"), step(HOSTILE, after=0), step("right", after=0), {"join": [1, 2]}, step("merge", after=3)]
     broker.post("/workflows", {"id": HOSTILE, "custom": {"name": HOSTILE}, "steps": steps})
@@ -321,6 +322,7 @@ def create_jobs_in_every_state(broker: BrokerProcess, name: str) -> None:
         peer.push("ready", jobtype=name)
 
 
+@pytest.mark.full
 def test_ui_shows_finished_jobs_and_the_same_counts_in_every_view(browser: Browser, broker: BrokerProcess) -> None:
     create_jobs_in_every_state(broker, HOSTILE)
     with broker.connect("holder") as peer:

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
+from tests.support.short_runs import runs
 
 NOW = 1_800_000_000_000
 
@@ -56,7 +57,7 @@ def normalize(job: Job) -> dict[str, Any]:
     return {**members, "members": None, "custom": None, "wire": wire}
 
 
-@settings(max_examples=1000)
+@settings(max_examples=runs(1000))
 @given(job=JOBS, ascii_only=st.booleans(), indent=st.sampled_from([None, 1]))
 def test_fast_path_parser_and_full_parser_produce_the_same_job(
     store: EmbeddedStore, job: dict[str, Any], ascii_only: bool, indent: Any
@@ -88,7 +89,7 @@ PLAIN = (
 )
 
 
-@settings(max_examples=2000)
+@settings(max_examples=runs(2000))
 @given(
     at=st.integers(0, len(PLAIN) - 1), cut=st.integers(0, 3), put=st.text(max_size=2).map(lambda text: text.encode())
 )

@@ -88,6 +88,7 @@ def _ms(seconds: float) -> int:
     return START + int(seconds * 1000)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("busy", "seconds", "target", "slots"),
     [(20, 0.5, 5.0, 1), (50, 0.5, 10.0, 1), (20, 2.0, 10.0, 1), (40, 0.5, 5.0, 8)],

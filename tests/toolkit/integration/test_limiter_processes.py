@@ -76,6 +76,7 @@ def worker_counters(region: Region, name: str) -> list[memoryview]:
     return [view[i * KEYS : (i + 1) * KEYS] for i in range(WORKERS)]
 
 
+@pytest.mark.sampled
 @pytest.mark.timeout(2 * SOAK_SECONDS + 60)
 @pytest.mark.parametrize(
     ("capacity", "rate", "burst"),

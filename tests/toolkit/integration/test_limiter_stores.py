@@ -17,6 +17,7 @@ from fastcore.limiter.redis import RedisRateLimiter, RedisRateLimits
 from fastcore.shm import Region
 from tests.support.models.limiter import NS, Model
 from tests.support.redis_server import RedisServer
+from tests.support.short_runs import runs
 
 
 @pytest.fixture(scope="module")
@@ -220,7 +221,7 @@ def test_one_year_period_keeps_nanosecond_precision(store: Any) -> None:
     assert tuple(limiter.hit("k", now=1_700_000_000)) == model.hit("k", 1_700_000_000 * NS)
 
 
-@settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=runs(40), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     quota=st.tuples(st.sampled_from([1, 3, 1000, 3_000_000]), st.sampled_from([1, NS, 60 * NS]), st.integers(1, 100)),
     script=st.lists(

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from fastcore._internal.loadgen import Generator, UnreachableError, run
 from fastcore_services.cli.main import main
 from tests.support.ports import free_ports
+from tests.support.short_runs import runs
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
 OK_CLOSE = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhello"
@@ -383,7 +384,7 @@ BEHAVIOURS: dict[str, bytes | None] = {
 }
 
 
-@settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=runs(30), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.sampled_from(sorted(BEHAVIOURS)), min_size=1, max_size=12), st.booleans())
 def test_report_counts_every_response_and_error_from_a_randomly_failing_server(
     script: list[str], keepalive: bool

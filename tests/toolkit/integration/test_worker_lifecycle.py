@@ -148,6 +148,7 @@ def test_killed_worker_is_replaced_while_others_keep_serving() -> None:
             assert client.get("/hello").endswith(b"hello")
 
 
+@pytest.mark.full
 def test_sigusr2_upgrade_loses_no_requests_and_keeps_shared_memory(tmp_path: Path) -> None:
     def visits(address: tuple[str, int] | str) -> int:
         with Client(address) as client:
@@ -237,6 +238,7 @@ def post_worker_init(worker):
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "trigger",
     ["os.register_at_fork(after_in_child=stop)", "def post_fork(server, worker): Finalized()"],

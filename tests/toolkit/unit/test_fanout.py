@@ -15,6 +15,7 @@ from fastcore.fanout import NO_PONG, SLOW, Client, ConnectionOptions, Encoding, 
 from fastcore.reactor import Reactor
 from fastcore.websocket import Binary, Close, Deflate, Encoder, FrameParser, Ping, Pong, Text
 from fastcore.websocket.handshake import server_handshake
+from tests.support.short_runs import runs
 
 QUIET = ConnectionOptions(ping=0)
 REACTOR = Reactor()
@@ -366,7 +367,7 @@ def test_invalid_arguments_and_use_after_close_raise(fanout: Fanout) -> None:
 Step = tuple[str, int, int]
 
 
-@settings(deadline=None, max_examples=60)
+@settings(deadline=None, max_examples=runs(60))
 @given(st.lists(st.tuples(st.sampled_from("eepppplr"), st.integers(0, 2), st.integers(0, 2)), max_size=80))
 def test_clients_receive_exactly_their_subscribed_channels(steps: list[Step]) -> None:
     """Steps are e (subscribe), l (unsubscribe), p (publish) and r (all clients read)."""

@@ -244,7 +244,7 @@ static void test_table_reads_match_model_across_options(const fc_codecs *codecs)
 {
     static const size_t sizes[] = {0, 1, 2, 17, 300, ENTRIES_MAX};
     static const uint32_t intervals[] = {1, 2, 16, 128}, bits[] = {0, 1, 10, 20};
-    for (uint64_t seed = 1; seed <= 48; seed++) {
+    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(48); seed++) {
         draw_items(seed, sizes[seed % 6], seed % 4 != 0);
         fc_table_options o = FC_TABLE_OPTIONS;
         o.block_bytes = 512u << seed % 5;

@@ -439,8 +439,10 @@ static void test_manual_compaction_picks_bounded_contiguous_inputs(void)
 int main(void)
 {
     simulate("a growing store", 100000, 1200, 1e9, 10);
-    simulate("three levels", 800000, 3000, 30, 15);
-    simulate("compaction too slow", 300000, 2000, 9, 12);
+    if (!check_is_short()) {
+        simulate("three levels", 800000, 3000, 30, 15);
+        simulate("compaction too slow", 300000, 2000, 9, 12);
+    }
     test_level0_pick_includes_all_overlapping_tables();
     test_compaction_picks_table_with_lowest_overlap_ratio();
     test_compaction_picks_tables_with_mostly_deleted_or_expired_entries();

@@ -176,7 +176,7 @@ static void test_full_disk_rejects_writes_without_data_loss(uint64_t first, unsi
 int main(void)
 {
     const char *seed = getenv("FASTCORE_CRASH_SEED");
-    unsigned long runs = number_of("FASTCORE_CRASH_RUNS", RUNS);
+    unsigned long runs = number_of("FASTCORE_CRASH_RUNS", (unsigned long)check_runs(RUNS));
     const char *fault = getenv("FASTCORE_CRASH_DISK");
     if (seed) {
         uint64_t one = strtoull(seed, NULL, 10);

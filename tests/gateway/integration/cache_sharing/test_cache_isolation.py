@@ -213,6 +213,7 @@ def test_cache_entries_survive_reload_only_if_route_is_unchanged(
     assert site.hits("/x")
 
 
+@pytest.mark.full
 def test_cached_url_can_be_purged_after_a_reload_makes_its_query_parameter_carry_api_keys(
     start_gateway: Callable[..., Gateway], origin: Origin
 ) -> None:

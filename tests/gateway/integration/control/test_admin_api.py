@@ -93,6 +93,7 @@ def test_audit_entries_go_to_server_log_by_default(start_gateway: Callable[..., 
     gateway.wait_log('"method": "POST", "path": "/drain", "status": 200, "on": false')
 
 
+@pytest.mark.full
 def test_reload_changes_audit_log_path(gateway: Gateway, audit: Path, tmp_path: Path) -> None:
     other = tmp_path / "other.log"
     assert put(gateway, SETTINGS.format(audit=other, token="one"), **TOKEN)[0] == 200

@@ -99,6 +99,7 @@ def test_sighup_discards_a_config_that_was_applied_through_the_api_without_savin
     eventually(lambda: body(gateway, "/first") == b"a")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("settings", "problem"),
     [
@@ -154,6 +155,7 @@ def test_file_change_needs_sighup_when_watch_is_disabled(
     eventually(lambda: body(gateway, "/first") == b"c")
 
 
+@pytest.mark.full
 def test_put_config_replaces_workers_when_a_setting_requires_it(gateway: Gateway, targets: dict[str, str]) -> None:
     settings = "server_name: other\n" + ROUTES.format(**targets)
     status, result = put(gateway, settings, "?save=false")
@@ -231,6 +233,7 @@ def test_metrics_token_is_rotated_without_new_workers(gateway: Gateway, targets:
         assert client.read_response().status == 200
 
 
+@pytest.mark.full
 def test_config_versions_can_be_listed_compared_and_rolled_back(gateway: Gateway, targets: dict[str, str]) -> None:
     settings = "control_token: first-secret\n" + ROUTES.format(**{**targets, "a": targets["c"]})
     gateway.write(settings)  # Only the file can set the first token.
@@ -335,6 +338,7 @@ def test_put_config_validates_content_type_and_body(gateway: Gateway) -> None:
     assert body(gateway, "/") == b"json"
 
 
+@pytest.mark.full
 def test_reload_preserves_open_tunnels_and_partial_requests(gateway: Gateway, targets: dict[str, str]) -> None:
     """In-flight requests finish with the configuration that they started with."""
     with contextlib.ExitStack() as stack:
@@ -425,6 +429,7 @@ def test_reload_adds_changes_and_removes_route_authentication(
     assert gateway.request(get("/first")).status == 200
 
 
+@pytest.mark.full
 def test_reload_adds_rate_limits_and_keeps_usage_of_unchanged_ones(gateway: Gateway, targets: dict[str, str]) -> None:
     limits = "rate_limits: {{few: {{rate: 2, period: 1h, by: ip}}{more}}}\n"
     routes = ROUTES.format(**targets).replace("path: /first,", "path: /first, rate_limits: [few],")
@@ -516,6 +521,7 @@ def test_startup_removes_the_temporary_config_history_left_by_a_killed_gateway(
     assert not directory.exists()
 
 
+@pytest.mark.full
 def test_half_written_config_file_is_not_loaded(start_gateway: Callable[..., Gateway]) -> None:
     gateway = start_gateway("")
     with gateway.file.open("a") as file:

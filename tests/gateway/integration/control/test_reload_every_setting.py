@@ -293,6 +293,7 @@ def test_every_setting_can_be_shown_and_explained_if_it_comes_from_a_reference(p
         assert explain_active(loaded.settings, request).sections, change.path
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("method", METHODS)
 def test_representative_subset_of_settings_can_be_changed_by_reload_while_requests_are_served(
     tmp_path: Path, placeholders: dict[str, str], method: str

@@ -24,6 +24,8 @@ from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS
 
+pytestmark = pytest.mark.full
+
 CSS = "/static/admin/css/base.css"
 PICTURE = random.Random(0).randbytes(3_000_000)
 # The values of these headers change from one request to the next.

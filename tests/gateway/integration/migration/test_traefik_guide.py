@@ -5,10 +5,14 @@ import contextlib
 import functools
 import socket
 
+import pytest
+
 from tests.support.gateway.pebble import Pebble
 from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually
+
+pytestmark = pytest.mark.full
 
 HOST = "app.example.com"
 

@@ -63,6 +63,7 @@ def test_full_disk_loses_access_log_lines_but_not_requests(start_gateway: Start,
     assert gateway.request(get()).body == b"ok"
 
 
+@pytest.mark.full
 @pytest.mark.skipif(ASAN, reason="the sanitizer's symbolizer needs descriptors of its own")
 def test_descriptor_exhaustion_gives_503_and_gateway_recovers(start_gateway: Start, make_upstream: Make) -> None:
     upstream = make_upstream().serve(respond_ok_forever)
@@ -104,6 +105,7 @@ def run_gateway(file: Path) -> "subprocess.CompletedProcess[str]":
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("log", ["/nowhere/access.log", "/"])
 def test_startup_fails_if_access_log_cannot_be_opened(tmp_path: Path, log: str) -> None:
     file = tmp_path / "g.yaml"
@@ -117,6 +119,7 @@ def test_startup_fails_if_access_log_cannot_be_opened(tmp_path: Path, log: str) 
     assert "Traceback" not in result.stderr
 
 
+@pytest.mark.full
 def test_startup_fails_if_port_is_in_use(start_gateway: Start, tmp_path: Path) -> None:
     gateway = start_gateway(settings("127.0.0.1:1"))
     result = run_gateway(gateway.file)

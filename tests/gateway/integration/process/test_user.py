@@ -191,6 +191,7 @@ def test_acme_file_left_by_root_is_refused_at_start(home: Path, name: str, mode:
         gateway.kill()
 
 
+@pytest.mark.full
 def test_large_upload_is_buffered_although_tmpdir_belongs_to_root(
     home: Path, upstream: RawUpstream, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -299,6 +299,7 @@ def test_stalled_tls_handshake_times_out(start_gateway: Callable[..., Gateway], 
     assert gateway.process.poll() is None
 
 
+@pytest.mark.full
 def test_large_body_round_trips_over_tls_with_bounded_memory(start_gateway: Callable[..., Gateway], pki: Pki) -> None:
     body = os.urandom(1 << 20) * 48
 

@@ -386,6 +386,7 @@ def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gate
 # --- A full table -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "options",
     ["", "on_table_full: refuse", "burst: 2", pytest.param("burst: 2, on_table_full: refuse", marks=pytest.mark.full)],

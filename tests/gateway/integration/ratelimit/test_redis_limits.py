@@ -126,6 +126,7 @@ def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[...,
     assert gateway.metrics()["limit_redis_requests_total"] < 20
 
 
+@pytest.mark.full
 def test_quota_reserved_in_advance_admits_many_requests_per_redis_query(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 100000, burst: 100000, shared: true, lease: 1s}")
     assert set(statuses(gateway, *[get("/")] * 1000)) == {200}
@@ -236,6 +237,7 @@ def test_redis_outage_applies_the_on_redis_error_setting(
     assert statuses(gateway, *[get("/", "k: new")] * 4) == [200, 200, 200, 429]
 
 
+@pytest.mark.full
 def test_shared_token_bucket_keeps_its_last_known_state_while_the_table_is_full(
     gateways: Callable[..., Gateway], redis_server: RedisServer
 ) -> None:

@@ -34,6 +34,8 @@ from tests.support.relay import Relay
 from tests.support.stock_gunicorn import StockGunicorn
 from tests.support.waiting import SECONDS, eventually
 
+pytestmark = pytest.mark.full
+
 
 @contextlib.contextmanager
 def traffic(*gateways: Gateway) -> Iterator[None]:
@@ -53,7 +55,6 @@ def traffic(*gateways: Gateway) -> Iterator[None]:
         list(results)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_feature_works_on_each_kind_of_deployment(tmp_path: Path, kind: str) -> None:
     with deployment(kind, tmp_path) as redis, Fleet(tmp_path) as fleet:
@@ -63,7 +64,6 @@ def test_every_feature_works_on_each_kind_of_deployment(tmp_path: Path, kind: st
         assert "pass,word" not in f"{a.log}{a.get('/config')}"
 
 
-@pytest.mark.full
 def test_untrusted_redis_certificate_is_refused(tmp_path: Path) -> None:
     with deployment("tls", tmp_path) as redis, Fleet(tmp_path) as fleet:
         fleet.start({**redis, "ca_file": None}, ready=False).wait_log("CERTIFICATE_VERIFY_FAILED")
@@ -83,7 +83,6 @@ def test_no_request_fails_during_a_sentinel_failover(tmp_path: Path, crash: bool
         assert [each.request(get("/limited")).status for each in (a, b, a, b)] == [200, 200, 429, 429]
 
 
-@pytest.mark.full
 def test_sharing_continues_after_a_slot_migration(tmp_path: Path) -> None:
     with contextlib.closing(RedisCluster(tmp_path)) as cluster, Fleet(tmp_path) as fleet:
         a, b = (fleet.start({"url": cluster.url, "cluster": True}) for _ in range(2))
@@ -93,7 +92,6 @@ def test_sharing_continues_after_a_slot_migration(tmp_path: Path) -> None:
         check_sharing(a, b)
 
 
-@pytest.mark.full
 def test_sharing_continues_after_the_only_seed_node_fails_over(tmp_path: Path) -> None:
     with contextlib.closing(RedisCluster(tmp_path)) as cluster, Fleet(tmp_path) as fleet:
         seed = cluster.nodes[1]  # It has the slots of the purges and the revocations.
@@ -108,7 +106,6 @@ def test_sharing_continues_after_the_only_seed_node_fails_over(tmp_path: Path) -
         check_sharing(b, a)
 
 
-@pytest.mark.full
 def test_cluster_counts_as_unavailable_while_any_primary_is_down(tmp_path: Path) -> None:
     with contextlib.closing(RedisCluster(tmp_path)) as cluster:
         settings = [RedisConnection(url=cluster.url, cluster=True, prefix=prefix) for prefix in "abcd"]
@@ -121,7 +118,6 @@ def test_cluster_counts_as_unavailable_while_any_primary_is_down(tmp_path: Path)
                 client.probe()
 
 
-@pytest.mark.full
 def test_deadline_ends_a_call_to_an_unresponsive_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with contextlib.closing(RedisCluster(tmp_path, nodes=1)) as cluster:
         monkeypatch.setattr("socket.socket", gevent.socket.socket)
@@ -134,7 +130,6 @@ def test_deadline_ends_a_call_to_an_unresponsive_cluster(tmp_path: Path, monkeyp
         assert client.execute(("GET", "b")) == [None], "the late reply must be discarded"
 
 
-@pytest.mark.full
 def test_purged_entry_does_not_return_with_an_old_snapshot_of_redis(tmp_path: Path) -> None:
     with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
         a, path, credential = fleet.start({"url": server.url}), new_path(), new_token()
@@ -149,7 +144,6 @@ def test_purged_entry_does_not_return_with_an_old_snapshot_of_redis(tmp_path: Pa
         eventually(lambda: not accepts(b, credential), "the revocation is in Redis again")
 
 
-@pytest.mark.full
 def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> None:
     with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
         a, b = (fleet.start({"url": server.url, "timeout": "1s"}) for _ in range(2))
@@ -176,7 +170,6 @@ def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> Non
             check_sharing(a, b)
 
 
-@pytest.mark.full
 def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_across_a_reload(tmp_path: Path) -> None:
     with (
         contextlib.closing(RedisServer(tmp_path)) as server,
@@ -201,7 +194,6 @@ def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_acros
         check_sharing(a, b)
 
 
-@pytest.mark.full
 def test_purge_is_shared_after_reloads_have_removed_and_restored_redis(tmp_path: Path) -> None:
     with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
         a, path, settings = fleet.start({"url": server.url}), new_path(), fleet.settings({"url": server.url})
@@ -220,7 +212,6 @@ def test_purge_is_shared_after_reloads_have_removed_and_restored_redis(tmp_path:
         assert fetch(a, path).body != body
 
 
-@pytest.mark.full
 def test_shutdown_with_unsent_purges_logs_a_warning(tmp_path: Path) -> None:
     with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
         a = fleet.start({"url": server.url})

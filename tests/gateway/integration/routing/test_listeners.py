@@ -237,6 +237,7 @@ def test_haproxy_passes_the_client_address(site: Site, tmp_path: Path, option: s
         haproxy.kill()
 
 
+@pytest.mark.full
 def test_stock_gunicorn_reloads_listener_options_and_times_out_a_partial_header(tmp_path: Path) -> None:
     port, control = free_ports(2)
     (file := tmp_path / "gateway.yaml").write_text(

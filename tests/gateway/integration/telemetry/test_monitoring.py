@@ -74,6 +74,7 @@ def exposition(start_gateway: Callable[..., Gateway], issuer: Issuer, tmp_path: 
 class TestMonitoring(MonitoringContract):
     service = "gateway"
 
+    @pytest.mark.full
     def test_dashboard_shows_every_spool_metric(self, exposition: str) -> None:
         name = re.compile(r"fastcore_gateway_spool_\w+")
         assert set(name.findall(" ".join(self.expressions()))) == set(name.findall(exposition)) != set()

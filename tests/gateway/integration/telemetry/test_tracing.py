@@ -256,6 +256,7 @@ def test_span_metrics_match_the_number_of_server_spans_that_the_collector_receiv
 # --- Faults -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_buffered_spans_are_exported_at_shutdown(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
@@ -327,6 +328,7 @@ def test_exporter_does_not_outlive_a_shutdown_while_the_collector_hangs(
     gateway.wait_log("the remaining spans are dropped")
 
 
+@pytest.mark.full
 def test_span_exporter_moves_to_the_worker_that_becomes_the_leader(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
@@ -361,6 +363,7 @@ def test_spans_are_exported_after_workers_are_killed(
         eventually(lambda: gateway.get("/readyz")[0] == 200)
 
 
+@pytest.mark.full
 def test_unreachable_collector_loses_spans_without_affecting_requests(
     start_gateway: Callable[..., Gateway], target: RawUpstream
 ) -> None:

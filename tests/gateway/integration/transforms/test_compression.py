@@ -264,6 +264,7 @@ def test_compressed_event_stream_is_flushed_after_each_event(
         assert rest == b"" and inflater.eof
 
 
+@pytest.mark.full
 def test_slow_client_applies_backpressure_to_compression(
     start_gateway: Callable[..., Gateway], make_upstream: Any
 ) -> None:

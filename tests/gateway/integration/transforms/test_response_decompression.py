@@ -270,6 +270,7 @@ def compressed_zeros(size: int, coding: str) -> bytes:
     return b"".join(map(compressor.process, blocks)) + compressor.finish()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("path", ["/", pytest.param("/cached/zeros", marks=pytest.mark.full)])
 @pytest.mark.parametrize("coding", ["gzip", pytest.param("br", marks=pytest.mark.full)])
 def test_slow_client_applies_backpressure_to_decompression(

@@ -22,6 +22,8 @@ from tests.support.processes import ROOT
 from tests.support.small_disk import SmallDisk
 from tests.support.waiting import SECONDS, eventually
 
+pytestmark = pytest.mark.full
+
 MB = 1 << 20
 DOWNLOAD = 8 * MB  # More than the kernel's socket buffers hold.
 

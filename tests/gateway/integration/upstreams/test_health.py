@@ -138,6 +138,7 @@ def test_target_returning_500_is_ejected_and_later_restored(start_gateway: Start
     gateway.wait_log(f"upstream u: {bad.address}: no longer ejected")
 
 
+@pytest.mark.full
 def test_target_is_ejected_by_failure_percentage(start_gateway: Start, targets: Any) -> None:
     _, bad = group = targets(2)
     more = "outlier: {failures: 0, percent: 40, min_requests: 10, interval: 2s, ejection: 30s}"
@@ -161,6 +162,7 @@ def test_ejections_are_capped_by_max_percent(start_gateway: Start, targets: Any)
     assert sum(target["ejected_for"] > 0 for target in view["targets"]) == 2
 
 
+@pytest.mark.full
 def test_breaker_opens_and_recovers_when_the_upstream_is_killed_and_restarted(
     start_gateway: Start, targets: Any, make_upstream: Make
 ) -> None:

@@ -126,6 +126,7 @@ def is_leader(node: KvProcess) -> bool:
         return client.role()[0] == "master"
 
 
+@pytest.mark.full
 def test_cluster_client_sees_no_errors_during_graceful_restarts(cluster: KvCluster) -> None:
     with RedisCluster(host="127.0.0.1", port=cluster.leader().port, decode_responses=True) as client:
         stop, done = threading.Event(), [0]

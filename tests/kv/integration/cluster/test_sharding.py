@@ -96,6 +96,7 @@ def test_pipelined_replies_from_different_shards_are_in_request_order(cluster: K
                 )
 
 
+@pytest.mark.full
 def test_long_pipeline_that_spans_several_shards_returns_replies_in_request_order(client: "RedisCluster") -> None:
     """Most replies are ready out of order. The cost of reordering one must not grow with the length of the pipeline."""
     node = client.get_primaries()[0]
@@ -219,6 +220,7 @@ def test_shutdown_keeps_a_connection_open_until_it_has_been_idle_for_an_election
     assert idle_seconds > 0.5  # The timeout is 0.75 s, measured on the event loop's cached clock.
 
 
+@pytest.mark.full
 def test_cluster_node_accepts_new_clients_early_in_its_shutdown(tmp_path: Path) -> None:
     """Other nodes redirect clients to it until they learn of the new leaders."""
     settings = single_node_cluster(tmp_path / "data", *free_ports(1))

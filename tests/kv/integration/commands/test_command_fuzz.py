@@ -34,9 +34,10 @@ from tests.support.kv.sanitized_node import SanitizedNode, build_node, run_pipel
 from tests.support.ports import free_ports
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
+from tests.support.short_runs import runs
 from tests.support.waiting import SECONDS, eventually
 
-COMMANDS = int(os.environ.get("FASTCORE_FUZZ_COMMANDS", "12000"))
+COMMANDS = int(os.environ.get("FASTCORE_FUZZ_COMMANDS", runs(12_000)))
 CASES_PER_PIPELINE = 300
 COMMANDS_PER_RESTART = min(COMMANDS // 3, 10_000)
 ELECTION_ERRORS = (b"MOVED", b"UNKNOWN", b"CLUSTERDOWN", b"TRYAGAIN", b"UNBLOCKED", b"LOADING")
@@ -273,6 +274,7 @@ def cluster_redis(tmp_path: Path) -> Iterator[RedisServer]:
         yield server
 
 
+@pytest.mark.sampled
 @pytest.mark.timeout(300 + COMMANDS // 100)
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_server_and_connection_commands_match_redis(
@@ -302,6 +304,7 @@ def test_server_and_connection_commands_match_redis(
                 has_succeeded |= all(kind != "-" for kind, _ in actual[-2:])
 
 
+@pytest.mark.full
 @pytest.mark.timeout(300 + COMMANDS // 100)
 def test_server_and_connection_commands_never_crash_a_node(servers: Servers) -> None:
     table = table_of(servers.standalone.port)

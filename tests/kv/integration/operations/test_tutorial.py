@@ -3,9 +3,13 @@
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from fastcore_services.cli.main import main
 from tests.support.ports import free_ports
 from tests.support.tutorial import Tutorial
+
+pytestmark = pytest.mark.full
 
 
 def test_tutorial_commands_produce_documented_output(tmp_path: Path) -> None:

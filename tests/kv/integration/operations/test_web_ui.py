@@ -129,6 +129,7 @@ def test_views_pass_the_audit(browser: Browser, cluster: KvCluster) -> None:
             audit(browser.page)
 
 
+@pytest.mark.full
 def test_node_can_be_drained_and_resumed_from_the_ui(browser: Browser, cluster: KvCluster) -> None:
     navigate(browser, "overview")
     browser.wait_for("No replica moves are pending.")

@@ -111,6 +111,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], object], int]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", DAMAGE)
 def test_damaged_data_directory_opens_again_after_repair(node: KvProcess, kind: str) -> None:
     cause, remaining = DAMAGE[kind]

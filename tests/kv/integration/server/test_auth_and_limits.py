@@ -122,6 +122,7 @@ def test_connections_over_the_client_limit_are_rejected(kv: KvProcess) -> None:
         assert client.ping()
 
 
+@pytest.mark.full
 def test_idle_timeout_closes_connections_except_subscribers(kv: KvProcess) -> None:
     with kv.client(password="heron") as client, client.pubsub() as subscriber:
         subscriber.subscribe("news")

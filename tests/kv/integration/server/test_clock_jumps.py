@@ -14,6 +14,8 @@ from tests.support.kv.cluster import KvCluster, RedirectingClient
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.full
+
 HOUR, DAY = 3600, 86_400
 LEADERLESS = "leaderless: [{prefix: 'free:', kind: register}]\n"
 
@@ -101,7 +103,6 @@ def test_key_that_was_read_as_expired_stays_expired_after_a_crash(node: KvProces
         assert client.get("lock") is None
 
 
-@pytest.mark.full
 def test_keys_expire_on_time_after_the_clock_was_behind(node: KvProcess, clock: FakeClock) -> None:
     with node.client() as client:
         client.set("before", 1, ex=HOUR)
@@ -113,7 +114,6 @@ def test_keys_expire_on_time_after_the_clock_was_behind(node: KvProcess, clock: 
         assert 0 < client.ttl("before") <= HOUR
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("node", [LEADERLESS], ids=["register"], indirect=True)
 def test_leaderless_writes_take_effect_after_a_clock_that_was_ahead_is_corrected(
     node: KvProcess, clock: FakeClock
@@ -157,7 +157,6 @@ def deadlines(node: KvProcess, keys: list[str]) -> list[int] | None:
     return None
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("offset", [DAY, -DAY], ids=["ahead", "behind"])
 def test_cluster_uses_the_majority_time_when_the_leaders_clock_is_wrong(
     cluster: KvCluster, clocks: dict[int, FakeClock], offset: int
@@ -179,7 +178,6 @@ def test_cluster_uses_the_majority_time_when_the_leaders_clock_is_wrong(
         assert run("EXISTS", "session", "session") == 2
 
 
-@pytest.mark.full
 def test_replicas_agree_after_all_clocks_were_ahead(cluster: KvCluster, clocks: dict[int, FakeClock]) -> None:
     with closing(RedirectingClient(cluster)) as run:
         run("SET", "short", 1, "EX", HOUR)

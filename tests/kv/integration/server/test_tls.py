@@ -124,6 +124,7 @@ def test_admin_api_lists_slowlog_and_clients_when_clients_need_mutual_tls(tmp_pa
         kv.stop()
 
 
+@pytest.mark.full
 def test_renewed_certificate_is_used_without_a_restart(kv: KvProcess, tmp_path: Path) -> None:
     context = ssl.create_default_context(cafile=str(tmp_path / "node-ca_file.pem"))
     issue(tmp_path, "client")
@@ -139,6 +140,7 @@ def test_renewed_certificate_is_used_without_a_restart(kv: KvProcess, tmp_path: 
     eventually(lambda: served_certificate() != before, "the new certificate")
 
 
+@pytest.mark.full
 def test_cluster_replicates_over_peer_tls(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, settings=f"peer_tls: {issue(tmp_path, 'peer')}\n")
     try:

@@ -372,6 +372,7 @@ def test_import_through_a_follower_survives_the_loss_of_the_leader(
         assert read_databases(follower.port, 0, 1) == read_databases(source.port, 0, 1)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("percent", [97, 99])
 def test_import_fails_if_its_last_write_exceeds_the_limit(
     fastcore: Fastcore, ours: redis.Redis, tmp_path: Path, percent: int

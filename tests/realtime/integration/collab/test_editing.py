@@ -142,6 +142,7 @@ def test_document_survives_server_crash(default_server: RealtimeProcess) -> None
         assert newcomer.text == "héllo 😀"
 
 
+@pytest.mark.full
 def test_a_reload_moves_editors_to_the_new_workers(default_server: RealtimeProcess) -> None:
     before = default_server.workers()
     with editors(default_server, "reload", 2) as all_editors:
@@ -155,6 +156,7 @@ def test_a_reload_moves_editors_to_the_new_workers(default_server: RealtimeProce
         eventually(lambda: not before & default_server.workers(), "the old workers have exited")
 
 
+@pytest.mark.full
 def test_awareness_states_and_departures_reach_editors_on_all_workers(server: RealtimeProcess) -> None:
     with editors(server, "cursors", 5) as all_editors:
         names = {str(editor.do("id")): {"name": f"editor {at}", "at": at} for at, editor in enumerate(all_editors)}
@@ -311,6 +313,7 @@ def test_token_without_a_user_does_not_get_the_access_of_authenticated_clients(t
         server.stop()
 
 
+@pytest.mark.full
 def test_editor_is_closed_when_token_expires(server: RealtimeProcess) -> None:
     soon = int(time.time()) + 4  # The token must stay valid until the editor has started and synced.
     with Editor(url(server), "short", token=token(exp=soon, collab=["short"])) as editor:
@@ -643,6 +646,7 @@ def test_documented_backup_restores_the_documents(server: RealtimeProcess, tmp_p
         restored.stop()
 
 
+@pytest.mark.full
 def test_oversized_message_closes_connection_with_4413(server: RealtimeProcess) -> None:
     with connect(f"{url(server)}/long") as editor:
         editor.send(sync_message(UPDATE, b"x" * 1_100_000))

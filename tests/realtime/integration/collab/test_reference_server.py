@@ -20,7 +20,7 @@ SEEDS = [str(seed) for seed in seeds(10)]
 SURROGATE_SCRIPTS = ["delete-half-of-a-pair", "insert-into-a-pair", "format-half-of-a-pair", "quill-diff-inside-a-pair"]
 VALUE_SCRIPTS = ["bigint", "subdocument-meta", "key-order", "xml-hook"]
 
-pytestmark = pytest.mark.timeout(300 + 3 * len(SEEDS))
+pytestmark = [pytest.mark.full, pytest.mark.timeout(300 + 3 * len(SEEDS))]
 
 
 class Results(NamedTuple):

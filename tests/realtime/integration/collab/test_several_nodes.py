@@ -28,6 +28,8 @@ from tests.support.realtime.yjs_updates import Typist, text_of
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 
+pytestmark = pytest.mark.full
+
 SECRET = "a secret of thirty-two characters"
 
 
@@ -143,7 +145,6 @@ def test_backbone_relays_an_update_as_the_bytes_that_were_sent(cluster: Cluster)
             pass
 
 
-@pytest.mark.full
 def test_concurrent_typing_converges_while_both_nodes_compact(cluster: Cluster) -> None:
     with cluster.editors("busy") as editors:
         for editor in editors:
@@ -247,7 +248,6 @@ def test_queued_updates_of_an_editor_share_transactions(cluster: Cluster) -> Non
     ) == [(1,)]
 
 
-@pytest.mark.full
 def test_editors_converge_and_stay_connected_during_a_backbone_outage(cluster: Cluster) -> None:
     with cluster.editors("outage") as editors:
         cluster.redis.stop()
@@ -272,7 +272,6 @@ def test_editors_converge_and_stay_connected_during_a_backbone_outage(cluster: C
         assert all(map(has_stayed_connected, editors))
 
 
-@pytest.mark.full
 def test_edits_survive_a_database_crash_that_loses_commits(cluster: Cluster) -> None:
     with cluster.editors("crash") as editors:
         editors[0].do("insert", 0, "a")
@@ -307,7 +306,6 @@ def paused(nodes: list[RealtimeProcess]) -> Iterator[None]:
             os.kill(worker, signal.SIGCONT)
 
 
-@pytest.mark.full
 def test_write_proceeds_when_the_node_that_locked_the_room_goes_silent(cluster: Cluster) -> None:
     """The test process does not yield to gevent while it waits for the API, so it sends no heartbeats."""
     with cluster.silent_node() as node, pytest.raises(StoreUnavailableError), node.store.locking("locked"):

@@ -23,7 +23,7 @@ from tests.support.realtime.yjs_updates import (
 
 SEEDS = seeds(20)
 
-pytestmark = pytest.mark.timeout(120 + len(SEEDS))
+pytestmark = [pytest.mark.full, pytest.mark.timeout(120 + len(SEEDS))]
 
 
 @pytest.fixture(scope="module")

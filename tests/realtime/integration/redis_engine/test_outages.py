@@ -98,6 +98,7 @@ def test_lua_scripts_are_reloaded_after_script_flush(deployment: Deployment) -> 
         assert data_of(client, "flushed", 2) == [1, 2]
 
 
+@pytest.mark.full
 def test_blackholed_redis_connection_is_detected_and_messages_are_replayed(deployment: Deployment) -> None:
     with deployment.relayed.connect() as client:
         client.subscribe("swallowed", recoverable=True)
@@ -139,6 +140,7 @@ def test_worker_executes_the_api_commands_that_it_missed_before_it_delivers_publ
         assert "error" not in revoked.command("subscribe", channel="once"), "no command may be executed twice"
 
 
+@pytest.mark.full
 def test_missed_api_command_does_not_apply_to_a_client_that_connected_after_it(deployment: Deployment) -> None:
     with contextlib.ExitStack() as stack:
         older = stack.enter_context(deployment.relayed.connect(token=signed(sub="ann")))
@@ -196,6 +198,7 @@ def test_presence_entries_of_dead_machine_expire(deployment: Deployment) -> None
         assert {push["leave"]["info"]["user"] for push in pushes if "leave" in push} == {"dan"}
 
 
+@pytest.mark.full
 def test_graceful_shutdown_publishes_leave_events(deployment: Deployment) -> None:
     with deployment.relayed.connect() as ann, deployment.direct.connect() as bob:
         ann.subscribe("stop", join_leave=True)
@@ -209,6 +212,7 @@ def test_graceful_shutdown_publishes_leave_events(deployment: Deployment) -> Non
     deployment.direct.start()
 
 
+@pytest.mark.full
 def test_delivery_is_exactly_once_and_ordered_despite_redis_restarts(deployment: Deployment) -> None:
     sent: dict[str, list[int]] = {channel: [] for channel in CHANNELS}
     listeners = [Listener(number) for number in range(20)]
@@ -236,6 +240,7 @@ def test_delivery_is_exactly_once_and_ordered_despite_redis_restarts(deployment:
     check(listeners, sent)
 
 
+@pytest.mark.full
 def test_server_starts_without_redis_and_connects_later(tmp_path: Path) -> None:
     with contextlib.closing(RedisServer(tmp_path)) as redis, contextlib.ExitStack() as stack:
         redis.stop()

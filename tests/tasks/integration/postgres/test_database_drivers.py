@@ -255,6 +255,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.full
 def test_examples_in_the_asyncio_guide_run(url: str, broker: BrokerProcess, tmp_path: Path) -> None:
     page = (ROOT / "docs/tasks/asyncio.md").read_text()
     jobs, web, *signup = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)

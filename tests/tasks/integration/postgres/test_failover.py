@@ -25,6 +25,8 @@ from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_process import WorkerProcess
 from tests.support.waiting import SECONDS, eventually
 
+pytestmark = pytest.mark.full
+
 WORKER_TIMEOUT = 15  # Seconds; the default.
 RESTART_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "20"))
 """The minimum time for which brokers keep restarting."""
@@ -133,7 +135,6 @@ def test_calls_wait_during_a_database_outage_and_errors_hide_database_details(
     eventually(broker.ready, "readiness")
 
 
-@pytest.mark.full
 def test_job_state_is_never_unknown_when_producer_and_worker_use_different_brokers(deployment: Deployment) -> None:
     first, second = deployment.broker(), deployment.broker()
     deployment.worker(first.port, "--concurrency", "2")
@@ -145,7 +146,6 @@ def test_job_state_is_never_unknown_when_producer_and_worker_use_different_broke
             assert state in ("enqueued", "working")
 
 
-@pytest.mark.full
 def test_job_of_a_killed_worker_moves_to_another_worker(deployment: Deployment, tmp_path: Path) -> None:
     brokers = [deployment.broker(), deployment.broker()]
     port = deployment.haproxy(brokers)
@@ -160,7 +160,6 @@ def test_job_of_a_killed_worker_moves_to_another_worker(deployment: Deployment, 
     eventually(lambda: f"ends {gate}" in other.lines(), "the second run", 2 * SECONDS)
 
 
-@pytest.mark.full
 @pytest.mark.timeout(RESTART_SECONDS + 180)
 def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Deployment, tmp_path: Path) -> None:
     brokers = [deployment.broker() for _ in range(3)]
@@ -196,7 +195,6 @@ def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Dep
     assert Counter(worker.lines()) == Counter(expected)
 
 
-@pytest.mark.full
 def test_result_can_be_awaited_before_a_transactional_or_chained_job_reaches_its_queue(
     deployment: Deployment, database: PostgresServer
 ) -> None:

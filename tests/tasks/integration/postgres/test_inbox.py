@@ -94,6 +94,7 @@ def test_jobs_are_enqueued_only_when_transaction_commits(harness: StoreHarness, 
     assert harness.counts() == {"leased": 3}
 
 
+@pytest.mark.full
 def test_thousands_of_jobs_enqueued_in_one_transaction_reach_their_queue_in_order(
     harness: StoreHarness, application: Application, server: PostgresServer
 ) -> None:

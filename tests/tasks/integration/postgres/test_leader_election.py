@@ -23,9 +23,10 @@ from fastcore_services.tasks.store.postgres.pool import ConflictError
 from tests.support.contracts.task_store.harness import S, StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT
+from tests.support.short_runs import runs
 from tests.support.waiting import SECONDS, eventually
 
-KILLS = int(os.environ.get("FASTCORE_SOAK_RUNS", "8"))
+KILLS = int(os.environ.get("FASTCORE_SOAK_RUNS", runs(8)))
 LEASE = 400  # Milliseconds.
 EVERY_TICK = Schedule("s", msgspec.Raw(b'{"jobtype":"t","args":[]}'), every=1, missed=1000)
 

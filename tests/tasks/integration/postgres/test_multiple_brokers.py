@@ -414,6 +414,7 @@ def test_batch_callback_runs_once_when_members_finish_on_different_brokers(broke
     assert harnesses[0].fetch("after") is None
 
 
+@pytest.mark.full
 def test_uniqueness_holds_for_concurrent_pushes_to_different_brokers(brokers: Brokers) -> None:
     harnesses = [brokers.new(f"w{number}") for number in range(3)]
 

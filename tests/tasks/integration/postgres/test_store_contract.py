@@ -92,6 +92,7 @@ def test_job_that_the_database_cannot_store_does_not_fail_the_others_in_its_tran
         assert db.run("SELECT string_agg(jid, '' ORDER BY id) FROM fastcore.jobs") == [("aébc",)]
 
 
+@pytest.mark.full
 class TestBehindAPooler(TestPostgresStore):
     @pytest.fixture
     def dsn(self, pooler: Pooler) -> str:

@@ -31,6 +31,8 @@ from tests.support.contracts.task_store.workflows import job
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess
 
+pytestmark = pytest.mark.full
+
 SEGMENT_BYTES = 1 << 20
 Capture = pytest.CaptureFixture[str]
 
@@ -192,7 +194,6 @@ def _restarts(test: Any) -> bool:
     return "harness.restart()" in inspect.getsource(test)
 
 
-@pytest.mark.full
 class TestContractAcrossAMove(StoreContract):
     """Runs the contract tests that restart the store, with a move in place of the restart."""
 

@@ -92,6 +92,7 @@ def test_end_of_a_workflow_wakes_the_clients_of_another_broker(brokers: list[Sto
     eventually(lambda: "w" in brokers[1].store.ended)
 
 
+@pytest.mark.full
 def test_workflow_from_a_transaction_can_be_polled_before_it_is_imported(
     brokers: list[StoreHarness], server: PostgresServer, schema: str
 ) -> None:

@@ -101,6 +101,7 @@ class TestStopping:
         )
 
 
+@pytest.mark.full
 def test_sighup_replaces_child_without_interrupting_its_job(start: Start, tmp_path: Path) -> None:
     gate = tmp_path / "gate"
     jobs.until.enqueue(str(gate))
@@ -116,6 +117,7 @@ def test_sighup_replaces_child_without_interrupting_its_job(start: Start, tmp_pa
     eventually(lambda: worker.children() == {second}, "the old child to exit")
 
 
+@pytest.mark.full
 def test_child_process_is_replaced_after_running_its_maximum_number_of_jobs(
     broker: BrokerProcess, start: Start
 ) -> None:
@@ -153,6 +155,7 @@ def test_queue_with_its_own_pool_runs_in_dedicated_process(broker: BrokerProcess
     assert pid_of["quick 1"] == pid_of["quick 2"] != pid_of["quick 3"] == pid_of["quick 4"]
 
 
+@pytest.mark.full
 def test_long_job_does_not_delay_jobs_prefetched_with_it(broker: BrokerProcess, start: Start, tmp_path: Path) -> None:
     """The long job holds the GIL, so only the supervisor can release the prefetched jobs."""
     jobs.quick.enqueue_many([(n,) for n in range(2000)])
@@ -188,6 +191,7 @@ class TestTimeLimits:
         assert details["crashes"] == 0
         assert any("in ignore_timeout" in line for line in details["backtrace"]), "the backtrace must include the task"
 
+    @pytest.mark.full
     def test_other_jobs_in_a_process_killed_by_a_hard_time_limit_are_requeued_without_a_failure(
         self, broker: BrokerProcess, start: Start, tmp_path: Path
     ) -> None:
@@ -203,6 +207,7 @@ class TestTimeLimits:
         gate.touch()
 
 
+@pytest.mark.full
 class TestMemory:
     def test_child_process_above_the_max_memory_limit_is_replaced_gracefully(self, start: Start) -> None:
         worker = start(*SINGLE_PROCESS, "--max-memory", "150MB")

@@ -55,6 +55,7 @@ class TestKilled:
         worker.wait_for_log(f"child {child}: worker process was killed by SIGKILL; peak memory")
         worker.wait_for_log(f"running jobs: {jobs.until.name} {job.id}")
 
+    @pytest.mark.full
     def test_segfaulting_job_is_dead_after_five_crashes(self, broker: BrokerProcess, start: Start) -> None:
         job = jobs.crash.enqueue()
         start(*SINGLE_PROCESS)
@@ -64,6 +65,7 @@ class TestKilled:
         assert "about to crash" in details["backtrace"]
         assert any("in crash" in line for line in details["backtrace"]), "the backtrace must include the task"
 
+    @pytest.mark.full
     def test_killed_child_process_is_replaced_even_if_python_lacks_memfd_and_pidfd_support(
         self, start: Start, tmp_path: Path
     ) -> None:
@@ -110,6 +112,7 @@ def worker(broker: BrokerProcess, tmp_path_factory: pytest.TempPathFactory) -> I
 
 
 class TestOneChild:
+    @pytest.mark.full
     def test_heartbeats_continue_while_task_holds_gil(self, broker: BrokerProcess, worker: WorkerProcess) -> None:
         jobs.hold_gil.enqueue(4)
         worker.wait_for_line("held")
@@ -148,6 +151,7 @@ class TestOneChild:
         worker.wait_for_line("default True")
 
 
+@pytest.mark.full
 def test_child_process_that_stops_fetching_jobs_is_replaced(start: Start) -> None:
     worker = start(
         *SINGLE_PROCESS, before="from fastcore.tasks._worker import child_handle; child_handle.STUCK_SECONDS = 2"
@@ -210,6 +214,7 @@ def test_all_jobs_run_when_broker_is_killed_under_load(tmp_path: Path) -> None:
     own_broker.stop()
 
 
+@pytest.mark.full
 def test_worker_tries_each_broker_url_from_the_command_line_instead_of_the_apps_url(
     broker: BrokerProcess, start: Start
 ) -> None:

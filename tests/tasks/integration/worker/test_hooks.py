@@ -37,6 +37,7 @@ def broker_in_use(broker: BrokerProcess) -> Iterator[None]:
         yield
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("pool", "slots"), [("processes", 1), ("threads", 3), ("greenlets", 3), ("asyncio", 3)])
 def test_hooks_middleware_and_both_kinds_of_task_run_in_every_pool(
     pool: str, slots: int, start: Start, tmp_path: Path
@@ -75,6 +76,7 @@ def test_hooks_middleware_and_both_kinds_of_task_run_in_every_pool(
     assert "the on_worker_stop hook fail_to_stop failed" in worker.text
 
 
+@pytest.mark.full
 def test_process_takes_no_job_until_its_start_hooks_succeed(start: Start, tmp_path: Path) -> None:
     (obstacle := tmp_path / "refuse to start").touch()
     handle = jobs.inspect_sync.enqueue()
@@ -129,6 +131,7 @@ def test_crashing_job_dies_alone_and_is_passed_to_the_dead_letter_hook(
     assert worker.stop() == 0
 
 
+@pytest.mark.full
 def test_worker_without_the_dead_letter_hook_leaves_the_notice_to_one_that_has_it(
     broker: BrokerProcess, start: Start
 ) -> None:

@@ -31,6 +31,8 @@ from tests.support.tasks.worker_fixtures import (
 )
 from tests.support.waiting import SECONDS, eventually
 
+pytestmark = pytest.mark.full
+
 broker = pytest.fixture(scope="module")(run_broker)
 broker_in_use = pytest.fixture(autouse=True)(use_broker)
 start = pytest.fixture(worker_factory)
@@ -48,7 +50,6 @@ def get(port: int, path: str) -> tuple[int, str]:
         return 0, ""
 
 
-@pytest.mark.full
 def test_broker_outage_fails_readiness_but_not_liveness(tmp_path: Path, start: Start) -> None:
     own_broker = BrokerProcess(tmp_path / "data")
     (port,) = free_ports(1)
@@ -132,7 +133,6 @@ def test_connection_flood_on_the_health_port_does_not_prevent_starting_child_pro
 SET_FILE_LIMIT = "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, {})"
 
 
-@pytest.mark.full
 def test_worker_raises_its_file_limit_for_itself_and_its_jobs(start: Start) -> None:
     worker = start(*SINGLE_PROCESS, before=SET_FILE_LIMIT.format((20, 500)))
     worker.wait_for_log("workers 1 (concurrency 1), open-file limit 500 (the hard limit)")
@@ -140,7 +140,6 @@ def test_worker_raises_its_file_limit_for_itself_and_its_jobs(start: Start) -> N
     assert resource.prlimit(child, resource.RLIMIT_NOFILE) == (500, 500)
 
 
-@pytest.mark.full
 def test_worker_starts_only_as_many_processes_as_its_file_limit_allows(broker: BrokerProcess, start: Start) -> None:
     refused = start("--concurrency", "4", before=SET_FILE_LIMIT.format((70, 70)))
     refused.wait_for_log("the limit of 70 open files allows only 3 worker processes, not 4")
@@ -217,7 +216,6 @@ def test_check_flag_lists_tasks_and_reports_missing_app(broker: BrokerProcess) -
     assert bad.stderr.endswith("worker_jobs has no fastcore.tasks.App called 'none'\n")
 
 
-@pytest.mark.full
 def test_autoscaling_starts_more_child_processes_when_many_jobs_are_waiting(
     broker: BrokerProcess, start: Start
 ) -> None:

@@ -19,6 +19,8 @@ from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import Start, run_broker, wait_for_failure, worker_factory
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.full
+
 MODULE = "tests.support.tasks.sentry_jobs"
 VERSION_2 = "sentry-sdk==2.78.0"
 

@@ -16,6 +16,8 @@ from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, run_broke
 from tests.support.tasks.worker_process import WorkerProcess, has_exited
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.full
+
 APP = "tests.support.tasks.process_jobs:app"
 SHARED_POOLS = [pytest.param(pool, marks=pytest.mark.full) for pool in ("greenlets", "asyncio")]
 
@@ -63,7 +65,6 @@ def test_subprocesses_end_before_a_crash_is_reported(start: Start) -> None:
     assert not survivors(pids)
 
 
-@pytest.mark.full
 def test_subprocesses_end_at_a_hard_time_limit(broker: BrokerProcess, start: Start) -> None:
     worker = start(*SINGLE_PROCESS, "--cleanup-timeout", "100ms", app=APP)
     job = jobs.keep_family.options(timeout=3).enqueue(ignores_limit=True)
@@ -82,7 +83,6 @@ def test_cancellation_ends_the_subprocesses_of_only_that_job(pool: str, start: S
     assert survivors(ended + kept) == kept
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("pool", ["processes", "threads", "greenlets", "asyncio"])
 def test_soft_time_limit_ends_the_subprocesses_of_only_that_job(pool: str, broker: BrokerProcess, start: Start) -> None:
     worker = start("--pool", pool, "--concurrency", "3", app=APP)
@@ -110,7 +110,6 @@ def test_multiprocessing_and_signals_behave_normally_in_a_task(pool: str, start:
     assert "Traceback" not in worker.text, worker.text
 
 
-@pytest.mark.full
 def test_worker_that_inherits_an_ignored_sigchld_can_wait_for_processes(start: Start) -> None:
     worker = start(*SINGLE_PROCESS, app=APP, before="import signal; signal.signal(signal.SIGCHLD, signal.SIG_IGN)")
     assert jobs.raise_in_fork.enqueue().get(30) == 1

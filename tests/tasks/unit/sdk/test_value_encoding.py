@@ -27,6 +27,7 @@ from fastcore.tasks._internal.execution import execute
 from fastcore.tasks.outcome import Done, Failed
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.tasks.testing import Broker
+from tests.support.short_runs import runs
 from tests.support.tasks import typed_jobs as jobs
 from tests.support.tasks.typed_jobs import describe
 from tests.support.tasks.value_strategies import VALUES
@@ -61,7 +62,7 @@ class Receiver:
         return self.received.pop() if isinstance(outcome, Done) else outcome
 
 
-@settings(max_examples=100)
+@settings(max_examples=runs(100))
 @given(VALUES)
 def test_values_round_trip_in_eager_mode(value: Any) -> None:
     with jobs.app.eager():

@@ -10,6 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 import fastcore.cache
 from tests.support.contracts.cache import Clock, pickle_round_trip
+from tests.support.short_runs import runs
 
 keys = st.integers(0, 5)
 values = st.integers(0, 7)
@@ -149,5 +150,5 @@ class DifferentialMachine(RuleBasedStateMachine):
         assert ours == theirs
 
 
-DifferentialMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+DifferentialMachine.TestCase.settings = settings(max_examples=runs(60), stateful_step_count=40, deadline=None)
 TestCacheMatchesCachetools = DifferentialMachine.TestCase

@@ -11,6 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from fastcore.cache import LRUCache, TTLCache
 from tests.support.contracts.cache import pickle_round_trip
 from tests.support.models.cache import CacheModel
+from tests.support.short_runs import runs
 
 # A small key set, including equal keys of different types and different keys with equal hashes (-1, -2). There are at
 # most 16 distinct keys, because one insertion removes at most 16 expired items.
@@ -153,5 +154,5 @@ class CacheMachine(RuleBasedStateMachine):
         assert [*iter(self.cache)] == [key for key, _ in self.model.pairs()]
 
 
-CacheMachine.TestCase.settings = settings(max_examples=200, stateful_step_count=50, deadline=None)
+CacheMachine.TestCase.settings = settings(max_examples=runs(200), stateful_step_count=50, deadline=None)
 TestCacheMatchesModel = CacheMachine.TestCase

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from fastcore.sharedcache import SharedCache
 from tests.support.models.sharedcache import Model, ModelEntry
 from tests.support.seeds import fixed_hash_keys
+from tests.support.short_runs import runs
 
 TAGS = ["red", "green", "blue"]
 keys = st.sampled_from([b"", b"a", b"bb", b"k" * 300, bytes(range(256)) * 3])
@@ -24,7 +25,7 @@ steps = st.one_of(
 )
 
 
-@settings(max_examples=300)
+@settings(max_examples=runs(300))
 @given(st.lists(steps, max_size=40))
 def test_cache_matches_model_without_eviction(history: list[tuple]) -> None:
     with fixed_hash_keys():
@@ -83,7 +84,7 @@ def test_cache_matches_model_without_eviction(history: list[tuple]) -> None:
     assert stats.pending == 0
 
 
-@settings(max_examples=100)
+@settings(max_examples=runs(100))
 @given(st.lists(st.tuples(st.integers(0, 40), st.integers(0, 7000), st.booleans()), max_size=200))
 def test_full_cache_returns_latest_value_or_miss(history: list[tuple[int, int, bool]]) -> None:
     cache = SharedCache(capacity=32 << 10, shards=1, item_max=8000)

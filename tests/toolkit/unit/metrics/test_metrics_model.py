@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from fastcore.metrics import Layout, Metrics
+from tests.support.short_runs import runs
 
 SERIES_MAX = 12
 KINDS = {
@@ -20,7 +21,7 @@ labels = st.dictionaries(st.sampled_from(["a", "b", "c"]), st.text(max_size=8), 
 steps = st.tuples(st.sampled_from(sorted(KINDS)), labels, st.integers(0, 1 << 34), st.booleans())
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=runs(150), deadline=None)
 @given(st.lists(steps, max_size=40))
 def test_values_and_exported_text_match_model(history: list[tuple[str, dict[str, str], int, bool]]) -> None:
     metrics = Metrics(series_max=SERIES_MAX, slots_max=2)
@@ -84,7 +85,7 @@ def test_values_and_exported_text_match_model(history: list[tuple[str, dict[str,
         assert sum(count for _, count in collected[name, key_labels].buckets()) == len(values)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=runs(200), deadline=None)
 @given(
     st.lists(st.integers(0, 1 << 40), min_size=1, max_size=60),
     st.integers(0, 6),

@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore.http import Data, EndOfMessage, RemoteProtocolError, Request, RequestParser
+from tests.support.short_runs import runs
 
 # Error codes for input that fastcore rejects but h11 or llhttp accepts, with the justification.
 STRICTER = {
@@ -277,7 +278,7 @@ def check(data: bytes) -> None:
         assert actual.headers == stripped[: len(actual.headers)]
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=runs(500), deadline=None)
 @given(valid_request())
 def test_valid_requests_are_accepted(data: bytes) -> None:
     actual = parse_with_fastcore(data)
@@ -285,19 +286,19 @@ def test_valid_requests_are_accepted(data: bytes) -> None:
     check(data)
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=runs(500), deadline=None)
 @given(request())
 def test_generated_requests_parse_like_h11_and_llhttp(data: bytes) -> None:
     check(data)
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=runs(500), deadline=None)
 @given(mutated_request())
 def test_mutated_requests_parse_like_h11_and_llhttp(data: bytes) -> None:
     check(data)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=runs(300), deadline=None)
 @given(mutated_request(), st.data())
 def test_mutated_requests_parse_identically_when_split(data: bytes, draws: st.DataObject) -> None:
     cuts = sorted(draws.draw(st.lists(st.integers(0, len(data)), max_size=6)))

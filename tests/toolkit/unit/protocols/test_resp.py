@@ -459,6 +459,7 @@ def leak_round(kind: str) -> None:
         pack_many([("a", 1.5, 2**70, memoryview(b"abcd")[::2])] * 20)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", ["whole", "abandoned", "bad", "server"])
 @NOT_SANITIZED
 def test_parsing_and_encoding_do_not_leak_memory(kind: str) -> None:

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from fastcore.hashing import hash64
 from fastcore.proxy.balance import Balancer
+from tests.support.short_runs import runs
 
 KEYS = [hash64(b"key %d" % i) for i in range(20_000)]
 weights = st.lists(st.integers(1, 12), min_size=1, max_size=12)
@@ -64,7 +65,7 @@ def test_least_connections_picks_lowest_weighted_load(weights, finished):
             balancer.finished(target)
 
 
-@settings(max_examples=10, deadline=None)
+@settings(max_examples=runs(10), deadline=None)
 @given(st.lists(st.integers(1, 12), min_size=2, max_size=12))
 def test_consistent_hash_distributes_keys_by_weight(weights):
     balancer = Balancer("consistent_hash", named(weights))
@@ -75,7 +76,7 @@ def test_consistent_hash_distributes_keys_by_weight(weights):
         assert abs(counts[target] - expected) <= 0.01 * expected + 5 * expected**0.5
 
 
-@settings(max_examples=10, deadline=None)
+@settings(max_examples=runs(10), deadline=None)
 @given(weights, st.data())
 def test_only_the_keys_of_an_unavailable_target_are_remapped(weights, data):
     assume(len(weights) > 1)
@@ -117,7 +118,7 @@ def test_removing_a_target_moves_few_keys_between_other_targets(n, data):
     assert moved(before, after) < 0.015
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=runs(30), deadline=None)
 @given(weights, st.lists(st.integers(0, 3), min_size=1, max_size=200), st.sampled_from([1.0, 1.25, 2.0]))
 def test_bounded_load_caps_requests_per_target(weights, keys, factor):
     """With a few hot keys, no target exceeds its fair share times the load factor, rounded up."""

@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore.proxy.path import normalise
+from tests.support.short_runs import runs
 
 UNRESERVED = re.compile(rb"[A-Za-z0-9._~-]")
 parts = st.sampled_from(
@@ -59,7 +60,7 @@ def remove_dot_segments(path):
     return output
 
 
-@settings(max_examples=1000)
+@settings(max_examples=runs(1000))
 @given(paths, st.booleans())
 def test_normalization_matches_rfc_3986_algorithm(path, merge):
     expected = unescape(path)
@@ -72,7 +73,7 @@ def test_normalization_matches_rfc_3986_algorithm(path, merge):
     assert len(normal) <= len(path)
 
 
-@settings(max_examples=1000)
+@settings(max_examples=runs(1000))
 @given(st.binary(max_size=30), st.booleans(), st.booleans())
 def test_arbitrary_bytes_are_rejected_or_normalized_to_a_safe_path(tail, merge, refuse):
     try:

@@ -9,6 +9,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from fastcore._internal import pikevm, regex
+from tests.support.short_runs import runs
 
 # A generated pattern is (source, can match the empty string, repeats a subpattern that can).
 ATOMS = [
@@ -72,7 +73,7 @@ def spans(match):
     return [None if pair == (-1, -1) else pair for pair in pairs]
 
 
-@settings(max_examples=600, deadline=None)
+@settings(max_examples=runs(600), deadline=None)
 @given(patterns, texts, st.booleans())
 @example(("(a|ab)(c|bcd)*", False, False), b"abcd", False)
 @example(("((a)|b)+", False, False), b"ab", False)
@@ -89,7 +90,7 @@ def test_matches_agree_with_python_re(pattern, text, ignore_case):
             assert got == expected, (method, source)
 
 
-@settings(max_examples=600, deadline=None)
+@settings(max_examples=runs(600), deadline=None)
 @given(patterns, texts)
 @example(("(|a)*", True, True), b"aa")
 @example(("(|a)+", True, True), b"aa")
@@ -104,7 +105,7 @@ def test_matches_agree_with_re2(pattern, text):
         assert got == expected, (method, source)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=runs(200), deadline=None)
 @given(
     st.lists(
         st.sampled_from(["a", "^", "$", r"\Z", r"\A", r"\n", ".", "(?m:^)", "(?m:$)", "(?s:.)", "(?i:A)"]), max_size=6
@@ -117,7 +118,7 @@ def test_assertions_and_scoped_flags_behave_like_python_re(parts, text):
         assert getattr(regex.compile(source), method)(text) == spans(getattr(re.compile(source.encode()), method)(text))
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=runs(200), deadline=None)
 @given(patterns, texts)
 def test_every_match_begins_with_the_literal_prefix(pattern, text):
     compiled = regex.compile("ab" + pattern[0])
@@ -198,7 +199,7 @@ def test_group_names_are_reported_in_order():
     assert compiled.fullmatch(b"/12") == [(0, 3), (1, 3), None]
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=runs(300), deadline=None)
 @given(st.data())
 def test_corrupt_compiled_regex_is_rejected_or_runs_safely(data):
     program = bytearray(regex.compile(r"(?P<x>[ab]+|c)*d\b").program)

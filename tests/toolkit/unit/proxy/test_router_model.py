@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from fastcore._internal import regex
 from fastcore.proxy.router import RouterBuilder
+from tests.support.short_runs import runs
 
 KINDS = ["path", "template", "regex", "prefix"]  # in order of precedence
 
@@ -176,7 +177,7 @@ def first_collision(rules):
     return False
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=runs(400), deadline=None)
 @given(tables, st.lists(requests, min_size=1, max_size=8))
 def test_router_agrees_with_reference_model(table, samples):
     builder = RouterBuilder()

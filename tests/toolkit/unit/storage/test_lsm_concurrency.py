@@ -62,6 +62,7 @@ def test_stalled_sync_does_not_block_reads_or_unsynced_writes() -> None:
     store.close()
 
 
+@pytest.mark.full
 def test_write_stall_does_not_block_gevent_hub(request: pytest.FixtureRequest) -> None:
     """All syncs are slow, so segment rotation, writes to full memtables, flush() and close() must each wait."""
     disk = SimDisk(1)
@@ -234,6 +235,7 @@ def test_killing_waiting_greenlet_does_not_affect_other_reads() -> None:
         assert next(iterator) == (keys[7], expected[keys[7]])
 
 
+@pytest.mark.full
 def test_concurrent_use_of_iterator_raises_without_losing_entries() -> None:
     with Store(SimDisk(1), threaded=True, **SMALL) as store:
         fill(store, 3000)

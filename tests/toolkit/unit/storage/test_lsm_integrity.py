@@ -10,6 +10,7 @@ from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore.lsm import LockedError, MissingError, Store
 from fastcore.lsm.integrity import repair, verify
+from tests.support.short_runs import runs
 
 OPTIONS = {"memtable_bytes": 128 << 10, "segment_bytes": 64 << 10, "ballast": False, "block_bytes": 1024}
 
@@ -90,7 +91,7 @@ def test_online_verification_detects_corrupt_table(tmp_path):
         assert not report.ok and report.problems[0].file == table.name and report.problems[0].kind == "damage"
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", range(runs(100)))
 def test_bit_flip_in_a_store_file_either_changes_no_data_or_is_detected_and_repaired(seed):
     disk, expected = make_store(seed % 7)
     rng = random.Random(seed)

@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from fastcore.disk import SimDisk
 from fastcore.lsm import Iterator, Snapshot, Store, Writer
 from tests.support.models.lsm import CursorModel, StoreModel
+from tests.support.short_runs import runs
 
 KEYS = st.one_of(st.text("ab", max_size=3), st.text("abc", max_size=12)).map(str.encode) | st.binary(max_size=3)
 VALUES = st.binary(max_size=20) | st.integers(0, 3000).map(bytes)
@@ -206,4 +207,4 @@ class StoreMachine(RuleBasedStateMachine):
 
 
 TestStore = StoreMachine.TestCase
-TestStore.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
+TestStore.settings = settings(max_examples=runs(60), stateful_step_count=60, deadline=None)

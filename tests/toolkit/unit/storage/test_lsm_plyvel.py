@@ -20,6 +20,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, initialize, multi
 from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore.lsm import Store
+from tests.support.short_runs import runs
 from tests.support.toolkit.lsm_stores import SMALL, fill
 
 KEYS = st.lists(st.sampled_from(b"\0a\xff"), max_size=3).map(bytes)
@@ -171,7 +172,7 @@ class PlyvelMachine(RuleBasedStateMachine):
 
 
 TestPlyvel = pytest.mark.full(PlyvelMachine.TestCase)
-TestPlyvel.settings = settings(max_examples=30, stateful_step_count=40, deadline=None)
+TestPlyvel.settings = settings(max_examples=runs(30), stateful_step_count=40, deadline=None)
 
 
 def test_every_public_attribute_of_plyvel_exists(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from fastcore.disk import SimDisk
 from fastcore.wal import DiskFullError, Log, LogError
 from tests.support.models.wal import LogModel
+from tests.support.short_runs import runs
 
 SIZES = st.one_of(st.integers(0, 40), st.integers(0, 1500))
 SEEDS = st.integers(0, 1 << 32)
@@ -127,5 +128,5 @@ class LogMachine(RuleBasedStateMachine):
             self.reopen()
 
 
-LogMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
+LogMachine.TestCase.settings = settings(max_examples=runs(80), stateful_step_count=40, deadline=None)
 test_log_matches_model = LogMachine.TestCase

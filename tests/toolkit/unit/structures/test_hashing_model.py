@@ -19,6 +19,7 @@ from fastcore.hashing import (
     siphash13,
 )
 from tests.support.models import hashing as model
+from tests.support.short_runs import runs
 
 KEYS = [b"key %d" % i for i in range(3000)]
 names = st.binary(max_size=12)
@@ -49,7 +50,7 @@ def test_jump_hash_matches_model(key, buckets):
     assert jump_hash(key, buckets) == model.jump(key, buckets)
 
 
-@settings(max_examples=150)
+@settings(max_examples=runs(150))
 @given(st.sampled_from(sorted(KINDS)), weighted, st.lists(st.binary(max_size=40), min_size=1, max_size=20))
 def test_key_placement_matches_model(kind, nodes, keys):
     if kind == "jump":
@@ -62,7 +63,7 @@ def test_key_placement_matches_model(kind, nodes, keys):
             assert placement.lookup_n(key, n) == expected[:n]
 
 
-@settings(max_examples=60)
+@settings(max_examples=runs(60))
 @given(st.sampled_from(["ring", "rendezvous", "maglev", "jump"]), weighted, names, st.integers(1, 5))
 def test_adding_node_moves_keys_only_to_new_node(kind, nodes, new, weight):
     """Maglev may also move a few keys between old nodes. Removing the node restores the original placement."""
@@ -85,7 +86,7 @@ def test_adding_node_moves_keys_only_to_new_node(kind, nodes, new, weight):
     assert {key: placement.lookup(key) for key in KEYS} == before
 
 
-@settings(max_examples=60)
+@settings(max_examples=runs(60))
 @given(st.sampled_from(["ring", "rendezvous"]), weighted, st.data())
 def test_removing_node_preserves_order_of_remaining_replicas(kind, nodes, data):
     placement = KINDS[kind][0](nodes)
@@ -96,7 +97,7 @@ def test_removing_node_preserves_order_of_remaining_replicas(kind, nodes, data):
         assert placement.lookup_n(key, len(nodes)) == [node for node in order if node != removed]
 
 
-@settings(max_examples=60)
+@settings(max_examples=runs(60))
 @given(
     st.sampled_from(["ring", "ketama", "rendezvous", "maglev"]),
     weighted,
@@ -116,7 +117,7 @@ def test_bounded_load_hashing_picks_the_same_nodes_as_the_reference_model_and_ov
     assert bounded.total == len(keys)
 
 
-@settings(max_examples=30)
+@settings(max_examples=runs(30))
 @given(weighted, st.lists(st.tuples(st.sampled_from("+-arx"), names, st.integers(0, 3)), max_size=40))
 def test_bounded_load_counts_stay_correct_across_node_changes(nodes, steps):
     ring = Ring(nodes, points=20)

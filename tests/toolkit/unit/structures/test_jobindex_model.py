@@ -7,6 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from fastcore.jobindex import DuplicateJobError, JobIndex, JobIndexFullError
 from tests.support.models.jobindex import ModelIndex
+from tests.support.short_runs import runs
 
 queues = st.sampled_from(["default", "mail", "", "übergrößen", "critical"])
 queue_lists = st.lists(queues, max_size=6)
@@ -144,4 +145,4 @@ class JobIndexMachine(RuleBasedStateMachine):
 
 
 TestJobIndexMatchesModel = JobIndexMachine.TestCase
-TestJobIndexMatchesModel.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestJobIndexMatchesModel.settings = settings(max_examples=runs(60), stateful_step_count=40, deadline=None)

@@ -12,6 +12,7 @@ from sortedcontainers import SortedDict
 from fastcore.shm import Region
 from fastcore.skiplist import SharedSkipList, SkipList
 from tests.support.models.skiplist import SortedModel
+from tests.support.short_runs import runs
 
 INTS = st.integers(-(2**63), 2**63 - 1) | st.integers(-20, 20)
 FLOATS = st.floats(allow_nan=False) | st.integers(-5, 5).map(float)
@@ -107,12 +108,12 @@ class SkipListMachine(RuleBasedStateMachine):
             assert self.skiplist.at(index) == items[index]
 
 
-SkipListMachine.TestCase.settings = settings(max_examples=30, stateful_step_count=30, deadline=None)
+SkipListMachine.TestCase.settings = settings(max_examples=runs(30), stateful_step_count=30, deadline=None)
 TestSkipListMatchesModel = SkipListMachine.TestCase
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=runs(40), deadline=None)
 @given(data=st.data())
 def test_skiplist_in_shared_memory_returns_the_inserted_items_sorted_by_key(kind: str, data: st.DataObject) -> None:
     spec, keys = KINDS[kind]
@@ -128,7 +129,7 @@ def test_skiplist_in_shared_memory_returns_the_inserted_items_sorted_by_key(kind
         assert len(shared) == 0
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=runs(30), deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 300), st.booleans()), max_size=2000))
 def test_skiplist_matches_sortedcontainers(operations: list[tuple[int, bool]]) -> None:
     skiplist: SkipList[int, int] = SkipList()

@@ -6,6 +6,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from fastcore.timers import TimerWheel, TimerWheelFullError
 from tests.support.models.timers import ModelTimer, ModelWheel
+from tests.support.short_runs import runs
 
 # Delays of every magnitude, to reach all levels of the wheel, which are powers of 64.
 distances = st.one_of(
@@ -88,4 +89,4 @@ class TimerWheelMachine(RuleBasedStateMachine):
 
 
 TestTimerWheelMatchesModel = TimerWheelMachine.TestCase
-TestTimerWheelMatchesModel.settings = settings(max_examples=120, stateful_step_count=40, deadline=None)
+TestTimerWheelMatchesModel.settings = settings(max_examples=runs(120), stateful_step_count=40, deadline=None)
