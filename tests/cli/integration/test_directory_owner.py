@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +15,9 @@ from fastcore._internal.kvserver import Node
 from fastcore.lsm.backup import backup
 from fastcore_services.cli.directory_owner import find_other_owner
 from fastcore_services.common.runtime.exits import CommandError
+from tests.support.kv.process import KvProcess
 from tests.support.unprivileged import NOBODY, home_directory, prepare_master
+from tests.support.waiting import SECONDS
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
@@ -27,7 +30,9 @@ def home() -> Iterator[Path]:
 
 def run(*arguments: str | Path) -> "subprocess.CompletedProcess[str]":
     command = [sys.executable, "-m", "fastcore_services.cli.main", *arguments]
-    return subprocess.run(command, capture_output=True, text=True, preexec_fn=prepare_master, cwd="/", check=False)
+    return subprocess.run(
+        command, capture_output=True, text=True, preexec_fn=prepare_master, cwd="/", check=False, timeout=SECONDS
+    )
 
 
 def give_away(directory: Path) -> None:
@@ -90,6 +95,40 @@ def test_command_creates_files_as_the_owner(home: Path, command: str) -> None:
     result = run(*command.replace("HOME", str(home)).split())
     assert result.returncode == 0 and "running as user nobody" in result.stderr, result.stderr
     assert owners(home / "own") == {NOBODY.pw_uid}
+
+
+@pytest.mark.full
+def test_kv_cluster_does_not_overwrite_linked_files(home: Path) -> None:
+    (home / "own/peers.secret").symlink_to(home / "private/secret")
+    give_away(home / "own")
+    result = run("kv", "cluster", "--nodes", "1", "--data", home / "own")
+    assert "Permission denied" in result.stderr and (home / "private/secret").read_text() == "secret"
+
+
+@pytest.mark.full
+def test_kv_backup_creates_files_as_the_owner_of_its_directory(home: Path) -> None:
+    node = KvProcess(home / "private", "password: secret\nlimits: {request: 64KB, segment: 1MB}\n")
+    try:
+        options = ["--port", str(node.port), "--password-file", str(home / "private/secret")]
+        result = run("kv", "backup", home / "own/new", *options)
+    finally:
+        node.kill()
+    assert result.returncode == 0, result.stderr
+    assert owners(home / "own") == {NOBODY.pw_uid}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("command", ["store backup HOME/store HOME/own", "tasks backup HOME/own --control 127.0.0.1:1"])
+def test_backup_does_not_write_through_links_in_its_directory(home: Path, command: str) -> None:
+    with lsm.Store(home / "store", segment_bytes=1 << 20, ballast=False) as store:
+        store.keyspace("jobs").put(b"key", b"value")
+        backup(store, home / "own")
+    shutil.rmtree(home / "own/tables")
+    (home / "own/tables").symlink_to(home / "private")
+    give_away(home / "own")
+    result = run(*command.replace("HOME", str(home)).split())
+    assert [path.name for path in (home / "private").iterdir()] == ["secret"]
+    assert "running as user nobody" in result.stderr
 
 
 def test_link_to_a_directory_of_root_is_refused_unless_root_owns_the_link(home: Path) -> None:

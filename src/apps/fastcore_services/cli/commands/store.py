@@ -392,6 +392,7 @@ def _backup(arguments: argparse.Namespace) -> int:
         raise CommandError(
             "give the store directory and the backup directory: fastcore store backup DIR BACKUPS", USAGE
         )
+    become_owner(arguments.backups)
     with _open(arguments) as store, Progress("backup") as progress:
         info = backup(store, arguments.backups, progress=progress)
     copied = f"{readable_bytes(info.copied_bytes)} in {_count(info.copied_tables, 'table')} copied"

@@ -7,6 +7,7 @@ from typing import Any
 
 from fastcore import logstream
 from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.kv.node_directory import (
     PEERS_SECRET,
     add_mode_flag,
@@ -52,6 +53,7 @@ def run(arguments: argparse.Namespace) -> int:
     directory = Path(arguments.data)
     if arguments.nodes is not None and not 1 <= arguments.nodes <= NODES_MAX:
         raise CommandError(f"--nodes must be between 1 and {NODES_MAX}, not {arguments.nodes}", CONFIG)
+    become_owner(directory)
     files = write_settings(directory, arguments.nodes or 3, choose_mode(arguments))
     if arguments.nodes not in (None, len(files)):
         raise CommandError(

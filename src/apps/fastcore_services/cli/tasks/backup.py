@@ -85,6 +85,7 @@ def backup(arguments: argparse.Namespace) -> int:
         with client.open("POST", "/backup", timeout=SNAPSHOT_SECONDS) as response, Progress("backup") as progress:
             receive(response, directory, progress)
 
+    become_owner(arguments.dir)
     with _translate_errors():
         info = backup_from(download, arguments.dir)
         print(f"{arguments.dir}: backup {info.number}, {readable_bytes(info.bytes)}")
