@@ -672,8 +672,9 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     fc_kvserver_log_report(s, &log);
     stats.syncs = log.syncs;
     stats.sync_ns = log.sync_ns_total;
-    /* Do not report a recovery while writes are still rejected. In a cluster, other nodes' disks may be the cause. */
-    stats.full = log.full || kvs_leaderless_is_full(s) || (s->standalone && is_disk_full(s));
+    /* Do not report a recovery while the Raft log or the server still rejects writes because of this node's disk. */
+    bool rejects_writes = (s->host && fc_raft_host_stats_of(s->host).full) || (s->stats.full && is_disk_full(s));
+    stats.full = log.full || kvs_leaderless_is_full(s) || rejects_writes;
     return stats;
 }
 

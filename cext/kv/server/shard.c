@@ -232,7 +232,7 @@ static int submit_to_log(shard *sh, batch *b)
         return kvs_forward_submit(sh, b);
     if (b->entry.len) {
         int error = log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
-        if (FC_LIKELY(error != -ENOSPC) || !is_replicated(sh) || b->first == b->count)
+        if (FC_LIKELY(error != -ENOSPC) || is_sharded(sh->s) || b->first == b->count)
             return error;
         b->refused = error; /* The batch continues for the sake of its reads. */
     }
@@ -252,8 +252,9 @@ static bool can_run_now(const shard *sh, const batch *b)
  * committed data, or in replicated mode, where a deposed leader keeps serving its clients. */
 static bool can_run_speculatively(const shard *sh, const batch *b)
 {
-    return b->write >= (sh->s->standalone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed &&
-           !sh->snapshot_requested && sh->checksum.proposed_index <= sh->committed && !is_replicated(sh);
+    return b->write >= (sh->s->standalone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !b->refused &&
+           !sh->proposed && !sh->snapshot_requested && sh->checksum.proposed_index <= sh->committed &&
+           !is_replicated(sh);
 }
 
 static void run_speculatively(shard *sh, batch *b)
@@ -276,6 +277,7 @@ static const char *handle_propose_error(shard *sh, int error)
         return KV_TOO_LONG; /* One loop iteration produced more writes than the log accepts. */
     case -ENOSPC:
         s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS;
+        s->stats.full = !s->host || fc_raft_host_stats_of(s->host).full; /* Other nodes' disks may be the cause. */
         return KV_DISK_FULL;
     default:
         s->stats.error = error;
@@ -382,8 +384,8 @@ static bool propose_waiting(shard *sh)
             continue;
         }
         /* This entry does not trigger an fsync by itself, but its clients are waiting for the commit, so ask the log to
-         * commit it soon. */
-        if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed)
+         * commit it soon. A refused batch has no entry whose commit would resume it. */
+        if (b->entry.len && (b->write != FC_KV_FLUSHED || (b->refused && s->standalone)) && !sh->proposed)
             sh->log->ops->request_commit(sh->log, b->position);
         *sh->proposed_end = b;
         sh->proposed_end = &b->next;
