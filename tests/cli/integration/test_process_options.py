@@ -19,6 +19,7 @@ from fastcore_services.cli.main import main
 from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.service_process import ServiceProcess
+from tests.support.stock_gunicorn import gunicorn_command
 from tests.support.unprivileged import NOBODY, assert_unprivileged, home_directory, issue, prepare_master
 from tests.support.waiting import SECONDS, eventually
 
@@ -129,6 +130,26 @@ def test_kv_shutdown_command_stops_the_root_master(home: Path) -> None:
             client.sendall(b"SHUTDOWN\r\n")
             assert client.recv(100) == b""
         assert service.process.wait(SECONDS) == 0 and not (home / "pid").exists()
+    finally:
+        service.kill()
+
+
+@needs_root
+@pytest.mark.full
+@pytest.mark.parametrize(("options", "status"), [(["--preload"], 0), ([], 3)])
+def test_kv_shutdown_command_stops_a_stock_gunicorn_master_of_root(home: Path, options: list[str], status: int) -> None:
+    (port, control), file = free_ports(2), home / "settings.yaml"
+    file.write_text(json.dumps({"listen": f"127.0.0.1:{port}", "data": str(home / "own/data"), **SMALL_KV}))
+    service = ServiceProcess("kv", file, control, start=False)
+    command = gunicorn_command("kv", *options, "--user", "nobody", "--group", str(NOBODY.pw_gid))
+    environment = {**os.environ, "FASTCORE_KV_CONFIG": str(file)}
+    service.spawn([*command, "-b", f"127.0.0.1:{control}"], env=environment, cwd=home, preexec_fn=prepare_master)
+    try:
+        eventually(service.ready, "ready")
+        with socket.create_connection(("127.0.0.1", port), SECONDS) as client:
+            client.sendall(b"SHUTDOWN\r\n")
+            assert client.recv(100) == b""
+        assert service.process.wait(SECONDS) == status
     finally:
         service.kill()
 

@@ -5,6 +5,9 @@
 #include "kv/server/reply.h"
 
 #define SNAPSHOT_FAILED "ERR cannot write the snapshot. See the server log for the cause"
+/* SHUTDOWN renews its pause while the snapshot is being written, so the pause ends by itself if the command fails. */
+#define SAVING_PAUSE_MS 1000u
+#define STOPPING_PAUSE_MS 600000u
 
 static void last_save(client *c, const fc_slice *args, uint32_t argc)
 {
@@ -82,12 +85,27 @@ static shutdown_options read_options(const fc_slice *args, uint32_t argc)
     return o;
 }
 
+/* On a node without a log, delays writes for at least `ms`, because the snapshot that SHUTDOWN takes would miss them.
+ */
+static void pause_unlogged_writes(server *s, uint64_t ms)
+{
+    uint64_t until_ms = fc_loop_now_ms(s->loop) + ms;
+    if (s->settings.write != FC_KV_MEMORY)
+        return;
+    s->paused_all &= kvs_is_paused(s, true);
+    if (s->paused_until_ms < until_ms)
+        s->paused_until_ms = until_ms;
+}
+
 /* A node without a log writes a snapshot first, so that a failure leaves it running with its data. */
 static bool shutdown_must_wait(client *c, const fc_slice *args)
 {
     shutdown_options o = read_options(args, c->request.argc);
     bool saves = o.save || (c->s->settings.write == FC_KV_MEMORY && !o.nosave && !o.abort);
-    return o.valid && saves && save_must_wait(c, args);
+    if (!o.valid || !saves)
+        return false;
+    pause_unlogged_writes(c->s, SAVING_PAUSE_MS);
+    return save_must_wait(c, args);
 }
 
 static void shut_down(client *c, const fc_slice *args, uint32_t argc)
@@ -105,6 +123,7 @@ static void shut_down(client *c, const fc_slice *args, uint32_t argc)
     } else {
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "shutting down, because a client sent SHUTDOWN");
         s->skip_last_snapshot = o.nosave;
+        pause_unlogged_writes(s, STOPPING_PAUSE_MS);
         kvs_client_hold(c, HELD_ORDER); /* As in Redis, there is no reply. The connection closes when the node stops. */
     }
     c->saving = false;

@@ -1,5 +1,6 @@
 """Runs a key-value node in a gunicorn worker: the C server that handles clients, and the Python control plane."""
 
+import contextlib
 import errno
 import logging
 import socket
@@ -45,6 +46,7 @@ HEARTBEAT_INTERVAL = 0.5
 """Seconds between worker heartbeats while the data loads, which may take longer than gunicorn's worker timeout."""
 SAVE_POLL_SECONDS = 0.1
 SAVE_TIMEOUT = 600.0  # Seconds after which a reload stops waiting for its snapshot, and is refused.
+PAUSE_MS = 2 * 1000 * int(SAVE_TIMEOUT)  # An upper bound on the pause of writes before a reload.
 
 
 class KvService:
@@ -59,6 +61,7 @@ class KvService:
         self.cluster: ClusterRuntime | None = None
         self.history: History | None = None
         self.draining = False
+        self._are_writes_paused = False
         self._peer_tls: PeerTlsWatcher | None = None
         self._greenlets: list[Any] = []
 
@@ -105,7 +108,7 @@ class KvService:
         self.node_metrics = NodeMetrics(self.node, self.cluster, worker.metrics)
         self.history = History(worker.metrics, CHARTED, self.node_metrics.publish_local)
         self._statsd = StatsdExporter("kv", self.settings.statsd, worker, self.node_metrics.publish)
-        self.node.watch_shutdown(lambda: request_shutdown(worker.ppid))
+        self.node.watch_shutdown(self._shut_down)
         self.node.start(reactor)
         for sock in peers:
             self.node.listen_peers(sock)
@@ -125,21 +128,46 @@ class KvService:
         return [*clients, *peers]
 
     def save_data(self) -> bool:
-        """Write a snapshot while clients are being served, and return whether that succeeded."""
+        """Pause writes, take a snapshot while reads are being served, and return whether that succeeded.
+
+        After a success, writes stay paused until `resume_writes`, because another snapshot might not fit on the disk.
+        """
         heartbeats = background.spawn(_send_heartbeats, self._worker)
+        self._are_writes_paused = True
         try:
+            execute(self, "CLIENT", "PAUSE", PAUSE_MS, "WRITE")
             execute(self, "SAVE", timeout=SAVE_TIMEOUT)
         except LocalCommandError as error:
             log.error("cannot save the keys in %s before a reload: %s", self.settings.data, error)
+            self.resume_writes()
             return False
         finally:
             heartbeats.kill(block=False)
         return True
 
+    def resume_writes(self) -> None:
+        """End the pause that `save_data` has begun."""
+        self._are_writes_paused = False
+        try:
+            execute(self, "CLIENT", "UNPAUSE")
+        except LocalCommandError as error:
+            if not self.draining:
+                log.error("cannot resume writes after a refused reload: %s; send CLIENT UNPAUSE", error)
+
+    def _shut_down(self) -> bool:
+        self._are_writes_paused = self.settings.write == "memory"  # SHUTDOWN has paused them for its snapshot.
+        request_shutdown(self._worker.ppid)
+        return True
+
     def _serve_save_requests(self) -> None:
+        is_saved = False
         while True:
             if unsaved_data.save_state() is unsaved_data.Save.REQUESTED:
-                unsaved_data.set_save_state(unsaved_data.Save.DONE if self.save_data() else unsaved_data.Save.FAILED)
+                is_saved = self.save_data()
+                unsaved_data.set_save_state(unsaved_data.Save.DONE if is_saved else unsaved_data.Save.FAILED)
+            elif is_saved and unsaved_data.save_state() is unsaved_data.Save.FAILED:
+                is_saved = False
+                self.resume_writes()
             gevent.sleep(SAVE_POLL_SECONDS)
 
     def _is_disk_full(self) -> bool:
@@ -162,10 +190,12 @@ class KvService:
 
     def drain(self) -> None:
         """Transfer the leadership of this node's Raft groups to other nodes, and then stop accepting clients."""
+        if self._are_writes_paused:  # The worker would otherwise wait for HTTP requests whose writes never run.
+            with contextlib.suppress(LocalCommandError):
+                execute(self, "CLIENT", "KILL", "TYPE", "normal")
         self.draining = True
-        unsaved_data.set_at_risk(
-            self.settings.write == "memory"
-        )  # The master may kill this worker before it has saved.
+        # The master may kill this worker before it has saved.
+        unsaved_data.set_at_risk(self.settings.write == "memory")
         if self.cluster is not None:
             self.cluster.announce_leave()
         if self.node is not None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import signal
+import socket
 import urllib.error
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,9 +15,10 @@ from fastcore_services.cli.main import main
 from tests.support.kv.cluster import KvCluster, single_node_cluster
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
+from tests.support.service_process import ServiceProcess
 from tests.support.small_disk import SmallDisk
 from tests.support.stock_gunicorn import StockGunicorn
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 SMALL = "limits: {request: 64KB, segment: 1MB}\n"
 VALUE = "x" * 10_000
@@ -41,6 +43,14 @@ def accepts_writes(node: KvProcess) -> bool:
     return False
 
 
+def log_bytes(directory: Path) -> int:
+    total = 0
+    for file in directory.glob("*.wal"):
+        with contextlib.suppress(FileNotFoundError):  # The node may have just deleted the segment.
+            total += file.stat().st_size
+    return total
+
+
 def is_ready(node: KvProcess) -> bool:
     with contextlib.suppress(urllib.error.HTTPError):
         return bool(node.get("/readyz"))
@@ -55,7 +65,7 @@ def test_unsaved_keys_refuse_a_reload_and_fail_a_shutdown(tmp_path: Path, disk: 
             disk.fill()
             node.process.send_signal(signal.SIGHUP)
             eventually(lambda: REFUSAL in node.log_text(), "the refusal")
-            assert client.get("first") == VALUE
+            assert client.get("first") == VALUE and client.set("first", VALUE)
         disk.free()
         node.process.send_signal(signal.SIGHUP)
         node.wait_for_line("reload complete")
@@ -77,13 +87,114 @@ def test_unsaved_keys_refuse_a_reload_of_stock_gunicorn(tmp_path: Path, disk: Sm
             client.set("key", VALUE)
             disk.fill()
             server.refuse_reload(REFUSAL)
-            assert client.get("key") == VALUE
+            assert client.get("key") == VALUE and client.set("key", VALUE)
         disk.free()
         server.reload()
         with node.client() as client:
             assert client.get("key") == VALUE
     finally:
         server.kill()
+
+
+def start_under(master: str, node: KvProcess) -> ServiceProcess:
+    if master == "fastcore":
+        node.start()
+        return node
+    return StockGunicorn("kv", node.file, node.control, [*master.split()[1:], "-b", f"127.0.0.1:{node.control}"])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("master", "action"), [("fastcore", "reload"), ("gunicorn", "reload"), ("fastcore", "SHUTDOWN")]
+)
+def test_no_write_is_lost_if_the_disk_fills_after_the_snapshot(
+    tmp_path: Path, disk: SmallDisk, master: str, action: str
+) -> None:
+    node = KvProcess(tmp_path, SMALL + "write: memory\n", data=disk.path, start=False)
+    server = start_under(master, node)
+    try:
+        # redis-py would reconnect, and continue to write to the next worker.
+        with socket.create_connection(("127.0.0.1", node.port), SECONDS) as writer, node.client() as client:
+
+            def increment() -> int:
+                with contextlib.suppress(ConnectionError):
+                    writer.sendall(b"INCR counter\r\n")
+                    return int(writer.recv(100)[1:] or 0)
+                return 0
+
+            acknowledged = increment()
+            if action == "reload":
+                server.process.send_signal(signal.SIGHUP)
+            else:
+                client.connection_pool.get_connection().send_command(action)
+            eventually(lambda: any(disk.path.glob("*.copy")), "the snapshot")
+            disk.fill()
+            while value := increment():
+                acknowledged = value
+        if action == "SHUTDOWN":
+            assert server.process.wait(SECONDS) == 0
+            disk.free()
+            server.start()
+        with node.client() as client:
+            assert client.incr("counter") == acknowledged + 1
+    finally:
+        server.kill()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("master", ["gunicorn", "gunicorn --preload"])
+def test_unsaved_keys_fail_a_shutdown_of_stock_gunicorn(tmp_path: Path, disk: SmallDisk, master: str) -> None:
+    node = KvProcess(tmp_path, SMALL + "write: memory\n", data=disk.path, start=False)
+    server = start_under(master, node)
+    try:
+        with node.client() as client:
+            client.set("key", VALUE)
+        disk.fill()
+        assert server.terminate() == 1
+    finally:
+        server.kill()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("clustered", [False, True], ids=["standalone", "cluster"])
+def test_full_disk_is_reported_until_writes_are_accepted(tmp_path: Path, disk: SmallDisk, clustered: bool) -> None:
+    cluster = (
+        single_node_cluster(disk.path, *free_ports(1)) + "peer_secret: a secret of all nodes\n" if clustered else ""
+    )
+    node = KvProcess(tmp_path, SMALL + cluster, data=disk.path)
+
+    def has_recovered() -> bool:
+        is_reported = "The disk is full" in str(node.get("/diagnostics"))
+        is_accepted = accepts_writes(node)
+        assert is_reported or is_accepted
+        return is_accepted
+
+    try:
+        disk.fill()
+        with node.client() as client:
+            write_until_full(client)
+        disk.free()
+        eventually(has_recovered, "a write")
+    finally:
+        node.kill()
+
+
+@pytest.mark.full
+def test_reads_succeed_among_writes_that_a_full_disk_rejects(tmp_path: Path, disk: SmallDisk) -> None:
+    node = KvProcess(tmp_path, SMALL, data=disk.path)
+    try:
+        disk.fill()
+        with node.client() as client:
+            client.set("kept", 1)
+            for _ in range(10_000):  # redis-py would send a larger value separately from the next command.
+                pipeline = client.pipeline(transaction=False).set("new", VALUE[:4000]).get("kept")
+                written, read = pipeline.execute(raise_on_error=False)
+                assert read == "1"
+                if written is not True:
+                    break
+            assert "disk is full" in str(written)
+    finally:
+        node.kill()
 
 
 @pytest.mark.full
@@ -99,7 +210,7 @@ def test_flushall_frees_a_full_disk(tmp_path: Path, disk: SmallDisk, clustered: 
             write_until_full(client)
             client.flushall()
             reserve.unlink()
-        eventually(lambda: sum(file.stat().st_size for file in disk.path.glob("*.wal")) < 4 << 20, "a shorter log")
+        eventually(lambda: log_bytes(disk.path) < 4 << 20, "a shorter log")
         eventually(lambda: accepts_writes(node), "a write")
     finally:
         node.kill()

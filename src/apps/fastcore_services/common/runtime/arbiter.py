@@ -23,7 +23,7 @@ from fastcore.worker.logger import use_formatter
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.runtime import unsaved_data
 from fastcore_services.common.runtime.container_init import remove_stale_pid_file
-from fastcore_services.common.runtime.exits import FAILED, UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.exits import UNAVAILABLE, CommandError
 from fastcore_services.common.runtime.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
 from fastcore_services.common.runtime.shutdown_request import accept_shutdown_requests, is_shutdown_requested
@@ -110,13 +110,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
 
     def halt(self, reason: str | None = None, exit_status: int = 0) -> None:
         if exit_status != self.WORKER_BOOT_ERROR:
-            try:
+            with unsaved_data.failing_exit_if_lost(log):
                 super().halt(reason, exit_status)
-            except SystemExit:
-                if exit_status or not unsaved_data.is_at_risk():
-                    raise
-            log.error("the worker stopped without writing all its data to disk")
-            sys.exit(FAILED)
         with contextlib.suppress(SystemExit, HaltServer):
             super().halt()
         sys.exit(UNAVAILABLE)
@@ -286,6 +281,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             handoff.mark_serving(handoff.current())
 
     def _roll_back(self, pending: PendingReload, reason: str) -> None:
+        unsaved_data.set_save_state(unsaved_data.Save.FAILED)
         listeners, pidfile = self.LISTENERS, self.pidfile
         self.app.plan, self.app.cfg = pending.plan, pending.cfg
         self.setup(self.app)

@@ -4,8 +4,8 @@ import mmap
 import os
 import signal
 
-_flag: mmap.mmap | None = None
-"""One byte that the master shares with its workers, if it accepts their requests."""
+_flag: mmap.mmap | bytearray = bytearray(1)
+"""One byte that the master shares with its workers. It is private under stock gunicorn without --preload."""
 
 
 def accept_shutdown_requests() -> None:
@@ -16,16 +16,13 @@ def accept_shutdown_requests() -> None:
 
 def is_shutdown_requested() -> bool:
     """Return whether a worker has asked the master to shut down."""
-    return _flag is not None and _flag[0] != 0
+    return _flag[0] != 0
 
 
-def request_shutdown(master: int) -> bool:
-    """Ask the process `master` to shut down, because it would replace a worker that exits. Return False on failure."""
+def request_shutdown(master: int) -> None:
+    """Ask the process `master` to shut down, because it would replace a worker that exits."""
     try:
         os.kill(master, signal.SIGTERM)
     except OSError:
-        if _flag is None:
-            return False
         _flag[0] = 1
         os.kill(os.getpid(), signal.SIGTERM)  # Stop serving now. The master may not see the flag for a second.
-    return True

@@ -3,8 +3,14 @@
 Before a reload, the master asks the worker to save that data. After a shutdown, it checks that the worker has done so.
 """
 
+import contextlib
 import enum
+import logging
 import mmap
+import sys
+from collections.abc import Iterator
+
+from fastcore_services.common.runtime.exits import FAILED
 
 
 class Save(enum.IntEnum):
@@ -13,13 +19,14 @@ class Save(enum.IntEnum):
     DONE = 0
     REQUESTED = 1
     FAILED = 2
+    """The save or the reload has failed, so the worker must accept writes again."""
 
 
 SAVE, AT_RISK = range(2)
 SAVE_FAILED = "the running worker cannot save its data, which a reload would lose; see the server log for the cause"
 
 _shared: mmap.mmap | bytearray = bytearray(2)
-"""The state, which is private under stock gunicorn, because that master does not take part."""
+"""The state, which is private under stock gunicorn without --preload, because that master does not take part."""
 
 
 def share_with_workers() -> None:
@@ -46,3 +53,15 @@ def is_at_risk() -> bool:
 def set_at_risk(at_risk: bool) -> None:
     """Record whether data would be lost if the stopping worker exited now."""
     _shared[AT_RISK] = at_risk
+
+
+@contextlib.contextmanager
+def failing_exit_if_lost(log: logging.Logger) -> Iterator[None]:
+    """Turn the master's successful exit within the `with` block into a failure if its worker has lost data."""
+    try:
+        yield
+    except SystemExit as error:
+        if error.code or not is_at_risk():
+            raise
+        log.error("the worker stopped without writing all its data to disk")
+        sys.exit(FAILED)

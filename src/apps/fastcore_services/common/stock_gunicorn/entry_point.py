@@ -20,7 +20,7 @@ from gunicorn.workers.ggevent import GeventWorker
 from fastcore import logstream
 from fastcore_services.common.runtime.container_init import remove_stale_pid_file
 from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
-from fastcore_services.common.stock_gunicorn.master import reload_master
+from fastcore_services.common.stock_gunicorn.master import reload_master, watch_single_worker
 from fastcore_services.common.stock_gunicorn.worker import StockWorker
 
 Caller = TypeVar("Caller")
@@ -53,6 +53,8 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
         _replace_main_loop()
         if application.cfg.preload_app and (master := _find_caller(Arbiter)) is not None:
             master.reload = functools.partial(reload_master, master)
+            if service.single_worker:
+                watch_single_worker(master)
             remove_stale_pid_file(application.cfg.pidfile)
     return EntryPoint(service)
 

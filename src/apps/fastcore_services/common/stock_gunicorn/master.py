@@ -1,4 +1,4 @@
-"""Wraps the reload of a stock gunicorn master. Only `--preload` lets our code run in that process.
+"""Wraps the reload and the shutdown of a stock gunicorn master. Only `--preload` lets our code run in that process.
 
 gunicorn exits if its config file has an error. If `bind` has changed, it closes every listener and then exits unless it
 can bind them all, which fails for any address that the old workers still hold.
@@ -12,8 +12,9 @@ from gunicorn.config import Config
 from gunicorn.sock import create_sockets
 
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime import listeners, unsaved_data
 from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.runtime.shutdown_request import accept_shutdown_requests, is_shutdown_requested
 
 
 class NewWorkersExitedError(Exception):
@@ -21,6 +22,23 @@ class NewWorkersExitedError(Exception):
 
     Raising this interrupts the gunicorn master, which would otherwise keep waiting for the old workers to exit.
     """
+
+
+def watch_single_worker(master: Any) -> None:
+    """Make the gunicorn master shut down if its worker requests that, and exit with a failure if it loses data."""
+    accept_shutdown_requests()
+    unsaved_data.share_with_workers()
+
+    def manage_workers() -> None:
+        if is_shutdown_requested():
+            master.handle_term()
+        Arbiter.manage_workers(master)
+
+    def halt(reason: str | None = None, exit_status: int = 0) -> None:
+        with unsaved_data.failing_exit_if_lost(master.log):
+            Arbiter.halt(master, reason, exit_status)
+
+    master.manage_workers, master.halt = manage_workers, halt
 
 
 def reload_master(master: Any) -> None:

@@ -35,6 +35,7 @@ from fastcore_services.common.runtime.process_directory import (
     start_ticks,
 )
 from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
+from fastcore_services.common.runtime.shutdown_request import is_shutdown_requested
 from fastcore_services.common.stock_gunicorn.fd_store import StoreLock
 from fastcore_services.common.stock_gunicorn.shared_state import SharedState
 
@@ -60,6 +61,8 @@ class StockWorker(FastcoreWorker):
     _store_pid: int
     _reloads: int
     _worker_count: int
+    _is_replaced = False
+    """Whether the latest stop signal came from a reload."""
 
     @classmethod
     def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
@@ -91,8 +94,24 @@ class StockWorker(FastcoreWorker):
             if self.has_started or not self._state.pending_plan:
                 raise
             self._abandon_reload()
+        finally:
+            if not self.cfg.preload_app:
+                self._stop_master_if_needed()
         # The worker frees its own metrics slot, because an unmodified master does not run fastcore's child_exit hook.
         self.metrics.release(os.getpid())
+
+    def _stop_master_if_needed(self) -> None:
+        """Exit with a boot error after a shutdown request, or if a shutdown has lost data.
+
+        Without --preload, no other exit status stops the master or changes the master's own status.
+        """
+        has_lost_data = unsaved_data.is_at_risk() and not self._is_replaced
+        if has_lost_data or is_shutdown_requested():
+            log.warning(
+                "%s; gunicorn will report that as a boot error, because it runs without --preload",
+                "the worker stopped without writing all its data to disk" if has_lost_data else "the service stops",
+            )
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)
 
     def _apply_log_settings(self, settings: LogSettings) -> None:
         """Apply the service's log settings to this worker. Where they are unset, gunicorn's options stay in effect."""
@@ -343,24 +362,35 @@ class StockWorker(FastcoreWorker):
         """Wait for the outcome of a reload. Return True if it failed, in which case this old worker keeps serving."""
         successors = self._find_successors()
         service: Any = self.service
-        must_stay = bool(successors) and self._state.load_plan().saves_before_reload and not service.save_data()
+        self._is_replaced = bool(successors)
+        saves = self._is_replaced and self._state.load_plan().saves_before_reload
+        is_saved = None
         while True:
             is_starting = any(is_alive(pid) and not self._is_new_master(pid) for pid in successors)
             if not is_alive(self._store_pid):
                 self._refresh_state()
             try:
                 with self._edit_state() as state:
-                    if must_stay and state.pending_plan and self.pid in state.previous_workers:
+                    # Saving pauses writes, so it waits until a new worker has accepted the settings.
+                    needs_save = saves and not is_saved and state.pending_plan and self.pid in state.previous_workers
+                    if needs_save and is_saved is False:
                         for pid in state.workers:  # The new worker is waiting for the data directory.
                             with contextlib.suppress(ProcessLookupError):
                                 os.kill(pid, signal.SIGTERM)
                         state.roll_back(unsaved_data.SAVE_FAILED)
-                    if (is_refused := self._check_refusal(state, is_starting)) is not None:
-                        return is_refused
+                        needs_save = False
+                    is_refused = None if needs_save else self._check_refusal(state, is_starting)
             except OSError:
                 # The helper process that holds the workers' shared state has died. The outcome of the reload is
                 # therefore unknown, so let this worker stop.
                 return False
+            if needs_save:
+                is_saved = service.save_data()
+                continue
+            if is_refused and is_saved:
+                service.resume_writes()
+            if is_refused is not None:
+                return is_refused
             self.notify()
             gevent.sleep(RELOAD_POLL_SECONDS)
 
