@@ -190,7 +190,10 @@ class KvService:
 
     def drain(self) -> None:
         """Transfer the leadership of this node's Raft groups to other nodes, and then stop accepting clients."""
-        if self._are_writes_paused:  # The worker would otherwise wait for HTTP requests whose writes never run.
+        if self.node is not None and self._are_writes_paused:
+            # Close the connections, because the worker would wait for HTTP requests whose writes never run. Stop
+            # accepting first, so that clients that reconnect wait for the next worker.
+            self.node.drain()
             with contextlib.suppress(LocalCommandError):
                 execute(self, "CLIENT", "KILL", "TYPE", "normal")
         self.draining = True
