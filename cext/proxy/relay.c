@@ -422,6 +422,8 @@ static bool parse_head(fc_exchange *ex)
             return begin_tunnel(ex, base, &head, (size_t)rc);
         if (ex->invalidates)
             exchange_cache_invalidate(ex, base, &head);
+        if (ex->route->coding && exchange_discard_compressed_range(ex, base, &head, is_fully_received(ex, &head)))
+            return false;
         if (head.status >= 200 && ex->cache &&
             exchange_cache_on_reply(ex, base, &head, (size_t)rc, is_fully_received(ex, &head)))
             return false;

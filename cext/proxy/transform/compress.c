@@ -26,7 +26,8 @@ static bool is_listed(const fc_coding_policy *policy, fc_slice type)
 
 /* The response properties that determine whether its body can be re-encoded. */
 typedef struct body_info {
-    bool immutable;    /* The body must not change: it is partial, absent, gRPC or marked no-transform. */
+    bool immutable;    /* The body must not change: it is absent, gRPC or marked no-transform. */
+    bool partial;      /* The response refers to a range, so it cannot be re-encoded. */
     bool compressible; /* The media type is configured for compression. */
     uint8_t codings;   /* Number of Content-Encoding headers. */
     fc_coding coding;  /* The body's encoding if it is supported, otherwise identity. */
@@ -41,8 +42,8 @@ static fc_coding coding_of(fc_slice name)
 
 static body_info inspect_body(const fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
-    body_info info = {.immutable = ex->grpc || head->status < 200 || head->status == 204 || head->status == 206 ||
-                                   head->status == 304};
+    body_info info = {.immutable = ex->grpc || head->status < 200 || head->status == 204 || head->status == 304,
+                      .partial = head->status == 206};
     for (uint32_t i = 0; i < head->fields_len && !info.immutable; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
         if (head->fields[i].id == FC_FIELD_CONTENT_TYPE) {
@@ -50,10 +51,10 @@ static body_info inspect_body(const fc_exchange *ex, const char *base, const fc_
         } else if (fc_slice_is_nocase(name, "Content-Encoding")) {
             info.codings++;
             info.coding = coding_of(value); /* A list of encodings is treated as unsupported. */
-        } else {
-            info.immutable =
-                fc_slice_is_nocase(name, "Content-Range") ||
-                (fc_slice_is_nocase(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12));
+        } else if (fc_slice_is_nocase(name, "Content-Range")) {
+            info.partial = true;
+        } else if (fc_slice_is_nocase(name, "Cache-Control")) {
+            info.immutable = fc_http_list_has(value.p, value.n, "no-transform", 12);
         }
     }
     return info;
@@ -94,14 +95,15 @@ static void encode_begin(fc_exchange *ex)
 
 static bool is_compressible(const fc_coding_policy *policy, body_info info, const fc_http1_head *head)
 {
-    return info.compressible && !info.immutable && !info.codings &&
+    return info.compressible && !info.immutable && !info.partial && !info.codings &&
            !(head->has_length && head->content_length < policy->min_bytes) &&
            (policy->gzip_level || policy->br_quality >= 0);
 }
 
 static bool is_decompressible(const fc_coding_policy *policy, body_info info)
 {
-    return policy->decompress_responses && !info.immutable && info.codings == 1 && info.coding != FC_CODING_IDENTITY;
+    return policy->decompress_responses && !info.immutable && !info.partial && info.codings == 1 &&
+           info.coding != FC_CODING_IDENTITY;
 }
 
 bool exchange_may_recode(const fc_exchange *ex, const char *base, const fc_http1_head *head)
@@ -113,6 +115,7 @@ bool exchange_may_recode(const fc_exchange *ex, const char *base, const fc_http1
 bool exchange_needs_decompression(const fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
     body_info info = inspect_body(ex, base, head);
+    info.partial = false;
     return is_decompressible(ex->route->coding, info) && !client_accepts(ex, info.coding);
 }
 

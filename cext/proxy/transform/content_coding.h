@@ -12,7 +12,8 @@
 void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head);
 /* Return whether the route compresses or decompresses this response for some clients. REQUIRES ex->route->coding. */
 bool exchange_may_recode(const fc_exchange *ex, const char *base, const fc_http1_head *head);
-/* Return whether the route decompresses this response for this client. REQUIRES ex->route->coding. */
+/* Return whether the route decompresses this response for this client, or would if it were not a range. REQUIRES
+ * ex->route->coding. */
 bool exchange_needs_decompression(const fc_exchange *ex, const char *base, const fc_http1_head *head);
 /* Parse the request's Accept-Encoding headers. */
 fc_accept_coding exchange_accepted_codings(const fc_exchange *ex);
@@ -31,6 +32,13 @@ void exchange_encode_free(fc_exchange *ex);
 /* Send a block of the response body to the client. The data starts at offset FC_CHUNK_HEAD_MAX of `buf`, which leaves
  * space for a chunk header if the response is chunked. REQUIRES: 2 bytes are free after the data, for a CRLF. */
 int exchange_send_block(fc_exchange *ex, fc_buf *buf);
+
+/* --- transform/compressed_range.c --------------------------------------------------------------------------------- */
+
+/* Discard an upstream's 206 or 416 response that refers to compressed bytes if the client needs them decompressed, and
+ * request the whole response instead. `reusable` is whether the connection can be pooled. If this returns true, the
+ * caller must not use `ex` again. REQUIRES ex->route->coding. */
+bool exchange_discard_compressed_range(fc_exchange *ex, const char *base, const fc_http1_head *head, bool reusable);
 
 /* --- transform/decompress.c --------------------------------------------------------------------------------------- */
 

@@ -37,10 +37,13 @@ routes:
 
 
 class Origin:
-    """An upstream that sends `response` to every request and counts the requests."""
+    """An upstream that sends `response` to every request and counts the requests.
+
+    If `range_response` is set, it answers the requests that have a Range header.
+    """
 
     def __init__(self) -> None:
-        self.response = b""
+        self.response = self.range_response = b""
         self.request_count = 0
         self.raw = RawUpstream().serve(self._serve)
 
@@ -48,8 +51,9 @@ class Origin:
         while True:
             forwarded = wire.read_request()
             self.request_count += 1
-            head = self.response.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
-            wire.send(head if forwarded.start.startswith("HEAD") else self.response)
+            response = (forwarded["range"] and self.range_response) or self.response
+            head = response.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
+            wire.send(head if forwarded.start.startswith("HEAD") else response)
             if b"Connection: close" in head:
                 return
 
@@ -193,6 +197,57 @@ def test_range_of_a_cached_response_is_ignored_if_the_client_needs_it_decompress
     fetch(gateway, None, "/cached/resumed")
     response = fetch(gateway, None, "/cached/resumed", f"Range: bytes={start}-")
     assert (response.status, response.body) == (200, TEXT)
+
+
+class TestRangeFromTheUpstream:
+    PART = COMPRESSED["gzip"][10:]
+    CONTENT_RANGE = f"Content-Range: bytes 10-{len(PART) + 9}/{len(PART) + 10}"
+
+    @pytest.fixture(autouse=True)
+    def _serve_ranges(self, origin: Origin) -> Iterator[None]:
+        origin.response = compressed_response("gzip")
+        origin.range_response = self.part("Content-Encoding: gzip")
+        yield
+        origin.range_response = b""
+
+    def part(self, *lines: str) -> bytes:
+        return build_response(self.PART, *HTML_HEADERS, self.CONTENT_RANGE, *lines, status="206 Partial Content")
+
+    @pytest.mark.parametrize("path", ["/", "/cached/missed"])
+    def test_client_that_needs_decompression_gets_the_whole_response(self, gateway: Gateway, path: str) -> None:
+        response = fetch(gateway, None, path, "range: bytes=10-")
+        assert (response.status, response.body) == (200, TEXT)
+
+    def test_416_for_the_compressed_bytes_is_replaced_too(self, gateway: Gateway, origin: Origin) -> None:
+        origin.range_response = build_response(b"", "Content-Encoding: gzip", status="416 Range Not Satisfiable")
+        response = fetch(gateway, None, "/", "Range: bytes=10000-")
+        assert (response.status, response.body) == (200, TEXT)
+
+    @pytest.mark.parametrize(
+        ("accept", "path", "lines"),
+        [
+            ("gzip", "/", ["Content-Encoding: gzip"]),
+            (None, "/", []),
+            (None, "/", ["Content-Encoding: zstd"]),
+            (None, "/", ["Content-Encoding: gzip", "Cache-Control: no-transform"]),
+            (None, "/packs", ["Content-Encoding: gzip"]),
+            (None, "/off", ["Content-Encoding: gzip"]),
+        ],
+    )
+    def test_range_passes_if_the_whole_response_would_not_be_decompressed(
+        self, gateway: Gateway, origin: Origin, accept: str | None, path: str, lines: list[str]
+    ) -> None:
+        origin.range_response = self.part(*lines)
+        response = fetch(gateway, accept, path, "Range: bytes=10-")
+        assert (response.status, response.body) == (206, self.PART)
+
+    @pytest.mark.parametrize(("method", "requests"), [("GET", 2), ("POST", 1)])
+    def test_client_gets_502_if_the_whole_response_is_unavailable(
+        self, gateway: Gateway, origin: Origin, method: str, requests: int
+    ) -> None:
+        origin.response, origin.request_count = origin.range_response, 0
+        assert fetch(gateway, None, "/", "Range: bytes=10-", method=method).status == 502
+        assert origin.request_count == requests
 
 
 def test_206_and_304_from_the_cache_vary_like_the_200(gateway: Gateway, origin: Origin) -> None:
