@@ -97,6 +97,14 @@ def test_other_request_avoids_a_connection_that_has_been_idle_for_long(monkeypat
     assert server.requests == [0, 1]
 
 
+def test_interim_responses_are_skipped() -> None:
+    interim = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 102 Processing\r\n\r\n"
+    server = Server([interim + OK, OK])
+    with pool_for(server) as pool:
+        assert post(pool) == post(pool) == b"ok"
+    assert server.requests == [0, 0]
+
+
 def test_truncated_response_is_an_error() -> None:
     with pool_for(Server([OK[:-1]])) as pool, pytest.raises(OSError, match="IncompleteRead"):
         post(pool)

@@ -31,11 +31,14 @@ anonymous: true
 webhooks:
   connect: {{url: '{webhooks.url}/connect', timeout: 1500ms, headers: [Cookie, X-Trace]}}
   subscribe: {{url: '{webhooks.url}/subscribe', timeout: 1500ms, headers: X-Trace}}
+  publish: '{webhooks.url}/publish'
+  rpc: '{webhooks.url}/rpc'
   max_concurrent: 2
   max_pending: 2
 channels: {{{ALLOWED}}}
 namespaces:
   hooked: {{{ALLOWED}, subscribe_webhook: true, allow_user_limited_channels: true}}
+  checked: {{allow_subscribe_for_client: true, publish_webhook: true}}
 """
     running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), settings, workers=1, environment=ENVIRONMENT)
     yield running
@@ -137,6 +140,31 @@ def test_subscribe_webhook_grants_rejects_or_disconnects(server: RealtimeProcess
         assert closed.value.rcvd.code == 4501
 
 
+@pytest.mark.parametrize(
+    ("data", "received"),
+    [
+        (b"[0.12345678901234567890123,1e400,1.50]", "[0.12345678901234567890123,1e400,1.50]"),
+        (b"[1,\n2]", "[1, 2]"),
+        (rb'"\ud83d"', r'"\ufffd"'),
+    ],
+)
+def test_data_of_a_result_reaches_the_client_as_the_webhook_wrote_it(
+    server: RealtimeProcess, webhooks: WebhookBackend, data: bytes, received: str
+) -> None:
+    response = b'{"result":{"user":"ann","data":%s}}' % data
+    webhooks.responses = dict.fromkeys(("/connect", "/subscribe", "/publish", "/rpc"), response)
+    with connect(server.url) as ws:
+        for command in ({"connect": {}}, {"subscribe": {"channel": "hooked:x"}}, {"rpc": {"method": "m"}}):
+            ws.send(json.dumps({"id": 1, **command}))
+            assert f'"data":{received}' in str(ws.recv(SECONDS))
+        ws.send('{"id":1,"subscribe":{"channel":"checked:x"}}')
+        ws.recv(SECONDS)
+        ws.send('{"id":1,"publish":{"channel":"checked:x","data":1}}')
+        while '"pub"' not in (message := str(ws.recv(SECONDS))):
+            pass
+        assert f'"data":{received}' in message
+
+
 TEMPORARY = {"code": 100, "message": "internal server error", "temporary": True}
 RESPONSES: dict[str, tuple[Any, Any]] = {
     "an error": ({"error": {"code": 401, "message": "who?"}}, {"code": 401, "message": "who?"}),
@@ -162,6 +190,7 @@ RESPONSES: dict[str, tuple[Any, Any]] = {
     "invalid JSON": (b"<html>", TEMPORARY),
     "a list": (b"[]", TEMPORARY),
     "invalid UTF-8": (b'{"result":{"user":"\xff"}}', TEMPORARY),
+    "invalid UTF-8 in data": (b'{"result":{"user":"ann","data":"\xff"}}', TEMPORARY),
     "a user that is a number": ({"result": {"user": 1}}, TEMPORARY),
     "info is not JSON": ({"result": {"user": "ann", "b64info": "aGVsbG8="}}, TEMPORARY),
     "malformed channels": ({"result": {"user": "ann", "channels": {"a": 1}}}, TEMPORARY),

@@ -46,7 +46,7 @@ class _Disconnect(msgspec.Struct, frozen=True):
 
 
 class _Response(msgspec.Struct, frozen=True):
-    result: dict[str, Any] | None = None
+    result: dict[str, Raw] | None = None
     error: _Error | None = None
     disconnect: _Disconnect | None = None
 
@@ -59,6 +59,16 @@ def _parse_response(body: bytes) -> _Response:
         return _response_decoder.decode(body)
     except msgspec.DecodeError:
         return _response_decoder.decode(replace_lone_surrogates(body))
+
+
+def _decode_result(result: Mapping[str, Raw]) -> Fields:
+    """Decode the fields of a result. The payload `data` stays JSON text, because decoding would round numbers."""
+    return {
+        name: Raw(claims.validate_json(bytes(text)))
+        if name == "data" and bytes(text) != b"null"
+        else msgspec.json.decode(text)
+        for name, text in result.items()
+    }
 
 
 class WebhookClient:
@@ -183,9 +193,10 @@ class _Endpoint:
             raise CommandError(ErrorCode(error.code, error.message or "", bool(error.temporary)), detail)
         if response.result is None:
             raise ValueError("the webhook's reply must contain one of the fields `result`, `error` or `disconnect`")
-        webhook_results.check_supported(response.result)
-        claims.check_not_expired(response.result, time.time())
-        return response.result
+        result = _decode_result(response.result)
+        webhook_results.check_supported(result)
+        claims.check_not_expired(result, time.time())
+        return result
 
     def post(self, payload: Fields, headers: Mapping[str, str], address: str, key: str) -> bytes:
         """POST `payload` to the webhook and return the body of a successful response.

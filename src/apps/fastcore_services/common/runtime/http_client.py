@@ -47,11 +47,14 @@ class _BoundedStream(io.RawIOBase):
 
 
 class BoundedResponse(HTTPResponse):
-    """A response that raises OSError once it exceeds WIRE_BYTES_MAX."""
+    """A response that skips interim responses, and raises OSError once it exceeds WIRE_BYTES_MAX."""
 
     def begin(self) -> None:
         self.fp = io.BufferedReader(_BoundedStream(self.fp.detach()))
         super().begin()
+        while 101 < self.status < 200:  # http.client skips only 100 Continue.
+            self.headers = None  # type: ignore[assignment]  # Otherwise `begin` does nothing.
+            super().begin()
 
 
 class _BoundedHandler(urllib.request.HTTPSHandler, urllib.request.HTTPHandler):
@@ -170,7 +173,7 @@ class ConnectionPool:
                     raise ValueError(f"the response is longer than {bytes_max} bytes")
                 if response.length:
                     raise IncompleteRead(b"", response.length)
-                # After an interim response, the final one would be taken for the response to the next request.
+                # After status 101, the connection no longer carries HTTP.
                 is_reusable = response.isclosed() and not response.will_close and response.status >= 200
                 return response.status, data
         finally:
