@@ -335,6 +335,8 @@ def test_collab_webhook_decides_room_access(start: Start) -> None:
     for reply, code in (
         ({"result": {"access": "none"}}, 4403),
         ({"error": {"code": 403, "message": "not today"}}, 4403),
+        (401, 4403),
+        ({"error": {"code": 109, "message": "token expired"}}, 4401),
         ({"error": {"code": 100, "message": "later", "temporary": True}}, 4503),
         ({"disconnect": {"code": 4999, "reason": "no"}}, 4403),
         (b"nonsense", 4503),
@@ -345,6 +347,23 @@ def test_collab_webhook_decides_room_access(start: Start) -> None:
                 rejected.recv(SECONDS)
         assert closed.value.rcvd is not None and closed.value.rcvd.code == code
     webhooks.close()
+
+
+@pytest.mark.full
+def test_editor_that_the_webhook_accepted_is_closed_when_its_token_or_the_result_expires(start: Start) -> None:
+    with contextlib.closing(WebhookBackend()) as webhooks, contextlib.ExitStack() as stack:
+        server = start(f"webhooks: {{collab: '{webhooks.url}/collab'}}\n", workers=1)
+        soon, editors = int(time.time()) + 4, []
+        for exp, expire_at in ((soon, 0), (soon, soon + 3600), (soon + 3600, soon)):
+            webhooks.responses["/collab"] = {"result": {"access": "write", "expire_at": expire_at}}
+            editor = stack.enter_context(connect(f"{url(server)}/plans?token={token(sub='7', exp=exp)}"))
+            editor.send(sync_message(STEP1, b"\0"))
+            receive(editor)
+            editors.append(editor)
+        for editor in editors:
+            with pytest.raises(ConnectionClosed, match="received 4401"):
+                while time.time() < soon + SECONDS:
+                    editor.recv(SECONDS)
 
 
 def test_forbidden_origin_is_closed_with_a_final_code(server: RealtimeProcess) -> None:

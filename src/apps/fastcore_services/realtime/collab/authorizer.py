@@ -8,7 +8,7 @@ from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.realtime.collab.editor import BUSY, FORBIDDEN, LONG_NAME, MALFORMED, UNAUTHORIZED
 from fastcore_services.realtime.config.collab import Collab
 from fastcore_services.realtime.core import room_access
-from fastcore_services.realtime.core.codes import CommandError, DisconnectError
+from fastcore_services.realtime.core.codes import TOKEN_EXPIRED, CommandError, DisconnectError
 from fastcore_services.realtime.core.room_access import Permit
 from fastcore_services.realtime.data.node import Node
 
@@ -57,7 +57,9 @@ class Authorizer:
         token = parse_qs(query).get("token", [""])[0]
         permit = self._check_token(room, token) if token else Permit(self._settings.anonymous)
         if self._node.settings.webhooks.collab is not None:
-            permit = self._call_webhook(room, permit.user, headers, address)
+            granted = self._call_webhook(room, permit.user, headers, address)
+            # The token has identified the user to the webhook, so the access must not outlast it.
+            permit = granted._replace(expires=min(filter(None, (granted.expires, permit.expires)), default=0))
         elif not token and not self._node.settings.anonymous:
             raise AccessDeniedError(UNAUTHORIZED, "a token is required in the URL's `token` parameter")
         if permit.access == "none":
@@ -88,7 +90,8 @@ class Authorizer:
         try:
             return self._node.webhooks.authorize_editor(str(uuid.uuid4()), room, user, headers, address)
         except CommandError as rejection:
-            code = BUSY if rejection.error.temporary else FORBIDDEN
+            final_code = UNAUTHORIZED if rejection.error.code == TOKEN_EXPIRED.code else FORBIDDEN
+            code = BUSY if rejection.error.temporary else final_code
             raise AccessDeniedError(code, rejection.error.message, rejection.detail, user) from None
         except DisconnectError as error:
             code = FORBIDDEN if error.close_reason.is_final else BUSY
