@@ -33,6 +33,8 @@ class Subscription(msgspec.Struct, eq=False, gc=False):
     """Whether a token created the subscription: the connection token if `is_server_side`, or else its own token."""
     joins: int | None = None
     """The `slot` of the internal channel for join and leave events, or None if the client does not receive them."""
+    is_ending: bool = False
+    """Whether the server has stopped the delivery for good. The subscription's removal may still be queued."""
 
     @property
     def forbids_gaps(self) -> bool:

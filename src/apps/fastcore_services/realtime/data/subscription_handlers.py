@@ -348,6 +348,7 @@ def _selected(session: "Session", channel: str) -> list[Subscription]:
 
 
 def _stop_delivery(session: "Session", subscription: Subscription) -> None:
+    subscription.is_ending = True
     session.client.unsubscribe(subscription.slot)
     if subscription.joins is not None:
         session.client.unsubscribe(subscription.joins)
@@ -373,13 +374,16 @@ def skip_to_latest(session: "Session", subscription: Subscription) -> None:
     cursor = _open_cursor(session, channel, options)
     subscription.slot = cursor.slot
     subscription.delivery.apply(session, cursor.slot)
+    latest: list[bytes] = []
     if isinstance(subscription, SkippingSubscription):
         latest, position = _latest_publication(session, subscription, RecoveryBudget())
-        for entry in latest:
-            session.push(channel, "pub", entry)
         if position.epoch:  # Otherwise Redis has no history for the channel.
             subscription.start_after(position)
             cursor = cursor._replace(position=position)
+    if subscription.is_ending:  # It was ended while this call was queued, or was waiting for Redis.
+        return
+    for entry in latest:
+        session.push(channel, "pub", entry)
     session.schedule_delivery(cursor)
     session.start_delivery()
 
