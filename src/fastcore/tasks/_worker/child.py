@@ -15,6 +15,7 @@ from fastcore._internal.auto_instrumentation import instrument_if_requested
 from fastcore.tasks._internal import sentry
 from fastcore.tasks._internal.django_project import is_django_project
 from fastcore.tasks._internal.failures import log_final_failure
+from fastcore.tasks._internal.middleware import RunMiddleware
 from fastcore.tasks._internal.schedules import build_manifest
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks._internal.values import to_json
@@ -110,7 +111,9 @@ def main() -> None:
 
 def _prepare_django(app: App, config: ChildConfig) -> None:
     from fastcore.tasks._worker.django_connections import ConnectionCleanup
+    from fastcore.tasks._worker.django_locale import restore_locale
 
+    app.run_middleware.insert(0, RunMiddleware(restore_locale))
     ConnectionCleanup(reuses_threads=config.pool != "greenlets").install(app)
     # Unless LOGGING sets disable_existing_loggers to False, it disables the loggers that the worker has created.
     for name, logger in list(logging.root.manager.loggerDict.items()):

@@ -9,6 +9,7 @@ import importlib
 import inspect
 import json
 import os
+import pkgutil
 import re
 import socket
 import sys
@@ -148,20 +149,46 @@ def _time(text: str | None) -> datetime | None:
 
 def _task_error(api: Api, failure: Failure) -> Any:
     path = failure.errtype
+    traceback = "\n".join(failure.backtrace or [f"{failure.errtype}: {failure.message}"]) + "\n"
     if "." not in path:  # The name of a built-in or SDK exception, or the cause of a worker's crash.
         module = builtins if hasattr(builtins, path) else fastcore.tasks
         path = f"{module.__name__}.{path if hasattr(module, path) else 'JobFailedError'}"
-    elif not _may_import(failure):
+    elif not _is_loaded(path):
+        if _is_signed(failure) and "<locals>" not in path:
+            return _importing_error(api.base.TaskError, path, traceback)
         path = "fastcore.tasks.JobFailedError"
-    lines = failure.backtrace or [f"{failure.errtype}: {failure.message}"]
-    return api.base.TaskError(exception_class_path=path, traceback="\n".join(lines) + "\n")
+    return api.base.TaskError(exception_class_path=path, traceback=traceback)
 
 
-def _may_import(failure: Failure) -> bool:
-    """Return whether the exception's class is loaded already, or was signed. Any broker client can record a failure."""
-    module, _, name = failure.errtype.rpartition(".")
-    if name in getattr(sys.modules.get(module), "__dict__", ()):
-        return True
+def _importing_error(base: type, path: str, traceback: str) -> Any:
+    return _importing_error_class(base)(exception_class_path=path, traceback=traceback)
+
+
+@functools.cache
+def _importing_error_class(base: Any) -> Any:
+    """Return a subclass of the API's TaskError that also finds nested classes, such as `User.DoesNotExist`."""
+
+    class TaskError(base):  # type: ignore[misc]
+        @property
+        def exception_class(self) -> type[BaseException]:
+            found = pkgutil.resolve_name(self.exception_class_path)
+            if not (isinstance(found, type) and issubclass(found, BaseException)):
+                raise ValueError(f"{self.exception_class_path!r} is not an exception class")
+            return found
+
+        def __reduce__(self) -> tuple[Any, ...]:
+            return _importing_error, (base, self.exception_class_path, self.traceback)
+
+    return TaskError
+
+
+def _is_loaded(path: str) -> bool:
+    module, _, name = path.rpartition(".")
+    return name in getattr(sys.modules.get(module), "__dict__", ())
+
+
+def _is_signed(failure: Failure) -> bool:
+    """Return whether one of the project's workers named the exception's class. Any client can record a failure."""
     signed = re.findall(f"{_CLASS_NOTE}(\\S+)", "\n".join(failure.backtrace))
     return any(_unsign(text, _CLASS_SALT) == failure.errtype for text in signed)
 

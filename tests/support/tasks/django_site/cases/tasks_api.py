@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import pickle
 import sys
 from datetime import timedelta
 from typing import Any
@@ -13,6 +14,7 @@ from django.db import transaction
 from django.test import override_settings
 from django.utils import timezone
 from shop import reports, tasks
+from shop.models import Order
 from shop.reports import api
 
 from fastcore.tasks import JobFailedError
@@ -143,6 +145,14 @@ def test_exception_class_is_imported_only_if_a_worker_has_signed_it() -> None:
     [error] = finished(reports.fail_with_lazy_import.enqueue()).errors
     assert "shop.errors" not in sys.modules
     assert error.exception_class.__name__ == "OutOfStockError"
+
+
+def test_exception_class_can_be_nested_in_a_class_or_a_function() -> None:
+    [error] = finished(reports.fail_with_nested_class.enqueue()).errors
+    assert error.exception_class_path == "shop.models.Order.DoesNotExist"
+    assert error.exception_class is Order.DoesNotExist
+    assert pickle.loads(pickle.dumps(error)) == error  # noqa: S301
+    assert finished(reports.fail_with_local_class.enqueue()).errors[0].exception_class is JobFailedError
 
 
 def test_signals_are_sent() -> None:

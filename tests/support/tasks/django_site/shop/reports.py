@@ -55,3 +55,16 @@ def ignore(text: str) -> None:
 @task
 def fail_with_lazy_import() -> None:
     raise importlib.import_module("shop.errors").OutOfStockError
+
+
+@task
+def fail_with_nested_class() -> None:
+    raise Order.DoesNotExist
+
+
+@task
+def fail_with_local_class() -> None:
+    class LocalError(Exception):
+        pass
+
+    raise LocalError
