@@ -2,12 +2,15 @@
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 import pytest
 
 from fastcore.tasks import App, RejectedError
+from fastcore.tasks.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.cron import Schedule, _tick
+from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.task_store.declared_schedules import declared, worker
 from tests.support.tasks.control_plane import ControlPlane
@@ -86,6 +89,50 @@ def test_cron_nickname_is_accepted(nickname: str, next_at: str) -> None:
 def test_broker_rejects_a_time_zone_with_an_interval() -> None:
     response = ControlPlane().request("PUT", "/schedules/s", {"every": 60, "tz": "Asia/Tokyo", "job": JOB})
     assert response.status_code == 400 and "tz requires cron" in response.text
+
+
+EXPIRING = JOB | {"custom": {"expires_at": "2099-01-01T00:00:00Z"}}
+
+
+@pytest.mark.parametrize(
+    ("job", "message"),
+    [
+        (EXPIRING, "custom.expires_at"),
+        (JOB | {"custom": {"then": [EXPIRING, JOB]}}, "custom.expires_at"),
+        ({"jobtype": WORKFLOW_JOBTYPE, "args": [{"job": EXPIRING}]}, "custom.expires_at"),
+        (JOB | {"custom": {"then": [JOB, JOB | {"jid": "fixed"}]}}, "`jid`"),
+        (JOB | {"custom": {"then": [JOB | {"custom": {"then": [JOB | {"jid": "fixed"}]}}]}}, "`jid`"),
+        (JOB | {"custom": {"bid": "b"}}, "custom.bid"),
+    ],
+)
+def test_broker_rejects_a_job_with_an_option_that_fits_only_one_run(job: dict[str, Any], message: str) -> None:
+    response = ControlPlane().request("PUT", "/schedules/s", {"every": 60, "job": job})
+    assert response.status_code == 400 and message in response.text
+
+
+def test_length_of_a_name_is_limited_in_bytes() -> None:
+    api, path = ControlPlane(), "/schedules/" + quote("é" * 100)
+    assert api.request("PUT", path, {"every": 60, "job": JOB | {"custom": {"then": [JOB]}}}).status_code == 204
+    assert api.request("POST", f"{path}/run", {}).status_code == 200
+    response = api.request("PUT", path + quote("é" * 100), {"every": 60, "job": JOB})
+    assert response.status_code == 400 and "name must be printable text of 1 to 200 bytes" in response.text
+
+
+@pytest.mark.parametrize("app", ["é" * 150, "line\nbreak"], ids=["long", "unprintable"])
+def test_application_name_cannot_make_the_name_of_a_schedule_invalid(app: str) -> None:
+    api = ControlPlane()
+    api.request("PUT", "/schedules/s", {"every": 60, "job": JOB})
+    with pytest.raises(InvalidJobError, match="another schedule has this name"):
+        api.store.declare_schedules(worker(declared("s"), app=app), api.now)
+
+
+def test_stored_schedule_with_six_fields_keeps_running_and_can_be_paused() -> None:
+    api = ControlPlane()
+    api.store.set_schedule(Schedule("s", msgspec.Raw(msgspec.json.encode(JOB)), "*/10 * * * * *"), api.now)
+    api.store.tick(api.now + 10_000)
+    assert len(api.store.schedules()) == 1 and api.store.schedules()[0].last > api.now
+    assert api.request("PUT", "/schedules/s/pause").status_code == 204
+    assert api.get("/schedules/s")["cron"] == "*/10 * * * * *"
 
 
 def test_edit_of_a_periodic_task_is_not_mistaken_for_a_worker_of_the_previous_release() -> None:

@@ -24,12 +24,15 @@ def run_times(cron: str, after: datetime) -> CronSim:
     return CronSim(NICKNAMES.get(cron.strip().lower(), cron), after)
 
 
+def is_valid_name(name: str) -> bool:
+    """Return whether a schedule can have this name, which becomes part of the id of each run's job."""
+    return name.isprintable() and 0 < len(name.encode()) <= NAME_MAX
+
+
 def check_schedule(name: str, cron: str | None, every: int | None, tz: str, missed: int) -> None:
     """Raise ValueError if one of these fields of a schedule is invalid."""
-    if not (0 < len(name) <= NAME_MAX and name.isprintable()):
-        raise ValueError(
-            f"the schedule's name must be printable text of 1 to {NAME_MAX} characters, without control characters"
-        )
+    if not is_valid_name(name):
+        raise ValueError(f"the schedule's name must be printable text of 1 to {NAME_MAX} bytes in UTF-8")
     if bool(cron) == (every is not None):
         raise ValueError("a schedule must set exactly one of the fields `cron` and `every`")
     if every is not None and not (type(every) is int and 1 <= every <= EVERY_MAX):

@@ -16,7 +16,8 @@ import msgspec
 from msgspec import Meta, Raw, Struct
 
 from fastcore.tasks._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
-from fastcore_services.tasks.core.job import InvalidJobError, read_job
+from fastcore_services.tasks.core.chains import next_step
+from fastcore_services.tasks.core.job import InvalidJobError, Job, build_job, read_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
 
 LATE_MS = 60_000
@@ -67,7 +68,7 @@ class Schedule(Struct, omit_defaults=True):
     """Maximum number of missed runs to catch up on after downtime."""
     paused: bool = False
     last: int = 0
-    """Time of the last enqueued run, in Unix milliseconds."""
+    """Time of the last run that was enqueued or skipped, in Unix milliseconds."""
     declarations: list[Declaration] = []
     """The versions that workers declare, of which the last is in effect. Empty unless declared in code."""
     retired: int = 0
@@ -93,11 +94,7 @@ class Schedule(Struct, omit_defaults=True):
                 "a schedule's job must not have the fields `jid` or `at`, because the scheduler sets the job ID and "
                 "start time for each run"
             )
-        job = read_job(self.job_at(now), now)
-        if job.is_workflow and read_plan(job).chosen_ids:
-            raise InvalidJobError(
-                "the steps of a schedule's workflow must not have a `jid`, because each run needs its own"
-            )
+        _check_repeatable(read_job(self.job_at(now), now))
 
     def next(self, after: int) -> int | None:
         """Return the schedule's first run time after `after`, or None if there is none. Times are Unix milliseconds."""
@@ -136,7 +133,7 @@ class Schedule(Struct, omit_defaults=True):
             period *= 4
 
     def to_enqueue(self, due: list[int], now: int) -> list[int]:
-        """Return the runs to enqueue, given the result of `due`. If the latest was missed too, it counts as such."""
+        """Return the runs to enqueue out of `due`: up to `self.missed` missed ones, and the latest if it is on time."""
         return due if now - due[-1] < LATE_MS else due[max(0, len(due) - self.missed) :]
 
     def job_at(self, tick: int) -> bytes:
@@ -158,6 +155,29 @@ class Schedule(Struct, omit_defaults=True):
 
 ScheduleTable = dict[str, Schedule]
 """All stored schedules, by name."""
+
+
+def _check_repeatable(job: Job) -> None:
+    """Raise InvalidJobError if `job`, or one of its steps or follow-up jobs, has an option that fits only one run."""
+    options = job.options
+    if options.expires_at:
+        raise InvalidJobError(
+            "a schedule's jobs must not have `custom.expires_at`, because all runs would share one expiry time"
+        )
+    if options.bid:
+        raise InvalidJobError("a schedule's jobs must not have `custom.bid`, because a batch does not stay open")
+    if options.later_steps:
+        raise InvalidJobError("a schedule's follow-up jobs must not have a `jid`, because each run needs its own")
+    for follow_up in options.then or ():
+        _check_repeatable(build_job(next_step([follow_up], b"null"), job.run_at))
+    if job.is_workflow:
+        plan = read_plan(job)
+        if plan.chosen_ids:
+            raise InvalidJobError(
+                "the steps of a schedule's workflow must not have a `jid`, because each run needs its own"
+            )
+        for step in plan.jobs.values():
+            _check_repeatable(step)
 
 
 def put_schedule(table: ScheduleTable, schedule: Schedule, now: int) -> None:

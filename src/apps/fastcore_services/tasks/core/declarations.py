@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from fastcore.tasks._internal.timing import NAME_MAX
+from fastcore.tasks._internal.timing import NAME_MAX, is_valid_name
 from fastcore_services.tasks.core.cron import Declaration, Schedule, ScheduleTable, put_schedule
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.workers import QUEUES_MAX
@@ -104,7 +104,7 @@ def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Ma
     if former is not None and not _is_former(former, version, manifest.queues):
         former = None
     if stored is not None and stored is not former and not is_known and not _may_join(stored, version):
-        if qualified in table or len(qualified) > NAME_MAX:
+        if qualified in table or not is_valid_name(qualified):
             raise InvalidJobError("another schedule has this name; rename one of them")
         name, stored = qualified, None
     if former is not None:
