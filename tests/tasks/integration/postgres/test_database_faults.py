@@ -15,7 +15,7 @@ from fastcore.tasks.job import WORKFLOW_JOBTYPE
 from fastcore_services.common.postgres.pool import ConnectionPool
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
-from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
+from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore
 from tests.support.contracts.task_store.declared_schedules import undeclared
 from tests.support.contracts.task_store.harness import StoreHarness
@@ -160,6 +160,14 @@ def test_schedule_with_an_unstorable_job_does_not_stop_the_others(harness: Store
     assert sorted(job.jobtype for job in harness.jobs("dead")) == ["batch", "fair"]
 
 
+def test_run_that_is_skipped_for_a_missing_batch_is_logged(
+    harness: StoreHarness, caplog: pytest.LogCaptureFixture
+) -> None:
+    harness.store.set_schedule(undeclared("old", 60, custom={"bid": "gone"}), harness.now)
+    harness.advance(60)
+    assert "schedule 'old': skipped a run: there is no open batch gone" in caplog.text
+
+
 @pytest.mark.parametrize("option", ["fairness_key", "bid"])
 def test_unstorable_batch_callback_does_not_keep_any_lease(harness: StoreHarness, option: str) -> None:
     callback = json.dumps({"jobtype": "t", "args": [], "custom": {option: "日本"}}).encode()
@@ -214,6 +222,17 @@ def test_discard_whose_result_is_lost_does_not_report_an_unknown_job(
     assert harness.counts() == {}
 
 
+def test_workflow_whose_result_is_lost_is_not_a_duplicate_of_itself(
+    harness: StoreHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    flow = {"jid": "flow", "jobtype": WORKFLOW_JOBTYPE, "args": [{"job": {"jobtype": "t", "args": []}}]}
+    lose_next_change(monkeypatch)
+    harness.store.push_text(json.dumps(flow).encode(), harness.now)
+    with pytest.raises(RejectedError, match="a workflow with this id exists"):
+        harness.store.push_text(json.dumps(flow).encode(), harness.now)
+    assert harness.counts() == {"ready": 1}
+
+
 @pytest.mark.parametrize(("id", "remaining"), [("first", {}), ("second", {"ready": 1}), ("flow", {})])
 def test_cancel_whose_result_is_lost_reports_the_cancellation(
     harness: StoreHarness, monkeypatch: pytest.MonkeyPatch, id: str, remaining: dict[str, int]
@@ -237,6 +256,19 @@ def test_cancel_that_is_repeated_after_an_outage_reports_whether_it_removed_the_
         harness.ack(harness.fetch_jid())
     assert harness.store.cancel(["a", "b"], harness.now) == {"a": outcome, "b": "unknown"}
     assert harness.store.cancel(["a"], harness.now) == {"a": "unknown"}
+
+
+def test_receipts_of_cancellations_do_not_count_towards_the_limit_and_are_deleted(
+    harness: StoreHarness, server: PostgresServer
+) -> None:
+    harness.rules = StoreRules(receipts_max=1)
+    harness.restart()
+    harness.push("a")
+    harness.store.cancel(["a"], harness.now)
+    harness.advance(30)
+    harness.push("b", custom={"dedupe_for": 60})
+    harness.advance(3600)
+    assert server.run("SELECT jid FROM fastcore.receipts") == []
 
 
 @pytest.mark.parametrize(("outcome", "counts"), [("fail", {"retries": 1}), ("release", {"ready": 1}), ("ack", {})])

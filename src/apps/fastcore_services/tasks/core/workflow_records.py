@@ -42,7 +42,7 @@ class Workflow(Struct, array_like=True):
     dedupe: int = 0
     """Milliseconds after its success during which its id stays in use."""
     token: str = ""
-    """The `custom.enqueue_token` of the request that created it."""
+    """The `custom.enqueue_token` of the request that created it, or a random one if a push had none."""
     active: int = 0
     succeeded: int = 0
     """The numbers of jobs in these states."""

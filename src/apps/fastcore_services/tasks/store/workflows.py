@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core.finished import FinishedJob
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
@@ -58,6 +59,8 @@ class WorkflowMixin:
     def _push_workflow(self, envelope: Job, now: int) -> RejectedError | None:
         try:
             plan = read_plan(envelope)
+            # If the database's result is lost, the change is repeated, and the token identifies its first attempt.
+            plan.workflow.token = plan.workflow.token or new_jid()
             full = self._check_capacity(plan.jobs.values(), now)
             refusal = self._change_workflow(envelope.jid, now, lambda changes: changes.accept(plan, full))
         except InvalidJobError as error:

@@ -8,12 +8,14 @@ from collections import OrderedDict
 from collections.abc import Iterable
 
 from fastcore.tasks.job import new_jid
+from fastcore_services.tasks.store.postgres.ids import CANCEL_RECEIPT_PREFIX
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 RECEIPT_MS = 60_000
 """Milliseconds for which a receipt is kept. The SDK repeats a request for 10 seconds by default."""
 JOBS_MAX = 10_000
+"""The number of earlier attempts that are remembered. The oldest are forgotten first."""
 
 
 class Cancellations:
@@ -28,7 +30,7 @@ class Cancellations:
         """Add a receipt to `txn` if it deletes jobs."""
         if not txn.change.ends:
             return
-        receipt = f"cancel\t{new_jid()}"  # No job can have this id, because a tab is not printable.
+        receipt = CANCEL_RECEIPT_PREFIX + new_jid()
         txn.change.receipts.append({"jid": receipt, "token": "", "blocks_until": 0, "until": txn.now + RECEIPT_MS})
         while len(self._receipts) > JOBS_MAX:
             self._receipts.popitem(last=False)

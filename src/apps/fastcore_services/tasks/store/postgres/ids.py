@@ -14,6 +14,8 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow, storable
 
 PRUNE_MAX = 10_000  # Maximum number of expired records that one cleanup statement deletes.
+CANCEL_RECEIPT_PREFIX = "cancel\t"
+"""Starts the id of a cancellation's receipt. No job can have such an id, because a tab is not printable."""
 
 Holder = JobRow | Receipt | Workflow
 
@@ -42,7 +44,7 @@ class JobIds:
         """
         if now >= self._count_at:
             started = time.monotonic()
-            [(self.receipts,)] = self._db.run(_COUNT, {"now": now})
+            [(self.receipts,)] = self._db.run(_COUNT, {"now": now, "cancellations": f"{CANCEL_RECEIPT_PREFIX}%"})
             self._count_at = now + round((time.monotonic() - started) * 1000 / TIME_FRACTION_MAX)
 
     def holders(self, jobs: Sequence[Job], now: int) -> dict[str, Holder]:
@@ -147,6 +149,8 @@ def _keys_by_option(options: Custom) -> dict[str, str]:
 _COUNT = (
     "SELECT (SELECT count(*) FROM fastcore.receipts WHERE until > %(now)s)"
     " + (SELECT count(*) FROM fastcore.idempotency_keys WHERE until > %(now)s)"
+    # Receipts of cancellations do not count. Subtracting them keeps the first count within the index on `until`.
+    " - (SELECT count(*) FROM fastcore.receipts WHERE jid LIKE %(cancellations)s AND until > %(now)s)"
 )
 _INSERT = (
     "INSERT INTO fastcore.idempotency_keys AS k VALUES (%(key)s, %(until)s, %(record)s) ON CONFLICT (key)"

@@ -13,7 +13,7 @@ from fastcore_services.tasks.core.job import build_job
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -118,5 +118,11 @@ class Schedules:
         txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": last})
         # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs that
         # are still due are enqueued the next time that the leader calls `push_due`.
-        if self._committer.try_commit(txn):
-            schedule.last = last
+        try:
+            refused = self._committer.commit(txn).refused
+        except ConflictError:
+            return
+        schedule.last = last
+        for error in refused.values():
+            if error.code == "ERR":  # The job names a batch that is not open, which older releases accepted.
+                log.error("schedule %r: skipped a run: %s", schedule.name, error)
