@@ -102,8 +102,8 @@ def test_request_with_method_override_bypasses_cache(site: Site, path: str, name
 
 @pytest.mark.parametrize(
     ("body", "lines", "status"),
-    [(b"", (), 200), (gzip.compress(b"abc"), ("Range: bytes=999-",), 416)],
-    ids=["empty", "unsatisfiable"],
+    [(b"", (), 200), (gzip.compress(b"abc"), ("If-None-Match: *",), 304)],
+    ids=["empty", "not-modified"],
 )
 def test_cache_hit_without_body_is_not_decompressed(
     site: Site, origin: Origin, body: bytes, lines: tuple[str, ...], status: int
