@@ -286,7 +286,12 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
                 self.server.listen(listener, self.tls, admin=self.service is not None, parse_proxy_header=parse)
         logstream.publish_drops(self.metrics)
         self._announce_start()
-        self._serve_until_stopped(rejections)
+        try:
+            self._serve_until_stopped(rejections)
+        except SystemExit:  # gunicorn skips the drain if the master has died, or after SIGQUIT or SIGINT.
+            if self.service is not None and self.service.exclusive:
+                self.service.stop()  # The service may have data that is not yet in its data directory.
+            raise
         deadline = time.monotonic() + self.cfg.graceful_timeout
         try:
             self._await_successor(deadline)

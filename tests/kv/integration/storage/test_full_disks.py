@@ -12,9 +12,11 @@ import redis
 
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from fastcore_services.cli.main import main
+from fastcore_services.common.runtime.process_directory import is_alive
 from tests.support.kv.cluster import KvCluster, single_node_cluster
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
+from tests.support.processes import children
 from tests.support.service_process import ServiceProcess
 from tests.support.small_disk import SmallDisk
 from tests.support.stock_gunicorn import StockGunicorn
@@ -139,6 +141,25 @@ def test_no_write_is_lost_if_the_disk_fills_after_the_snapshot(
             assert client.incr("counter") == acknowledged + 1
     finally:
         server.kill()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("master", ["fastcore", "gunicorn"])
+def test_worker_saves_its_keys_if_the_master_is_killed(tmp_path: Path, master: str) -> None:
+    node = KvProcess(tmp_path, SMALL + "write: memory\n", start=False)
+    server = start_under(master, node)
+    try:
+        with node.client() as client:
+            client.set("key", VALUE)
+        processes = children(server.process.pid)
+        server.process.kill()
+        eventually(lambda: not any(map(is_alive, processes)), "the worker has exited")
+        node.start()
+        with node.client() as client:
+            assert client.get("key") == VALUE
+    finally:
+        server.kill()
+        node.kill()
 
 
 @pytest.mark.full
