@@ -149,7 +149,9 @@ static void on_loaded(fc_loop *loop, fc_job *job)
         sh->speculative = 0;
         sh->diverged = false;
         s->stats.snapshots_received++;
-        kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
+        /* An empty snapshot has no file, and a restart expects one if a cancelled local snapshot was completed. */
+        if (t->written)
+            kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
         if (sh->number == 0)
             kvs_notify_metadata_changed(s);
         if (is_replicated(sh))

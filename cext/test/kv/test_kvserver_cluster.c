@@ -208,6 +208,72 @@ static void test_local_snapshot_does_not_delete_a_received_snapshot(bool local_f
     wait_until_caught_up(3);
 }
 
+/* Starts a snapshot of a small shard, and waits until the writer thread has completed it. The event loop does not run,
+ * so the shard does not learn of the new file. */
+static void write_snapshot_unnoticed(shard *sh)
+{
+    char name[SNAPSHOT_NAME_MAX], previous[SNAPSHOT_NAME_MAX];
+    kvs_snapshot_name(name, (snapshot_id){sh->number, fc_raft_group_snapshot_meta(sh->replica.group).index});
+    kvs_snapshot_name(previous, (snapshot_id){sh->number, sh->snapshot.position});
+    kvs_snapshot_start(sh);
+    CHECK(sh->s->snapshot_writer);
+    uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S;
+    while ((!kvs_data_dir_has(sh->s->disk, name) || kvs_data_dir_has(sh->s->disk, previous)) &&
+           fc_monotonic_ns() < until)
+        usleep(1000);
+}
+
+/* Starts node 1 as the only replica, and returns the shard of the key `b`, which has one write and no snapshot. */
+static shard *start_single_replica(void)
+{
+    replicas = 1;
+    nodes[1].disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
+    start(1);
+    CHECK(eventually_replies("SET b 1\r\n", "+OK"));
+    return nodes[1].s->shards[1];
+}
+
+static void test_rollback_to_an_empty_state_keeps_a_first_snapshot_that_has_just_been_written(void)
+{
+    shard *sh = start_single_replica();
+    fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 200});
+    kvs_snapshot_start(sh);
+    usleep(
+        50000); /* Let the writer thread reach its sync, after which it completes the file even if it is cancelled. */
+    sh->diverged = true;
+    fc_raft_group_rollback(sh->replica.group);
+    sh->s->snapshot_retry_ms = UINT64_MAX; /* The node stops before it can repeat the snapshot. */
+    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; sh->diverged && fc_monotonic_ns() < until;)
+        fc_loop_run(loop, 1, FC_NS_PER_MS);
+    CHECK(!sh->diverged);
+    fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1});
+    stop(1, false);
+    start(1);
+    CHECK(eventually_replies("GET b\r\n", "$1"));
+    stop(1, false);
+    fc_disk_close(nodes[1].disk);
+}
+
+static void test_backup_waits_while_a_newer_snapshot_replaces_the_file(void)
+{
+    shard *sh = start_single_replica();
+    CHECK(kvs_snapshot_save_blocking(sh) == 0);
+    CHECK(eventually_replies("SET b 2\r\n", "+OK"));
+    int fds[2];
+    CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds) == 0 && fc_kvserver_add_client(sh->s, fds[0]) == 0);
+    fc_loop_run(loop, 1, FC_NS_PER_MS);
+    char text[] = "BACKUP OPEN 3300 1\r\n", reply = 0;
+    CHECK(send(fds[1], text, strlen(text), 0) > 0);
+    write_snapshot_unnoticed(sh);
+    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S;
+         recv(fds[1], &reply, 1, 0) < 0 && fc_monotonic_ns() < until;)
+        fc_loop_run(loop, 1, FC_NS_PER_MS);
+    CHECK(reply == '$' || reply == '*'); /* A null, which asks the client to try again, or the new snapshot. */
+    close(fds[1]);
+    stop(1, false);
+    fc_disk_close(nodes[1].disk);
+}
+
 static void test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_error_if_it_fills_midway(void)
 {
     replicas = 1;
@@ -267,6 +333,8 @@ int main(void)
     for (uint64_t id = 1; id <= NODES; id++)
         fc_disk_close(nodes[id].disk);
     test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_error_if_it_fills_midway();
+    test_backup_waits_while_a_newer_snapshot_replaces_the_file();
+    test_rollback_to_an_empty_state_keeps_a_first_snapshot_that_has_just_been_written();
     fc_loop_free(loop);
     return check_done("kvserver_cluster");
 }

@@ -105,7 +105,9 @@ static void open_snapshot(client *c, const fc_slice *args)
     } else if (has_snapshot(sh, (uint64_t)writes)) {
         kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
         int error = fc_disk_file(s->disk, name, FC_FILE_READ, &c->backup);
-        if (error)
+        if (error == -ENOENT && s->snapshot_writer) /* The writer thread has just replaced the file. */
+            fc_resp_put_null(&s->out);
+        else if (error)
             kvs_reply_error(&s->out, "ERR cannot open the snapshot: %s", strerror(-error));
         else
             put_snapshot_info(c, sh);
