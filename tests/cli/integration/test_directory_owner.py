@@ -12,9 +12,9 @@ import pytest
 
 from fastcore import lsm
 from fastcore._internal.kvserver import Node
-from fastcore.lsm.backup import backup
+from fastcore.lsm.backup import backup, restore
 from fastcore_services.cli.directory_owner import find_other_owner
-from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.runtime.exits import NO_PERMISSION, UNAVAILABLE, CommandError
 from tests.support.kv.process import KvProcess
 from tests.support.unprivileged import NOBODY, home_directory, prepare_master
 from tests.support.waiting import SECONDS
@@ -107,14 +107,60 @@ def test_kv_cluster_does_not_overwrite_linked_files(home: Path) -> None:
 
 @pytest.mark.full
 def test_kv_backup_creates_files_as_the_owner_of_its_directory(home: Path) -> None:
-    node = KvProcess(home / "private", "password: secret\nlimits: {request: 64KB, segment: 1MB}\n")
+    node = KvProcess(home / "private", "limits: {request: 64KB, segment: 1MB}\n")
     try:
-        options = ["--port", str(node.port), "--password-file", str(home / "private/secret")]
-        result = run("kv", "backup", home / "own/new", *options)
+        result = run("kv", "backup", home / "own/new", "--port", str(node.port))
     finally:
         node.kill()
     assert result.returncode == 0, result.stderr
     assert owners(home / "own") == {NOBODY.pw_uid}
+
+
+@pytest.mark.full
+def test_kv_backup_with_a_password_of_root_is_only_for_root(home: Path) -> None:
+    node = KvProcess(home / "private", "password: secret\nlimits: {request: 64KB, segment: 1MB}\n")
+    try:
+        options = ["--port", str(node.port), "--password-file", str(home / "private/secret")]
+        refused, kept = (run("kv", "backup", home / name / "new", *options) for name in ("own", "private"))
+    finally:
+        node.kill()
+    assert (refused.returncode, kept.returncode) == (NO_PERMISSION, 0), refused.stderr + kept.stderr
+    assert owners(home / "own") == set() and owners(home / "private/new") == {0}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("data", "status"), [("private", NO_PERMISSION), ("own", UNAVAILABLE)])
+def test_tasks_backup_with_a_token_of_root_is_only_for_the_owner_of_the_data(
+    home: Path, data: str, status: int
+) -> None:
+    settings = {"data": str(home / data), "control": "127.0.0.1:1", "control_token": "a token that only root knows"}
+    (file := home / "private/tasks.yaml").write_text(json.dumps(settings))
+    result = run("tasks", "backup", home / "own/new", "-c", file)
+    assert result.returncode == status, result.stderr
+
+
+@pytest.mark.full
+def test_store_of_a_user_is_backed_up_into_a_directory_of_root(home: Path) -> None:
+    with lsm.Store(home / "own", segment_bytes=1 << 20, ballast=False) as store:
+        store.keyspace("jobs").put(b"key", b"value")
+    give_away(home / "own")
+    for _ in range(2):
+        result = run("store", "backup", home / "own", home / "private/backups", "--keep", "1")
+        assert result.returncode == 0, result.stderr
+    assert "in 0 tables copied" in result.stdout
+    assert (owners(home / "own"), owners(home / "private")) == ({NOBODY.pw_uid}, {0})
+    restore(home / "private/backups", home / "restored")
+    with lsm.Store(home / "restored", segment_bytes=1 << 20, ballast=False) as store:
+        assert store.keyspace("jobs").get(b"key") == b"value"
+
+
+@pytest.mark.full
+def test_backup_for_root_reads_the_store_with_the_rights_of_its_owner(home: Path) -> None:
+    lsm.Store(home / "own", segment_bytes=1 << 20, ballast=False).close()
+    (home / "own/CURRENT").rename(home / "private/CURRENT")
+    (home / "own/CURRENT").symlink_to(home / "private/CURRENT")
+    give_away(home / "own")
+    assert "Permission denied" in run("store", "backup", home / "own", home / "private/backups").stderr
 
 
 @pytest.mark.full

@@ -54,8 +54,10 @@ class ControlClient:
     def __init__(self, settings: _Settings, arguments: argparse.Namespace, noun: str):
         self._address, self._noun = settings.control, noun
         self._token = settings.control_token or settings.password
+        tls = settings.control_tls
+        self.uses_credentials = bool(self._token or arguments.cert or (tls and tls.requires_client_certificate()))
         try:
-            self._tls = _tls_context(arguments, settings.control_tls)
+            self._tls = _tls_context(arguments, tls)
         except (OSError, ValueError) as error:
             raise CommandError(f"cannot load the TLS certificates: {describe_error(error)}", NO_INPUT) from None
 

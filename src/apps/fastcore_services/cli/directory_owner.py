@@ -4,10 +4,12 @@ Root would follow any link that the owner has placed in the directory, and would
 open.
 """
 
+import contextlib
 import os
 import pwd
 import stat
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from fastcore_services.common.runtime.exits import NO_PERMISSION, CommandError
@@ -45,8 +47,47 @@ def find_other_owner(path: str | Path) -> tuple[int, int] | None:
 
 def become_owner(path: str | Path) -> None:
     """Give up root permanently if the directory `path` belongs to another user. Raises CommandError."""
+    if (owner := find_other_owner(path)) is not None:
+        name = _switch_user(path, owner, saved_uid=owner[0])
+        print(f"fastcore: running as user {name}, the owner of {path}", file=sys.stderr)
+
+
+def become_backup_owner(backups: str | Path, uses_credentials: bool, data: str | Path | None = None) -> None:
+    """Give up root as `become_owner` does, unless that user would gain access to the data. Raises CommandError.
+
+    Args:
+        uses_credentials: Whether the backup is requested with a password, token or certificate that root has read.
+        data: The service's data directory, if it is known. Its owner can read the data anyway.
+    """
+    if uses_credentials and (owner := find_other_owner(backups)) is not None:
+        data_owner = find_other_owner(data) if data is not None and Path(data).is_dir() else None
+        if data_owner is None or data_owner[0] != owner[0]:
+            raise CommandError(
+                f"{backups}: the directory belongs to user {owner[0]}, who could then read a backup that was made with "
+                "root's credentials; use a directory that belongs to root, or run the command as that user",
+                NO_PERMISSION,
+            )
+    become_owner(backups)
+
+
+@contextlib.contextmanager
+def acting_as_owner(path: str | Path) -> Iterator[None]:
+    """Give up root within the `with` block if the directory `path` belongs to another user. Raises CommandError."""
     if (owner := find_other_owner(path)) is None:
+        yield
         return
+    gids, groups = os.getresgid(), os.getgroups()
+    _switch_user(path, owner, saved_uid=0)
+    try:
+        yield
+    finally:
+        os.setresuid(0, 0, 0)
+        os.setresgid(*gids)
+        os.setgroups(groups)
+
+
+def _switch_user(path: str | Path, owner: tuple[int, int], saved_uid: int) -> str:
+    """Switch to the `owner` of `path`, and return that user's name. The process can later return to `saved_uid`."""
     uid, gid = owner
     try:
         entry = pwd.getpwuid(uid)
@@ -58,7 +99,7 @@ def become_owner(path: str | Path) -> None:
     try:
         os.setgroups(groups)
         os.setresgid(gid, gid, gid)
-        os.setresuid(uid, uid, uid)
+        os.setresuid(uid, uid, saved_uid)
     except OSError as error:
         raise CommandError(f"{path}: cannot switch to its owner {name}: {error.strerror}", NO_PERMISSION) from None
-    print(f"fastcore: running as user {name}, the owner of {path}", file=sys.stderr)
+    return name

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from fastcore import directories
 from fastcore_services.cli.commands.common import command, format_table, parse_argument, positive
-from fastcore_services.cli.directory_owner import become_owner
+from fastcore_services.cli.directory_owner import become_owner, find_other_owner
 from fastcore_services.cli.dump_format import json_line, text_line, unescaped
 from fastcore_services.common.runtime.exits import FAILED, OK, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
@@ -76,8 +76,8 @@ def _run_action(run: Callable[[argparse.Namespace], int], arguments: argparse.Na
     """Run an action, and convert store errors to CommandError."""
     from fastcore import lsm
 
-    if directory := arguments.path if run is _restore else arguments.dir:
-        become_owner(directory)
+    if run is not _backup:  # It chooses the user itself, because it writes to two directories.
+        become_owner(arguments.path if run is _restore else arguments.dir)
     try:
         return run(arguments)
     except lsm.CorruptionError as error:
@@ -382,6 +382,7 @@ def _add_backup(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") 
 
 def _backup(arguments: argparse.Namespace) -> int:
     from fastcore.lsm.backup import backup, backups, purge
+    from fastcore_services.cli.store_backup import back_up_for_root
 
     if arguments.list:
         for info in backups(arguments.backups):
@@ -392,9 +393,14 @@ def _backup(arguments: argparse.Namespace) -> int:
         raise CommandError(
             "give the store directory and the backup directory: fastcore store backup DIR BACKUPS", USAGE
         )
-    become_owner(arguments.backups)
-    with _open(arguments) as store, Progress("backup") as progress:
-        info = backup(store, arguments.backups, progress=progress)
+    if find_other_owner(arguments.dir) and not find_other_owner(arguments.backups):
+        with Progress("backup") as progress:
+            info = back_up_for_root(Path(arguments.dir), lambda: _open(arguments), arguments.backups, progress)
+    else:
+        become_owner(arguments.dir)
+        become_owner(arguments.backups)
+        with _open(arguments) as store, Progress("backup") as progress:
+            info = backup(store, arguments.backups, progress=progress)
     copied = f"{readable_bytes(info.copied_bytes)} in {_count(info.copied_tables, 'table')} copied"
     print(f"{arguments.backups}: backup {info.number} ({readable_bytes(info.bytes)}; {copied})")
     if arguments.keep and (removed := purge(arguments.backups, keep=arguments.keep)):

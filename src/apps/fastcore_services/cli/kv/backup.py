@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.directory_owner import become_owner
+from fastcore_services.cli.directory_owner import become_backup_owner
 from fastcore_services.cli.kv.bench import PASSWORD_VARIABLE, read_password
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
@@ -79,7 +79,8 @@ def backup(arguments: argparse.Namespace) -> int:
                         f"{server} is not a fastcore node; to copy the data of a Redis into fastcore, use "
                         f"`fastcore kv import redis://{server}`"
                     )
-                become_owner(arguments.dir)
+                credentials = arguments.password_file or arguments.cert or os.environ.get(PASSWORD_VARIABLE)
+                become_backup_owner(arguments.dir, bool(credentials))
                 manifest = create_backup(store, Path(arguments.dir), progress)
     verified = "verified, " if arguments.verify else ""
     print(f"{arguments.dir}: {verified}{manifest.keys:,} keys, {readable_bytes(manifest.bytes)}")

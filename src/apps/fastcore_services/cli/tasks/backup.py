@@ -14,7 +14,7 @@ from fastcore.lsm.backup import backup_from, purge
 from fastcore.lsm.backup import restore as restore_store
 from fastcore_services.cli.commands.common import command, flags, positive
 from fastcore_services.cli.control_client import ControlClient, add_control_flags
-from fastcore_services.cli.directory_owner import become_owner
+from fastcore_services.cli.directory_owner import become_backup_owner, become_owner
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
@@ -79,13 +79,16 @@ def backup(arguments: argparse.Namespace) -> int:
             info = restore_store(arguments.dir, scratch, progress=progress)
         print(f"{arguments.dir}: verified backup {info.number}, {readable_bytes(info.bytes)}")
         return OK
-    client = ControlClient(read_settings(arguments), arguments, "broker")
+    settings = read_settings(arguments)
+    client = ControlClient(settings, arguments, "broker")
 
     def download(directory: Path) -> None:
         with client.open("POST", "/backup", timeout=SNAPSHOT_SECONDS) as response, Progress("backup") as progress:
             receive(response, directory, progress)
 
-    become_owner(arguments.dir)
+    # The default data directory is relative to the working directory, so it may not be the broker's.
+    data = settings.data if "data" in settings.model_fields_set else None
+    become_backup_owner(arguments.dir, client.uses_credentials, data)
     with _translate_errors():
         info = backup_from(download, arguments.dir)
         print(f"{arguments.dir}: backup {info.number}, {readable_bytes(info.bytes)}")
