@@ -153,6 +153,7 @@ def test_worker_saves_its_keys_if_the_master_is_killed(tmp_path: Path, master: s
             client.set("key", VALUE)
         processes = children(server.process.pid)
         server.process.kill()
+        server.process.wait(SECONDS)
         eventually(lambda: not any(map(is_alive, processes)), "the worker has exited")
         node.start()
         with node.client() as client:
