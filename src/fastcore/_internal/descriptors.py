@@ -4,6 +4,7 @@ The reactor reserves the highest descriptors for storage, logs, admin ports, pee
 """
 
 import contextlib
+import fcntl
 import math
 import os
 import resource
@@ -17,7 +18,14 @@ if TYPE_CHECKING:
     from fastcore.metrics import Metrics
     from fastcore.reactor import Reactor
 
-__all__ = ["HOW_TO_RAISE", "INHERITED_FILES_MAX", "RejectionReporter", "describe_file_limit", "raise_file_limit"]
+__all__ = [
+    "HOW_TO_RAISE",
+    "INHERITED_FILES_MAX",
+    "RejectionReporter",
+    "describe_file_limit",
+    "grow_file_table",
+    "raise_file_limit",
+]
 
 LOG_INTERVAL = 10.0  # Minimum seconds between two log reports.
 FILES_MAX = 1 << 20  # Cap on the open file limit, because containers often have a hard limit above one billion.
@@ -25,6 +33,7 @@ INHERITED_FILES_MAX = 1 << 16
 """Cap on the open file limit of a process that starts other programs. They inherit the limit, and some of them loop
 over every possible descriptor.
 """
+TABLE_ENTRIES_MAX = 1 << 16  # A descriptor table of this size takes about 0.5 MB of kernel memory.
 NR_OPEN = Path("/proc/sys/fs/nr_open")
 HOW_TO_RAISE = "ulimit -Hn, LimitNOFILE= in systemd, --ulimit nofile= in Docker"
 
@@ -41,6 +50,17 @@ def raise_file_limit(ceiling: int = FILES_MAX) -> int:
         with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the call.
             resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, ceiling), hard))
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+def grow_file_table() -> None:
+    """Extend the kernel's table of this process's descriptors to the soft limit, or to TABLE_ENTRIES_MAX entries.
+
+    Linux otherwise doubles the table on demand, starting at 64 entries. In a process with threads, each doubling blocks
+    the caller for an RCU grace period, often over 10 ms, which would delay all of the event loop's requests.
+    """
+    highest = min(resource.getrlimit(resource.RLIMIT_NOFILE)[0], TABLE_ENTRIES_MAX) - 1
+    with contextlib.suppress(OSError), Path(os.devnull).open("rb") as null:
+        os.close(fcntl.fcntl(null, fcntl.F_DUPFD_CLOEXEC, highest))
 
 
 def describe_file_limit() -> str:

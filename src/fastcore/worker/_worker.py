@@ -26,7 +26,7 @@ from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore import logstream
 from fastcore._internal import stackchunks
-from fastcore._internal.descriptors import RejectionReporter, raise_file_limit
+from fastcore._internal.descriptors import RejectionReporter, grow_file_table, raise_file_limit
 from fastcore.metrics import SERIES_MAX, SLOTS_MAX, Metrics
 from fastcore.reactor import Reactor
 from fastcore.shm import DEFAULT_SIZE, Region, RegionError
@@ -264,6 +264,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         else:
             # The C server needs more descriptors than the gevent worker for the same connections, and reserves some.
             raise_file_limit(FILES_PER_CONNECTION * self.cfg.worker_connections)
+        grow_file_table()
         if names := self._apply_settings():
             self.log.info("Serving with gunicorn's slower HTTP code because of these settings: %s", ", ".join(names))
             self._announce_start()

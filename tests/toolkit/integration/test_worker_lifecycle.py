@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import resource
 import signal
 import threading
 import time
@@ -132,6 +133,13 @@ def test_extra_sigterm_during_reload_stops_the_old_worker_before_its_replacement
                 client.sock.settimeout(0.1)
                 client.get("/pid")
         gate.write_text("")
+
+
+def test_worker_grows_its_descriptor_table_before_it_serves() -> None:
+    with Gunicorn(APP) as server, Client(server.address) as client:
+        pid = int(body_of(client.get("/pid")))
+        (entries,) = re.findall(r"FDSize:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
+        assert int(entries) >= min(resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], 1 << 16)
 
 
 def test_killed_worker_is_replaced_while_others_keep_serving() -> None:
