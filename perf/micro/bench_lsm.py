@@ -1,6 +1,6 @@
 """Compare the LSM store with plyvel (LevelDB), rocksdict (RocksDB) and lmdb. A ratio above 1 favors fastcore.
 
-    python -m perf.micro.bench_lsm [--rounds N] [--quick] [--directory DIR]
+    python -m perf.micro.bench_lsm [--rounds N] [--quick] [--directory DIR] [--only NAMES]
 
 One Python thread uses a million random 16-byte keys with 100-byte values. Rates are in wall-clock time, so they include
 background work. Runs are interleaved and use the same directory.
@@ -58,6 +58,7 @@ GREENLETS = 64
 FEW_GREENLETS = 16
 COUNTED_PUTS = 16_000
 LMDB_MAP_BYTES = 4 << 30
+PARTS = ["put", "get", "scan", "durable"]
 
 
 class Ours:
@@ -216,7 +217,7 @@ def puts(bench: Bench, directory: Path, keys: list[bytes]) -> None:
         bench.report(f"slowest put, {name}", "ms", statistics.median(found))
 
 
-def reads(bench: Bench, directory: Path, keys: list[bytes], absent: list[bytes]) -> None:
+def reads(bench: Bench, directory: Path, keys: list[bytes], absent: list[bytes], parts: list[str]) -> None:
     stores: dict[str, Any] = {}
     for kind in KINDS:
         db = kind(directory / f"read {kind.name}")  # type: ignore[attr-defined]
@@ -241,6 +242,8 @@ def reads(bench: Bench, directory: Path, keys: list[bytes], absent: list[bytes])
         ("scan, forwards", lambda db: [None for _ in db.items(False)] and None),
         ("scan, backwards", lambda db: [None for _ in db.items(True)] and None),
     ):
+        if label.partition(",")[0] not in parts:
+            continue
         rates: dict[str, list[float]] = {name: [] for name in stores}
         for is_measured, name in schedule(bench, list(stores)):
             begin = time.perf_counter()
@@ -369,20 +372,24 @@ def counted_syncs(bench: Bench, directory: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--directory", type=Path, default=ROOT / "build")
+    loadlib.add_only_option(parser, PARTS)
     args, rest = parser.parse_known_args()
     sys.argv[1:] = rest
     versions = {name: version(name) for name in ("plyvel", "rocksdict", "lmdb")}
-    bench = microbench.start("lsm", __doc__ or "", versions)
+    bench = microbench.start("lsm" if args.only == PARTS else f"lsm: {','.join(args.only)}", __doc__ or "", versions)
     rng = random.Random(1)
     n = 20_000 if bench.quick else 1_000_000
     keys = [rng.randbytes(16) for _ in range(n)]
     absent = [rng.randbytes(16) for _ in range(n)]
     args.directory.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=args.directory) as name:
-        puts(bench, Path(name), keys)
-        reads(bench, Path(name), keys, absent)
-        durable(bench, Path(name), keys)
-        counted_syncs(bench, Path(name))
+        if "put" in args.only:
+            puts(bench, Path(name), keys)
+        if "get" in args.only or "scan" in args.only:
+            reads(bench, Path(name), keys, absent, args.only)
+        if "durable" in args.only:
+            durable(bench, Path(name), keys)
+            counted_syncs(bench, Path(name))
     microbench.finish(bench)
 
 

@@ -8,7 +8,6 @@ import argparse
 import gc
 import os
 import statistics
-import sys
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -105,5 +104,4 @@ def start(name: str, description: str, versions: Mapping[str, str], rounds: int 
 
 def finish(bench: Bench) -> None:
     """Save the results for the report."""
-    file = loadlib.write_results(bench.name, bench.rows, bench.raw, bench.versions)
-    print(f"raw results: {file.relative_to(loadlib.ROOT)}", file=sys.stderr)
+    loadlib.write_results(bench.name, bench.rows, bench.raw, bench.versions)

@@ -164,7 +164,9 @@ def write_results(
         raw=raw,
     )
     _notes.clear()
-    return save(result, Path(os.environ.get(DIRECTORY_VARIABLE, DEFAULT_DIRECTORY)))
+    file = save(result, Path(os.environ.get(DIRECTORY_VARIABLE, DEFAULT_DIRECTORY)))
+    print(f"raw results: {file}", file=sys.stderr)
+    return file
 
 
 def path_of(name: str, directory: Path) -> Path:

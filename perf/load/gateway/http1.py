@@ -12,12 +12,10 @@ results), and memory that a server preallocates for connections (nginx: its whol
 
 import argparse
 import socket
-import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 from perf.load.gateway import proxies
@@ -209,8 +207,7 @@ def main(argv: list[str] | None = None) -> None:
         if scenario.name in selected or not set(selected) & set(names):
             run(bench, scenario, peers)
     part = f"gateway: {args.only}" if args.only else "gateway"
-    file = loadlib.write_results(part, bench.rows, bench.raw, proxies.versions())
-    print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
+    loadlib.write_results(part, bench.rows, bench.raw, proxies.versions())
 
 
 if __name__ == "__main__":

@@ -9,9 +9,7 @@ latency for multiplexing to matter.
 
 import argparse
 import shutil
-import sys
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any
 
 from perf.load.gateway import proxies
@@ -54,8 +52,7 @@ def main(argv: list[str] | None = None) -> None:
             our_values, peer_values = ([run.per_cpu_second for run in runs[name]] for name in (ours.name, "nghttpx"))
             rows.append(loadlib.row(title, "requests per CPU-second", our_values, peer_values))
             print(rows[-1], flush=True)
-    file = loadlib.write_results("http2", rows, raw, proxies.versions())
-    print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
+    loadlib.write_results("http2", rows, raw, proxies.versions())
 
 
 if __name__ == "__main__":

@@ -140,8 +140,7 @@ def main(argv: list[str] | None = None) -> None:
     for row in rows:
         print(row)
     raw |= {"peaks": peaks, "baseline": baseline, "goodput": goodput, "important": important}
-    file = loadlib.write_results("overload", rows, raw, proxies.versions())
-    print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
+    loadlib.write_results("overload", rows, raw, proxies.versions())
 
 
 if __name__ == "__main__":

@@ -214,8 +214,7 @@ def main(argv: list[str] | None = None) -> None:
         if name in selected or not selected:
             scenario(bench, options)
     part = f"policies: {options.only}" if options.only else "policies"
-    file = loadlib.write_results(part, bench.rows, bench.raw, proxies.versions())
-    print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
+    loadlib.write_results(part, bench.rows, bench.raw, proxies.versions())
 
 
 if __name__ == "__main__":

@@ -213,8 +213,7 @@ def main(argv: list[str] | None = None) -> int:
         "validation_ms": validation,
         "errors": errors,
     }
-    file = loadlib.write_results("reloads", [row], raw, proxies.versions())
-    print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
+    loadlib.write_results("reloads", [row], raw, proxies.versions())
     for each in errors[:20]:
         print(each, file=sys.stderr)
     return 1 if errors else 0

@@ -10,9 +10,7 @@ defaults, and checks the file for each request. Not covered: TLS, HTTP/2, many d
 import argparse
 import os
 import shutil
-import sys
 from contextlib import ExitStack
-from pathlib import Path
 
 from perf.load.gateway import proxies
 from perf.load.gateway.http1 import Bench, keepalive
@@ -47,8 +45,7 @@ def main(argv: list[str] | None = None) -> None:
                 service.path = f"/{size}.jpg"
                 loadlib.wrk(service.url, 8, 1)  # Warm-up.
             keepalive(bench, services, f"static file of {label}")
-    file = loadlib.write_results("static", bench.rows, bench.raw, proxies.versions())
-    print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
+    loadlib.write_results("static", bench.rows, bench.raw, proxies.versions())
 
 
 if __name__ == "__main__":

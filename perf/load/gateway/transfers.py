@@ -13,7 +13,6 @@ and p99 quadruples for nginx too.
 import argparse
 import os
 import socket
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -163,8 +162,7 @@ def main(argv: list[str] | None = None) -> None:
                 results = [[run.p99_ms for run in runs] for runs in (loaded, baseline)]
                 rows.append(loadlib.row(title, "p99 in ms", *results, less_is_better=True, kind="baseline"))
                 print(rows[-1], flush=True)
-    file = loadlib.write_results("transfers", rows, raw, proxies.versions())
-    print(f"raw results: {file.relative_to(loadlib.ROOT)}", file=sys.stderr)
+    loadlib.write_results("transfers", rows, raw, proxies.versions())
 
 
 if __name__ == "__main__":

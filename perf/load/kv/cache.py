@@ -14,7 +14,6 @@ import argparse
 import itertools
 import random
 import socket
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -24,7 +23,7 @@ import redis
 from perf.load.kv.standalone import ours
 from perf.load.tasks import servers
 from perf.support import loadlib
-from perf.support.loadlib import ROOT, Row, Service, version
+from perf.support.loadlib import Row, Service, version
 
 Words = Sequence[str | int]
 ZIPF_EXPONENT = 0.99
@@ -172,8 +171,7 @@ def main(argv: list[str] | None = None) -> None:
         for row in SCENARIOS[name](args):
             print(row, flush=True)
             rows.append(row)
-    file = loadlib.write_results(f"kv-cache: {','.join(names)}", rows, {}, {"redis": version(args.redis, "--version")})
-    print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+    loadlib.write_results(f"kv-cache: {','.join(names)}", rows, {}, {"redis": version(args.redis, "--version")})
 
 
 if __name__ == "__main__":

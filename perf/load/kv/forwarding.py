@@ -10,7 +10,6 @@ Not covered: real networks, where a follower adds a round trip to each write, an
 
 import argparse
 import csv
-import sys
 import tempfile
 import time
 from dataclasses import dataclass
@@ -86,8 +85,7 @@ def main(argv: list[str] | None = None) -> None:
                     loadlib.row(f"{label} (baseline: the leader)", "requests/s", *rates.values(), kind="baseline")
                 )
                 print(rows[-1], flush=True)
-    file = loadlib.write_results("kv-forwarding", rows, raw, {})
-    print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+    loadlib.write_results("kv-forwarding", rows, raw, {})
 
 
 if __name__ == "__main__":

@@ -265,8 +265,7 @@ def main(argv: list[str] | None = None) -> None:
         for name in names:
             SCENARIOS[name](bench)
     versions = {name: version(name) for name in (*PEERS, "uvloop") if {"fanout", "bursts", "idle"} & set(names)}
-    file = loadlib.write_results(f"realtime: {','.join(names)}", bench.rows, bench.raw, versions)
-    print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+    loadlib.write_results(f"realtime: {','.join(names)}", bench.rows, bench.raw, versions)
 
 
 if __name__ == "__main__":

@@ -214,8 +214,7 @@ def main(argv: list[str] | None = None) -> None:
             raw = {"note": args.note, **work(table, Path(name))}
             if not args.no_results:  # Save now, because the remaining parts take a long time.
                 versions = {peer: version(peer) for peer in PEERS}
-                file = loadlib.write_results(f"store, {part}", table.rows, raw, versions)
-                print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+                loadlib.write_results(f"store, {part}", table.rows, raw, versions)
 
 
 if __name__ == "__main__":

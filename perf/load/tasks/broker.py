@@ -23,7 +23,6 @@ real workers (see perf.load.tasks.end_to_end), real networks, and machines where
 import argparse
 import shutil
 import statistics
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -200,8 +199,7 @@ def main(argv: list[str] | None = None) -> None:
         bench = Bench(args.seconds, args.pairs, args.jobs, Path(directory), client)
         for name in names:
             SCENARIOS[name](bench)
-    file = loadlib.write_results(f"tasks: {','.join(names)}", bench.rows, bench.raw, servers.versions())
-    print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+    loadlib.write_results(f"tasks: {','.join(names)}", bench.rows, bench.raw, servers.versions())
 
 
 if __name__ == "__main__":

@@ -81,8 +81,7 @@ def main() -> None:
     print(bench.rows[-1])
     versions = {name: version(name) for name in ("dramatiq", "hiredis")} | {"redis": servers.versions()["redis"]}
     versions["redis-py"] = next(iter(Distribution.discover(name="redis", path=[*peer_path, *sys.path]))).version
-    file = loadlib.write_results("tasks, durable enqueue", bench.rows, {**bench.raw, "disk": disk}, versions)
-    print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+    loadlib.write_results("tasks, durable enqueue", bench.rows, {**bench.raw, "disk": disk}, versions)
 
 
 if __name__ == "__main__":

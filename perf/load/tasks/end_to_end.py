@@ -224,8 +224,7 @@ def main(argv: list[str] | None = None) -> None:
         SCENARIOS[name](bench)
     versions = {name: version(name) for name in ("celery", "dramatiq")} | dict(servers.versions())
     part = f"tasks end to end: {','.join(names)}{', synced peers' if args.synced_peers else ''}"
-    file = loadlib.write_results(part, bench.rows, bench.raw, versions)
-    print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+    loadlib.write_results(part, bench.rows, bench.raw, versions)
 
 
 if __name__ == "__main__":

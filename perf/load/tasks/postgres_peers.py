@@ -145,8 +145,7 @@ def main() -> None:
         versions["postgresql"] = str(server.run("SHOW server_version")[0][0])
     finally:
         server.close()
-    file = loadlib.write_results(f"tasks on PostgreSQL: {','.join(args.only)}", bench.rows, bench.raw, versions)
-    print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
+    loadlib.write_results(f"tasks on PostgreSQL: {','.join(args.only)}", bench.rows, bench.raw, versions)
 
 
 if __name__ == "__main__":
