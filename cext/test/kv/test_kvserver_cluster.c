@@ -254,6 +254,32 @@ static void test_rollback_to_an_empty_state_keeps_a_first_snapshot_that_has_just
     fc_disk_close(nodes[1].disk);
 }
 
+static void test_failed_rollback_is_repeated_with_the_snapshot_that_replaced_its_file(void)
+{
+    shard *sh = start_single_replica();
+    CHECK(kvs_snapshot_save_blocking(sh) == 0);
+    CHECK(eventually_replies("SET b 22\r\n", "+OK"));
+    fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 200});
+    kvs_snapshot_start(sh);
+    usleep(50000); /* Let the writer thread reach its sync. */
+    sh->diverged = true;
+    fc_raft_group_rollback(sh->replica.group);
+    uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S;
+    while (sh->diverged && !kvs_snapshot_is_installing(sh) && fc_monotonic_ns() < until)
+        fc_loop_run(loop, 1, FC_NS_PER_MS);
+    fc_disk_remove(nodes[1].disk, "taken-1.copy~"); /* The loader thread is still syncing it, and then fails. */
+    while (sh->diverged && fc_monotonic_ns() < until)
+        fc_loop_run(loop, 1, FC_NS_PER_MS);
+    CHECK(!sh->diverged);
+    fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1});
+    CHECK(eventually_replies("GET b\r\n", "$2"));
+    stop(1, false);
+    start(1);
+    CHECK(eventually_replies("GET b\r\n", "$2"));
+    stop(1, false);
+    fc_disk_close(nodes[1].disk);
+}
+
 static void test_backup_waits_while_a_newer_snapshot_replaces_the_file(void)
 {
     shard *sh = start_single_replica();
@@ -335,6 +361,7 @@ int main(void)
     test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_error_if_it_fills_midway();
     test_backup_waits_while_a_newer_snapshot_replaces_the_file();
     test_rollback_to_an_empty_state_keeps_a_first_snapshot_that_has_just_been_written();
+    test_failed_rollback_is_repeated_with_the_snapshot_that_replaced_its_file();
     fc_loop_free(loop);
     return check_done("kvserver_cluster");
 }
