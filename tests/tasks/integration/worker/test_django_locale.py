@@ -49,3 +49,16 @@ def test_each_job_starts_with_the_defaults(pool: str, broker: BrokerProcess, sta
     eventually(lambda: len(worker.lines()) == len(jobs), "the jobs")
     assert worker.stop() == 0
     assert set(worker.lines()) == {"fr,Europe/Paris"}, worker.text
+
+
+@pytest.mark.parametrize("zone", [None, ""])
+def test_jobs_run_without_a_default_time_zone(
+    zone: str | None, broker: BrokerProcess, start: Start, tmp_path: Path
+) -> None:
+    project = PROJECT.replace('TIME_ZONE="Europe/Paris"', f"USE_TZ=False, TIME_ZONE={zone!r}")
+    (tmp_path / "project.py").write_text(project + 'app.task(name="plain")(lambda: note("ran"))')
+    with broker.connect() as producer:
+        producer.push(f"plain-{zone}", jobtype="plain", retry=0)
+    worker = start("--concurrency", "1", app="project:app")
+    eventually(lambda: worker.lines() == ["ran"], "the job")
+    assert worker.stop() == 0
