@@ -64,8 +64,10 @@ def test_client_cannot_delay_a_server_side_unsubscribe_by_pipelining_commands(se
     server.call("batch", {"commands": [{"publish": {"channel": "revoked", "data": "x" * 1000}}] * 300})
     command = '{"id":9,"history":{"channel":"revoked","limit":-1}}'
     with connect(server.url, max_size=None, max_queue=1, compression=None, close_timeout=0) as ws:
-        ws.send('{"id":1,"connect":{}}\n{"id":2,"subscribe":{"channel":"revoked"}}')
-        client = json.loads(str(ws.recv(SECONDS)).partition("\n")[0])["connect"]["client"]
+        ws.send('{"id":1,"connect":{}}')
+        client = json.loads(ws.recv(SECONDS))["connect"]["client"]
+        ws.send('{"id":2,"subscribe":{"channel":"revoked"}}')
+        assert "subscribe" in json.loads(ws.recv(SECONDS))
         ws.send("\n".join([command] * COMMANDS))
         ws.recv(SECONDS)
         server.api("unsubscribe", client=client, channel="revoked")

@@ -288,8 +288,9 @@ def test_publication_reaches_clients_with_and_without_compression(server: Realti
         assert compressed.response is not None
         assert "server_no_context_takeover" in compressed.response.headers["Sec-WebSocket-Extensions"]
         for ws in (plain, compressed):
-            ws.send('{"id":1,"connect":{}}\n{"id":2,"subscribe":{"channel":"open:z"}}')
-            ws.recv(SECONDS)
+            for number, command in enumerate([{"connect": {}}, {"subscribe": {"channel": "open:z"}}], 1):
+                ws.send(json.dumps({"id": number, **command}))
+                assert json.loads(ws.recv(SECONDS)).keys() == {"id", *command}
         for _ in range(3):
             server.api("publish", channel="open:z", data=text)
             for ws in (plain, compressed):
