@@ -202,6 +202,7 @@ def test_range_of_a_cached_response_is_ignored_if_the_client_needs_it_decompress
 class TestRangeFromTheUpstream:
     PART = COMPRESSED["gzip"][10:]
     CONTENT_RANGE = f"Content-Range: bytes 10-{len(PART) + 9}/{len(PART) + 10}"
+    UNSATISFIABLE = build_response(b"too far", "Content-Range: bytes */100", status="416 Range Not Satisfiable")
 
     @pytest.fixture(autouse=True)
     def _serve_ranges(self, origin: Origin) -> Iterator[None]:
@@ -222,6 +223,45 @@ class TestRangeFromTheUpstream:
         origin.range_response = build_response(b"", "Content-Encoding: gzip", status="416 Range Not Satisfiable")
         response = fetch(gateway, None, "/", "Range: bytes=10000-")
         assert (response.status, response.body) == (200, TEXT)
+
+    @pytest.mark.parametrize(
+        ("accept", "coding", "path"), [(None, "gzip", "/"), ("gzip", "br", "/"), (None, "gzip", "/cached/416")]
+    )
+    def test_416_that_names_no_coding_is_replaced_if_the_whole_response_is_decompressed(
+        self, gateway: Gateway, origin: Origin, accept: str | None, coding: str, path: str
+    ) -> None:
+        origin.response, origin.range_response = compressed_response(coding), self.UNSATISFIABLE
+        response = fetch(gateway, accept, path, "Range: bytes=10000-")
+        assert (response.status, response.body) == (200, TEXT)
+
+    @pytest.mark.parametrize(
+        ("accept", "path", "lines", "requests"),
+        [
+            (None, "/", [], 3),
+            (None, "/cached/plain", [], 3),
+            (None, "/", ["Content-Encoding: gzip", "Cache-Control: no-transform"], 3),
+            ("gzip", "/", ["Content-Encoding: gzip"], 3),
+            ("gzip, br", "/", ["Content-Encoding: gzip"], 1),
+            (None, "/packs", ["Content-Encoding: gzip"], 1),
+        ],
+    )
+    def test_416_passes_if_the_whole_response_would_not_be_decompressed(
+        self, gateway: Gateway, origin: Origin, accept: str | None, path: str, lines: list[str], requests: int
+    ) -> None:
+        origin.response = build_response(COMPRESSED["gzip"], *lines)
+        origin.range_response, origin.request_count = self.UNSATISFIABLE, 0
+        response = fetch(gateway, accept, path, "Range: bytes=10000-")
+        assert (response.status, response["content-range"], response.body) == (416, "bytes */100", b"too far")
+        assert origin.request_count == requests
+
+    @pytest.mark.parametrize(("method", "requests"), [("GET", 2), ("POST", 1)])
+    def test_416_that_does_not_depend_on_the_range_passes(
+        self, gateway: Gateway, origin: Origin, method: str, requests: int
+    ) -> None:
+        origin.response = origin.range_response = self.UNSATISFIABLE
+        origin.request_count = 0
+        assert fetch(gateway, None, "/", "Range: bytes=10000-", method=method).status == 416
+        assert origin.request_count == requests
 
     @pytest.mark.parametrize(
         ("accept", "path", "lines"),
