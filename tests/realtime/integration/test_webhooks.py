@@ -165,6 +165,28 @@ def test_data_of_a_result_reaches_the_client_as_the_webhook_wrote_it(
         assert f'"data":{received}' in message
 
 
+def test_info_meta_and_subs_of_a_result_keep_their_numbers(server: RealtimeProcess, webhooks: WebhookBackend) -> None:
+    numbers = "[0.12345678901234567890123,123456789012345678901234567890,1.50]"
+    fields = f'"info":{numbers},"meta":{numbers},"data":{numbers}'
+    webhooks.responses = {
+        "/connect": f'{{"result":{{"user":"ann",{fields},"subs":{{"exact":{{{fields}}}}}}}}}'.encode(),
+        "/subscribe": f'{{"result":{{"info":{numbers}}}}}'.encode(),
+    }
+    with connect(server.url) as ws:
+
+        def reply(**command: Any) -> str:
+            ws.send(json.dumps({"id": 1, **command}))
+            while '"id":1' not in (message := str(ws.recv(SECONDS))):
+                pass
+            return message
+
+        assert reply(connect={}).count(f'"data":{numbers}') == 2
+        reply(subscribe={"channel": "hooked:exact"})
+        for channel in ("exact", "hooked:exact"):
+            assert f'"conn_info":{numbers},"chan_info":{numbers}' in reply(presence={"channel": channel})
+    assert f'"meta":{numbers}'.encode() in webhooks.last_body
+
+
 TEMPORARY = {"code": 100, "message": "internal server error", "temporary": True}
 RESPONSES: dict[str, tuple[Any, Any]] = {
     "an error": ({"error": {"code": 401, "message": "who?"}}, {"code": 401, "message": "who?"}),

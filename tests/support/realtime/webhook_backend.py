@@ -19,6 +19,7 @@ class WebhookBackend:
     def __init__(self) -> None:
         self.responses: dict[str, Any] = {}
         self.requests: list[tuple[str, Any, dict[str, str]]] = []
+        self.last_body = b""
         self.released = threading.Event()
         self.released.set()
         webhooks = self
@@ -32,7 +33,8 @@ class WebhookBackend:
                     super().handle()
 
             def do_POST(self) -> None:
-                payload = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                webhooks.last_body = received = self.rfile.read(int(self.headers["Content-Length"]))
+                payload = json.loads(received)
                 webhooks.requests.append((self.path, payload, dict(self.headers)))
                 webhooks.released.wait(SECONDS)
                 response = webhooks.responses[self.path]

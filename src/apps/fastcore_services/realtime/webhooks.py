@@ -28,6 +28,7 @@ ADDRESS_HEADERS = ("X-Real-Ip", "X-Forwarded-For")
 TRACE_HEADERS = ("Traceparent", "Tracestate")
 HANDSHAKE_WEBHOOKS = ("connect", "collab")
 NOT_IDEMPOTENT = ("publish", "rpc")
+PAYLOAD_FIELDS = ("data", "info", "meta")
 NO_PAYLOAD = PayloadRequest()
 NO_HEADERS: Mapping[str, str] = {}  # Shared by all sessions that keep none.
 
@@ -62,12 +63,24 @@ def _parse_response(body: bytes) -> _Response:
 
 
 def _decode_result(result: Mapping[str, Raw]) -> Fields:
-    """Decode the fields of a result. The payload `data` stays JSON text, because decoding would round numbers."""
+    """Decode the fields of a result. Payloads stay JSON text, also in `subs`, because decoding would round numbers."""
+    return {name: _decode_subs(text) if name == "subs" else _decode_field(name, text) for name, text in result.items()}
+
+
+def _decode_field(name: str, text: Raw) -> Any:
+    if name in PAYLOAD_FIELDS and bytes(text) != b"null":
+        return Raw(claims.validate_json(bytes(text)))
+    return msgspec.json.decode(text)
+
+
+def _decode_subs(subs: Raw) -> Any:
+    try:
+        channels = msgspec.json.decode(subs, type=dict[str, dict[str, Raw]])
+    except msgspec.ValidationError:
+        return msgspec.json.decode(subs)  # The parser of the result accepts an empty value and reports any other.
     return {
-        name: Raw(claims.validate_json(bytes(text)))
-        if name == "data" and bytes(text) != b"null"
-        else msgspec.json.decode(text)
-        for name, text in result.items()
+        channel: {name: _decode_field(name, text) for name, text in options.items()}
+        for channel, options in channels.items()
     }
 
 
