@@ -58,6 +58,8 @@ bool exchange_serve_acme_challenge(fc_exchange *ex)
     if (!token.n)
         return false;
     fc_slice host = exchange_host(ex->req, lower);
+    if (host.n && host.p[host.n - 1] == '.')
+        host.n--;
     fc_text text = fc_text_at(body, sizeof body);
     fc_text_slice(&text, token);
     FC_TEXT_LIT(&text, ".");

@@ -79,6 +79,7 @@ def test_first_start_orders_once_despite_a_failing_domain_and_a_restart_reuses_i
     eventually(lambda: gateway.metrics()["acme_certificate_due"] == 1, "only one domain is due")
     assert gateway.metrics()['acme_orders_total{result="issued"}'] == 1
     assert gateway.request(get("/.well-known/acme-challenge/token", "Host: other.test")).status == 403
+    assert gateway.request(get("/.well-known/acme-challenge/token", "Host: A.test.:80")).body.startswith(b"token.")
     assert gateway.request(get("/.well-known/acme-challenge/%3Cb%3E")).status in (308, 403)
     gateway.stop()
     assert {path.stat().st_mode & 0o777 for path in (storage, *storage.rglob("*"))} == {0o700, 0o600}
