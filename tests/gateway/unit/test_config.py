@@ -213,6 +213,8 @@ def test_invalid_upstream_is_rejected(upstream: str, expected: str) -> None:
         ("listen: [':8081']", "control: 127.0.0.1:8081 is also a listen address"),
         ("listen: ['127.0.0.1:1', '127.0.0.1:1']", "listen[1]: 127.0.0.1:1 collides with another listen address"),
         ("listen: [':1', '[::]:1']", "listen[1]: [::]:1 collides with another listen address; [::] accepts IPv4"),
+        ("listen: [':1', '[::ffff:127.0.0.1]:1']", "collides with another listen address"),
+        ("listen: ['[::ffff:7f00:1]:1', '127.0.0.1:1']", "collides with another listen address"),
         ("listen: ['127.0.0.1:1', ':1']", "listen[1]: 0.0.0.0:1 collides with another listen address"),
         ("control_token: ''", "control_token: the secret must not be empty"),
         (

@@ -1,5 +1,6 @@
 """Validation of a service's listen addresses."""
 
+import ipaddress
 from collections.abc import Iterator
 
 from fastcore_services.common.config.base import Finding
@@ -33,7 +34,17 @@ def collide(first: Address, second: Address) -> bool:
     """Return whether two addresses cannot both be bound: they are equal, or share a port and one is a wildcard."""
     if first.path or second.path:
         return first.path == second.path
+    first, second = _unmapped(first), _unmapped(second)
     return first.port == second.port and (_covers(first, second) or _covers(second, first))
+
+
+def _unmapped(address: Address) -> Address:
+    """Convert an IPv4-mapped address such as [::ffff:127.0.0.1] to the IPv4 address that it binds."""
+    try:
+        mapped = ipaddress.IPv6Address(address.host).ipv4_mapped
+    except ValueError:
+        return address
+    return address if mapped is None else Address(str(mapped), address.port)
 
 
 def _covers(wide: Address, narrow: Address) -> bool:
