@@ -3,7 +3,7 @@
  *
  * A 416 rarely names its coding, and curl takes it for a finished download. The whole response is then requested as a
  * probe. If it does not need decompression, the range is requested again, so that the client gets the upstream's 416.
- * Until a response is accepted, ex->coding_varies records that the probe has been sent. */
+ */
 #include <string.h>
 
 #include "proxy/exchange.h"
@@ -80,7 +80,7 @@ bool exchange_discard_compressed_range(fc_exchange *ex, const char *base, const 
     static const fc_slice whole;
     const fc_route_hooks *hooks = ex->route->hooks;
     bool hook_reads_body = hooks && hooks->response >= 0 && hooks->response_body_max; /* It is never decompressed. */
-    bool probed = ex->coding_varies;
+    bool probed = ex->coding_probed;
     if ((head->status != 206 && head->status != 416 && !(probed && head->status == 200)) || ex->background ||
         hook_reads_body || ex->req->head.method_id == FC_METHOD_HEAD)
         return false;
@@ -98,10 +98,10 @@ bool exchange_discard_compressed_range(fc_exchange *ex, const char *base, const 
         if (head->status == 206 || probed || !can_repeat(ex) || !fc_slice_equal(forwarded, range) ||
             !may_decompress(ex))
             return false;
-        ex->coding_varies = true;
+        ex->coding_probed = true;
         repeat_with_range(ex, whole, reusable);
     } else if (forwarded.n && can_repeat(ex)) {
-        ex->coding_varies = false; /* This request is not a probe, so its response is final. */
+        ex->coding_probed = false; /* This request is not a probe, so its response is final. */
         repeat_with_range(ex, whole, reusable);
     } else {
         fc_lease_release(&ex->lease, reusable, ex->latency_ns, false);
