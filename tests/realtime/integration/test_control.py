@@ -107,6 +107,13 @@ def test_admin_publish_reaches_subscribers_and_appears_in_channel_details(
             server.get(path)
 
 
+def test_channel_details_keep_numbers_that_do_not_fit_a_float(server: RealtimeProcess) -> None:
+    with server.connect() as client:
+        client.socket.send('{"id":99,"publish":{"channel":"numbers","data":1e400}}')
+        assert json.loads(client.socket.recv(timeout=30)) == {"id": 99, "publish": {}}
+    assert server.get("/channels/numbers")["publications"][0]["data"] == float("inf")
+
+
 def test_listing_slow_connections_shows_a_client_that_stopped_reading(
     server: RealtimeProcess, ann: list[Client]
 ) -> None:

@@ -108,14 +108,15 @@ class ChannelViews:
         [stats] = self._summaries([channel])
         latest, position = node.engine.history(channel, options, None, PUBLICATIONS_MAX, True)
         presence = list(node.engine.get_presence(channel).values()) if options.presence else []
-        resp.media = msgspec.to_builtins(
+        # Payloads stay JSON text, because a client can publish numbers that do not fit a float.
+        resp.data = msgspec.json.encode(
             ChannelDetails(
                 **msgspec.structs.asdict(stats),
                 settings=masking.dump(options, exclude_defaults=True),
                 offset=position.offset,
                 epoch=position.epoch,
-                publications=[msgspec.json.decode(item) for item in latest],
-                presence=[msgspec.json.decode(item) for item in presence[:PRESENCE_MAX]],
+                publications=[msgspec.Raw(item) for item in latest],
+                presence=[msgspec.Raw(item) for item in presence[:PRESENCE_MAX]],
                 presence_count=len(presence),
             )
         )
