@@ -27,6 +27,6 @@ def _current_zone() -> tzinfo | None:
     """Return the active time zone, or None if TIME_ZONE is unset or the system has no data for it."""
     try:
         zone: tzinfo = timezone.get_current_timezone()
-    except (TypeError, ValueError, ZoneInfoNotFoundError):
+    except (OSError, TypeError, ValueError, ZoneInfoNotFoundError):
         return None
     return zone

@@ -51,10 +51,14 @@ def test_each_job_starts_with_the_defaults(pool: str, broker: BrokerProcess, sta
     assert set(worker.lines()) == {"fr,Europe/Paris"}, worker.text
 
 
-@pytest.mark.parametrize("zone", [None, ""])
+@pytest.mark.parametrize("zone", [None, "", "Europe"])
 def test_jobs_run_without_a_default_time_zone(
     zone: str | None, broker: BrokerProcess, start: Start, tmp_path: Path
 ) -> None:
+    # If the tzdata package is installed, zoneinfo tries to open the directory of a region as a file.
+    (tmp_path / "tzdata" / "zoneinfo" / "Europe").mkdir(parents=True)
+    for package in ("tzdata", "tzdata/zoneinfo"):
+        (tmp_path / package / "__init__.py").touch()
     project = PROJECT.replace('TIME_ZONE="Europe/Paris"', f"USE_TZ=False, TIME_ZONE={zone!r}")
     (tmp_path / "project.py").write_text(project + 'app.task(name="plain")(lambda: note("ran"))')
     with broker.connect() as producer:
