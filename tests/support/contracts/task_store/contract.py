@@ -238,6 +238,19 @@ class Lifecycle(Contract):
         harness.ack("a", token=second)
         assert harness.counts() == {}
 
+    def test_repeated_failure_is_stale_and_counts_once(self, harness: StoreHarness) -> None:
+        harness.push("a")
+        report = Report([], [Failed(harness.fetch_jid())], [])
+        assert harness.store.report(harness.worker, report, harness.now) == {}
+        assert harness.store.report(harness.worker, report, harness.now)["a"].code == "STALE"
+        [queue] = harness.store.queues(harness.now)
+        assert (harness.counts(), queue.failed) == ({"retries": 1}, 1)
+
+    def test_repeated_cancellation_finds_no_job(self, harness: StoreHarness) -> None:
+        harness.push("a", custom={"track": 1})
+        assert [harness.store.cancel(["a"], harness.now)["a"] for _ in range(2)] == ["cancelled", "unknown"]
+        assert harness.store.track("a", harness.now).state == "cancelled"
+
     def test_bulk_acknowledgement_applies_valid_outcomes_and_rejects_those_with_a_stale_lease(
         self, harness: StoreHarness
     ) -> None:
