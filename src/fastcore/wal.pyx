@@ -361,9 +361,12 @@ cdef class Log:
 
     cdef int put(self, fc_slice data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1:
         cdef fc_wal *w
+        cdef fc_wal_pos durable
         cdef int error
         while True:
             w = self.core.use()
+            # Read this before the append. Afterwards, the whole log may be durable, with no sync left to wait for.
+            durable = fc_wal_durable(w)
             if data.n <= GIL_COPY_MAX:
                 error = fc_wal_append(w, type, &data, 1, urgent, pos)
             else:
@@ -374,7 +377,7 @@ cdef class Log:
             if error != FC_WAL_EFULL:
                 self.core.fail(error)
             # The write buffer is full. Wait until the next disk sync frees space in it, then retry.
-            self.wait_for(fc_wal_durable(w) + 1, None)
+            self.wait_for(durable + 1, None)
 
     cdef int put_object(self, object data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1:
         cdef Py_buffer view

@@ -4,6 +4,7 @@ import errno
 import gc
 import os
 import signal
+import sys
 import threading
 import time
 from pathlib import Path
@@ -149,6 +150,29 @@ def test_waiting_thread_releases_gil() -> None:
         stop.set()
         thread.join()
     log.close()
+
+
+@pytest.mark.full
+def test_append_succeeds_if_the_full_buffer_drains_before_it_waits() -> None:
+    """A large append releases the GIL. While another thread holds it, the log thread can make everything durable."""
+    size, stop = 1 << 20, threading.Event()
+
+    def hold_gil() -> None:
+        while not stop.is_set():
+            sum(range(500_000))
+
+    thread, interval = threading.Thread(target=hold_gil), sys.getswitchinterval()
+    with Log(SimDisk(sync_stall=0.001), threaded=True, record_bytes_max=size, buffer_bytes_max=size) as log:
+        sys.setswitchinterval(1e-5)  # The other thread requests the GIL during the small appends.
+        thread.start()
+        try:
+            for _ in range(5):
+                log.append_many([b"x"] * 5000 + [bytes(size)])
+        finally:
+            stop.set()
+            thread.join()
+            sys.setswitchinterval(interval)
+        assert log.report().appends == 5 * 5001
 
 
 def test_synced_append_blocks_only_calling_greenlet() -> None:
