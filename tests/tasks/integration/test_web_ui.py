@@ -151,6 +151,33 @@ def test_ui_creates_runs_and_removes_schedule(browser: Browser, broker: BrokerPr
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("name", [".", "..", "=."])
+def test_ui_manages_names_that_a_browser_treats_as_relative_paths(
+    browser: Browser, broker: BrokerProcess, name: str
+) -> None:
+    encoded = urllib.parse.quote(name)
+    with broker.connect() as peer:
+        peer.push(name, queue=name)
+        peer.push("other", queue="pause")  # A browser would shorten /queues/./pause to /queues/pause.
+        assert peer.call(f"QUEUE PAUSE {name}") == "OK"
+    browser.click("Resume")
+    eventually(lambda: not any(queue["paused"] for queue in broker.get("/queues")), "the queue to resume")
+    assert broker.counts() == {"ready": 2}
+    navigate(browser, f"queue/{encoded}")
+    browser.wait_for("oldest job age")
+    navigate(browser, f"job/{encoded}")
+    browser.wait_for("no live worker fetches from the queue")
+    broker.request("PUT", f"/schedules/{encoded}", {"every": 86_400, "job": {"jobtype": "t", "args": []}})
+    navigate(browser, "schedules")
+    browser.click("Edit…")
+    browser.click("Save", "dialog")
+    browser.wait_for(f"{name} is saved.")
+    browser.click("Remove…")
+    browser.click("Remove", "dialog")
+    browser.wait_for("No schedules yet")
+
+
+@pytest.mark.full
 def test_editing_a_schedule_preserves_its_numbers(browser: Browser, broker: BrokerProcess) -> None:
     broker.request("PUT", "/schedules/exact", {"every": 86_400, "job": {"jobtype": "t", "args": [2**63 - 1, 2.0]}})
     navigate(browser, "schedules")

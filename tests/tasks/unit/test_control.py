@@ -247,6 +247,13 @@ def test_deleting_the_queue_named_asterisk_spares_other_queues(api: ControlPlane
     assert [job["jid"] for job in api.get("/jobs?state=ready")] == ["b"]
 
 
+def test_equals_sign_escapes_only_the_names_that_are_dot_segments(api: ControlPlane) -> None:
+    names = {"=.": ".", "=..": "..", "%2E": ".", "%3D.": "=.", "=...": "=...", "a=.": "a=."}
+    for number, name in enumerate(names.values()):
+        api.push(str(number), queue=name)
+    assert {segment: api.get(f"/queues/{segment}")["name"] for segment in names} == names
+
+
 def test_queue_can_be_inspected_paused_limited_and_deleted(api: ControlPlane) -> None:
     name, path = "a/b é?", "/queues/a%2Fb%20%C3%A9%3F"
     api.push("a", queue=name)

@@ -19,6 +19,7 @@ Handler = Callable[..., None]
 """Called with the request, the response, and the path parameters as keyword arguments."""
 
 _PATH_PARAMETER = re.compile(r"{(\w+)}")
+_ESCAPED_DOTS = re.compile(r"/=(\.\.?)(?![^/])")
 
 PROBLEM = {
     "type": "object",
@@ -96,11 +97,14 @@ class EncodedPaths:
     """Falcon middleware that routes on the percent-encoded path, so that a path parameter can contain a slash.
 
     WSGI's PATH_INFO is already decoded. This middleware must be the first in the list.
+
+    Browsers resolve the segments `.` and `..` even if they are percent-encoded, so `=.` and `=..` stand for them.
     """
 
     def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
         raw_path = str(req.env.get("RAW_URI", "")).partition("?")[0]
-        req.path = raw_path if unquote(raw_path) == req.path else quote(req.path)
+        path = raw_path if unquote(raw_path) == req.path else quote(req.path)
+        req.path = _ESCAPED_DOTS.sub(r"/\1", path)
 
 
 def by_path(endpoints: Sequence[Endpoint]) -> dict[str, list[Endpoint]]:

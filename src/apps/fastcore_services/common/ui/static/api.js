@@ -36,10 +36,13 @@ async function request(method, path, body, root = ROOT) {
   throw new Problem(response.status, text, problem);
 }
 
+// A browser resolves the segments "." and ".." even if they are percent-encoded, so the API accepts "=." and "=..".
+const encodeSegment = (name) => (name === "." || name === ".." ? "=" + name : encodeURIComponent(name));
+
 /** Builds a URL from path segments, which it encodes, and query parameters. Empty parameters are omitted. */
 export function path(parts, query = {}) {
   const params = new URLSearchParams(Object.entries(query).filter(([, value]) => value));
-  return "/" + parts.map(encodeURIComponent).join("/") + (params.size ? "?" + params : "");
+  return "/" + parts.map(encodeSegment).join("/") + (params.size ? "?" + params : "");
 }
 
 /** Returns a function like `get` for the API under the path `root`. */
