@@ -69,13 +69,13 @@ test: lint ## lint, all C tests and the fuzz corpus under sanitizers, Python uni
 	FASTCORE_SHORT=1 $(CEXT) check VARIANT=asan
 	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -m 'not full'
 
-# The storage crash simulation is three times slower under ASan, so it is shortened there. check-c runs it in full.
+# The randomized C tests run at their full size once, with gcc in check-c. `make asan` repeats that under sanitizers.
 # Chaos tests depend on real timers, such as election timeouts, so they run one at a time. The packaging tests compile
 # at a low priority, so they run in the background and use the CPU time that the other tests leave.
 test-full: lint check-c docs ## every test at its full size: adds check-c, docs, chaos, leaks, Celery, RQ and packaging
 	@tools/system-packages test
-	$(CEXT) check-unit VARIANT=release
-	FASTCORE_CRASH_RUNS=$${FASTCORE_CRASH_RUNS:-250} $(CEXT) check VARIANT=asan
+	FASTCORE_SHORT=1 $(CEXT) check-unit VARIANT=release
+	FASTCORE_SHORT=1 $(CEXT) check VARIANT=asan
 	$(PY) -m pytest tests/packaging >build/packaging.log 2>&1 & \
 	$(PYTEST_PARALLEL) --ignore-glob '*/chaos/*' --ignore tests/packaging && $(PY) -m pytest tests/*/chaos; \
 	status=$$?; wait $$! || status=1; cat build/packaging.log; exit $$status
@@ -111,7 +111,7 @@ docs: dev $(VENV)/.installed-docs ## build the documentation site in build/site
 check-c: ## run all C tests with gcc and clang (-Werror), and verify that the simulations detect unsafe changes
 	@tools/system-packages build check
 	$(CEXT) check VARIANT=gcc
-	$(CEXT) check VARIANT=clang
+	FASTCORE_SHORT=1 $(CEXT) check VARIANT=clang
 	$(CEXT) check VARIANT=unsafe
 
 asan: dev ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
