@@ -99,6 +99,13 @@ def remove_module_directories(
 
 
 @pytest.fixture(scope="module", autouse=True)
+def collect_garbage() -> Iterator[None]:
+    """Report a module's unclosed files and sockets at its end. Their warnings would otherwise fail an unrelated test."""
+    yield
+    gc.collect()
+
+
+@pytest.fixture(scope="module", autouse=True)
 def no_process_outlives_its_module(remove_module_directories: None) -> Iterator[None]:
     """Kill and report processes that a test module left running, so that they cannot disturb later tests."""
 
