@@ -3,6 +3,7 @@
  *
  * A 416 rarely names its coding, and curl takes it for a finished download. The whole response is then requested as a
  * probe. If it does not need decompression, the range is requested again, so that the client gets the upstream's 416.
+ * A request is repeated at most three times: as the probe, with the range, and without it if that range is compressed.
  */
 #include <string.h>
 
@@ -69,6 +70,7 @@ static void repeat_with_range(fc_exchange *ex, fc_slice range, bool reusable)
 {
     fc_lease_release(&ex->lease, reusable, ex->latency_ns, false);
     exchange_drop_input(ex);
+    ex->range_repeats++;
     if (set_range_header(ex, range))
         exchange_acquire(ex, false);
     else
@@ -89,12 +91,13 @@ bool exchange_discard_compressed_range(fc_exchange *ex, const char *base, const 
         return false;
     fc_slice forwarded = forwarded_range(ex);
     bool compressed = exchange_needs_decompression(ex, base, head);
-    if (head->status == 200) {
+    if (head->status == 200) { /* This answers the probe, unless the range has already been restored. */
         if (compressed || forwarded.n || !can_repeat(ex))
             return false;
         repeat_with_range(ex, range, reusable);
     } else if (!compressed) {
-        /* A range that a hook or a transform has changed could not be restored after the probe. */
+        /* Probe only once, and only after a 416. Skip the probe if a hook or a transform has changed the range, because
+         * only the client's own value can be restored afterwards. */
         if (head->status == 206 || probed || !can_repeat(ex) || !fc_slice_equal(forwarded, range) ||
             !may_decompress(ex))
             return false;

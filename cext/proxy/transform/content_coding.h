@@ -36,9 +36,9 @@ int exchange_send_block(fc_exchange *ex, fc_buf *buf);
 /* --- transform/compressed_range.c --------------------------------------------------------------------------------- */
 
 /* Discard an upstream's 206 or 416 response that refers to compressed bytes if the client needs them decompressed, and
- * request the whole response instead. Also discards the responses that only reveal the coding behind a 416. `reusable`
- * is whether the connection can be pooled. If this returns true, the caller must not use `ex` again. REQUIRES
- * ex->route->coding. */
+ * request the whole response instead. A 416 that names no coding is also discarded, to find out the coding first (see
+ * compressed_range.c). `reusable` is whether the connection can be pooled. If this returns true, the caller must not
+ * use `ex` again. REQUIRES ex->route->coding. */
 bool exchange_discard_compressed_range(fc_exchange *ex, const char *base, const fc_http1_head *head, bool reusable);
 
 /* --- transform/decompress.c --------------------------------------------------------------------------------------- */

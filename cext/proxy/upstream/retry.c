@@ -5,12 +5,14 @@
 /* Streamed request bodies up to this size are kept for a retry. gRPC's retry buffer has the same size. */
 #define REPLAY_BYTES (256u * 1024u)
 
+static bool has_attempts_left(const fc_exchange *ex) { return ex->sends < ex->route->attempts + ex->range_repeats; }
+
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n)
 {
     const fc_route *route = ex->route;
     const fc_http_req *req = ex->req;
     uint64_t max = route->body_bytes_max && route->body_bytes_max < REPLAY_BYTES ? route->body_bytes_max : REPLAY_BYTES;
-    bool wanted = !ex->body_lost && ex->state == EX_AWAIT && ex->sends < route->attempts && !ex->request_decoder &&
+    bool wanted = !ex->body_lost && ex->state == EX_AWAIT && has_attempts_left(ex) && !ex->request_decoder &&
                   req->body_in + req->body_left <= max;
     if (wanted && (ex->body || exchange_open_body(ex, SPOOL_MEMORY)) && spool_append(ex->body, NULL, p, n) == 0 &&
         !spool_full(ex->body))
@@ -38,7 +40,7 @@ static bool idempotent(const fc_exchange *ex)
 /* Return whether the request can be sent again in full, and the client has seen nothing of a response. */
 static bool can_resend(const fc_exchange *ex)
 {
-    return ex->state == EX_AWAIT && ex->interims == 0 && !ex->body_lost && ex->sends < ex->route->attempts;
+    return ex->state == EX_AWAIT && ex->interims == 0 && !ex->body_lost && has_attempts_left(ex);
 }
 
 static bool repeatable(const fc_exchange *ex)

@@ -39,18 +39,22 @@ routes:
 class Origin:
     """An upstream that sends `response` to every request and counts the requests.
 
-    If `range_response` is set, it answers the requests that have a Range header.
+    If `range_response` is set, it answers the requests that have a Range header. The request with the number
+    `dropped_request` gets no response, and its connection is closed.
     """
 
     def __init__(self) -> None:
         self.response = self.range_response = b""
-        self.request_count = 0
+        self.request_count = self.dropped_request = 0
         self.raw = RawUpstream().serve(self._serve)
 
     def _serve(self, wire: Wire) -> None:
         while True:
             forwarded = wire.read_request()
             self.request_count += 1
+            if self.request_count == self.dropped_request:
+                self.dropped_request = 0
+                return
             response = (forwarded["range"] and self.range_response) or self.response
             head = response.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
             wire.send(head if forwarded.start.startswith("HEAD") else response)
@@ -253,6 +257,15 @@ class TestRangeFromTheUpstream:
         response = fetch(gateway, accept, path, "Range: bytes=10000-")
         assert (response.status, response["content-range"], response.body) == (416, "bytes */100", b"too far")
         assert origin.request_count == requests
+
+    @pytest.mark.parametrize("dropped", [2, 3])
+    def test_repeated_request_is_retried_if_its_pooled_connection_closes(
+        self, gateway: Gateway, origin: Origin, dropped: int
+    ) -> None:
+        origin.response, origin.range_response = build_response(b"plain"), self.UNSATISFIABLE
+        origin.request_count, origin.dropped_request = 0, dropped
+        assert fetch(gateway, None, "/", "Range: bytes=10000-").status == 416
+        assert origin.request_count == 4
 
     @pytest.mark.parametrize(("method", "requests"), [("GET", 2), ("POST", 1)])
     def test_416_that_does_not_depend_on_the_range_passes(
