@@ -174,6 +174,15 @@ def test_workflow_changes_are_audited_and_its_secrets_are_masked(tmp_path: Path)
     ]
 
 
+def test_links_and_audit_entries_keep_the_escape_of_a_dot_segment(tmp_path: Path) -> None:
+    trail = tmp_path / "audit"
+    api = ControlPlane(f"audit_log: {trail}\n")
+    api.request("POST", "/workflows", {"id": "..", "steps": [{"job": {"jobtype": "t", "args": []}}] * 2})
+    assert api.request("GET", "/workflows/=..?limit=1").headers["Link"].startswith("</workflows/=..?")
+    assert api.request("POST", "/workflows/=../cancel", {}).status_code == 200
+    assert json.loads(trail.read_text())["path"] == "/workflows/=../cancel"
+
+
 def test_cancelling_a_workflow_again_spares_a_job_that_has_reused_its_id() -> None:
     api = ControlPlane()
     api.request("POST", "/workflows", {"id": "w", "steps": [{"job": {"jobtype": "t", "args": []}}]})

@@ -19,7 +19,8 @@ Handler = Callable[..., None]
 """Called with the request, the response, and the path parameters as keyword arguments."""
 
 _PATH_PARAMETER = re.compile(r"{(\w+)}")
-_ESCAPED_DOTS = re.compile(r"/=(\.\.?)(?![^/])")
+# Browsers resolve the path segments "." and ".." even if they are percent-encoded, so these names need an escape.
+_ESCAPED_NAMES = {"=.": ".", "=..": ".."}
 
 PROBLEM = {
     "type": "object",
@@ -78,7 +79,8 @@ def _responder(endpoint: Endpoint) -> Handler:
     def respond(req: falcon.Request, resp: falcon.Response, **params: str) -> None:
         if endpoint.method != "GET":
             _check_body(endpoint, req)
-        endpoint.handler(req, resp, **{name: unquote(value) for name, value in params.items()})
+        decoded = {name: _ESCAPED_NAMES.get(value) or unquote(value) for name, value in params.items()}
+        endpoint.handler(req, resp, **decoded)
 
     return respond
 
@@ -97,14 +99,11 @@ class EncodedPaths:
     """Falcon middleware that routes on the percent-encoded path, so that a path parameter can contain a slash.
 
     WSGI's PATH_INFO is already decoded. This middleware must be the first in the list.
-
-    Browsers resolve the segments `.` and `..` even if they are percent-encoded, so `=.` and `=..` stand for them.
     """
 
     def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
         raw_path = str(req.env.get("RAW_URI", "")).partition("?")[0]
-        path = raw_path if unquote(raw_path) == req.path else quote(req.path)
-        req.path = _ESCAPED_DOTS.sub(r"/\1", path)
+        req.path = raw_path if unquote(raw_path) == req.path else quote(req.path)
 
 
 def by_path(endpoints: Sequence[Endpoint]) -> dict[str, list[Endpoint]]:
