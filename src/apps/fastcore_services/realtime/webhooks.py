@@ -77,7 +77,7 @@ def _decode_subs(subs: Raw) -> Any:
     try:
         channels = msgspec.json.decode(subs, type=dict[str, dict[str, Raw]])
     except msgspec.ValidationError:
-        return msgspec.json.decode(subs)  # The parser of the result accepts an empty value and reports any other.
+        return msgspec.json.decode(subs)  # `claims` treats an empty value as no subscriptions, and rejects others.
     return {
         channel: {name: _decode_field(name, text) for name, text in options.items()}
         for channel, options in channels.items()

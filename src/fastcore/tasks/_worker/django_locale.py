@@ -24,7 +24,7 @@ def restore_locale(_: Context) -> Iterator[None]:
 
 
 def _current_zone() -> tzinfo | None:
-    """Return the active time zone, or None if TIME_ZONE is unset or the system has no data for it."""
+    """Return the active time zone, or None if TIME_ZONE is unset or names no zone that the system can load."""
     try:
         zone: tzinfo = timezone.get_current_timezone()
     except (OSError, TypeError, ValueError, ZoneInfoNotFoundError):
