@@ -16,6 +16,7 @@
  * their connections, during every election. */
 #define READY_ELECTIONS 3u
 #define IN_FLIGHT_MAX 64u /* Batches that may await the leader. Further commands accumulate in the open batch. */
+#define REFUSAL_MS 5000u  /* After the disk was last assumed to be full, another refusal is likely for this long. */
 #define FIELDS(m) \
     {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).lock, &(m).round, &(m).index, &(m).time_ms, &(m).flags}
 
@@ -86,7 +87,9 @@ int kvs_forward_submit(shard *sh, batch *b)
     uint32_t in_flight = 0;
     for (const batch *other = sh->proposed; other; other = other->next)
         in_flight++;
-    if (!is_available(sh) || in_flight >= IN_FLIGHT_MAX)
+    /* The deletions of a refused batch are retried only if no later batch has been sent; see kvs_shard_commit. */
+    bool expects_refusal = sh->s->full_until_ms && fc_loop_now_ms(sh->s->loop) < sh->s->full_until_ms + REFUSAL_MS;
+    if (!is_available(sh) || in_flight >= (expects_refusal ? 1 : IN_FLIGHT_MAX))
         return -EAGAIN;
     b->position = POSITION_UNKNOWN;
     b->lock = b->effects ? f->lock : 0;

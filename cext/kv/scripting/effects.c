@@ -102,6 +102,9 @@ static void record_write(scripts *x, const fc_command *command, const fc_slice *
     free(exact);
 }
 
+/* Returns whether writes that add data must fail, because the log has refused this batch or a recent one. */
+static bool lacks_disk_space(const scripts *x) { return x->input->refused || is_disk_full(x->s); }
+
 void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
     fc_keyspace *k = x->s->scripting->keyspace;
@@ -118,7 +121,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         call.memory.soft = 0;
     if (!writes)
         call.seed = fc_hash_next(&x->s->rng);
-    else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s))
+    else if ((command->flags & FC_COMMAND_GROWS) && lacks_disk_space(x))
         /* The disk is full, so abort this request now. If its write were recorded, the log would reject the whole
          * entry, including the writes of other requests. */
         x->stop = KV_DISK_FULL;
@@ -163,7 +166,7 @@ bool kvs_script_defer_miss(scripts *x, uint8_t db, fc_slice key)
 
 void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc)
 {
-    if (!x || !x->on_fiber || !x->s->settings.replicated || (arg_is(args[1], "load") && is_disk_full(x->s)))
+    if (!x || !x->on_fiber || !x->s->settings.replicated || (arg_is(args[1], "load") && lacks_disk_space(x)))
         return;
     size_t before = x->output->entry.len;
     require_memory(kvs_args_pack(&x->output->entry, 0, args, argc));
@@ -342,6 +345,15 @@ static void run_transaction(scripts *x, const item *it)
         effects_fit(x, 0);
 }
 
+/* Returns whether a request has a write that adds data. The commands of scripts are checked when they run. */
+static bool adds_data(const item *request)
+{
+    for (const item *it = request; it <= request + request->count; it++)
+        if (it->logged && it->command && !it->script && (!it->command->run || (it->command->flags & FC_COMMAND_GROWS)))
+            return true;
+    return false;
+}
+
 /* Runs one request of the batch. If it is aborted, its recorded writes and replies are replaced with an error; a
  * transaction is discarded as a whole. */
 static void run_request(scripts *x, const item *it)
@@ -358,6 +370,12 @@ static void run_request(scripts *x, const item *it)
     x->memory = x->batch_memory;
     x->reported_busy = x->follows_client_command = false;
     out->protocol = it->client->protocol;
+    if (FC_UNLIKELY(x->input->refused) && adds_data(it)) {
+        script_result result = begin_result(x, it);
+        PUT_ERROR(out, KV_DISK_FULL);
+        end_result(x, it, &result);
+        return;
+    }
     bool revoked = false;
     for (uint32_t i = 0; i <= it->count && !revoked; i++)
         revoked = kvs_acl_is_outdated(x->s, x->input, it + i);

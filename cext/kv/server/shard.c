@@ -223,6 +223,12 @@ static void reject(shard *sh, batch *b, const char *reason)
     recycle_batch(sh->s, b);
 }
 
+/* Returns whether a batch that a full disk has refused may include requests that need no space, such as deletions. */
+static bool can_retry_without_growth(const batch *b)
+{
+    return b->grows && b->count - b->first > 1 && !(b->effects && b->source->refused);
+}
+
 /* Appends a batch's writes to the log. For a read-only batch, starts a Raft ReadIndex round instead, if the log needs
  * one. Returns 0 or the log's error code (see log.h). */
 static int submit_to_log(shard *sh, batch *b)
@@ -232,7 +238,7 @@ static int submit_to_log(shard *sh, batch *b)
         return kvs_forward_submit(sh, b);
     if (b->entry.len) {
         int error = log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
-        if (FC_LIKELY(error != -ENOSPC) || is_sharded(sh->s) || b->first == b->count)
+        if (FC_LIKELY(error != -ENOSPC) || is_sharded(sh->s) || b->first == b->count || can_retry_without_growth(b))
             return error;
         b->refused = error; /* The batch continues for the sake of its reads. */
     }
@@ -283,6 +289,32 @@ static const char *handle_propose_error(shard *sh, int error)
         s->stats.error = error;
         return KV_READ_ONLY;
     }
+}
+
+/* Replaces a batch of script writes with the scripts themselves. Returns the batch that takes its place. */
+static batch *restore_scripts(server *s, batch *effects)
+{
+    batch *next = effects->next;
+    effects->source->first = effects->source_first;
+    if (effects->owns_source) {
+        effects->source->next = next;
+        next = effects->source;
+    }
+    effects->owns_source = false;
+    recycle_batch(s, effects);
+    return next;
+}
+
+/* Returns a refused batch to the head of the queue. It then runs tentatively, which replaces the requests that add data
+ * with errors, because `refused` is set (effects.c). */
+static void retry_without_growth(shard *sh, batch *b)
+{
+    handle_propose_error(sh, -ENOSPC);
+    batch *requests = b->effects ? b->source : b;
+    requests->scripts = true;
+    requests->refused = -ENOSPC;
+    b->next = sh->queued;
+    sh->queued = b->effects ? restore_scripts(sh->s, b) : b;
 }
 
 /* Puts evictions at the head of the queue, if any are needed. `next` is the batch that needs the room, or NULL. */
@@ -364,6 +396,10 @@ static bool propose_waiting(shard *sh)
         if (error == -EAGAIN || (error == -EREMOTE && is_replicated(sh)))
             break;
         take_waiting(sh);
+        if (FC_UNLIKELY(error == -ENOSPC) && can_retry_without_growth(b)) {
+            retry_without_growth(sh, b);
+            continue;
+        }
         if (FC_UNLIKELY(b->origin) && error < 0)
             kvs_forward_refuse(sh, b, error);
         if (error < 0) {
@@ -449,11 +485,9 @@ void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
     output->source_first = input->first;
     input->first = next_item;
     output->source = input;
-    output->owns_source = next_item == input->count && is_replicated(sh);
+    output->owns_source = next_item == input->count;
     if (output->owns_source)
         take_waiting(sh);
-    else if (next_item == input->count)
-        recycle_batch(sh->s, take_waiting(sh));
     if (is_replicated(sh))
         kvs_forward_announce_script(sh);
     output->next = sh->queued;
@@ -499,20 +533,6 @@ void kvs_shard_drop_forwarded(shard *sh, uint64_t origin, bool only_locks)
         recycle_batch(sh->s, b);
         fc_loop_later(sh->s->loop, &sh->propose);
     }
-}
-
-/* Replaces a batch of script writes with the scripts themselves. Returns the batch that takes its place. */
-static batch *restore_scripts(server *s, batch *effects)
-{
-    batch *next = effects->next;
-    effects->source->first = effects->source_first;
-    if (effects->owns_source) {
-        effects->source->next = next;
-        next = effects->source;
-    }
-    effects->owns_source = false;
-    recycle_batch(s, effects);
-    return next;
 }
 
 void kvs_shard_requeue(shard *sh)
@@ -578,6 +598,11 @@ void kvs_shard_commit(shard *sh, uint64_t position)
     while (sh->proposed && is_committed(sh, sh->proposed, position)) {
         batch *b = take_proposed(sh);
         sh->replica.forwarder.progress_ms = fc_loop_now_ms(sh->s->loop);
+        /* A follower learns of a refusal late. The retry must not follow its clients' later requests. */
+        if (FC_UNLIKELY(b->refused == -ENOSPC) && !sh->proposed && is_replicated(sh) && can_retry_without_growth(b)) {
+            retry_without_growth(sh, b);
+            break;
+        }
         if (FC_UNLIKELY(b->refused)) {
             b->entry.len = 0; /* What remains is a read-only batch; see can_still_read. */
             reject(sh, b, handle_propose_error(sh, b->refused));
@@ -628,6 +653,7 @@ void kvs_shard_reject_waiting(shard *sh, const char *reason)
         batch *b = take_waiting(sh);
         if (b->origin && b->entry.len && reason) /* Otherwise the follower sends it to the next leader. */
             kvs_forward_refuse(sh, b, -ENOMEM);
+        b->refused = 0; /* Nothing has confirmed its reads; see can_still_read. */
         reject(sh, b, reason);
     }
     sh->replica.forwarder.lock_expires_ms = 0;

@@ -2,12 +2,14 @@
  * paused, and time is simulated. */
 #include <arpa/inet.h>
 #include <errno.h>
+#include <netinet/tcp.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "fc/kv/pause.h"
 #include "fc/storage/disk_sim.h"
 #include "kv/server/server.h"
 #include "test/support/check.h"
@@ -535,6 +537,61 @@ static void test_reads_in_the_batch_of_a_refused_write_succeed(void)
     }
 }
 
+/* A script makes the whole batch run tentatively before the log refuses it. */
+static void test_deletions_in_the_batch_of_a_refused_write_succeed(void)
+{
+    static const char *const writes[] = {"SET k new", "EVAL \"return redis.call('set', 'k', 'new')\" 0"};
+    for (size_t i = 0; i < 2; i++)
+        for (node *n = nodes; n < nodes + NODES; n++) {
+            int writer = connect_to(n), deleter = connect_to(n);
+            CHECK(starts_with(call(writer, "MSET k old deleted 1"), "+OK"));
+            fill_leader_disk();
+            send_command(writer, writes[i]);
+            send_command(deleter, "DEL deleted");
+            CHECK(starts_with(receive(writer), "-MISCONF"));
+            CHECK(starts_with(receive(deleter), ":1"));
+            CHECK(starts_with(call(deleter, "MGET k deleted"), "*2\r\n$3\r\nold\r\n$-1"));
+            free_leader_disk();
+            close_clients();
+        }
+}
+
+static void test_follower_never_retries_a_deletion_after_a_later_request(void)
+{
+    int writer = connect_to(follower), deleter = connect_to(follower);
+    CHECK(setsockopt(deleter, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int)) == 0);
+    CHECK(starts_with(call(writer, "SET deleted 1"), "+OK"));
+    fill_leader_disk();
+    /* After the first refusal, the follower expects another one, and holds back the later request. */
+    for (int expected = 0; expected < 2; expected++) {
+        RUN_UNTIL(!is_disk_full(follower->s));
+        send_command(writer, "SET k new");
+        send_command(deleter, "DEL deleted");
+        run_node(follower);
+        send_command(deleter, "EXISTS deleted");
+        run_node(follower);
+        CHECK(starts_with(receive(writer), "-MISCONF"));
+        char replies[512] = "";
+        const char *wanted = expected ? ":1\r\n:0\r\n" : "-" KV_DISK_FULL "\r\n:1\r\n";
+        for (int i = 0; i < 2 && strlen(replies) < strlen(wanted); i++)
+            strncat(replies, receive(deleter), 200);
+        CHECK(starts_with(replies, wanted));
+    }
+    free_leader_disk();
+}
+
+static void test_held_writes_ignore_client_pause_and_unpause(void)
+{
+    int writer = connect_to(leader), admin = connect_to(leader);
+    fc_kvserver_hold_writes(leader->s, true);
+    send_command(writer, "SET k v");
+    CHECK(starts_with(call(admin, "CLIENT UNPAUSE"), "+OK"));
+    CHECK(starts_with(call(admin, "CLIENT PAUSE 500 ALL"), "+OK"));
+    CHECK(starts_with(call(admin, "GET k"), "$-1")); /* The reply arrives when the timed pause ends. */
+    fc_kvserver_hold_writes(leader->s, false);
+    CHECK(starts_with(receive(writer), "+OK"));
+}
+
 static void test_follower_learns_of_a_refusal_that_was_lost(void)
 {
     for (int deletes = 0; deletes < 2; deletes++) {
@@ -591,6 +648,9 @@ int main(void)
         test_command_that_blocks_just_after_losing_its_permission_is_unblocked,
         test_transaction_on_a_lagging_follower_runs_no_server_command_that_was_revoked,
         test_reads_in_the_batch_of_a_refused_write_succeed,
+        test_deletions_in_the_batch_of_a_refused_write_succeed,
+        test_follower_never_retries_a_deletion_after_a_later_request,
+        test_held_writes_ignore_client_pause_and_unpause,
         test_follower_learns_of_a_refusal_that_was_lost,
         test_hash_seed_depends_on_the_peer_secret,
     };

@@ -278,6 +278,8 @@ class Node:
         """Call `shut_down()` when a client sends SHUTDOWN. It must return whether it has started to stop the node."""
     def watch_metadata(self, changed: Callable[[], object]) -> None:
         """Call `changed()` whenever `metadata` may have changed."""
+    def hold_writes(self, hold: bool) -> None:
+        """Start or stop delaying the writes of all clients, independently of CLIENT PAUSE and CLIENT UNPAUSE."""
     def drain(self) -> None:
         """Transfer the leadership of this node's Raft groups to other nodes, and then stop accepting clients."""
     @property

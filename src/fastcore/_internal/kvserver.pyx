@@ -39,6 +39,9 @@ from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
 
+cdef extern from "fc/kv/pause.h":
+    void fc_kvserver_hold_writes(fc_kvserver *s, bint hold)
+
 cdef extern from "fc/storage/store.h":
     enum:
         FC_DISK_SHORT
@@ -572,6 +575,10 @@ cdef class Node:
         self.changed = changed
 
     # --- shutdown ---
+
+    def hold_writes(self, bint hold):
+        """Start or stop delaying the writes of all clients, independently of CLIENT PAUSE and CLIENT UNPAUSE."""
+        fc_kvserver_hold_writes(self.started(), hold)
 
     def drain(self):
         """Transfer the leadership of this node's Raft groups to other nodes, and then stop accepting clients."""

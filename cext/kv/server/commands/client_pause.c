@@ -1,13 +1,39 @@
 /* CLIENT PAUSE delays all keyspace commands, or only writes. Server commands such as PING, INFO and CLIENT UNPAUSE
  * still run, so that operators can inspect a paused server. The housekeeping timer resumes the waiting clients. */
+#include "client_pause.h"
+
 #include "admin.h"
+#include "fc/kv/pause.h"
 #include "kv/server/reply.h"
+
+/* The bit of server.paused_until_ms that fc_kvserver_hold_writes sets, so that dispatch tests only one field for both
+ * kinds of pause. The other bits are the deadline of the timed pause. */
+#define WRITES_HELD (1ull << 63)
+
+static void end_timed_pause(server *s)
+{
+    s->paused_until_ms &= WRITES_HELD;
+    s->paused_all = false;
+}
 
 bool kvs_is_paused(server *s, bool writes)
 {
-    if (fc_loop_now_ms(s->loop) >= s->paused_until_ms)
-        s->paused_until_ms = 0;
+    if (fc_loop_now_ms(s->loop) >= (s->paused_until_ms & ~WRITES_HELD))
+        end_timed_pause(s);
     return s->paused_until_ms && (s->paused_all || writes);
+}
+
+void kvs_pause(server *s, uint64_t ms, bool all)
+{
+    s->paused_all = kvs_is_paused(s, false) || all;
+    uint64_t until_ms = (fc_loop_now_ms(s->loop) + ms) | (s->paused_until_ms & WRITES_HELD);
+    if (s->paused_until_ms < until_ms)
+        s->paused_until_ms = until_ms;
+}
+
+void fc_kvserver_hold_writes(fc_kvserver *s, bool hold)
+{
+    s->paused_until_ms = hold ? s->paused_until_ms | WRITES_HELD : s->paused_until_ms & ~WRITES_HELD;
 }
 
 void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc)
@@ -22,21 +48,14 @@ void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc)
     } else if (argc == 4 && !writes && !arg_is(args[3], "all")) {
         PUT_ERROR(&s->out, "ERR CLIENT PAUSE mode must be WRITE or ALL");
     } else {
-        uint64_t until_ms = fc_loop_now_ms(s->loop) + (uint64_t)ms;
-        /* Overlapping pauses use the later deadline and the stricter mode. */
-        if (kvs_is_paused(s, true)) {
-            until_ms = until_ms > s->paused_until_ms ? until_ms : s->paused_until_ms;
-            writes = writes && !s->paused_all;
-        }
-        s->paused_until_ms = until_ms;
-        s->paused_all = !writes;
+        kvs_pause(s, (uint64_t)ms, !writes);
         PUT_OK(&s->out);
     }
 }
 
 void kvs_client_unpause(client *c)
 {
-    c->s->paused_until_ms = 0;
+    end_timed_pause(c->s);
     kvs_clients_release_held(c->s);
     PUT_OK(&c->s->out);
 }

@@ -1,5 +1,6 @@
 /* SAVE and the other commands that request snapshots, and SHUTDOWN. */
 #include "admin.h"
+#include "client_pause.h"
 #include "fc/base/event.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -89,12 +90,8 @@ static shutdown_options read_options(const fc_slice *args, uint32_t argc)
  */
 static void pause_unlogged_writes(server *s, uint64_t ms)
 {
-    uint64_t until_ms = fc_loop_now_ms(s->loop) + ms;
-    if (s->settings.write != FC_KV_MEMORY)
-        return;
-    s->paused_all &= kvs_is_paused(s, true);
-    if (s->paused_until_ms < until_ms)
-        s->paused_until_ms = until_ms;
+    if (s->settings.write == FC_KV_MEMORY)
+        kvs_pause(s, ms, false);
 }
 
 /* A node without a log writes a snapshot first, so that a failure leaves it running with its data. */

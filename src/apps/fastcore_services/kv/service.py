@@ -46,7 +46,6 @@ HEARTBEAT_INTERVAL = 0.5
 """Seconds between worker heartbeats while the data loads, which may take longer than gunicorn's worker timeout."""
 SAVE_POLL_SECONDS = 0.1
 SAVE_TIMEOUT = 600.0  # Seconds after which a reload stops waiting for its snapshot, and is refused.
-PAUSE_MS = 2 * 1000 * int(SAVE_TIMEOUT)  # An upper bound on the pause of writes before a reload.
 
 
 class KvService:
@@ -133,9 +132,8 @@ class KvService:
         After a success, writes stay paused until `resume_writes`, because another snapshot might not fit on the disk.
         """
         heartbeats = background.spawn(_send_heartbeats, self._worker)
-        self._are_writes_paused = True
+        self._hold_writes(True)
         try:
-            execute(self, "CLIENT", "PAUSE", PAUSE_MS, "WRITE")
             execute(self, "SAVE", timeout=SAVE_TIMEOUT)
         except LocalCommandError as error:
             log.error("cannot save the keys in %s before a reload: %s", self.settings.data, error)
@@ -147,12 +145,12 @@ class KvService:
 
     def resume_writes(self) -> None:
         """End the pause that `save_data` has begun."""
-        self._are_writes_paused = False
-        try:
-            execute(self, "CLIENT", "UNPAUSE")
-        except LocalCommandError as error:
-            if not self.draining:
-                log.error("cannot resume writes after a refused reload: %s; send CLIENT UNPAUSE", error)
+        self._hold_writes(False)
+
+    def _hold_writes(self, hold: bool) -> None:
+        self._are_writes_paused = hold
+        if self.node is not None and not self.draining:
+            self.node.hold_writes(hold)
 
     def _shut_down(self) -> bool:
         self._are_writes_paused = self.settings.write == "memory"  # SHUTDOWN has paused them for its snapshot.

@@ -1,6 +1,7 @@
 """Reloads, shutdowns, replication and snapshots on full disks."""
 
 import contextlib
+import select
 import signal
 import socket
 import urllib.error
@@ -96,6 +97,31 @@ def test_unsaved_keys_refuse_a_reload_of_stock_gunicorn(tmp_path: Path, disk: Sm
             assert client.get("key") == VALUE
     finally:
         server.kill()
+
+
+def is_write_paused(node: KvProcess) -> bool:
+    with socket.create_connection(("127.0.0.1", node.port), SECONDS) as writer, node.client() as client:
+        writer.sendall(b"PING\r\nINCR probe\r\n")
+        reply = writer.recv(100)
+        client.ping()
+        return reply == b"+PONG\r\n" and not select.select([writer], [], [], 0)[0]
+
+
+@pytest.mark.full
+def test_refused_reload_keeps_the_pause_of_a_client(tmp_path: Path, disk: SmallDisk) -> None:
+    node = KvProcess(tmp_path, SMALL + "write: memory\n", data=disk.path)
+    try:
+        with node.client() as client:
+            client.set("key", VALUE)
+            disk.fill()
+            client.client_pause(600_000, all=False)
+            node.process.send_signal(signal.SIGHUP)
+            eventually(lambda: REFUSAL in node.log_text(), "the refusal")
+            assert is_write_paused(node) and client.get("key") == VALUE
+            client.client_unpause()
+            assert not is_write_paused(node)
+    finally:
+        node.kill()
 
 
 def start_under(master: str, node: KvProcess) -> ServiceProcess:
@@ -215,6 +241,41 @@ def test_reads_succeed_among_writes_that_a_full_disk_rejects(tmp_path: Path, dis
                 if written is not True:
                     break
             assert "disk is full" in str(written)
+    finally:
+        node.kill()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("clustered", [False, True], ids=["standalone", "cluster"])
+@pytest.mark.parametrize(
+    "write",
+    [["SET", "{a}new"], ["EVAL", "return redis.call('set', KEYS[1], ARGV[1])", 1, "{a}new"]],
+    ids=["set", "eval"],
+)
+def test_deletions_succeed_among_writes_that_a_full_disk_rejects(
+    tmp_path: Path, disk: SmallDisk, clustered: bool, write: list[str | int]
+) -> None:
+    cluster = (
+        single_node_cluster(disk.path, *free_ports(1)) + "peer_secret: a secret of all nodes\n" if clustered else ""
+    )
+    node = KvProcess(tmp_path, SMALL + cluster, data=disk.path)
+    try:
+        with node.client() as client:
+            client.rpush("{a}list", *range(5000))
+            disk.fill()
+            for number in range(0, 5000, 2):
+                pipeline = client.pipeline(transaction=False).lpop("{a}list").delete("{a}new")
+                pipeline.execute_command(*write, VALUE[:4000]).exists("{a}new").lpop("{a}list")
+                first, deleted, written, exists, second = pipeline.execute(raise_on_error=False)
+                assert (first, deleted, second) == (str(number), int(number > 0), str(number + 1))
+                if not exists:
+                    break
+            assert "disk is full" in str(written) and exists == 0
+        node.kill()
+        disk.free()
+        node.start()
+        with node.client() as client:
+            assert client.lindex("{a}list", 0) == str(number + 2) and not client.exists("{a}new")
     finally:
         node.kill()
 
