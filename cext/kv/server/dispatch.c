@@ -594,7 +594,7 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
         command = handler->delegate(args, argc);
         handler = NULL;
     }
-    if (FC_UNLIKELY(s->paused_until_ms) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES))
+    if (FC_UNLIKELY(may_be_paused(s)) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES))
         return defer_request(c, HELD_RETRY);
     if (FC_UNLIKELY(s->scripting || s->remote_script) && kvs_script_blocks(command, args, argc))
         return wait_for_script(c, command, args, argc);

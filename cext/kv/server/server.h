@@ -133,6 +133,7 @@ struct fc_kvserver {
     uint64_t bytes_peak;      /* Peak memory used by keys and values. */
     uint64_t paused_until_ms; /* End of CLIENT PAUSE, or 0. */
     bool paused_all;          /* Reads are paused as well as writes. */
+    bool writes_held;         /* See fc_kvserver_hold_writes. */
 
     struct scripts *scripts;             /* Lua interpreter and script cache; NULL until the first script is loaded. */
     struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
@@ -181,6 +182,9 @@ static inline bool is_disk_full(const server *s)
 {
     return FC_UNLIKELY(s->full_until_ms) && fc_loop_now_ms(s->loop) < s->full_until_ms;
 }
+
+/* Returns whether a pause may be in effect, without reading the clock; see kvs_is_paused. */
+static inline bool may_be_paused(const server *s) { return s->paused_until_ms || s->writes_held; }
 
 void kvs_reset_stats(server *s); /* Resets the counters for CONFIG RESETSTAT. */
 

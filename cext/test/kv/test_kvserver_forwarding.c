@@ -9,7 +9,6 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "fc/kv/pause.h"
 #include "fc/storage/disk_sim.h"
 #include "kv/server/server.h"
 #include "test/support/check.h"

@@ -236,6 +236,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     int fc_kvserver_transfer_leadership(fc_kvserver *s, uint32_t number, uint64_t to)
     void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call)
     fc_slice fc_kvserver_metadata(fc_kvserver *s)
+    void fc_kvserver_hold_writes(fc_kvserver *s, bint hold)
     void fc_kvserver_drain(fc_kvserver *s)
     bint fc_kvserver_is_drained(const fc_kvserver *s)
     int fc_kvserver_stop(fc_kvserver *s)

@@ -39,9 +39,6 @@ from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
 
-cdef extern from "fc/kv/pause.h":
-    void fc_kvserver_hold_writes(fc_kvserver *s, bint hold)
-
 cdef extern from "fc/storage/store.h":
     enum:
         FC_DISK_SHORT

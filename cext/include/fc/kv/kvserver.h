@@ -218,6 +218,8 @@ bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id);
 int fc_kvserver_set_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr);
 /* Removes a node that has left the cluster. */
 void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id);
+/* Starts or stops delaying the writes of all clients. This is independent of CLIENT PAUSE and CLIENT UNPAUSE. */
+void fc_kvserver_hold_writes(fc_kvserver *s, bool hold);
 /* Begins a graceful shutdown: transfers leadership to other nodes and stops accepting clients, which a cluster node
  * does only after one election timeout. */
 void fc_kvserver_drain(fc_kvserver *s);

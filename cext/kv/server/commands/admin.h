@@ -50,8 +50,10 @@ void kvs_monitor_end(client *c);
 void kvs_update_timing(server *s);
 void kvs_latency_add(server *s, const fc_command *command, uint64_t took_us);
 
-/* Returns whether a command on keys must wait because of CLIENT PAUSE. */
+/* Returns whether a command on keys must wait because of CLIENT PAUSE or fc_kvserver_hold_writes. */
 bool kvs_is_paused(server *s, bool writes);
+/* Delays writes, or `all` commands on keys, for `ms`. Overlapping pauses use the later end and the stricter mode. */
+void kvs_pause(server *s, uint64_t ms, bool all);
 void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc);
 void kvs_client_unpause(client *c);
 

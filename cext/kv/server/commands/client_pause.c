@@ -1,40 +1,30 @@
 /* CLIENT PAUSE delays all keyspace commands, or only writes. Server commands such as PING, INFO and CLIENT UNPAUSE
  * still run, so that operators can inspect a paused server. The housekeeping timer resumes the waiting clients. */
-#include "client_pause.h"
-
 #include "admin.h"
-#include "fc/kv/pause.h"
 #include "kv/server/reply.h"
-
-/* The bit of server.paused_until_ms that fc_kvserver_hold_writes sets, so that dispatch tests only one field for both
- * kinds of pause. The other bits are the deadline of the timed pause. */
-#define WRITES_HELD (1ull << 63)
 
 static void end_timed_pause(server *s)
 {
-    s->paused_until_ms &= WRITES_HELD;
+    s->paused_until_ms = 0;
     s->paused_all = false;
 }
 
 bool kvs_is_paused(server *s, bool writes)
 {
-    if (fc_loop_now_ms(s->loop) >= (s->paused_until_ms & ~WRITES_HELD))
+    if (fc_loop_now_ms(s->loop) >= s->paused_until_ms)
         end_timed_pause(s);
-    return s->paused_until_ms && (s->paused_all || writes);
+    return s->paused_all || (writes && may_be_paused(s));
 }
 
 void kvs_pause(server *s, uint64_t ms, bool all)
 {
     s->paused_all = kvs_is_paused(s, false) || all;
-    uint64_t until_ms = (fc_loop_now_ms(s->loop) + ms) | (s->paused_until_ms & WRITES_HELD);
+    uint64_t until_ms = fc_loop_now_ms(s->loop) + ms;
     if (s->paused_until_ms < until_ms)
         s->paused_until_ms = until_ms;
 }
 
-void fc_kvserver_hold_writes(fc_kvserver *s, bool hold)
-{
-    s->paused_until_ms = hold ? s->paused_until_ms | WRITES_HELD : s->paused_until_ms & ~WRITES_HELD;
-}
+void fc_kvserver_hold_writes(fc_kvserver *s, bool hold) { s->writes_held = hold; }
 
 void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc)
 {

@@ -1,6 +1,5 @@
 /* SAVE and the other commands that request snapshots, and SHUTDOWN. */
 #include "admin.h"
-#include "client_pause.h"
 #include "fc/base/event.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"

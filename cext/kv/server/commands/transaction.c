@@ -202,7 +202,7 @@ static bool exec_must_wait(client *c, const fc_slice *args)
 {
     (void)args;
     const batch *b = c->transaction;
-    for (uint32_t i = 0; c->s->paused_until_ms && b && i < b->count; i++)
+    for (uint32_t i = 0; may_be_paused(c->s) && b && i < b->count; i++)
         if (b->items[i].command->run && kvs_is_paused(c->s, b->items[i].logged))
             return true;
     return false;
