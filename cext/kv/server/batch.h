@@ -75,13 +75,14 @@ typedef struct batch {
     uint64_t evicted_bytes;
     bool has_room; /* Keys have been evicted for this batch, if it needed that. */
 
-    /* The following fields are used only in replicated mode (kv/cluster/forward.h). */
     /* With `effects`: the batch whose scripts ran, and its first item that ran. The scripts run again if their writes
      * are not committed. */
     struct batch *source;
     uint32_t source_first;
-    bool owns_source;         /* All of the source's items have run, so it has left the queue. */
-    int refused;              /* The error with which the leader's log refused the entry, or 0. */
+    bool owns_source; /* All of the source's items have run, so it has left the queue. */
+    int refused;      /* The error with which the log refused the entry, or 0. */
+
+    /* The following fields are used only in replicated mode (kv/cluster/forward.h). */
     uint64_t sequence;        /* The number of the forwarded entry or, if there is none, of the ReadIndex round. */
     uint64_t lock;            /* The number of the log lock that the batch requests or was produced under, or 0. */
     uint64_t origin, session; /* On the leader: the follower that sent the batch, which has no items; otherwise 0. */

@@ -646,6 +646,19 @@ void kvs_shard_confirm_reads(shard *sh, uint64_t round)
     kvs_shard_commit(sh, sh->committed);
 }
 
+/* Disposes of a waiting batch that has been rejected. If the writes of its earlier requests are still proposed, their
+ * batch takes it over, because those requests may have to run again. */
+static void release_rejected(shard *sh, batch *b)
+{
+    for (batch *p = sh->proposed; p; p = p->next)
+        if (p->effects && p->source == b) {
+            b->count = b->first;
+            p->owns_source = true;
+            return;
+        }
+    recycle_batch(sh->s, b);
+}
+
 void kvs_shard_reject_waiting(shard *sh, const char *reason)
 {
     kvs_scripts_cancel(sh);
@@ -654,7 +667,8 @@ void kvs_shard_reject_waiting(shard *sh, const char *reason)
         if (b->origin && b->entry.len && reason) /* Otherwise the follower sends it to the next leader. */
             kvs_forward_refuse(sh, b, -ENOMEM);
         b->refused = 0; /* Nothing has confirmed its reads; see can_still_read. */
-        reject(sh, b, reason);
+        kvs_batch_reject(sh, b, reason);
+        release_rejected(sh, b);
     }
     sh->replica.forwarder.lock_expires_ms = 0;
 }

@@ -216,6 +216,15 @@ static bool starts_with(const char *reply, const char *expected)
     return matches;
 }
 
+/* Returns whether the next replies, which may arrive in several parts, are `expected`. */
+static bool receives(int fd, const char *expected)
+{
+    char replies[1024] = "";
+    for (int part = 0; part < 10 && strlen(replies) < strlen(expected); part++)
+        strncat(replies, receive(fd), 511);
+    return starts_with(replies, expected);
+}
+
 static int connect_to(const node *n)
 {
     struct sockaddr_in address = address_of(n->client_fd);
@@ -570,12 +579,41 @@ static void test_follower_never_retries_a_deletion_after_a_later_request(void)
         send_command(deleter, "EXISTS deleted");
         run_node(follower);
         CHECK(starts_with(receive(writer), "-MISCONF"));
-        char replies[512] = "";
-        const char *wanted = expected ? ":1\r\n:0\r\n" : "-" KV_DISK_FULL "\r\n:1\r\n";
-        for (int i = 0; i < 2 && strlen(replies) < strlen(wanted); i++)
-            strncat(replies, receive(deleter), 200);
-        CHECK(starts_with(replies, wanted));
+        CHECK(receives(deleter, expected ? ":1\r\n:0\r\n" : "-" KV_DISK_FULL "\r\n:1\r\n"));
     }
+    free_leader_disk();
+}
+
+static void test_retry_keeps_transactions_atomic_and_clients_blocked(void)
+{
+    for (node *n = nodes; n < nodes + NODES; n++) {
+        int fd = connect_to(n), blocked = connect_to(n);
+        send_command(blocked, "BLPOP empty 0");
+        RUN_UNTIL(n->s->stats.blocked);
+        CHECK(starts_with(call(fd, "RPUSH list a b"), ":2"));
+        fill_leader_disk();
+        send_command(fd, "MULTI\r\nLPOP list\r\nRPUSH empty lost\r\nEXEC\r\nLPOP list\r\nLLEN list");
+        CHECK(receives(fd, "+OK\r\n+QUEUED\r\n+QUEUED\r\n-" KV_DISK_FULL "\r\n$1\r\na\r\n:1\r\n"));
+        free_leader_disk();
+        CHECK(starts_with(call(fd, "RPOPLPUSH list empty"), "$1\r\nb"));
+        CHECK(receives(blocked, "*2\r\n$5\r\nempty\r\n$1\r\nb\r\n"));
+        close_clients();
+    }
+}
+
+/* A node that stops rejects its waiting requests, and then still applies entries. */
+static void test_retry_survives_the_rejection_of_the_rest_of_its_batch(void)
+{
+    shard *sh = shard_of(follower);
+    int fd = connect_to(follower);
+    CHECK(starts_with(call(fd, "SET deleted 1"), "+OK"));
+    fill_leader_disk();
+    /* The script exceeds limits.request, which splits the batch after it. */
+    send_command(fd, "SET k v\r\nDEL deleted\r\nEVAL \"redis.call('set', 'k', ('x'):rep(70000))\" 0\r\nGET k");
+    RUN_UNTIL(sh->proposed);
+    CHECK(sh->proposed->effects && sh->proposed->source == sh->queued);
+    kvs_shard_reject_waiting(sh, "ERR stopping");
+    CHECK(receives(fd, "-" KV_DISK_FULL "\r\n:1\r\n-" KV_DISK_FULL "\r\n-ERR stopping\r\n"));
     free_leader_disk();
 }
 
@@ -649,6 +687,8 @@ int main(void)
         test_reads_in_the_batch_of_a_refused_write_succeed,
         test_deletions_in_the_batch_of_a_refused_write_succeed,
         test_follower_never_retries_a_deletion_after_a_later_request,
+        test_retry_keeps_transactions_atomic_and_clients_blocked,
+        test_retry_survives_the_rejection_of_the_rest_of_its_batch,
         test_held_writes_ignore_client_pause_and_unpause,
         test_follower_learns_of_a_refusal_that_was_lost,
         test_hash_seed_depends_on_the_peer_secret,
