@@ -15,6 +15,10 @@ MAX_BYTES = FC_SKIPLIST_MAX_BYTES
 include "keys.pxi"
 
 
+cdef extern from "fc/base/slice.h":
+    int fc_slice_compare(fc_slice a, fc_slice b) nogil
+
+
 class SkipListFullError(MemoryError):
     """The skip list has no space for the new entry. The list is unchanged."""
 
@@ -384,12 +388,8 @@ cdef inline fc_skiplist_op seek_op(bint inclusive, bint reverse) noexcept:
 
 cdef inline bint is_past_end(fc_slice key, bytes stop, bint inclusive, bint reverse) noexcept:
     """Return whether `key` is past the end of the requested range."""
-    cdef size_t n = len(stop)
-    cdef int c = memcmp(key.p, <const char *>stop, min(n, key.n))
-    if c == 0:
-        c = (key.n > n) - (key.n < n)
-    if reverse:
-        c = -c
+    cdef fc_slice end = fc_slice(<const char *>stop, len(stop))
+    cdef int c = fc_slice_compare(end, key) if reverse else fc_slice_compare(key, end)
     return c > 0 or (c == 0 and not inclusive)
 
 
