@@ -114,10 +114,11 @@ check-c: ## run all C tests with gcc and clang (-Werror), and verify that the si
 	FASTCORE_SHORT=1 $(CEXT) check VARIANT=clang
 	$(CEXT) check VARIANT=unsafe
 
+# A sanitizer writes its report to descriptor 2 and aborts the worker, so pytest must not capture that descriptor.
 asan: dev ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
 	$(CEXT) check VARIANT=asan
 	FASTCORE_SANITIZE=address,undefined $(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
-	$(ASAN) $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) $(IN_PROCESS_TESTS)
+	$(ASAN) $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) --capture=sys --max-worker-restart=0 $(IN_PROCESS_TESTS)
 
 tsan: ## threaded C tests under the thread sanitizer
 	@tools/system-packages build
