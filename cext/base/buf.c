@@ -1,14 +1,23 @@
 #include "fc/base/buf.h"
 
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/queue.h>
 
-/* Poison released buffers, so that AddressSanitizer detects use after release. */
-#ifdef __SANITIZE_ADDRESS__
+#ifndef __has_feature
+#define __has_feature(name) 0
+#endif
+#if defined(__SANITIZE_ADDRESS__) || __has_feature(address_sanitizer)
+#define SANITIZED
+#endif
+
+/* Poison released buffers, so that AddressSanitizer detects use after release. Fill new ones with a pattern that is
+ * neither a valid pointer nor a valid bool, so that a use of uninitialized state fails every time. */
+#ifdef SANITIZED
 #include <sanitizer/asan_interface.h>
 #define POISON(buf) ASAN_POISON_MEMORY_REGION((buf)->data, (buf)->cap)
-#define UNPOISON(buf) ASAN_UNPOISON_MEMORY_REGION((buf)->data, (buf)->cap)
+#define UNPOISON(buf) (ASAN_UNPOISON_MEMORY_REGION((buf)->data, (buf)->cap), memset((buf)->data, 0xA5, (buf)->cap))
 #else
 #define POISON(buf) ((void)0)
 #define UNPOISON(buf) ((void)0)
@@ -47,7 +56,7 @@ static slab *slab_of(fc_buf *buf) { return (slab *)((uintptr_t)buf & ~(uintptr_t
 
 static void slab_unmap(fc_bufpool *pool, slab *s)
 {
-#ifdef __SANITIZE_ADDRESS__
+#ifdef SANITIZED
     ASAN_UNPOISON_MEMORY_REGION(s, SLAB_BYTES);
 #endif
     munmap(s, SLAB_BYTES);

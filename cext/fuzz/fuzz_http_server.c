@@ -1,5 +1,6 @@
 /* Fuzzes the HTTP/1.1 server over a socket pair. The first byte seeds the input splitting and the application's
- * actions. The server must not crash, respond twice, or leak buffers or connections. */
+ * actions. The server must not crash, respond twice, leak buffers or connections, or report an event of a request that
+ * it has not dispatched. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -36,8 +37,11 @@ static void respond(fc_http_req *req)
     fc_http_end(req, keep);
 }
 
+static bool *has_begun(fc_http_req *req) { return fc_http_app(req); }
+
 static void on_request(fc_http_req *req)
 {
+    *has_begun(req) = true;
     switch (random_below(5)) {
     case 0:
         parked = req; /* Respond later, outside a callback. */
@@ -84,11 +88,17 @@ static void on_body_end(fc_http_req *req, const char *base, const fc_http1_head 
         respond(req);
 }
 
-static void on_drain(fc_http_req *req) { (void)req; }
+static void on_drain(fc_http_req *req)
+{
+    if (!*has_begun(req))
+        abort();
+}
 
 static void on_failed(fc_http_req *req, fc_http_failure why)
 {
     (void)why;
+    if (!*has_begun(req))
+        abort();
     if (parked == req)
         parked = NULL;
     if (random_below(2) && !req->ended)
@@ -122,6 +132,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     fc_http_settings settings = fc_http_settings_default();
     settings.body_bytes_max = 100000;
     settings.fields_max = 16;
+    settings.app_bytes = sizeof(bool);
     settings.parse.head_bytes_max = 4000;
     settings.parse.flags = FC_HTTP1_LENIENT_TARGET_BYTES | FC_HTTP1_ESCAPE_PUNCTUATION | FC_HTTP1_LENIENT_REQUEST;
     settings.out_high = 100;

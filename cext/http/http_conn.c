@@ -14,6 +14,10 @@ static const fc_conn_ops conn_ops;
 
 static fc_http_conn *http_conn_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_http_conn, conn); }
 
+/* Return whether the application is handling a request. c->req exists from the first byte of a head, but the
+ * application must not see it before ops->request or ops->refuse. */
+static bool has_active_request(const fc_http_conn *c) { return c->req && c->state != FC_HTTP_HEAD && !c->req->ended; }
+
 /* --- deadlines --------------------------------------------------------------------------------------------------- */
 
 static void arm_deadline(fc_http_conn *c)
@@ -148,6 +152,7 @@ fc_http_req *fc_http_conn_req_new(fc_http_conn *c)
     req->mem = mem;
     req->head.fields = (fc_http1_field *)(void *)(req + 1);
     req->head.fields_max = fields;
+    memset(fc_http_app(req), 0, server->settings.app_bytes);
     return req;
 }
 
@@ -199,7 +204,7 @@ void fc_http_conn_kill(fc_http_conn *c, fc_http_failure why)
 {
     if (c->conn.dead)
         return;
-    if (c->req && !c->req->ended) {
+    if (has_active_request(c)) {
         c->req->ended = true; /* Further output from the application is dropped. */
         c->server->ops->failed(c->req, why);
     }
@@ -211,7 +216,7 @@ void fc_http_conn_kill(fc_http_conn *c, fc_http_failure why)
 void fc_http_conn_fail(fc_http_conn *c, fc_http_failure why)
 {
     fc_http_req *req = c->req;
-    if (!req || req->ended || why == FC_HTTP_CLIENT_CLOSED || why == FC_HTTP_WRITE_TIMEOUT) {
+    if (!has_active_request(c) || why == FC_HTTP_CLIENT_CLOSED || why == FC_HTTP_WRITE_TIMEOUT) {
         fc_http_conn_kill(c, why);
         return;
     }
@@ -231,8 +236,8 @@ static void guard_against_truncation(fc_http_conn *c)
 {
     if (c->stream || c->state == FC_HTTP_TUNNEL || c->state == FC_HTTP_SESSION)
         return;
-    bool incomplete = c->req && !c->req->ended ? c->req->head.minor == 0 && c->req->bytes_out > 0
-                                               : c->close_after && c->conn.out.len > 0;
+    bool incomplete = has_active_request(c) ? c->req->head.minor == 0 && c->req->bytes_out > 0
+                                            : c->close_after && c->conn.out.len > 0;
     if (incomplete != c->conn.aborting)
         fc_conn_reset_on_close(&c->conn, incomplete);
 }
@@ -312,7 +317,7 @@ void fc_http_conn_after_response(fc_http_conn *c)
 
 void fc_http_conn_flush(fc_http_conn *c)
 {
-    if (c->req && !c->req->ended)
+    if (has_active_request(c))
         guard_against_truncation(c);
     int rc = fc_conn_flush(&c->conn);
     if (rc < 0) {
@@ -342,8 +347,7 @@ static void handle_reset(fc_http_conn *c)
 static void on_hangup(fc_conn *conn)
 {
     fc_http_conn *c = http_conn_of(conn);
-    bool dispatched = c->req && !c->req->ended && c->state != FC_HTTP_HEAD;
-    if (dispatched && c->server->ops->hangup)
+    if (has_active_request(c) && c->server->ops->hangup)
         c->server->ops->hangup(c->req);
 }
 
@@ -420,7 +424,7 @@ static void on_drain(fc_conn *conn)
     write_deadline(c);
     if (c->h2)
         fc_h2_write(c->h2);
-    else if (c->req && !c->req->ended)
+    else if (has_active_request(c))
         c->server->ops->drain(c->req);
     else if (c->state == FC_HTTP_HEAD)
         fc_conn_force_read(&c->conn);

@@ -267,7 +267,6 @@ static void make_request_id(fc_exchange *ex)
 static fc_exchange *begin(fc_http_req *req)
 {
     fc_exchange *ex = exchange_of(req);
-    memset(ex, 0, sizeof *ex);
     ex->req = req;
     ex->grpc_status = -1;
     ex->total.fn = on_total;

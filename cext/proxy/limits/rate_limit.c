@@ -418,10 +418,7 @@ bool exchange_limit(fc_exchange *ex, bool after_auth)
             proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
             return false;
         }
-        struct fc_limit_state *fresh = state_of(ex);
-        fresh->n = fresh->reported = 0;
-        fresh->refused = fresh->dry_run_exceeded = NULL;
-        fresh->wait = NULL;
+        *state_of(ex) = (struct fc_limit_state){0};
     }
     struct fc_limit_state *state = state_of(ex);
     state->first = state->n;

@@ -51,8 +51,19 @@ static bool path_is(fc_http_req *req, const char *path)
     return p.n == strlen(path) && memcmp(p.p, path, p.n) == 0;
 }
 
+/* Mark the application's state, which must start as zeros. */
+static void begin(fc_http_req *req)
+{
+    fc_http_req **state = fc_http_app(req);
+    CHECK(*state == NULL);
+    *state = req;
+}
+
+static bool has_begun(fc_http_req *req) { return *(fc_http_req **)fc_http_app(req) == req; }
+
 static void on_request(fc_http_req *req)
 {
+    begin(req);
     requests++;
     if (path_is(req, "/hello"))
         respond(req, 200, "hello", 5, fc_http_can_keep_alive(req));
@@ -73,6 +84,7 @@ static void on_request(fc_http_req *req)
 
 static void on_refuse(fc_http_req *req, int status, const char *reason)
 {
+    begin(req);
     refusals++;
     last_status = status;
     respond(req, status, reason, strlen(reason), false);
@@ -111,6 +123,7 @@ static void on_body_end(fc_http_req *req, const char *base, const fc_http1_head 
 
 static void on_drain(fc_http_req *req)
 {
+    CHECK(has_begun(req));
     drains++;
     while (!fc_http_full(req)) {
         fc_http_send(req, NULL, big, BIG);
@@ -122,6 +135,7 @@ static void on_drain(fc_http_req *req)
 
 static void on_failed(fc_http_req *req, fc_http_failure why)
 {
+    CHECK(has_begun(req));
     failures++;
     last_failure = (int)why;
     if (parked == req)
@@ -223,7 +237,7 @@ static void send_and_settle(client *c, const char *text)
     settle(c);
 }
 
-static void wait_eof(client *c)
+static inline void wait_eof(client *c)
 {
     for (int i = 0; i < 1000 && !c->eof && !c->reset; i++) {
         fc_loop_run(loop, 10, BUDGET);

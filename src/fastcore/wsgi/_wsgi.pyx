@@ -382,7 +382,6 @@ cdef void on_request(fc_http_req *req) noexcept with gil:
 
 cdef void on_refuse(fc_http_req *req, int status, const char *reason) noexcept with gil:
     cdef WSGIServer server = (<Listener>req.server.app).server
-    (<void **>fc_http_app(req))[0] = NULL
     try:
         refuse(server, req, status, reason.decode())
     except BaseException:

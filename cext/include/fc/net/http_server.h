@@ -22,7 +22,7 @@
  *
  * Invariants
  *  1. Every request passed to `ops->request` or `ops->refuse` ends with one call of fc_http_end or `ops->failed`. The
- *     request must not be used afterwards.
+ *     request must not be used afterwards. No other callback sees a request before one of those two.
  *  2. A connection buffers at most head_bytes_max plus 64 KB of input. The application must stop producing output while
  *     fc_http_full returns true.
  *  3. A request with ambiguous framing never reaches `ops->request`. It is refused and the connection is closed.
@@ -87,7 +87,7 @@ typedef struct fc_http_settings {
     uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms;
     uint32_t drain_idle_ms; /* while draining, idle connections are closed after this long without a request */
     uint32_t out_high, out_low;
-    uint32_t app_bytes; /* Size of the application's per-request state (fc_http_app). */
+    uint32_t app_bytes; /* Size of the application's per-request state (fc_http_app), which starts as zeros. */
     bool h2;            /* Enables HTTP/2. */
     /* HTTP/2 settings. The server overwrites their head_bytes_max with parse.head_bytes_max, and their linger_ms with
      * write_timeout_ms. */
