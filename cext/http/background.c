@@ -54,6 +54,7 @@ fc_http_req *fc_http_background(const fc_http_req *original)
     req->head = original->head;
     req->head.fields = memcpy(fields, original->head.fields, original->head.fields_len * sizeof *fields);
     req->head_buf = fc_buf_ref(original->head_buf);
+    req->head_len = original->head_len;
     req->base = original->base;
     req->started_ns = c->conn.loop->now_ns;
     req->body_done = true;

@@ -67,8 +67,8 @@ static bool escape_target(fc_http_req *req, size_t len)
             fc_buf_unref(req->head_buf);
             req->head_buf = copy;
             req->base = copy->data;
-            return fc_http1_parse_request(req->base, fc_text_len(&out), 0, &req->server->settings.parse, &req->head) >
-                   0;
+            req->head_len = (uint32_t)fc_text_len(&out);
+            return fc_http1_parse_request(req->base, req->head_len, 0, &req->server->settings.parse, &req->head) > 0;
         }
         fc_buf_unref(copy);
     }
@@ -96,6 +96,7 @@ static bool parse_head(fc_http_conn *c)
         return false;
     }
     req->base = base;
+    req->head_len = rc > 0 ? (uint32_t)rc : 0;
     req->head_buf = fc_buf_ref(c->in);
     if (rc > 0 && (FC_LIKELY(!req->head.raw_target) || escape_target(req, (size_t)rc))) {
         begin_request(c, rc);

@@ -156,11 +156,13 @@ static void put_request(fc_exchange *ex, fc_text *out)
 }
 
 /* Return the size of the request head, or of the part before a parse error. */
-static uint64_t head_bytes(const fc_http1_head *head)
+static uint64_t head_bytes(const fc_http_req *req)
 {
-    bool whole = head->target.len && !head->error;
+    const fc_http1_head *head = &req->head;
+    if (req->head_len)
+        return req->head_len;
     if (!head->fields_len)
-        return head->target.off + head->target.len + (whole ? sizeof " HTTP/1.0\r\n\r\n" - 1 : 0);
+        return head->target.off + head->target.len;
     fc_span last = head->fields[head->fields_len - 1].value;
     return last.off + last.len + 4;
 }
@@ -171,7 +173,7 @@ static void put_sizes(fc_exchange *ex, fc_text *out)
     PUT_NUMBER(out, "status", ex->status);
     if (ex->grpc_status >= 0)
         PUT_NUMBER(out, "grpc_status", (uint64_t)ex->grpc_status);
-    PUT_NUMBER(out, "bytes_in", head_bytes(&req->head) + req->body_in);
+    PUT_NUMBER(out, "bytes_in", head_bytes(req) + req->body_in);
     PUT_NUMBER(out, "bytes_out", req->bytes_out);
     PUT_NUMBER(out, "duration_us", (req->server->loop->now_ns - req->started_ns) / FC_NS_PER_US);
 }

@@ -381,7 +381,7 @@ static uint64_t affinity_hash(const fc_exchange *ex, const fc_router_match *matc
     case FC_HASH_PATH:
         break;
     case FC_HASH_HEADER:
-        key = exchange_header(req, route->hash_name);
+        key = exchange_policy_header(ex, route->hash_name);
         break;
     case FC_HASH_COOKIE:
         key = exchange_cookie(req, route->hash_name);
@@ -616,6 +616,7 @@ static void on_request(fc_http_req *req)
     fc_router_match match;
     ex->table = proxy->table;
     ex->table->refs++;
+    exchange_remove_forged_headers(ex);
     if (ex->table->ip_filter.n && !exchange_check_address(ex, ex->table->ip_filter))
         return;
     if (ex->table->has_cors && preflight(ex))

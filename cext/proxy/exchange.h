@@ -199,6 +199,8 @@ void exchange_adopt_request_id(fc_exchange *ex);
 bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops);
 /* Return whether a header or trailer from the client is forwarded, before the route's transforms are applied. */
 bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name);
+/* Return whether only trusted proxies may send this header: Forwarded, X-Forwarded-* or X-Real-IP. */
+bool exchange_is_forwarding_header(fc_http_field id, fc_slice name);
 /* Return whether ordinary clients may not send this header: Forwarded, X-Forwarded-*, X-Real-IP, Proxy and the like. */
 bool exchange_is_restricted_header(fc_http_field id, fc_slice name);
 /* Return whether the gateway removes this request header on every route. Used as the router's is_stripped callback. */
@@ -450,8 +452,8 @@ static inline void exchange_put_route_headers(const fc_exchange *ex, uint64_t se
 
 /* --- limits/rate_limit.c ------------------------------------------------------------------------------------------ */
 
-/* Check the limits that are keyed by user if `after_auth` is true, or else the others. Returns false if the request was
- * rejected or is waiting for Redis. A waiting request resumes in exchange_resume_auth or exchange_resume_forward.
+/* Check the limits that are keyed by identity if `after_auth` is true, or else the others. Returns false if the request
+ * was rejected or is waiting for Redis. A waiting request resumes in exchange_resume_auth or exchange_resume_forward.
  * REQUIRES ex->route->limits. */
 bool exchange_limit(fc_exchange *ex, bool after_auth);
 /* Return the maximum size of the RateLimit response headers. REQUIRES ex->limit_state. */

@@ -105,6 +105,12 @@ static uint8_t classify_other(fc_slice name, bool plain)
     return END_TO_END;
 }
 
+bool exchange_is_forwarding_header(fc_http_field id, fc_slice name)
+{
+    return id == FC_FIELD_OTHER ? fc_slice_starts_with_nocase(name, "x-forwarded-")
+                                : request_header_class[id] == FORWARDING;
+}
+
 bool exchange_is_restricted_header(fc_http_field id, fc_slice name)
 {
     uint8_t kind =
@@ -118,10 +124,9 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
     const fc_http_req *req = ex->req;
     fc_slice name = fc_slice_at(req->base, field->name);
     if (exchange_is_restricted_header(field->id, name))
-        return !exchange_peer_is_trusted(req) || exchange_is_identity_header(ex->table, name);
-    return exchange_is_identity_header(ex->table, name) ||
-           (request_header_class[field->id] == END_TO_END && req->head.connection_names &&
-            named_by_connection(req->base, &req->head, field->id, name));
+        return !exchange_peer_is_trusted(req);
+    return request_header_class[field->id] == END_TO_END && req->head.connection_names &&
+           named_by_connection(req->base, &req->head, field->id, name);
 }
 
 /* Return whether the route renames this header or reads an API key from it, in exactly this spelling. */
@@ -156,8 +161,6 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
     default:
         return false;
     }
-    if (ex->table->identity_headers_len && exchange_is_identity_header(ex->table, name))
-        return false;
     return !ex->route->auth || !exchange_withholds(ex, id, name);
 }
 
@@ -445,9 +448,8 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     for (uint32_t i = 0; i < route->parts_len; i++)
         /* A path parameter cannot be longer than the request target. */
         literal += route->parts[i].text.n + head->target.len;
-    fc_span last = head->fields_len ? head->fields[head->fields_len - 1].value : head->target;
-    size_t head_len = last.off + last.len;
-    size_t capacity = head_len + 2 * head->fields_len + literal + route->host.n + ex->identity_fields.n + EXTRA_BYTES;
+    size_t capacity =
+        req->head_len + 2 * head->fields_len + literal + route->host.n + ex->identity_fields.n + EXTRA_BYTES;
     if (route->request_edits)
         capacity += exchange_edits_size(ex, route->request_edits);
     if (route->query_edits)

@@ -14,8 +14,18 @@ bool exchange_check_address(fc_exchange *ex, fc_slice filter);
 /* Authenticate the request and set ex->subject. Returns false if the request was rejected or is waiting for
  * verification. A waiting request resumes in exchange_resume_user_limits. REQUIRES ex->route->auth. */
 bool exchange_authenticate(fc_exchange *ex);
+
+/* --- auth/identity.c --------------------------------------------------------------------------------------------- */
+
 /* Return whether any auth provider sets this header, in which case clients may not send it on any route. */
 bool exchange_is_identity_header(const fc_route_table *table, fc_slice name);
+/* Remove identity headers from the parsed request, and forwarding headers unless the peer is a trusted proxy. */
+void exchange_remove_forged_headers(fc_exchange *ex);
+/* Return the verified value of an identity header. It is empty before authentication and for anonymous requests. */
+fc_slice exchange_identity_header(const fc_exchange *ex, fc_slice name);
+/* Return the value of a header that the configuration names: the verified one for an identity header, and otherwise the
+ * first that the client sent. */
+fc_slice exchange_policy_header(const fc_exchange *ex, fc_slice name);
 
 /* --- auth/forward_auth.c ----------------------------------------------------------------------------------------- */
 

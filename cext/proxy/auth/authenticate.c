@@ -288,11 +288,3 @@ bool exchange_authenticate(fc_exchange *ex)
     ex->wait.on_complete = on_complete;
     return try_providers(ex);
 }
-
-bool exchange_is_identity_header(const fc_route_table *table, fc_slice name)
-{
-    for (uint32_t i = 0; i < table->identity_headers_len; i++)
-        if (fc_header_name_same(table->identity_headers[i], name))
-            return true;
-    return false;
-}

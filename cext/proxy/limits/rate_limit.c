@@ -1,5 +1,6 @@
 /* Enforces a route's rate and concurrency limits: key computation, charging, refunds and waiting for Redis.
  * fc/proxy/limit.h describes the semantics. */
+#include "proxy/auth/access_control.h"
 #include "proxy/exchange.h"
 
 /* When a query parameter or cookie is part of a rate limit key, its decoded value is truncated to this many bytes. */
@@ -44,6 +45,20 @@ struct scratch {
     char host[FC_HOST_MAX], decoded[DECODED_MAX];
 };
 
+static bool is_identity_part(const fc_exchange *ex, const fc_limit_part *part)
+{
+    return part->by == FC_LIMIT_HEADER && exchange_is_identity_header(ex->table, part->name);
+}
+
+/* Return whether the limit's key is known only after authentication. */
+static bool needs_identity(const fc_exchange *ex, const fc_limit *limit)
+{
+    for (uint32_t i = 0; i < limit->parts_len; i++)
+        if (limit->parts[i].by == FC_LIMIT_USER || is_identity_part(ex, &limit->parts[i]))
+            return true;
+    return false;
+}
+
 static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const fc_limit_part *part, struct scratch *s)
 {
     const fc_http_req *req = ex->req;
@@ -62,7 +77,8 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
         value.n -= value.n && value.p[value.n - 1] == '.';
         return value;
     case FC_LIMIT_HEADER:
-        return exchange_unique_header(req, part->name);
+        return is_identity_part(ex, part) ? exchange_identity_header(ex, part->name)
+                                          : exchange_unique_header(req, part->name);
     case FC_LIMIT_COOKIE:
         value = exchange_unique_cookie(req, part->name);
         break;
@@ -426,7 +442,7 @@ bool exchange_limit(fc_exchange *ex, bool after_auth)
     state->after_auth = after_auth;
     for (uint32_t i = 0; i < set->len; i++) {
         const fc_limit *limit = set->limits[i];
-        if (limit->needs_user != after_auth)
+        if (needs_identity(ex, limit) != after_auth)
             continue;
         fc_limit_use *use = &state->uses[state->n++];
         state->reported += limit->send_headers && !limit->dry_run;

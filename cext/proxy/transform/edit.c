@@ -15,23 +15,6 @@ static fc_slice param_of(const fc_router_match *match, fc_slice name)
     return (fc_slice){NULL, 0};
 }
 
-/* Return the value of the identity header `name`. ex->identity_fields is a sequence of "Name: value\r\n" lines. */
-static fc_slice claim_of(const fc_exchange *ex, fc_slice name)
-{
-    fc_slice lines = ex->identity_fields;
-    while (lines.n) {
-        const char *end = memchr(lines.p, '\r', lines.n), *colon = memchr(lines.p, ':', lines.n);
-        if (!end || !colon || colon > end)
-            break;
-        fc_slice line_name = {lines.p, (size_t)(colon - lines.p)};
-        if (fc_header_name_same(line_name, name))
-            return (fc_slice){colon + 2, (size_t)(end - colon - 2)};
-        lines.n -= (size_t)(end + 2 - lines.p);
-        lines.p = end + 2;
-    }
-    return (fc_slice){NULL, 0};
-}
-
 /* Evaluate one part of a value template. Addresses, numbers and queries are formatted into `buffer`. */
 static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const fc_router_match *match,
                         char buffer[FC_BUF_LARGE])
@@ -67,13 +50,13 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
     case FC_VALUE_PARAMETER:
         return exchange_query(req, part->text);
     case FC_VALUE_FIELD:
-        return exchange_header(req, part->text);
+        return exchange_policy_header(ex, part->text);
     case FC_VALUE_COOKIE:
         return exchange_cookie(req, part->text);
     case FC_VALUE_USER:
         return ex->subject;
     case FC_VALUE_CLAIM:
-        return claim_of(ex, part->text);
+        return exchange_identity_header(ex, part->text);
     case FC_VALUE_ENDPOINT:
         return (fc_slice){ex->lease.label, strlen(ex->lease.label)};
     case FC_VALUE_STATUS: {
@@ -179,15 +162,12 @@ void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edi
 }
 
 /* Return an upper bound on the size of a template's variables after expansion. `parts` is the number of variables,
- * which are assumed to be distinct. At worst, they expand to the whole request head, percent-encoded, plus addresses,
- * request IDs and the user's identity. */
+ * which are assumed to be distinct. At worst, they expand to the whole request head and the user's identity,
+ * percent-encoded, plus addresses and request IDs. */
 static size_t dynamic_size(const fc_exchange *ex, uint32_t parts)
 {
-    const fc_http1_head *head = &ex->req->head;
-    fc_span last = head->fields_len ? head->fields[head->fields_len - 1].value : head->target;
-    return parts ? parts * (size_t)(FC_ADDR_TEXT_MAX + FC_REQUEST_ID_MAX) + 3 * (size_t)(last.off + last.len) +
-                       ex->subject.n + ex->identity_fields.n
-                 : 0;
+    size_t values = ex->req->head_len + ex->subject.n + ex->identity_fields.n;
+    return parts ? parts * (size_t)(FC_ADDR_TEXT_MAX + FC_REQUEST_ID_MAX) + 3 * values : 0;
 }
 
 size_t exchange_edits_size(const fc_exchange *ex, const fc_edits *edits)

@@ -1,4 +1,5 @@
 /* Weighted traffic splitting between upstreams. */
+#include "proxy/auth/access_control.h"
 #include "proxy/exchange.h"
 
 /* Return the request value, such as the client IP or a cookie, that is hashed to keep a client on the same branch of
@@ -14,7 +15,7 @@ static fc_slice key_of(const fc_exchange *ex, const fc_split *split, fc_addr *cl
     case FC_SPLIT_USER:
         return ex->subject;
     case FC_SPLIT_HEADER:
-        return exchange_header(ex->req, split->name);
+        return exchange_policy_header(ex, split->name);
     case FC_SPLIT_COOKIE:
         return exchange_cookie(ex->req, split->name);
     case FC_SPLIT_QUERY:

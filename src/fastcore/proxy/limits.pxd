@@ -95,7 +95,7 @@ cdef extern from "fc/proxy/limit.h" nogil:
         fc_limit_part *parts
         uint32_t parts_len
         uint8_t ipv4_bits, ipv6_bits
-        bint needs_user, dry_run, send_headers, reject_when_full
+        bint dry_run, send_headers, reject_when_full
         const fc_hash_key *key
         fc_limiter *table
         fc_gcra quota

@@ -327,7 +327,6 @@ cdef class Limits:
                 )
             limit.parts[i].by = <fc_limit_by><int>BY[kind]
             limit.parts[i].name = self.slice(name)
-            limit.needs_user |= kind == "user"
         limit.parts_len = len(spec.by)
         limit.ipv4_bits, limit.ipv6_bits = spec.ipv4_prefix, spec.ipv6_prefix
         limit.dry_run, limit.send_headers = spec.dry_run, spec.send_headers

@@ -158,6 +158,7 @@ struct fc_http_req {
     fc_buf *head_buf; /* The buffer that contains the request line and headers. */
     const char *base; /* Start of the request text. The offsets in `head` are relative to it. */
     fc_http1_head head;
+    uint32_t head_len;   /* Length of the request text, or 0 if it could not be parsed. */
     uint64_t started_ns; /* Time at which the last request header was received. */
     uint64_t body_in;    /* decoded body bytes received */
     uint64_t body_left;  /* Remaining body bytes, for FC_BODY_LENGTH. */

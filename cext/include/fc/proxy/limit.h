@@ -2,7 +2,7 @@
  *
  * A limit is keyed by any combination of client address, user, route, host, header, query parameter and cookie; with no
  * key parts it is global. A request must pass every limit of its route, and a rejected request is charged to none of
- * them. Limits keyed by user run after authentication. The others run before it, so that they also limit credential
+ * them. Limits keyed by identity run after authentication. The others run before it, so that they also limit credential
  * guessing.
  *
  * Each key part is hashed with the table's secret key, and the hashes are then hashed together with the limit's scope.
@@ -75,7 +75,7 @@ typedef struct fc_limit {
     fc_limit_part parts[FC_LIMIT_PARTS_MAX];
     uint32_t parts_len;
     uint8_t ipv4_bits, ipv6_bits;
-    bool needs_user, dry_run;
+    bool dry_run;
     bool send_headers;      /* Also send RateLimit headers for admitted requests. */
     bool reject_when_full;  /* Reject a request if the limiter's shared table has no space to track its key. */
     const fc_hash_key *key; /* Secret key for hashing the request values that the limit is keyed by. */

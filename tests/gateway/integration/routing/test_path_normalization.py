@@ -23,6 +23,7 @@ upstreams:
   u: {{targets: ["{address}"]}}
   mirror: {{targets: ["{mirror}"]}}
   h2: {{targets: ["{h2}"], http2: true}}
+trusted_proxies: [127.0.0.2]
 routes:
   - {{path: /admin, upstream: u, auth: key}}
   - {{exact: /admin/login, upstream: u}}
@@ -297,7 +298,7 @@ def test_method_override_cannot_reach_a_protected_route(gateway: Gateway, name: 
         ("/q", ("X-View: public", "X_View: private"), 400),
         ("/q", ("X-View: public", "Connection: X-View"), 400),
         ("/q", ("X_View: public",), 401),
-        ("/q", ("X-Forwarded-Client: office",), 400),
+        ("/q", ("X-Forwarded-Client: office",), 401),
     ],
 )
 def test_request_is_rejected_if_a_header_or_query_value_used_for_routing_is_ambiguous(

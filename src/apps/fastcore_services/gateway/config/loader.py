@@ -21,6 +21,7 @@ from fastcore_services.gateway.config.acme import check_acme
 from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.cache import check_cache
 from fastcore_services.gateway.config.compression import check_compress
+from fastcore_services.gateway.config.header_policies import check_header_policies
 from fastcore_services.gateway.config.hooks import check_hooks, check_imports
 from fastcore_services.gateway.config.http2 import check_http2
 from fastcore_services.gateway.config.limits import RateLimit, check_limit, check_limit_names
@@ -73,6 +74,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     if settings:
         yield from check_control_tls(settings.control_tls, settings.control)
         yield from provider_keys.check_forward_auth_routes(settings)
+        yield from check_header_policies(settings)
         yield from check_tracing(settings.tracing)
         yield from check_listeners(settings)
         yield from check_http2(settings.http2)
