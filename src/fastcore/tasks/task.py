@@ -1,7 +1,6 @@
 """The Task class, which turns function calls into jobs."""
 
 import functools
-import hashlib
 import inspect
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -30,7 +29,6 @@ R = TypeVar("R")
 ExceptionTypes = type[BaseException] | tuple[type[BaseException], ...]
 
 _SEQUENCES = (tuple, list)
-_sorted_json = msgspec.json.Encoder(order="deterministic").encode
 
 
 class Task(Generic[P, R]):
@@ -229,7 +227,7 @@ class Task(Generic[P, R]):
     ) -> tuple[Sequence[Any], dict[str, Any]]:
         """Serialize a call, and return the job's `args` and its `custom` metadata."""
         job_options = self.job_options
-        args, kwargs = self.signature.bind(args, kwargs, injected)
+        key_args, key_kwargs = self.signature.bind(args, kwargs, injected)
         encoded, custom = self.signature.encode(args, kwargs, injected, job_options.codec)
         custom = self._custom | custom
         if job_options.id is not None:
@@ -241,9 +239,9 @@ class Task(Generic[P, R]):
 
         def compute(option: str) -> Any:
             if not injected:
-                return getattr(job_options, option)(*args, **kwargs)
+                return getattr(job_options, option)(*key_args, **key_kwargs)
             previous = _PreviousResult(f"{self.name}: {option}")
-            key = getattr(job_options, option)(previous, *args, **kwargs)
+            key = getattr(job_options, option)(previous, *key_args, **key_kwargs)
             return previous.refuse() if key is previous else key
 
         if callable(job_options.fairness_key):
@@ -253,9 +251,9 @@ class Task(Generic[P, R]):
         if job_options.unique_for is not None:
             if callable(job_options.unique_key):
                 custom["unique_key"] = check_key(compute("unique_key"), "unique_key")
-            elif job_options.unique_key is None and kwargs and not injected:
-                # Older brokers ignore keyword arguments in the default uniqueness key, so compute it for them.
-                custom["unique_key"] = hashlib.sha256(_sorted_json([encoded, custom["kwargs"]])).hexdigest()
+            elif job_options.unique_key is None and len(key_args) > len(args):
+                # With these names, the broker recognizes f(1) and f(a=1) as the same call.
+                custom["unique_order"] = self.signature.positional_names[injected:][len(args) : len(key_args)]
         return encoded, custom
 
 

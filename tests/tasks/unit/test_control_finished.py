@@ -67,6 +67,14 @@ def test_truncated_job_shows_only_its_own_arguments(control: ControlPlane, membe
     )
 
 
+@pytest.mark.parametrize("padding", [0, 9000])
+def test_listings_show_keyword_arguments(control: ControlPlane, padding: int) -> None:
+    control.push("a", args=[7], custom={"kwargs": {"dry_run": True}, "note": "x" * padding})
+    [waiting] = control.get("/jobs?state=ready")
+    control.done(control.claim())
+    assert waiting["arguments"] == control.get("/history")[0]["arguments"] == '[7] {"dry_run": true}'
+
+
 def test_text_filter_matches_glob_characters_literally(control: ControlPlane) -> None:
     for jid, text in {"a": "é[*?]\n", "b": "é*n"}.items():
         control.request("POST", "/jobs", msgspec.json.encode({"jid": jid, "jobtype": "t", "args": [text]}))

@@ -59,6 +59,7 @@ class Signature:
         self._positional = [
             param for param in parameters if param.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
         ]
+        self.positional_names = [param.name for param in self._positional]
         # A call with only positional arguments is valid if it has between `min_args` and `_max_args` of them. Checking
         # that is faster than inspect.Signature.bind.
         self.min_args = sum(param.default is Parameter.empty for param in self._positional)
@@ -79,7 +80,7 @@ class Signature:
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int = 0) -> Arguments:
         """Validate a call's arguments, and return (args, kwargs) with keyword arguments made positional where possible.
 
-        Workers in other languages read only positional arguments.
+        That form is only for computing keys. A job keeps the names, because a deploy may move the parameters.
 
         Args:
             injected: The number of leading arguments that the broker will add, such as the previous job's result.

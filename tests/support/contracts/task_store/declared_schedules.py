@@ -89,8 +89,11 @@ class DeclaredSchedules(Contract):
         )
         assert set(run(harness, GRACE, worker())[-1]) == {"manual", "foreign", "other queue", "other subset"}
 
-    def test_declaration_whose_name_is_taken_is_stored_under_a_qualified_name(self, harness: StoreHarness) -> None:
-        harness.store.set_schedule(undeclared("a", 100, args=[1]), harness.now)
+    @pytest.mark.parametrize("call", [{"args": [1]}, {"custom": {"kwargs": {"n": 1}}}])
+    def test_declaration_whose_name_is_taken_is_stored_under_a_qualified_name(
+        self, harness: StoreHarness, call: dict[str, Any]
+    ) -> None:
+        harness.store.set_schedule(undeclared("a", 100, **call), harness.now)
         shop = worker(declared("a", 200), declared("b", 300))
         crm = worker(declared("b", 400, queue="crm"), app="crm", queues="crm")
         assert run(harness, GRACE, shop, crm)[1:] == [{"a": 100, "shop:a": 200, "b": 300, "crm:b": 400}]

@@ -90,9 +90,8 @@ def test_simple_call_is_sent_as_minimal_faktory_job(app: App, transport: Recordi
     handle = mail.enqueue("a@b", "hello")
     assert transport.job == {"jid": handle.id, "jobtype": mail.name, "args": ["a@b", "hello"]}
     assert handle.id != mail.enqueue("a@b").id
-    # Keyword arguments are sent positionally where possible.
     mail.enqueue(body="hello", to="a@b")
-    assert transport.job["args"] == ["a@b", "hello"] and "custom" not in transport.job
+    assert transport.job["args"] == [] and transport.job["custom"] == {"kwargs": {"body": "hello", "to": "a@b"}}
     mail.enqueue("a@b", cc="c@d")
     assert transport.job["args"] == ["a@b"] and transport.job["custom"] == {"kwargs": {"cc": "c@d"}}
 
@@ -164,21 +163,6 @@ def test_limit_and_unique_keys_are_computed_from_arguments(app: App, transport: 
     work.enqueue(7, n=8)
     assert transport.job["custom"]["limit"] == {"key": "tenant-7", "concurrency": 1}
     assert transport.job["custom"]["unique_key"] == "8"
-
-
-def test_keyword_arguments_affect_unique_key(app: App, transport: RecordingTransport) -> None:
-    """The broker compares only `args`, which excludes keyword-only arguments."""
-
-    @app.task(unique_for=5)
-    def work(a: int, *, b: int = 0) -> None: ...
-
-    keys = []
-    for b in (1, 2, 1):
-        work.enqueue(1, b=b)
-        keys.append(transport.job["custom"]["unique_key"])
-    assert keys[0] == keys[2] != keys[1]
-    work.enqueue(1)
-    assert "unique_key" not in transport.job["custom"]
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from fastcore_services.tasks.control.job_schemas import (
     JobDetails,
     add_summary,
     job_details,
+    preview_arguments,
     run_seconds,
 )
 from fastcore_services.tasks.control.jobs import FILTERS, JOBS_MAX, build_filter
@@ -46,7 +47,7 @@ class FinishedSummary(Struct):
     queue: str
     outcome: Outcome
     arguments: str
-    """The job's `args` as JSON, truncated."""
+    """The job's `args` and any `custom.kwargs` as JSON, truncated."""
     attempts: int
     created_at: str
     finished_at: str
@@ -130,11 +131,11 @@ def _finished_details(job: FinishedJob, track: Track) -> JobDetails:
     add_summary(details, job)
     details.wid, details.workflow = job.wid or UNSET, job.workflow or UNSET
     details.failure = details.failure or _describe_failure(job, with_backtrace=True)
-    truncated = {}
+    truncated, args = {}, _member(job.members, job.members_truncated, "args")
     if job.members_truncated:
-        truncated["args"] = _arguments(job)
+        truncated["args"] = args
     else:
-        details.args = Raw(_arguments(job))
+        details.args = Raw(args)
     if job.custom_truncated:
         truncated["custom"] = "{" + job.custom
     else:
@@ -149,7 +150,10 @@ def _summarize(job: FinishedJob) -> FinishedSummary:
         job.jobtype,
         job.queue,
         job.outcome,
-        _arguments(job, ARGS_PREVIEW_CHARS),
+        preview_arguments(
+            _member(job.members, job.members_truncated, "args", ARGS_PREVIEW_CHARS),
+            _member(job.custom, job.custom_truncated, "kwargs", ARGS_PREVIEW_CHARS),
+        ),
         job.attempts,
         format_time(job.created),
         format_time(job.finished),
@@ -159,13 +163,13 @@ def _summarize(job: FinishedJob) -> FinishedSummary:
     )
 
 
-def _arguments(job: FinishedJob, max_chars: int | None = None) -> str:
-    """Return the JSON of the job's `args` or, if the job is truncated, as much of it as was kept."""
-    if not job.members_truncated:
-        return bytes(msgspec.json.decode("{" + job.members + "}", type=dict[str, Raw])["args"]).decode()[:max_chars]
-    for token in _top_level_tokens(job.members):
-        if token["colon"] and msgspec.json.decode(token["string"]) == "args":
-            text = job.members[token.end() :][:max_chars]
+def _member(members: str, is_truncated: bool, name: str, max_chars: int | None = None) -> str:
+    """Return the JSON of the array or object `name` among an object's `members`, or as much of it as was kept."""
+    if not is_truncated:
+        return bytes(msgspec.json.decode("{" + members + "}", type=dict[str, Raw]).get(name, b"")).decode()[:max_chars]
+    for token in _top_level_tokens(members):
+        if token["colon"] and msgspec.json.decode(token["string"]) == name:
+            text = members[token.end() :][:max_chars]
             closing_bracket = next(_top_level_tokens(text), None)
             return text[: closing_bracket.end()] if closing_bracket else text
     return ""

@@ -92,7 +92,7 @@ class JobSummary(Struct):
     queue: str
     priority: int
     arguments: str
-    """The job's `args` as JSON, truncated."""
+    """The job's `args` and any `custom.kwargs` as JSON, truncated."""
     created_at: str
     run_at: str
     failures: int
@@ -166,14 +166,21 @@ def decode_fields(job: Job) -> dict[str, Raw]:
     return msgspec.json.decode(b"{%b}" % job.members, type=dict[str, Raw])
 
 
+def preview_arguments(args: str, kwargs: str) -> str:
+    """Join and truncate the JSON of a job's arguments for a listing. `kwargs` is empty if the job has none."""
+    return (f"{args} {kwargs}" if kwargs else args)[:ARGS_PREVIEW_CHARS]
+
+
 def job_summary(job: Job, wid: str | None) -> JobSummary:
     """Build a job's list entry. `wid` is the worker that runs it, if any."""
+    args = decode_fields(job)["args"]
+    kwargs = msgspec.json.decode(b"{%b}" % job.custom, type=dict[str, Raw]).get("kwargs", Raw())
     return JobSummary(
         job.jid,
         job.jobtype,
         job.queue,
         job.priority,
-        bytes(decode_fields(job)["args"])[: ARGS_PREVIEW_CHARS * 4].decode(errors="ignore")[:ARGS_PREVIEW_CHARS],
+        preview_arguments(*(bytes(raw)[: ARGS_PREVIEW_CHARS * 4].decode(errors="ignore") for raw in (args, kwargs))),
         format_time(job.created),
         format_time(job.run_at),
         job.failures,

@@ -57,12 +57,17 @@ class Manifest(Struct, forbid_unknown_fields=True):
         return {name for one in self.schedules for name in (one.name, f"{self.app}:{one.name}", one.former_name)}
 
 
+class _Keywords(Struct):
+    kwargs: dict[str, msgspec.Raw] | None = None
+
+
 class _Target(Struct):
     """The fields of a job template that determine which code runs it."""
 
     jobtype: str = ""
     queue: str = ""
     args: list[msgspec.Raw] = []
+    custom: _Keywords | None = None
 
 
 def reconcile(table: ScheduleTable, manifest: Manifest, now: int) -> None:
@@ -210,7 +215,7 @@ def _target(job: msgspec.Raw) -> _Target:
         target = msgspec.json.decode(job, type=_Target)
     except msgspec.ValidationError:  # Faktory clients may send null for a field.
         return _Target()
-    return replace(target, queue=target.queue or "default")
+    return replace(target, queue=target.queue or "default", custom=target.custom or _Keywords())
 
 
 def _merge(known: list[str], new: list[str], limit: int) -> list[str]:

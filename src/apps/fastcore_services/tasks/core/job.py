@@ -54,6 +54,7 @@ class Custom(Struct, omit_defaults=True):
     unique_for: Annotated[int, Meta(ge=1, le=YEAR)] | None = None
     unique_until: Literal["success", "start", "end"] = "success"
     unique_key: Name | None = None
+    unique_order: tuple[str, ...] = ()
     backoff: Backoff | None = None
     limit: Limit | None = None
     fairness_key: Annotated[str, Meta(max_length=NAME_MAX)] | None = None
@@ -355,14 +356,16 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"invalid follow-up job in `$.custom.then[{number}]`: {error}") from None
     if custom.unique_for:
-        job.unique = unique_key(job.jobtype, job.queue, custom.unique_key or _default_unique_key(wire.args, text))
+        key = custom.unique_key or _default_unique_key(wire.args, text, custom.unique_order)
+        job.unique = unique_key(job.jobtype, job.queue, key)
 
 
-def _default_unique_key(args: Raw, custom: Raw) -> Any:
-    """Return the arguments or, if there are keyword arguments too, the digest that the SDK sends as `unique_key`."""
-    if (kwargs := _MEMBERS.decode(custom).get("kwargs")) is None:
-        return _ANY_JSON.decode(args)
-    return hashlib.sha256(_sorted_json([_ANY_JSON.decode(args), _ANY_JSON.decode(kwargs)])).hexdigest()
+def _default_unique_key(args: Raw, custom: Raw, order: tuple[str, ...]) -> Any:
+    """Return the job's arguments, in which the keyword arguments named in `order` count as positional ones."""
+    positional, kwargs = _ANY_JSON.decode(args), _ANY_JSON.decode(_MEMBERS.decode(custom).get("kwargs", b"{}"))
+    if isinstance(kwargs, dict):
+        positional += [kwargs.pop(name) for name in order if name in kwargs]
+    return {"args": positional, "kwargs": kwargs} if kwargs else positional
 
 
 def _encode_members(members: dict[str, Raw], without: tuple[str, ...]) -> bytes:
