@@ -23,8 +23,14 @@ COMMON_DEFAULTS = {
 DEFAULTS: dict[str, dict[str, Any]] = {
     # Threads need no monkey patching. Without keep-alive, an old worker gets no further requests after a reload.
     "wsgi": {"worker_class": "gthread", "threads": THREADS, "keepalive": 0},
-    # This exceeds the gateway's `upstream_idle`, so that the gateway is the one to close an idle connection.
-    "asgi": {"worker_class": "asgi", "keepalive": 75},
+    "asgi": {
+        # gunicorn's own ASGI worker cancels handlers and background tasks when their connection closes.
+        "worker_class": "fastcore_services.cli.up.asgi_worker.AsgiWorker",
+        # This exceeds the gateway's `upstream_idle`, so that the gateway is the one to close an idle connection.
+        "keepalive": 75,
+        # uvicorn sends no heartbeat during the application's start-up, or while it finishes its work after a reload.
+        "timeout": 0,
+    },
 }
 
 
