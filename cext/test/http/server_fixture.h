@@ -167,14 +167,17 @@ typedef struct client {
 
 #define GOT_MAX (8u << 20)
 
-static client dial(void)
+/* Connect to the server, and return the client's socket. */
+static int dial_socket(void)
 {
     int pair[2];
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
     fc_addr peer = {0};
     CHECK(fc_http_server_adopt(&server, pair[0], &peer, NULL) == 0);
-    return (client){.fd = pair[1], .got = calloc(1, GOT_MAX)};
+    return pair[1];
 }
+
+static client dial(void) { return (client){.fd = dial_socket(), .got = calloc(1, GOT_MAX)}; }
 
 static void hang_up(client *c)
 {

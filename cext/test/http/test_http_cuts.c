@@ -15,12 +15,10 @@ static const char *const conversations[] = {
 
 typedef enum ending { END_FIN, END_RESET, END_TIMEOUT, END_DRAIN, END_STOP, END_COUNT } ending;
 
-/* Connect with a send buffer that is smaller than the response to /big. */
-static client dial_with_small_buffer(void)
+/* Make the newest connection's send buffer smaller than the response to /big. */
+static void shrink_send_buffer(void)
 {
-    client c = dial();
     CHECK(setsockopt(server.conns->conn.io.fd, SOL_SOCKET, SO_SNDBUF, &(int){4096}, sizeof(int)) == 0);
-    return c;
 }
 
 static void cut_everywhere(const char *conversation, ending how)
@@ -32,18 +30,17 @@ static void cut_everywhere(const char *conversation, ending how)
     size_t cuts = strlen(conversation) + 1;
     int *fds = calloc(cuts, sizeof *fds);
     for (size_t cut = 0; cut < cuts; cut++) {
-        client c = dial_with_small_buffer();
+        int fd = fds[cut] = dial_socket();
+        shrink_send_buffer();
         /* Closing a Unix socket resets the connection if the socket has unread data. */
         if (how == END_RESET)
             CHECK(send(server.conns->conn.io.fd, "x", 1, 0) == 1);
-        send_all(&c, conversation, cut);
+        CHECK(send(fd, conversation, cut, 0) == (ssize_t)cut);
         run();
-        free(c.got);
-        fds[cut] = c.fd;
         if (how == END_FIN)
-            shutdown(c.fd, SHUT_WR);
+            shutdown(fd, SHUT_WR);
         if (how == END_RESET)
-            close(c.fd);
+            close(fd);
         run();
     }
     if (how == END_RESET)
@@ -64,15 +61,21 @@ static void cut_everywhere(const char *conversation, ending how)
 static void test_draining_output_does_not_report_a_partly_received_request(void)
 {
     fc_http_settings s = small_settings();
-    s.out_high = 15000;
+    s.out_high = 21000;
     s.out_low = 1000;
     start(&s);
-    client c = dial_with_small_buffer();
-    send_text(&c, GET("/big") GET("/big") "GET /hello HT");
+    client c = dial();
+    shrink_send_buffer();
+    send_text(&c, GET("/big") GET("/big") GET("/big"));
     run();
+    collect(&c);
+    run();
+    send_text(&c, "GET /hello HT");
+    run();
+    CHECK(server.conns->req && server.conns->conn.over_high); /* The output is between its watermarks. */
     settle(&c);
     send_and_settle(&c, "TP/1.1\r\nHost: x\r\n\r\n");
-    CHECK(drains == 0 && count(&c, "200 X") == 3);
+    CHECK(drains == 0 && count(&c, "200 X") == 4);
     hang_up(&c);
     stop();
 }
