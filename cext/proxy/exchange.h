@@ -197,7 +197,8 @@ fc_slice exchange_host(const fc_http_req *req, char lower[FC_HOST_MAX]);
 void exchange_adopt_request_id(fc_exchange *ex);
 /* Parse Max-Forwards into *hops. Returns false if it is absent or invalid. */
 bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops);
-/* Return whether a header or trailer from the client is forwarded, before the route's transforms are applied. */
+/* Return whether a header or trailer from the client is forwarded, before the route's transforms are applied.
+ * Identity headers were removed on arrival; the caller must exclude them from trailers. */
 bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name);
 /* Return whether only trusted proxies may send this header: Forwarded, X-Forwarded-* or X-Real-IP. */
 bool exchange_is_forwarding_header(fc_http_field id, fc_slice name);

@@ -22,7 +22,7 @@ trusted_proxies: [%(trusted)s]
 auth:
   providers:
     key: {api_keys: {header: Key, keys: %(keys)s}, headers: {X-Org: sub}}
-    sso: {forward_auth: {url: "http://%(a)s/auth", response_headers: [Remote-User]}}
+    sso: {forward_auth: {url: "http://%(a)s/auth", response_headers: [Remote-User, Authorization]}}
 rate_limits:
   org: {rate: 3, period: 1h, by: ["header:X-Org"]}
   address: {rate: 3, period: 1h, by: ["header:X-Real-IP"]}
@@ -133,6 +133,8 @@ def test_access_log_counts_the_bytes_of_removed_headers(gateway: Gateway) -> Non
         ("headers: {X-Org: other}, auth: key", "routes are chosen before authentication"),
         ("headers: {remote_user: {present: false}}", "routes are chosen before authentication"),
         ("request_headers: {rename: {X-Org: X-Tenant}}, auth: key", 'set: {X-Tenant: "{header.X-Org}"}'),
+        ("rate_limits: [org], auth: sso", "share one counter"),
+        ("request_headers: {set: {X-Token: '{header.Authorization}'}}, auth: sso", "replaces Authorization"),
         ("request_query: {set: {org: '{header.X-Org}'}}", "no provider of this route"),
         ("request_headers: {set: {X-Tenant: '{header.X-Org}'}}, auth: sso", "no provider of this route"),
     ],

@@ -163,10 +163,14 @@ class Provider(Section):
     """How long a rejection is cached before the credential is verified again."""
 
     @property
+    def upstream_headers(self) -> tuple[str, ...]:
+        """The headers that this provider sets."""
+        return (*self.headers, *(self.forward_auth.response_headers if self.forward_auth else ()))
+
+    @property
     def identity_headers(self) -> list[str]:
-        """The headers that this provider sets, and that clients therefore must not send on any route."""
-        copied = self.forward_auth.response_headers if self.forward_auth else ()
-        return [name for name in (*self.headers, *copied) if name != "Authorization"]
+        """The `upstream_headers` that clients must not send on any route."""
+        return [name for name in self.upstream_headers if name != "Authorization"]
 
 
 class Auth(Section):

@@ -27,29 +27,40 @@ def check_header_policies(settings: Gateway) -> Iterator[Finding]:
             setters.setdefault(fold_header_name(header), set()).add(name)
     reads = list(_shared_reads(settings))
     for index, route in enumerate(settings.routes):
-        for key, header in _route_reads(route):
+        for key, header in _route_reads(route, settings):
             reads.append((at := ("routes", index, *key), header))
-            providers = setters.get(fold_header_name(header))
+            providers = setters.get(folded := fold_header_name(header))
             if providers and (problem := _identity_problem(route, key, header, providers)):
                 yield at, f"{header} is set by the auth provider {min(providers)!r}, {problem}"
+            elif folded == "authorization" and key[0] != "headers" and _replaces_authorization(route, settings):
+                yield at, "this route's auth provider replaces Authorization, so a policy must not read the client's"
     for at, header in reads:
         folded = fold_header_name(header)
         if _FORWARDING.fullmatch(folded) and folded not in setters and not settings.trusted_proxies:
             yield at, f"{header} is accepted only from `trusted_proxies`, which must list the proxy that sends it"
 
 
+def _replaces_authorization(route: Route, settings: Gateway) -> bool:
+    providers = map(settings.auth.providers.get, route.auth.providers if route.auth else ())
+    return any("Authorization" in provider.upstream_headers for provider in providers if provider)
+
+
 def _identity_problem(route: Route, key: Path, header: str, providers: set[str]) -> str | None:
     if key[0] == "headers":
         return "so a condition must not test it: routes are chosen before authentication"
-    if route.request_headers and key[1] == "rename":
+    if route.request_headers and key[:2] == ("request_headers", "rename"):
         renamed = route.request_headers.rename[header]
         return f'so it cannot be renamed; copy it with `set: {{{renamed}: "{{header.{header}}}"}}`'
     if providers.isdisjoint(route.auth.providers if route.auth else ()):
-        return "but by no provider of this route, so it would always be empty"
+        effect = "all clients would share one counter of its rate limit" if key[0] == "rate_limits" else "it is empty"
+        return f"but by no provider of this route, so {effect}"
     return None
 
 
-def _route_reads(route: Route) -> _Reads:
+def _route_reads(route: Route, settings: Gateway) -> _Reads:
+    for name in settings.default_rate_limits if route.rate_limits is None else route.rate_limits:
+        if limit := settings.rate_limits.get(name):
+            yield from _key_reads(("rate_limits",), *limit.by)
     for header in route.headers:
         yield ("headers", header), header
     for header in route.request_headers.rename if route.request_headers else ():
@@ -66,8 +77,6 @@ def _route_reads(route: Route) -> _Reads:
 
 
 def _shared_reads(settings: Gateway) -> _Reads:
-    for name, limit in settings.rate_limits.items():
-        yield from _key_reads(("rate_limits", name, "by"), *limit.by)
     for name, upstream in settings.upstreams.items():
         yield from _key_reads(("upstreams", name, "hash_on"), upstream.hash_on or "")
     for name, provider in settings.auth.providers.items():
