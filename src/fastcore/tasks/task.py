@@ -59,6 +59,9 @@ class Task(Generic[P, R]):
         if job_options.codec is not None:
             self.app.codec(job_options.codec)
         self._custom = job_options.static_custom(self.name)
+        if job_options.unique_for is not None and job_options.unique_key is None and self.signature.positional_names:
+            # The broker then compares arguments by name: f(1) equals f(a=1), also after a deploy has moved `a`.
+            self._custom["arg_names"] = self.signature.positional_names
         self._varies = job_options.varies or job_options.codec is not None
         # In the Faktory protocol, both 0 and -1 disable retries, but 0 deletes a failed job, whereas -1 keeps it for
         # inspection. Send -1 so that the job is kept.
@@ -248,12 +251,8 @@ class Task(Generic[P, R]):
             custom |= fairness_custom(compute("fairness_key"))
         if callable(job_options.limit_key):
             custom["limit"] = {**custom["limit"], "key": check_key(compute("limit_key"), "limit_key")}
-        if job_options.unique_for is not None:
-            if callable(job_options.unique_key):
-                custom["unique_key"] = check_key(compute("unique_key"), "unique_key")
-            elif job_options.unique_key is None and len(key_args) > len(args):
-                # With these names, the broker recognizes f(1) and f(a=1) as the same call.
-                custom["unique_order"] = self.signature.positional_names[injected:][len(args) : len(key_args)]
+        if callable(job_options.unique_key):
+            custom["unique_key"] = check_key(compute("unique_key"), "unique_key")
         return encoded, custom
 
 

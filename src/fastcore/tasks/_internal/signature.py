@@ -80,7 +80,7 @@ class Signature:
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int = 0) -> Arguments:
         """Validate a call's arguments, and return (args, kwargs) with keyword arguments made positional where possible.
 
-        That form is only for computing keys. A job keeps the names, because a deploy may move the parameters.
+        That form is only for key functions. A job keeps the names, because a deploy may move the parameters.
 
         Args:
             injected: The number of leading arguments that the broker will add, such as the previous job's result.

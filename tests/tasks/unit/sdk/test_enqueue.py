@@ -126,6 +126,7 @@ def test_task_options_are_encoded_and_can_be_overridden_per_call(app: App, trans
         "priority": 200,
         "backoff": {"kind": "exponential", "cap": 60, "max_age": 3600},
         "unique_for": 11,
+        "arg_names": ["path"],
         "unique_until": "start",
         "limit": {"key": "images.resize", "concurrency": 2, "rate": 100, "per": 60},
         "track": 1,

@@ -60,6 +60,17 @@ def test_uniqueness_does_not_depend_on_how_arguments_are_passed() -> None:
                 purge.enqueue(*args, **kwargs)
 
 
+def test_uniqueness_compares_by_name_after_parameters_move() -> None:
+    app = App()
+    old = deploy(app, before, unique_for=60)
+    with Broker(app):
+        old.enqueue(user=7, dry_run=True)
+        new = deploy(app, lambda user, hard=False, dry_run=False: None, unique_for=60)
+        new.enqueue(user=7, hard=True)
+        with pytest.raises(NotUniqueError):
+            new.enqueue(7, dry_run=True)
+
+
 def test_key_function_gets_named_arguments_by_position() -> None:
     purge = deploy(App(), before, fairness_key=lambda first, *_: f"user-{first}")
     assert purge.build_job((), {"dry_run": True, "user": 7}).custom["fairness_key"] == "user-7"

@@ -54,7 +54,7 @@ class Custom(Struct, omit_defaults=True):
     unique_for: Annotated[int, Meta(ge=1, le=YEAR)] | None = None
     unique_until: Literal["success", "start", "end"] = "success"
     unique_key: Name | None = None
-    unique_order: tuple[str, ...] = ()
+    arg_names: tuple[str, ...] = ()
     backoff: Backoff | None = None
     limit: Limit | None = None
     fairness_key: Annotated[str, Meta(max_length=NAME_MAX)] | None = None
@@ -356,15 +356,16 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"invalid follow-up job in `$.custom.then[{number}]`: {error}") from None
     if custom.unique_for:
-        key = custom.unique_key or _default_unique_key(wire.args, text, custom.unique_order)
+        key = custom.unique_key or _default_unique_key(wire.args, text, custom.arg_names)
         job.unique = unique_key(job.jobtype, job.queue, key)
 
 
-def _default_unique_key(args: Raw, custom: Raw, order: tuple[str, ...]) -> Any:
-    """Return the job's arguments, in which the keyword arguments named in `order` count as positional ones."""
+def _default_unique_key(args: Raw, custom: Raw, names: tuple[str, ...]) -> Any:
+    """Return the job's arguments, in which the positional ones that have `names` count as keyword arguments."""
     positional, kwargs = _ANY_JSON.decode(args), _ANY_JSON.decode(_MEMBERS.decode(custom).get("kwargs", b"{}"))
-    if isinstance(kwargs, dict):
-        positional += [kwargs.pop(name) for name in order if name in kwargs]
+    named = dict(zip(names, positional, strict=False))
+    if isinstance(kwargs, dict) and named.keys().isdisjoint(kwargs):
+        positional, kwargs = positional[len(named) :], named | kwargs
     return {"args": positional, "kwargs": kwargs} if kwargs else positional
 
 
