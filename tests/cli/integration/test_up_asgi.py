@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from tests.support.ports import free_ports
@@ -158,6 +159,8 @@ def test_websockets_are_equal(ours: Site, uvicorn: Site) -> None:
         with connect(f"ws://127.0.0.1:{site.port}/ws", subprotocols=["chat"]) as client:
             client.send(" hello")
             assert client.recv(SECONDS) == "ws hello"
+            with pytest.raises(ConnectionClosed):
+                client.recv(SECONDS)
         assert (client.subprotocol, client.close_code, client.close_reason) == ("chat", 4001, "bye")
 
 
@@ -188,3 +191,20 @@ def test_background_task_finishes_in_the_old_process_after_hup(up: Up, ours: Sit
     (ours.directory / "report.released").touch()
     eventually((ours.directory / "report.done").exists, "the task has finished", 35 + SECONDS)
     ours.wait_for(f"{old}.stopped")
+
+
+@pytest.mark.full
+def test_open_stream_does_not_keep_a_recycled_process_from_being_replaced(tmp_path: Path) -> None:
+    (tmp_path / "main.py").write_text(APPLICATION)
+    options = "--max-requests=5 --graceful-timeout=1 --root-path=/api"
+    up = Up(tmp_path, "--app=main:app", "--workers=1", FASTCORE_REALTIME_WORKERS="1", GUNICORN_CMD_ARGS=options)
+    site = Site(int(up.front.rpartition(":")[2]), tmp_path)
+    try:
+        assert b"/api/openapi.json" in site.request("GET", "/docs")[2]
+        with site.connect() as stream:
+            stream.request("GET", "/events")
+            assert stream.getresponse().readline() == b"data: 1\n"
+            old = site.request("GET", "/pid")
+            eventually(lambda: (new := site.request("GET", "/pid"))[0] == 200 and new != old, "a new process serves")
+    finally:
+        up.stop()

@@ -1,9 +1,11 @@
-"""uvicorn's gunicorn worker, with support for gunicorn's `--reload`."""
+"""uvicorn's gunicorn worker, adapted to reloads behind the gateway."""
 
 import signal
 from typing import Any
 
 from uvicorn_worker import UvicornWorker
+
+OLD_WORKER_SECONDS = 3600  # How long streams and background tasks may continue after HUP.
 
 
 class AsgiWorker(UvicornWorker):  # type: ignore[misc]
@@ -12,8 +14,12 @@ class AsgiWorker(UvicornWorker):  # type: ignore[misc]
     def __init__(self, *args: Any, **kwargs: Any):
         super().__init__(*args, **kwargs)
         self.config.timeout_notify = 0  # uvicorn then calls `callback_notify` every second.
-        if self.cfg.reload:  # The new code starts only after this process has ended, so streams must not keep it.
-            self.config.timeout_graceful_shutdown = self.cfg.graceful_timeout
+        self.config.root_path = self.cfg.root_path
+        # Busy keep-alive connections end with `Connection: close`, instead of closing while a request is in transit.
+        self.config.timeout_lame_duck = 1
+        # In these modes the next process starts only after this one has ended, so a stream must not keep it for long.
+        blocks_successor = self.cfg.reload or self.cfg.max_requests
+        self.config.timeout_graceful_shutdown = self.cfg.graceful_timeout if blocks_successor else OLD_WORKER_SECONDS
 
     async def callback_notify(self) -> None:
         await super().callback_notify()
