@@ -133,7 +133,7 @@ def test_access_log_counts_the_bytes_of_removed_headers(gateway: Gateway) -> Non
         ("headers: {X-Org: other}, auth: key", "routes are chosen before authentication"),
         ("headers: {remote_user: {present: false}}", "routes are chosen before authentication"),
         ("request_headers: {rename: {X-Org: X-Tenant}}, auth: key", 'set: {X-Tenant: "{header.X-Org}"}'),
-        ("rate_limits: [org], auth: sso", "share one counter"),
+        ("rate_limits: [org], auth: sso", "limits that do not use it"),
         ("request_headers: {set: {X-Token: '{header.Authorization}'}}, auth: sso", "replaces Authorization"),
         ("request_query: {set: {org: '{header.X-Org}'}}", "no provider of this route"),
         ("request_headers: {set: {X-Tenant: '{header.X-Org}'}}, auth: sso", "no provider of this route"),

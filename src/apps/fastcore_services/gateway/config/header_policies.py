@@ -52,8 +52,8 @@ def _identity_problem(route: Route, key: Path, header: str, providers: set[str])
         renamed = route.request_headers.rename[header]
         return f'so it cannot be renamed; copy it with `set: {{{renamed}: "{{header.{header}}}"}}`'
     if providers.isdisjoint(route.auth.providers if route.auth else ()):
-        effect = "all clients would share one counter of its rate limit" if key[0] == "rate_limits" else "it is empty"
-        return f"but by no provider of this route, so {effect}"
+        remedy = "; set the route's `rate_limits` to limits that do not use it" if key[0] == "rate_limits" else ""
+        return f"but by no provider of this route, so it is always empty{remedy}"
     return None
 
 
