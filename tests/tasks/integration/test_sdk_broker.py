@@ -257,7 +257,7 @@ def test_sdk_job_is_plain_faktory_job_for_other_languages(app: App, broker: Brok
     @app.task(queue="go")
     def resize(path: str, factor: int = 2) -> None: ...
 
-    handle = resize.enqueue(factor=3, path="a.png")
+    handle = resize.enqueue("a.png", 3)
     app.close()
     with Peer(broker.port, greet=False) as peer:
         challenge = json.loads(peer.greeting.removeprefix("HI "))
