@@ -15,7 +15,7 @@ from fastcore.shm import Region
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.messages import ClientInfo, encode
 from fastcore_services.realtime.engine.base import EngineError
-from fastcore_services.realtime.engine.embedded import EmbeddedEngine, Presence, PresenceCounts, presence_counts
+from fastcore_services.realtime.engine.embedded import EmbeddedEngine, Presence, PresenceCounts
 from fastcore_services.realtime.service import counts_bytes
 from tests.support.waiting import SECONDS
 
@@ -116,16 +116,29 @@ def test_starting_worker_removes_presence_entries_left_by_crashed_workers() -> N
 def test_presence_count_updates_are_deferred_while_another_worker_holds_the_lock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(presence_counts, "LOCK_SECONDS", 0.001)
-    monkeypatch.setattr(presence_counts, "RETRY_SECONDS", 0.001)
+    monkeypatch.setattr("time.sleep", gevent.sleep)  # As in a worker.
     engine = new_engine(Region(1 << 20))
     enter(engine, "x", "ann", "1")
     with stopped_worker(engine._counts._table.become_writer):
-        engine.remove_presence("x", "1")
-        enter(engine, "x", "bob", "2")
+        # Commands run in a callback of the event loop, which must not wait.
+        gevent.get_hub().loop.run_callback(lambda: (engine.remove_presence("x", "1"), enter(engine, "x", "bob", "2")))
+        gevent.idle()
+        assert set(engine.get_presence("x")) == {"2"}
         enter(engine, "x", "bob", "3")
         assert engine.presence_stats("x") == (1, 1)
     with gevent.Timeout(SECONDS):
         while engine.presence_stats("x") != (2, 1):
             gevent.sleep(0.001)
     engine.stop()
+
+
+def test_deferred_presence_count_updates_are_applied_when_the_worker_stops() -> None:
+    region = Region(1 << 20)
+    engine = new_engine(region)
+    enter(engine, "x", "ann", "1")
+    with stopped_worker(engine._counts._table.become_writer):
+        engine.remove_presence("x", "1")
+    engine.stop()
+    successor = new_engine(region)
+    assert successor.presence_stats("x") == (0, 0)
+    successor.stop()

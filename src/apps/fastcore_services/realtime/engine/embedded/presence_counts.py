@@ -9,6 +9,7 @@ concatenated digests:
 Adding or removing a member changes two keys. If a worker dies between the two, its successor recounts the channel.
 """
 
+import contextlib
 import struct
 from collections import deque
 from collections.abc import Iterator
@@ -23,8 +24,9 @@ from fastcore_services.realtime.core.messages import CLIENT_FIELD
 SECTION = "presence-counts"
 CHANNEL_BYTES, USER_BYTES, CLIENT_BYTES = 16, 8, 8
 COUNTS = struct.Struct("II")
-LOCK_SECONDS = 0.1  # Timeout for the table's lock, so that a suspended worker that holds it cannot block the others.
-RETRY_SECONDS = 1.0
+# Changes arrive in callbacks of the event loop, which must not wait. If the table is locked, they are retried later.
+RETRY_SECONDS = 0.002
+CLOSE_SECONDS = 1.0  # How long a stopping worker waits for the lock, to apply its last changes.
 PENDING_MAX = 100_000
 # New clients are refused once the table is this full. The rest is reserved for removals, which also allocate memory.
 FILL_MAX = 0.9
@@ -67,6 +69,9 @@ class PresenceCounts:
         self._submit(_digest(channel.encode(), CHANNEL_BYTES), None)
 
     def close(self) -> None:
+        if self._pending:
+            with contextlib.suppress(TimeoutError):
+                self._apply_pending(CLOSE_SECONDS)
         if self._retry is not None:
             self._retry.kill()
         self._table.close()
@@ -79,10 +84,12 @@ class PresenceCounts:
     def _flush(self) -> None:
         self._retry = None
         try:
-            self._table.become_writer(timeout=LOCK_SECONDS)
+            self._apply_pending(timeout=0)
         except TimeoutError:
             self._retry = gevent.spawn_later(RETRY_SECONDS, self._flush)
-            return
+
+    def _apply_pending(self, timeout: float) -> None:
+        self._table.become_writer(timeout=timeout)
         try:
             while self._pending:
                 key, is_present = self._pending.popleft()
