@@ -205,7 +205,7 @@ class Model:
         self.purged[name] = self.origin.step
 
 
-@pytest.mark.parametrize("steps", [500, pytest.param(4000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("steps", [500, pytest.param(4000, marks=[pytest.mark.full, pytest.mark.timeout(600)])])
 def test_responses_through_the_cache_are_indistinguishable_from_upstream_responses(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], steps: int
 ) -> None:
