@@ -44,12 +44,15 @@ CFLAGS = [
     "-fvisibility=hidden",
     "-pipe",
 ]
-LDFLAGS: list[str] = []
+LDFLAGS = ["-Wl,-z,relro,-z,now"]
 if SANITIZE:
     CFLAGS = [flag for flag in CFLAGS if flag != "-O2"] + ["-O1", f"-fsanitize={SANITIZE}", "-fno-sanitize-recover=all"]
     # greenlet swaps stack contents, so ASan would apply one greenlet's redzones to another. The C tests check stacks.
     CFLAGS.append("--param=asan-stack=0")
     LDFLAGS = [f"-fsanitize={SANITIZE}"]
+else:
+    # A Python that was built from source passes on no hardening flags. Sanitizers cannot see into fortified calls.
+    CFLAGS += ["-fstack-protector-strong", "-fstack-clash-protection", "-U_FORTIFY_SOURCE", "-D_FORTIFY_SOURCE=2"]
 if COVERAGE:
     CFLAGS += ["--coverage", "-DCYTHON_TRACE=1", "-DCYTHON_TRACE_NOGIL=1"]
     LDFLAGS += ["--coverage"]

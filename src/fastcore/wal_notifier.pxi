@@ -76,7 +76,7 @@ cdef class HubNotifier:
         cdef fc_wal_pos reached = FC_WAL_NOTHING
         hub = self.hub()
         if self.core.generation == generation:
-            read(self.watch.event_fd, &count, sizeof(count))
+            _ = read(self.watch.event_fd, &count, sizeof(count))
             reached = fc_wal_durable(self.core.w)
         while self.head is not None:
             waiter = self.head

@@ -246,7 +246,7 @@ cdef class HubNotifier:
         cdef list done = []
         hub = self.hub()
         if self.core.generation == generation:
-            read_fd(self.c.event_fd, &count, sizeof(count))
+            _ = read_fd(self.c.event_fd, &count, sizeof(count))
             c = fc_pool_take(&self.c)
             while c != NULL:
                 job = <Job>(<Work *>c).object
