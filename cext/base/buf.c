@@ -48,6 +48,7 @@ typedef struct slab_class {
 struct fc_bufpool {
     slab_class classes[CLASSES];
     size_t mapped, in_use, bytes_max;
+    fc_budget budget;
 };
 
 static uint32_t slab_blocks(uint32_t size_class) { return SLAB_BYTES / class_bytes[size_class]; }
@@ -67,7 +68,7 @@ fc_bufpool *fc_bufpool_new(size_t bytes_max)
 {
     fc_bufpool *pool = calloc(1, sizeof *pool);
     if (pool)
-        pool->bytes_max = bytes_max;
+        pool->budget.total = pool->bytes_max = bytes_max;
     return pool;
 }
 
@@ -85,6 +86,39 @@ void fc_bufpool_free(fc_bufpool *pool)
 
 size_t fc_bufpool_mapped(const fc_bufpool *pool) { return pool->mapped; }
 size_t fc_bufpool_in_use(const fc_bufpool *pool) { return pool->in_use; }
+
+fc_budget *fc_bufpool_budget(fc_bufpool *pool) { return &pool->budget; }
+
+uint64_t fc_bufpool_optional(const fc_bufpool *pool, fc_account client)
+{
+    uint64_t available = fc_budget_available(&pool->budget, client);
+    uint64_t reserve = pool->budget.held[client] + pool->budget.total / 8;
+    return available > reserve ? available - reserve : 0;
+}
+
+/* The added buffer lets every client make one request at a time, even if others have used up the total. */
+bool fc_bufpool_admits(const fc_bufpool *pool, fc_account client)
+{
+    return fc_budget_available(&pool->budget, client) + FC_BUF_LARGE > pool->budget.held[client] / 2;
+}
+
+size_t fc_bufpool_read_size(const fc_bufpool *pool, fc_account client)
+{
+    if (FC_LIKELY(fc_bufpool_optional(pool, client)))
+        return FC_BUF_LARGE;
+    return fc_bufpool_admits(pool, client) ? FC_BUF_MEDIUM : FC_BUF_SMALL;
+}
+
+fc_buf *fc_buf_charge(fc_buf *buf, fc_account client)
+{
+    if (!buf)
+        return NULL;
+    if (buf->account)
+        fc_budget_release(&buf->pool->budget, buf->account, sizeof *buf + buf->cap);
+    if ((buf->account = client))
+        fc_budget_charge(&buf->pool->budget, client, sizeof *buf + buf->cap);
+    return buf;
+}
 
 bool fc_bufpool_has_spare(const fc_bufpool *pool)
 {
@@ -161,7 +195,6 @@ fc_buf *fc_buf_get(fc_bufpool *pool, size_t n)
         buf = (fc_buf *)((char *)s + (size_t)s->fresh++ * class_bytes[c]);
         buf->pool = pool;
         buf->cap = class_bytes[c] - (uint32_t)sizeof(fc_buf);
-        buf->size_class = c;
     }
     s->in_use++;
     pool->in_use += class_bytes[c];
@@ -179,6 +212,7 @@ void fc_buf_recycle(fc_buf *buf)
     slab *s = slab_of(buf);
     slab_class *k = &pool->classes[s->size_class];
     bool was_full = !s->free && s->fresh == slab_blocks(s->size_class);
+    fc_buf_charge(buf, 0);
     buf->next = s->free;
     s->free = buf;
     POISON(buf);

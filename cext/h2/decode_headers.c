@@ -37,11 +37,13 @@ static int put(fc_h2 *h2, fc_buf **buf, const char *p, size_t n)
         return 0;
     if (!*buf || fc_buf_available(*buf) < n) {
         size_t used = *buf ? (*buf)->used : 0, want = used + n;
+        if (want > FC_BUF_SMALL && !fc_conn_admits(h2->conn))
+            return -ENOMEM;
         if (want > FC_BUF_LARGE) {
             h2->block.too_large = true;
             return 0;
         }
-        fc_buf *grown = fc_buf_get(h2->conn->loop->bufs, want <= FC_BUF_SMALL ? FC_BUF_SMALL : want);
+        fc_buf *grown = h2_alloc(h2, want <= FC_BUF_SMALL ? FC_BUF_SMALL : want);
         if (!grown)
             return -ENOMEM;
         if (*buf) {
@@ -191,7 +193,7 @@ static int deliver_text(fc_h2 *h2, fc_buf **dest, uint32_t from)
     fc_buf *old = *dest;
     if (old) {
         size_t left = old->used - from, both = left + b->buf->used;
-        fc_buf *joined = both <= FC_BUF_LARGE ? fc_buf_get(h2->conn->loop->bufs, both) : NULL;
+        fc_buf *joined = both <= FC_BUF_LARGE ? h2_alloc(h2, both) : NULL;
         if (!joined)
             return -ENOMEM;
         memcpy(joined->data, old->data + from, left);
@@ -211,7 +213,7 @@ static int deliver_text(fc_h2 *h2, fc_buf **dest, uint32_t from)
 static int pad_oversized(fc_h2 *h2)
 {
     h2_block *b = &h2->block;
-    fc_buf *full = fc_buf_get(h2->conn->loop->bufs, FC_BUF_LARGE);
+    fc_buf *full = h2_alloc(h2, FC_BUF_LARGE);
     if (!full)
         return -ENOMEM;
     full->used = full->cap;

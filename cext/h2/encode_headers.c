@@ -152,10 +152,18 @@ int h2_write_head(fc_h2_stream *s)
     return rc;
 }
 
+/* Return how many more bytes s->ready may take. */
+static size_t ready_space(const fc_h2_stream *s)
+{
+    if (s->ready.bytes && !fc_bufpool_optional(s->conn->loop->bufs, s->conn->out.account))
+        return 0;
+    return s->ready.bytes < H2_READY_BYTES ? H2_READY_BYTES - s->ready.bytes : 0;
+}
+
 static int write_length(fc_h2_stream *s)
 {
     fc_outq *q = &s->conn->out;
-    size_t capacity = s->ready.bytes < H2_READY_BYTES ? H2_READY_BYTES - s->ready.bytes : 0;
+    size_t capacity = ready_space(s);
     size_t n = q->bytes < capacity ? q->bytes : capacity;
     if (n > s->out_left)
         n = (size_t)s->out_left;
@@ -200,7 +208,7 @@ int h2_write_trailers(fc_h2_stream *s)
 static int write_chunks(fc_h2_stream *s)
 {
     fc_outq *q = &s->conn->out;
-    while (q->len && s->ready.bytes < H2_READY_BYTES) {
+    while (q->len && ready_space(s)) {
         fc_slice front = fc_outq_front(q), data;
         size_t used;
         if (!front.n)

@@ -100,6 +100,7 @@ struct fc_h2_stream {
     uint64_t out_left;
     fc_chunked out_chunks;
     fc_outq ready;
+    bool awaits_window;   /* See fc_h2_await_window. */
     bool out_eof;         /* All remaining body bytes have been moved to the `ready` queue. */
     bool out_sent;        /* END_STREAM has been sent. */
     fc_buf *out_trailers; /* Trailer text to submit after the body. */
@@ -110,6 +111,12 @@ struct fc_h2_stream {
     uint64_t sent_mark;
     uint64_t progress_ms;
 };
+
+/* Allocate a buffer on behalf of the session's client, if it has one. */
+static inline fc_buf *h2_alloc(fc_h2 *h2, size_t n)
+{
+    return fc_buf_charge(fc_buf_get(h2->conn->loop->bufs, n), h2->conn->out.account);
+}
 
 /* --- session.c */
 void h2_schedule(fc_h2 *h2);

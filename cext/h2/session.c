@@ -137,10 +137,13 @@ static int on_headers(fc_h2 *h2, const nghttp2_frame *frame, fc_h2_stream *s)
         s->in_end = true;
     if (rc == 0 && frame->headers.cat == NGHTTP2_HCAT_REQUEST)
         rc = h2->ops->opened(h2, s);
-    if (rc < 0)
-        nghttp2_submit_rst_stream(h2->session, NGHTTP2_FLAG_NONE, s->id, NGHTTP2_REFUSED_STREAM);
-    else
+    if (rc == 0) {
         h2_stream_event(s, EPOLLIN);
+        return 0;
+    }
+    fc_buf_clear(&s->text); /* The stream lasts until the peer has read the reset. */
+    nghttp2_submit_rst_stream(h2->session, NGHTTP2_FLAG_NONE, s->id,
+                              s->conn ? NGHTTP2_INTERNAL_ERROR : NGHTTP2_REFUSED_STREAM);
     return 0;
 }
 
@@ -167,7 +170,14 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
             charge_control_frame(h2);
         if (!ack && h2->connected > 0)
             notify_waiting_streams(h2, 0);
+        for (s = ack ? NULL : h2->streams; s; s = s->next) /* The initial window size may have grown. */
+            if (s->awaits_window)
+                h2_stream_event(s, EPOLLOUT);
         h2->ops->changed(h2);
+        return 0;
+    case NGHTTP2_WINDOW_UPDATE:
+        if (s && s->awaits_window)
+            h2_stream_event(s, EPOLLOUT);
         return 0;
     case NGHTTP2_GOAWAY:
         h2->draining = true;

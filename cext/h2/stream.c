@@ -128,6 +128,19 @@ static bool is_stream(const fc_conn *c) { return c->transport && c->transport->o
 
 fc_conn *fc_h2_underlying(fc_conn *c) { return is_stream(c) && stream_of(c)->h2 ? stream_of(c)->h2->conn : c; }
 
+bool fc_h2_await_window(fc_conn *c)
+{
+    if (!is_stream(c))
+        return false;
+    fc_h2_stream *s = stream_of(c);
+    s->awaits_window = !s->closed && nghttp2_session_get_stream_remote_window_size(s->h2->session, s->id) <=
+                                         (int64_t)(s->ready.bytes + c->out.bytes);
+    c->over_high |= s->awaits_window;
+    return s->awaits_window;
+}
+
+bool fc_h2_awaits_window(const fc_conn *c) { return is_stream(c) && stream_of(c)->awaits_window; }
+
 bool fc_h2_refused(const fc_conn *c) { return is_stream(c) && stream_of(c)->error == -ECONNREFUSED; }
 
 bool fc_h2_rejected(const fc_conn *c) { return is_stream(c) && stream_of(c)->rejected; }
@@ -199,13 +212,17 @@ void h2_stream_session_lost(fc_h2_stream *s)
 int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
 {
     int rc = 0;
+    fc_account account = s->body.account = s->conn->out.account;
+    /* A window cannot be withdrawn, so only a reset stops the data of a client that has exceeded its whole share. */
+    if (s->body.bytes && !fc_conn_admits(s->conn) && !fc_budget_available(fc_bufpool_budget(buf->pool), account))
+        return -ENOMEM;
     /* This cannot underflow, because nghttp2 rejects data beyond Content-Length. */
     s->in_left -= s->in_chunked ? 0 : n;
     /* Keep a reference to the 64 KB input buffer only for a payload of about 4 KB or more. Copy smaller payloads, so
      * that they do not keep the whole buffer allocated. Also copy for a paused reader, which may hold the data for
      * long. */
-    if (n >= FC_BUF_SMALL && !s->conn->paused)
-        rc = fc_outq_push(&s->body, buf, p, n);
+    if (n >= FC_BUF_SMALL && !s->conn->paused && fc_bufpool_optional(buf->pool, account))
+        rc = fc_outq_push(&s->body, fc_buf_charge(buf, account), p, n);
     else
         rc = h2_copy_packed(&s->body, s->conn->loop->bufs, &s->tail, p, n);
     if (rc == 0)

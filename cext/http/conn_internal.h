@@ -40,6 +40,10 @@ void fc_http_conn_finish(fc_http_conn *c);
 bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms);
 /* Call the server's `stalled` callback, if any, to report a client that timed out without reading its response. */
 void fc_http_conn_stalled(fc_http_conn *c);
+/* Count a connection or request that is refused because `client` has used up its share. */
+void fc_http_server_over_share(fc_http_server *server, fc_addr client);
+/* Charge a connection to its peer. Returns false after rejecting it. */
+bool fc_http_server_admit(fc_http_conn *c);
 void fc_http_conn_close(fc_http_conn *c);
 /* Continue with the next request after a response, or close the connection. */
 void fc_http_conn_after_response(fc_http_conn *c);

@@ -8,6 +8,10 @@
 static int on_opened(fc_h2 *h2, fc_h2_stream *stream)
 {
     fc_http_conn *c = fc_h2_owner(h2);
+    if (!fc_conn_admits(&c->conn)) {
+        fc_http_server_over_share(c->server, c->peer);
+        return -ENOBUFS;
+    }
     c->requests++;
     c->idle_extended = false;
     return fc_http_conn_start_stream(c, stream);

@@ -111,7 +111,7 @@ void fc_http_conn_read_body(fc_http_conn *c)
         }
         bool large = req->head.framing != FC_BODY_LENGTH || req->body_left > FC_BUF_MEDIUM;
         size_t want = c->state == FC_HTTP_TRAILERS ? 1024 : large ? FC_BUF_LARGE : FC_BUF_MEDIUM;
-        if (!fc_http_conn_input_reserve(c, want)) {
+        if (!fc_http_conn_input_reserve(c, fc_conn_read_size(&c->conn, want))) {
             fc_http_conn_fail(c, FC_HTTP_NO_MEMORY);
             return;
         }
@@ -152,7 +152,7 @@ void fc_http_conn_read_tunnel(fc_http_conn *c)
             fc_conn_schedule_read(&c->conn);
             return;
         }
-        if (!fc_http_conn_input_reserve(c, FC_BUF_MEDIUM)) {
+        if (!fc_http_conn_input_reserve(c, fc_conn_read_size(&c->conn, FC_BUF_MEDIUM))) {
             fc_http_conn_fail(c, FC_HTTP_NO_MEMORY);
             return;
         }

@@ -43,8 +43,8 @@ static uint64_t body_deadline(const fc_http_conn *c, uint64_t seen_ms)
     uint64_t at = seen_ms + s->body_timeout_ms;
     if (FC_UNLIKELY(c->req->body_idle_ms) && c->req->body_idle_ms < s->body_timeout_ms)
         at = seen_ms + c->req->body_idle_ms;
-    if (s->body_rate_min) {
-        uint64_t earned = c->body_clock_ms + s->body_timeout_ms + c->req->body_in * 1000 / s->body_rate_min;
+    if (c->req->body_rate_min) {
+        uint64_t earned = c->body_clock_ms + s->body_timeout_ms + c->req->body_in * 1000 / c->req->body_rate_min;
         if (earned < at)
             at = earned;
     }
@@ -53,6 +53,10 @@ static uint64_t body_deadline(const fc_http_conn *c, uint64_t seen_ms)
 
 void fc_http_conn_body_deadline(fc_http_conn *c)
 {
+    /* A fast start earns no time for a trickle later. The clock may wrap around, which body_deadline reverses. */
+    uint64_t earned_ms = c->req->body_rate_min ? c->req->body_in * 1000 / c->req->body_rate_min : 0;
+    if (c->body_clock_ms + earned_ms > now_ms(c))
+        c->body_clock_ms = now_ms(c) - earned_ms;
     c->read_deadline_ms = c->req->no_body_timeout ? 0 : body_deadline(c, now_ms(c));
     arm_deadline(c);
 }
@@ -94,7 +98,7 @@ bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms)
 static void write_deadline(fc_http_conn *c)
 {
     uint64_t written = c->queued - c->conn.out.bytes;
-    if (!c->conn.out.len) {
+    if (!c->conn.out.len && !(c->stream && fc_h2_awaits_window(&c->conn))) {
         c->write_deadline_ms = 0;
     } else if (!c->write_deadline_ms || written != c->write_mark) {
         c->write_mark = written;
@@ -114,7 +118,7 @@ bool fc_http_conn_input_reserve(fc_http_conn *c, size_t want)
         if (fc_buf_available(c->in) >= want)
             return true;
     }
-    fc_buf *fresh = fc_buf_get(c->conn.loop->bufs, have + want);
+    fc_buf *fresh = fc_http_alloc(c, have + want);
     if (!fresh)
         return false;
     if (have)
@@ -141,8 +145,8 @@ fc_http_req *fc_http_conn_req_new(fc_http_conn *c)
 {
     fc_http_server *server = c->server;
     uint32_t fields = server->settings.fields_max;
-    fc_buf *mem = fc_buf_get(c->conn.loop->bufs,
-                             sizeof(fc_http_req) + fields * sizeof(fc_http1_field) + 15 + server->settings.app_bytes);
+    fc_buf *mem =
+        fc_http_alloc(c, sizeof(fc_http_req) + fields * sizeof(fc_http1_field) + 15 + server->settings.app_bytes);
     if (!mem)
         return NULL;
     fc_http_req *req = (fc_http_req *)(void *)mem->data;
@@ -195,6 +199,7 @@ static void on_closed(fc_conn *conn)
     else
         server->stats.open--;
     server->stats.orphans -= c->orphan;
+    fc_budget_release(&server->connections, c->peer_account, c->peer_account && !c->stream);
     bool stream = c->stream;
     free(c);
     fc_http_server_conn_closed(server, stream);
@@ -287,6 +292,7 @@ static void await_request(fc_http_conn *c)
 {
     const fc_http_settings *s = &c->server->settings;
     c->state = FC_HTTP_HEAD;
+    c->conn.out.account = c->peer_account;
     c->last_len = 0;
     c->idle_extended = false;
     fc_http_conn_idle(c, input_len(c) == 0);
@@ -513,6 +519,8 @@ static void register_conn(fc_http_conn *c, fc_http_server *server, const fc_addr
 void fc_http_conn_begin(fc_http_conn *c)
 {
     fc_securer *securer = c->listener->securer;
+    if (!fc_http_server_admit(c))
+        return;
     await_request(c);
     if (securer && securer->secure(securer, &c->conn, NULL, 0) < 0)
         fc_http_conn_close(c);
@@ -547,6 +555,8 @@ fc_http_conn *fc_http_conn_new_stream(const fc_http_conn *session)
         return NULL;
     fc_conn_open_over(&c->conn, server->loop, NULL, false, &conn_ops);
     register_conn(c, server, &session->peer);
+    c->peer_account = session->peer_account;
+    c->conn.out.account = session->conn.out.account;
     c->secure = session->secure;
     c->unknown_source = session->unknown_source;
     c->listener = session->listener;

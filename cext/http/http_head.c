@@ -3,6 +3,24 @@
 
 #include "conn_internal.h"
 
+static const char OVER_SHARE[] = "this client's requests in progress have used up its share of the server's memory";
+
+/* Select the account of the request's client, and return whether its share allows another request. */
+static bool admit_request(fc_http_conn *c)
+{
+    fc_http_req *req = c->req;
+    fc_addr client = c->server->client_of ? c->server->client_of(req) : c->peer;
+    if (memcmp(client.ip, c->peer.ip, sizeof client.ip) != 0) {
+        c->conn.out.account = fc_account_of(&c->server->account_key, client);
+        fc_buf_charge(req->mem, req->mem->account ? c->conn.out.account : 0);
+        fc_buf_charge(req->head_buf, req->head_buf->account ? c->conn.out.account : 0);
+    }
+    if (FC_LIKELY(fc_conn_admits(&c->conn)))
+        return true;
+    fc_http_server_over_share(c->server, client);
+    return false;
+}
+
 static void begin_request(fc_http_conn *c, int head_len)
 {
     fc_http_req *req = c->req;
@@ -37,6 +55,11 @@ static void begin_request(fc_http_conn *c, int head_len)
         server->ops->refuse(req, 413, "the request body is larger than this server accepts");
         return;
     }
+    if (!admit_request(c)) {
+        c->close_after = true;
+        server->ops->refuse(req, 503, OVER_SHARE);
+        return;
+    }
     server->ops->request(req);
     if (c->req == req && req->body_done && !req->ended)
         server->ops->body_end(req, NULL, NULL);
@@ -53,13 +76,24 @@ static void refuse(fc_http_conn *c, int status, const char *reason)
     c->server->ops->refuse(c->req, status, reason);
 }
 
+static void refuse_partial(fc_http_conn *c, int status, const char *reason)
+{
+    fc_http_req *req = c->req;
+    fc_http1_head *head = &req->head;
+    /* Clear the partly parsed request headers, so that the application does not see incomplete values. */
+    *head = (fc_http1_head){.fields = head->fields, .fields_max = head->fields_max};
+    req->head_buf = fc_buf_ref(c->in);
+    req->base = c->in->data + c->pos;
+    refuse(c, status, reason);
+}
+
 /* Replace the head of `len` bytes with a copy whose target is percent-encoded, because software disagrees about raw
  * bytes: some reads 0xA0 as white space, 0x85 as the end of a log line, or a backslash as a slash. Returns false after
  * setting req->head.error. */
 static bool escape_target(fc_http_req *req, size_t len)
 {
     size_t size = len + 2 * (size_t)req->head.target.len;
-    fc_buf *copy = fc_buf_get(req->server->loop->bufs, size < FC_BUF_LARGE ? size : FC_BUF_LARGE);
+    fc_buf *copy = fc_http_alloc(req->conn, size < FC_BUF_LARGE ? size : FC_BUF_LARGE);
     if (copy) {
         fc_text out = fc_text_at(copy->data, copy->cap);
         fc_http1_escape_target(req->base, len, &req->head, req->server->settings.parse.flags, &out);
@@ -133,6 +167,11 @@ void fc_http_conn_read_heads(fc_http_conn *c)
                           : have < FC_BUF_MEDIUM / 2 ? FC_BUF_MEDIUM - have
                                                      : FC_BUF_LARGE - have;
         bool fits = have && c->in->refs == 1 && fc_buf_available(c->in) > 0;
+        if (!fits && c->req && !fc_conn_admits(&c->conn)) {
+            fc_http_server_over_share(c->server, c->peer);
+            refuse_partial(c, 503, OVER_SHARE);
+            break;
+        }
         if (!fits && !fc_http_conn_input_reserve(c, capacity)) {
             fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
             break;
@@ -151,13 +190,4 @@ void fc_http_conn_read_heads(fc_http_conn *c)
     c->processing = false;
 }
 
-void fc_http_conn_head_timeout(fc_http_conn *c)
-{
-    fc_http_req *req = c->req;
-    fc_http1_head *head = &req->head;
-    /* Clear the partly parsed request headers, so that the application does not see incomplete values. */
-    *head = (fc_http1_head){.fields = head->fields, .fields_max = head->fields_max};
-    req->head_buf = fc_buf_ref(c->in);
-    req->base = c->in->data + c->pos;
-    refuse(c, 408, "timed out waiting for the request headers");
-}
+void fc_http_conn_head_timeout(fc_http_conn *c) { refuse_partial(c, 408, "timed out waiting for the request headers"); }

@@ -109,6 +109,17 @@ void fc_http_flush(fc_http_req *req)
 
 bool fc_http_full(const fc_http_req *req) { return fc_conn_full(&req->conn->conn); }
 
+bool fc_http_blocked(fc_http_req *req)
+{
+    fc_http_conn *c = req->conn;
+    if (c->stream || fc_http_full(req))
+        fc_http_flush(req);
+    if (!c->stream || !fc_h2_await_window(&c->conn))
+        return fc_http_full(req);
+    fc_http_flush(req); /* Starts the write timeout. */
+    return true;
+}
+
 void fc_http_end(fc_http_req *req, bool keep)
 {
     fc_http_conn *c = req->conn;

@@ -1,7 +1,9 @@
 /* The HTTP server's listeners and shutdown. The code that serves each accepted connection is in http_conn.c. */
 #include <errno.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
+#include <sys/random.h>
 
 #include "conn_internal.h"
 #include "fc/net/accept.h"
@@ -15,6 +17,10 @@
 /* While the admin server has fewer connections than this, it may use spare file descriptors beyond those reserved for
  * it. The limit bounds its memory use and the time taken to search its connections for one to evict. */
 #define BORROW_MAX 4096
+/* What a connection can make nghttp2 and OpenSSL allocate. Ordinary ones need much less and are not charged for it, but
+ * one address gets no more connections than would fit in the memory total. */
+#define SESSION_BYTES (48u << 10)
+#define HANDSHAKE_BYTES (128u << 10)
 
 static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\n"
                                 "Content-Type: text/plain\r\nContent-Length: 21\r\n\r\ntoo many connections\n";
@@ -54,6 +60,8 @@ void fc_http_server_init(fc_http_server *server, fc_loop *loop, const fc_http_op
                          const fc_http_settings *settings)
 {
     *server = (fc_http_server){.loop = loop, .ops = ops, .app = app, .settings = *settings};
+    server->connections.total = settings->connections_max;
+    (void)!getrandom(&server->account_key, sizeof server->account_key, 0);
     /* Keep the header size limit below the largest buffer size, so that the parser rejects oversized headers before the
      * buffer is full. */
     if (server->settings.parse.head_bytes_max > FC_BUF_LARGE - 1)
@@ -126,6 +134,43 @@ static bool admit_admin(fc_http_server *server, bool *borrowed)
     return evict_one(server, true);
 }
 
+void fc_http_server_over_share(fc_http_server *server, fc_addr client)
+{
+    server->stats.over_share++;
+    fc_addr_text(&client, server->over_share_client);
+}
+
+/* Return whether a peer may stand for many clients. A local one is often a sidecar or a load balancer that passes TCP
+ * through, which must not be trusted, because clients write its headers. */
+static bool is_intermediary(fc_http_server *server, const fc_addr *peer)
+{
+    static const char *const local[] = {"127.0.0.1",      "10.0.0.0/8", "172.16.0.0/12",
+                                        "192.168.0.0/16", "::1",        "fc00::/7"};
+    fc_net net;
+    for (size_t i = 0; i < FC_ARRAY_LEN(local); i++)
+        if (fc_net_parse(local[i], strlen(local[i]), &net) && fc_net_has(&net, peer))
+            return true;
+    return server->trusts(server, peer);
+}
+
+bool fc_http_server_admit(fc_http_conn *c)
+{
+    fc_http_server *server = c->server;
+    fc_account account = fc_account_of(&server->account_key, c->peer);
+    uint64_t memory = server->connections.held[account] * (c->listener->securer ? HANDSHAKE_BYTES : SESSION_BYTES);
+    bool over =
+        !fc_budget_available(&server->connections, account) || memory >= fc_bufpool_budget(server->loop->bufs)->total;
+    if (over && server->trusts && !is_intermediary(server, &c->peer)) {
+        fc_transport *none;
+        fc_http_server_over_share(server, c->peer);
+        fc_http_conn_idle(c, false);
+        fc_reject(server->loop, fc_conn_release(&c->conn, &none), c->listener->securer ? NULL : REJECTION);
+        return false;
+    }
+    fc_budget_charge(&server->connections, c->peer_account = account, 1);
+    return true;
+}
+
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
     (void)events;
@@ -133,6 +178,8 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     fc_http_server *server = l->server;
     const char *rejection = l->settings->securer ? NULL : REJECTION;
     uint32_t clients_max = server->proxies ? fc_fd_clients_max(true) : UINT32_MAX;
+    server->connections.total =
+        clients_max < server->settings.connections_max ? clients_max : server->settings.connections_max;
     uint64_t started_ns = loop->now_ns;
     /* An admin listener accepts only one connection per event. New connections evict idle ones, so a burst could
      * otherwise evict a health check before its request is read. */

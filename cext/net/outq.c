@@ -20,6 +20,7 @@ void fc_outq_init(fc_outq *q)
     q->cap = 1;
     q->head = q->len = 0;
     q->bytes = 0;
+    q->account = 0;
 }
 
 static fc_seg *seg_at(fc_outq *q, uint32_t i) { return &q->segs[(q->head + i) & (q->cap - 1)]; }
@@ -38,7 +39,7 @@ static void pop(fc_outq *q)
     q->head = (q->head + 1) & (q->cap - 1);
     if (--q->len == 0 && q->segs != q->local) {
         free(q->segs);
-        fc_outq_init(q);
+        *q = (fc_outq){.segs = q->local, .cap = 1, .account = q->account};
     }
 }
 
@@ -82,6 +83,8 @@ int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n)
     fc_seg *s = append(q);
     if (!s)
         return -ENOMEM;
+    if (q->account && buf && !buf->account && buf->cap == FC_BUF_SMALL)
+        fc_buf_charge(buf, q->account);
     *s = (fc_seg){.buf = buf ? fc_buf_ref(buf) : NULL, .p = p, .n = n, .fd = -1};
     q->bytes += n;
     return 0;
@@ -90,7 +93,7 @@ int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n)
 int fc_outq_push_copy(fc_outq *q, fc_bufpool *pool, const char *p, size_t n)
 {
     while (n) {
-        fc_buf *buf = fc_buf_get(pool, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
+        fc_buf *buf = fc_buf_charge(fc_buf_get(pool, n < FC_BUF_LARGE ? n : FC_BUF_LARGE), q->account);
         if (!buf)
             return -ENOMEM;
         size_t part = n < buf->cap ? n : buf->cap;

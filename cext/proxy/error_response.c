@@ -32,7 +32,6 @@ static const struct {
     [PROBLEM_OVERLOADED] = {503, "overloaded", "Service Unavailable", "overload"},
     [PROBLEM_SHED] = {503, "overloaded", "Service Unavailable", "shed"},
     [PROBLEM_SPOOL] = {503, "buffering-failed", "Service Unavailable", "spool"},
-    [PROBLEM_RESPONSE_DISCARDED] = {502, "response-discarded", "Bad Gateway", "spool"},
     [PROBLEM_CONNECT_TIMEOUT] = {504, "connect-timeout", "Gateway Timeout", "connect_timeout"},
     [PROBLEM_SEND_TIMEOUT] = {504, "response-timeout", "Gateway Timeout", "send_timeout"},
     [PROBLEM_FIRST_BYTE_TIMEOUT] = {504, "response-timeout", "Gateway Timeout", "first_byte_timeout"},
@@ -110,7 +109,7 @@ static void finish(fc_exchange *ex, fc_buf *buf, const fc_text *out)
 
 fc_buf *proxy_alloc_response(fc_exchange *ex, size_t n)
 {
-    fc_buf *buf = fc_buf_get(ex->req->server->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
+    fc_buf *buf = exchange_alloc(ex, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
     if (!buf) { /* There is no memory for an error response either. */
         exchange_finish(ex);
         fc_http_abort(ex->req);

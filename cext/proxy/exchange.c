@@ -303,7 +303,10 @@ static void on_refuse(fc_http_req *req, int status, const char *reason)
 {
     fc_exchange *ex = begin(req);
     count(proxy_of(req), FC_CELL_REFUSED, 1);
-    proxy_send_error(ex, proxy_problem_for_status(status), reason, NULL);
+    if (status == 503)
+        proxy_send_error(ex, PROBLEM_OVERLOADED, reason, "Retry-After: 1\r\n");
+    else
+        proxy_send_error(ex, proxy_problem_for_status(status), reason, NULL);
 }
 
 /* Respond with 405 and an Allow header that lists the methods of the matching routes. */
@@ -446,9 +449,8 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
 {
     if (ex->head_out)
         return true;
-    if (ex->route->coding && ex->route->coding->decompress_requests)
-        exchange_select_request_decoding(ex);
-    int status = exchange_build_request(ex, match);
+    bool decompresses = ex->route->coding && ex->route->coding->decompress_requests;
+    int status = decompresses && !exchange_select_request_decoding(ex) ? 503 : exchange_build_request(ex, match);
     if (status == 503) {
         proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return false;
@@ -494,6 +496,8 @@ static bool overrides_with_write(const fc_http_req *req)
 void exchange_send_upstream(fc_exchange *ex)
 {
     if (cancel_if_client_left(ex) || (FC_UNLIKELY(ex->grpc) && exchange_probe_grpc(ex)))
+        return;
+    if (exchange_is_unsafe(ex->req) && exchange_refuse_unread(ex))
         return;
     if (!ex->request_done && ex->route->buffer_requests && !exchange_is_duplex(ex) && exchange_buffer_request(ex))
         return;

@@ -117,6 +117,16 @@ static inline fc_exchange *exchange_of(fc_http_req *req) { return (fc_exchange *
 static inline fc_exchange *exchange_of_lease(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
 static inline fc_proxy *proxy_of(const fc_http_req *req) { return (fc_proxy *)req->server->app; }
 
+static inline fc_buf *exchange_alloc(const fc_exchange *ex, size_t n) { return fc_http_alloc(ex->req->conn, n); }
+static inline fc_budget *exchange_memory(const fc_exchange *ex)
+{
+    return fc_bufpool_budget(ex->req->server->loop->bufs);
+}
+static inline uint64_t exchange_optional_memory(const fc_exchange *ex)
+{
+    return fc_bufpool_optional(ex->req->server->loop->bufs, fc_http_account(ex->req));
+}
+
 static inline void count(fc_proxy *proxy, fc_proxy_cell cell, uint64_t n)
 {
     if (proxy->metrics.row)
@@ -255,7 +265,6 @@ enum problem {
     PROBLEM_OVERLOADED,
     PROBLEM_SHED,
     PROBLEM_SPOOL,
-    PROBLEM_RESPONSE_DISCARDED,
     PROBLEM_CONNECT_TIMEOUT,
     PROBLEM_SEND_TIMEOUT,
     PROBLEM_FIRST_BYTE_TIMEOUT,
@@ -394,8 +403,9 @@ void exchange_hook_request(fc_exchange *ex);
 /* Start the route's response hook, which continues with exchange_after_response_hook. Returns true if the caller must
  * pass the body to exchange_hook_body, or false if the exchange is suspended or has ended. */
 bool exchange_hook_reply(fc_exchange *ex, const char *head, size_t n);
-/* Buffer body bytes for the hook. Returns false if they exceed its limit. REQUIRES ex->hook_buffering. */
-bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n);
+/* Buffer body bytes for the hook. Returns 0, -E2BIG at its limit, or -ENOMEM at the client's share of memory. REQUIRES
+ * ex->hook_buffering. */
+int exchange_hook_body(fc_exchange *ex, const char *p, size_t n);
 void exchange_hook_body_end(fc_exchange *ex);
 /* Cancel the hook call. REQUIRES ex->hook. */
 void exchange_hook_cancel(fc_exchange *ex);
@@ -580,6 +590,8 @@ void exchange_fail_body(fc_exchange *ex, int rc);
 bool exchange_seal_body(fc_exchange *ex);
 /* Send as much of the complete body as the upstream connection accepts, if there is one. */
 void exchange_send_buffered_body(fc_exchange *ex);
+/* Respond with 503 and return true if the client's unread responses have nearly used up its share of the spool. */
+bool exchange_refuse_unread(fc_exchange *ex);
 /* Decide from the upstream's response head whether the body may be spooled. Returns false after ending the exchange
  * with an error. */
 bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head);

@@ -110,6 +110,7 @@ void exchange_on_ready(fc_lease *lease)
         exchange_fail(ex, PROBLEM_OVERLOADED, "the request headers do not fit in the forwarding buffer", NULL);
         return;
     }
+    c->conn.out.account = fc_http_account(req);
     if (ex->body_buffered) {
         ex->request_done = false;
         spool_rewind(ex->body);
@@ -255,7 +256,10 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
 {
     fc_exchange *ex = exchange_of(req);
     if (ex->hook_buffering && !ex->hook->response) {
-        if (!exchange_hook_body(ex, p, n))
+        int rc = exchange_hook_body(ex, p, n);
+        if (rc == -ENOMEM)
+            exchange_fail_no_buffers(ex);
+        else if (rc < 0)
             proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE,
                              "the request body exceeds the size limit of the route's request hook", NULL);
         return;

@@ -454,7 +454,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
         capacity += exchange_edits_size(ex, route->request_edits);
     if (route->query_edits)
         capacity += exchange_edits_size(ex, route->query_edits);
-    ex->head_out = fc_buf_get(req->conn->conn.loop->bufs, capacity < FC_BUF_LARGE ? capacity : FC_BUF_LARGE);
+    ex->head_out = exchange_alloc(ex, capacity < FC_BUF_LARGE ? capacity : FC_BUF_LARGE);
     if (!ex->head_out)
         return 503;
     fc_text out = fc_text_at(ex->head_out->data, ex->head_out->cap);

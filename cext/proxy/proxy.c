@@ -40,6 +40,7 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     fc_http_server_init(&proxy->server, loop, &exchange_http_ops, proxy, &proxy->settings.http);
     proxy->server.stalled = on_stalled;
     proxy->server.trusts = trusts;
+    proxy->server.client_of = exchange_client;
     proxy->server.proxies = true;
     return 0;
 }

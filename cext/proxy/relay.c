@@ -42,7 +42,7 @@ void exchange_complete(fc_exchange *ex)
 static int send_reply(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 {
     if (ex->hook_buffering)
-        return exchange_hook_body(ex, p, n) ? 0 : -E2BIG;
+        return exchange_hook_body(ex, p, n);
     if (ex->cache && exchange_cache_storing(ex))
         exchange_cache_store(ex, p, n);
     if (ex->encoder)
@@ -215,6 +215,8 @@ static bool relay(fc_exchange *ex)
         exchange_abort(ex);
     else if (result == RELAY_BAD)
         invalid_reply(ex, "the upstream's response body is malformed");
+    else if (!fc_conn_admits(&ex->req->conn->conn))
+        exchange_fail_no_buffers(ex);
     else /* The remaining cause is that the body outgrew the buffer in which it was collected for a response hook. */
         proxy_send_error(ex, PROBLEM_HOOK, "the response body exceeds the size limit of the route's response hook",
                          NULL);
@@ -231,7 +233,7 @@ static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head 
     if (req->head.minor == 0)
         return true; /* HTTP/1.0 clients must not receive 1xx responses (RFC 9110 15.2). */
     size_t capacity = head_len + 2 * head->fields_len + 512 + exchange_route_headers_size(ex);
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, capacity);
+    fc_buf *buf = exchange_alloc(ex, capacity);
     if (!buf) {
         exchange_fail_no_buffers(ex);
         return false;
@@ -310,7 +312,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     size_t capacity = head_len + 2 * head->fields_len + 512 + inline_len +
                       (ex->limit_state ? exchange_limit_headers_size(ex) : 0) + exchange_route_headers_size(ex) +
                       (ex->cache ? exchange_cache_headers_size(ex) : 0);
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, capacity);
+    fc_buf *buf = exchange_alloc(ex, capacity);
     if (!buf) {
         exchange_fail_no_buffers(ex);
         return false;
@@ -454,14 +456,16 @@ static bool reserve_input(fc_exchange *ex)
 {
     size_t left = ex->in ? ex->in->used - ex->pos : 0;
     bool large = ex->state != EX_AWAIT && (ex->reply_framing != FC_BODY_LENGTH || ex->reply_left > FC_BUF_MEDIUM);
+    size_t want = fc_conn_read_size(&ex->req->conn->conn, large ? FC_BUF_LARGE : FC_BUF_MEDIUM);
     if (ex->in && ex->in->refs == 1) {
         if (left == 0)
             ex->in->used = ex->pos = CHUNK_PADDING;
-        if (fc_buf_available(ex->in) > CHUNK_PADDING && (!large || ex->in->cap > FC_BUF_MEDIUM))
+        if (fc_buf_available(ex->in) > CHUNK_PADDING && ex->in->cap >= want)
             return true;
     }
-    size_t want = large || left > FC_BUF_MEDIUM / 2 ? FC_BUF_LARGE : FC_BUF_MEDIUM;
-    fc_buf *fresh = left + 3 * CHUNK_PADDING < want ? fc_buf_get(exchange_loop(ex)->bufs, want) : NULL;
+    if (left > want / 2)
+        want = FC_BUF_LARGE;
+    fc_buf *fresh = left + 3 * CHUNK_PADDING < want ? exchange_alloc(ex, want) : NULL;
     if (!fresh)
         return false;
     if (left)

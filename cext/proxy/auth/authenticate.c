@@ -267,7 +267,7 @@ static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
     fc_exchange *ex = FC_CONTAINER_OF(wait, fc_exchange, wait);
     ex->state = EX_ROUTE;
     fc_buf_clear(&ex->identity);
-    if (!(ex->identity = fc_buf_get(exchange_loop(ex)->bufs, fc_auth_result_size(result)))) {
+    if (!(ex->identity = exchange_alloc(ex, fc_auth_result_size(result)))) {
         proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return;
     }

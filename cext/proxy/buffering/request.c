@@ -4,6 +4,9 @@
 #include "proxy/exchange.h"
 #include "proxy/transform/content_coding.h"
 
+/* Bytes per second. A slower upload would hold its storage almost for free. */
+#define UPLOAD_RATE_MIN 256
+
 void exchange_fail_body(fc_exchange *ex, int rc)
 {
     if (rc == -ENOMEM)
@@ -26,21 +29,24 @@ static void on_wake(void *owner)
 
 bool exchange_open_body(fc_exchange *ex, spool_kind kind)
 {
-    return (ex->body = spool_open(proxy_of(ex->req), kind, on_wake, ex)) != NULL;
+    return (ex->body = spool_open(proxy_of(ex->req), fc_http_account(ex->req), kind, on_wake, ex)) != NULL;
 }
 
 bool exchange_buffer_request(fc_exchange *ex)
 {
-    bool may_need_file = ex->request_chunked || ex->req->head.content_length > SPOOL_RESERVED_BYTES;
+    uint64_t length = ex->request_chunked ? 0 : ex->req->head.content_length;
     /* A chunked body is not streamed even without a directory, because some upstreams would treat it as empty. */
-    if (may_need_file && !ex->request_chunked && !*proxy_of(ex->req)->spool.directory)
+    if (length > FC_BUF_MEDIUM && !*proxy_of(ex->req)->spool.directory)
         return false;
     if (!exchange_open_body(ex, SPOOL_REQUEST)) {
         exchange_fail_no_buffers(ex);
         return true;
     }
-    if (may_need_file)
-        spool_set_client(ex->body, exchange_client(ex->req));
+    if (length > SPOOL_MEMORY_BYTES && !spool_reserve(ex->body, length)) {
+        exchange_fail_body(ex, -ENOSPC);
+        return true;
+    }
+    ex->req->body_rate_min = UPLOAD_RATE_MIN;
     ex->state = EX_BUFFER;
     fc_http_resume(ex->req);
     fc_http_send_continue(ex->req);

@@ -5,14 +5,15 @@
 #include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 
-/* Return whether the response could block its upstream, because the same client has nearly filled the storage. */
-static bool exceeds_client_share(const fc_exchange *ex, const fc_http1_head *head)
+/* A response that does not fit in the spool blocks its upstream, and with it other clients. */
+bool exchange_refuse_unread(fc_exchange *ex)
 {
-    const fc_proxy *proxy = proxy_of(ex->req);
-    return proxy->spool.responses.files && ex->buffers_response && !ex->background &&
-           (head->framing != FC_BODY_LENGTH || head->content_length > proxy->spool.memory_bytes) &&
-           spool_overused_by(proxy, exchange_client(ex->req),
-                             head->framing == FC_BODY_LENGTH ? head->content_length : 0, exchange_is_unsafe(ex->req));
+    if (!spool_overused_by(proxy_of(ex->req), fc_http_account(ex->req)))
+        return false;
+    if (ex->lease.conn)
+        fc_lease_release(&ex->lease, false, 0, false);
+    proxy_send_error(ex, PROBLEM_SPOOL, "this client has too many unread responses", "Retry-After: 1\r\n");
+    return true;
 }
 
 bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1_head *head)
@@ -22,13 +23,10 @@ bool exchange_select_buffering(fc_exchange *ex, const char *base, const fc_http1
         if (fc_slice_is_nocase(fc_slice_at(base, f->name), "X-Accel-Buffering") &&
             fc_slice_is_nocase(fc_slice_at(base, f->value), "no"))
             ex->buffers_response = false;
-    if (!exceeds_client_share(ex, head))
-        return true;
-    fc_lease_release(&ex->lease, false, 0, false);
-    /* A 503 would invite the client to repeat a write that the upstream has executed. */
-    proxy_send_error(ex, exchange_is_unsafe(ex->req) ? PROBLEM_RESPONSE_DISCARDED : PROBLEM_SPOOL,
-                     "the upstream has handled the request, but this client has too many unread responses", NULL);
-    return false;
+    bool small = head->framing == FC_BODY_LENGTH && head->content_length <= SPOOL_MEMORY_BYTES;
+    /* A write was checked before it was forwarded, because a 503 invites the client to repeat it. */
+    return small || !ex->buffers_response || ex->background || exchange_is_unsafe(ex->req) ||
+           !exchange_refuse_unread(ex);
 }
 
 static void on_wake(void *owner) { exchange_drained(owner); }
@@ -50,8 +48,8 @@ bool exchange_response_blocked(fc_exchange *ex)
         return false;
     if (!ex->buffers_response || ex->state != EX_RELAY)
         return true;
-    if (!ex->backlog && (ex->backlog = spool_open(proxy_of(ex->req), SPOOL_RESPONSE, on_wake, ex)))
-        spool_set_client(ex->backlog, exchange_client(ex->req));
+    if (!ex->backlog)
+        ex->backlog = spool_open(proxy_of(ex->req), fc_http_account(ex->req), SPOOL_RESPONSE, on_wake, ex);
     return !ex->backlog;
 }
 

@@ -17,20 +17,10 @@
 #define READERS 2
 /* Holes end on a multiple of this size, because file systems free only whole blocks. */
 #define HOLE_ALIGNMENT 65536u
-/* Thresholds for spool_overused_by, which keeps storage free so that responses that have already begun can finish.
- * A client's next response is rejected in any of these cases:
- *  - The client holds at least FEW_FILES files and more disk space than is still available, and RESERVED_RESPONSES
- *    responses of the new length would not fit.
- *  - The client holds at least FEW_FILES files, the new length is unknown, and RESERVED_FILES more files of the
- *    client's average size would not fit. This reserve is smaller, because the response may be a small page.
- *  - The client holds at least MANY_FILES files, and over RESERVE_RATIO times the available disk space or descriptors.
- * For a response to a write, the first two checks halve the reserve, and the last uses RESERVE_WRITE_RATIO. */
-#define FEW_FILES 4u
-#define MANY_FILES 16u
-#define RESERVED_RESPONSES 8u
-#define RESERVED_FILES 3u
-#define RESERVE_RATIO 4u
-#define RESERVE_WRITE_RATIO 19u
+/* The free space that the spool leaves to other programs. If it could use less than twice this, it leaves half. */
+#define FLOOR_BYTES (1ull << 30)
+/* A browser downloads fewer files than this at a time. */
+#define MANY_UNREAD 8u
 
 typedef struct spool spool;
 
@@ -45,17 +35,16 @@ struct spool_reader {
 
 struct spool {
     fc_proxy *proxy;
-    fc_spool_account *account;
-    fc_spool_account *downloads; /* The client's part of `account`. NULL unless this is a response. */
     spool_kind kind;
     spool_reader readers[READERS];
     uint32_t refs;
     /* The file holds the body from file_start to memory_start, and `memory` holds the rest. */
     uint64_t file_start, memory_start;
     fc_outq memory;
-    fc_buf *tail;        /* The buffer into which short pieces are copied. */
-    uint64_t disk_bytes; /* This spool's part of the total disk usage. */
-    uint64_t hole_bytes; /* Length of the start of the file that has been returned to the file system. */
+    fc_buf *tail;               /* The buffer into which short pieces are copied. */
+    uint64_t disk_bytes;        /* This spool's part of the total disk usage. */
+    uint64_t reserved, charged; /* The declared length of an upload, and the disk space charged to the client. */
+    uint64_t hole_bytes;        /* Length of the start of the file that has been returned to the file system. */
     bool has_file, busy, full, exhausted, failure_counted;
     bool reclaims; /* Disk space has run out once, so the file is freed as it is read. */
     int read_error;
@@ -63,8 +52,6 @@ struct spool {
     int fd;
     proxy_file_op op;
     uint64_t offset, hole_end;
-    uint64_t account_bytes; /* The account's disk usage before this write. */
-    uint64_t file_system_free;
     size_t size;
     ssize_t result; /* A byte count or -errno. */
     fc_buf *block;
@@ -77,9 +64,6 @@ static void advance(spool *s);
 static spool *spool_of(proxy_file_op *op) { return FC_CONTAINER_OF(op, spool, op); }
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 static const fc_seg *segment(const fc_outq *q, uint32_t i) { return &q->segs[(q->head + i) & (q->cap - 1)]; }
-
-/* Return how much of a resource an account may add to what it has `held`, under invariant 4. */
-static uint64_t allowance(uint64_t available, uint64_t held) { return (available - smaller(available, held)) / 2; }
 
 /* --- on a thread -------------------------------------------------------------------------------------------------- */
 
@@ -95,22 +79,12 @@ static int create_file(const char *directory)
     return fd;
 }
 
-/* The file system may be smaller than total_disk_bytes. One without a size limit reports no blocks. */
-static bool file_system_has_space(spool *s)
-{
-    struct statvfs fs;
-    s->file_system_free = fstatvfs(s->fd, &fs) == 0 && fs.f_blocks ? (uint64_t)fs.f_bavail * fs.f_frsize : UINT64_MAX;
-    return allowance(s->file_system_free, s->account_bytes) >= s->size;
-}
-
 static void run_write(proxy_file_op *op)
 {
     spool *s = spool_of(op);
     if (s->fd < 0)
         s->fd = create_file(s->proxy->spool.directory);
-    if (s->fd >= 0 && !file_system_has_space(s))
-        s->result = -ENOSPC;
-    else if (s->fd < 0 || (s->result = pwritev(s->fd, s->iov, s->iov_len, (off_t)s->offset)) < 0)
+    if (s->fd < 0 || (s->result = pwritev(s->fd, s->iov, s->iov_len, (off_t)s->offset)) < 0)
         s->result = -errno;
 }
 
@@ -139,35 +113,33 @@ static void release_memory(spool *s, size_t n)
 {
     fc_outq_consume(&s->memory, n);
     s->memory_start += n;
-    s->proxy->spool.stats.memory_bytes -= n;
     if (!s->memory.bytes)
         fc_buf_clear(&s->tail);
 }
 
-static void release_disk(spool *s, uint64_t n)
+/* Record the size of the file. The client is charged for at least its reservation. */
+static void set_disk_bytes(spool *s, uint64_t n)
 {
-    s->disk_bytes -= n;
-    s->account->disk_bytes -= n;
-    if (s->downloads)
-        s->downloads->disk_bytes -= n;
-    s->proxy->spool.stats.disk_bytes -= n;
+    fc_spool_storage *storage = &s->proxy->spool;
+    fc_budget_release(&storage->disk, s->memory.account, s->charged);
+    fc_budget_charge(&storage->disk, s->memory.account, s->charged = n > s->reserved ? n : s->reserved);
+    storage->disk_bytes += n - s->disk_bytes;
+    s->disk_bytes = n;
 }
 
 static void release_file(spool *s)
 {
-    release_disk(s, s->disk_bytes);
-    s->account->files--;
-    if (s->downloads)
-        s->downloads->files--;
-    s->proxy->spool.stats.files--;
+    s->reserved = s->hole_bytes = 0;
+    set_disk_bytes(s, 0);
+    fc_budget_release(&s->proxy->spool.files, s->memory.account, 1);
+    s->proxy->spool.unread[s->memory.account] -= s->kind == SPOOL_RESPONSE;
     s->has_file = false;
-    s->hole_bytes = 0;
 }
 
 static void count_failure(spool *s, int rc)
 {
-    s->proxy->spool.stats.failures += !s->failure_counted;
-    s->proxy->spool.stats.last_errno = -rc;
+    s->proxy->spool.failures += !s->failure_counted;
+    s->proxy->spool.last_errno = -rc;
     s->failure_counted = true;
 }
 
@@ -180,36 +152,46 @@ static void set_exhausted(spool *s, int rc)
         count_failure(s, rc);
 }
 
+static size_t read_size(const spool *s) { return fc_bufpool_read_size(s->proxy->server.loop->bufs, s->memory.account); }
+
+static fc_buf *allocate(const spool *s, size_t n)
+{
+    return fc_buf_charge(fc_buf_get(s->proxy->server.loop->bufs, smaller(n, read_size(s))), s->memory.account);
+}
+
 static bool exceeds_memory(const spool *s)
 {
-    const fc_spool_storage *storage = &s->proxy->spool;
-    return s->memory.bytes > SPOOL_RESERVED_BYTES &&
-           (storage->stats.memory_bytes > storage->total_memory_bytes ||
-            (s->kind != SPOOL_MEMORY && s->memory.bytes > storage->memory_bytes));
+    size_t size = read_size(s);
+    return size < FC_BUF_LARGE ? s->memory.bytes > size
+                               : s->kind != SPOOL_MEMORY && s->memory.bytes > SPOOL_MEMORY_BYTES;
 }
 
+/* Return how many bytes the file may grow by. Other workers and programs share the file system, so the total follows
+ * its free space, which the kernel knows without disk I/O. A file system without a size limit reports no blocks. */
 static uint64_t disk_available(const spool *s)
 {
-    const fc_spool_storage *storage = &s->proxy->spool;
-    return allowance(storage->total_disk_bytes - storage->stats.disk_bytes, s->account->disk_bytes);
+    fc_spool_storage *storage = &s->proxy->spool;
+    struct statvfs fs;
+    bool known = statvfs(storage->directory, &fs) == 0 && fs.f_blocks;
+    uint64_t usable = known ? (uint64_t)fs.f_bavail * fs.f_frsize + storage->disk_bytes : UINT64_MAX;
+    uint64_t total = storage->disk.total = smaller(storage->disk_bytes_max, usable - smaller(usable / 2, FLOOR_BYTES));
+    return smaller(fc_budget_available(&storage->disk, s->memory.account) + s->charged - s->disk_bytes,
+                   total - smaller(total, storage->disk_bytes));
 }
 
-/* Files may take at most half of the descriptors that clients could use. */
-static uint64_t files_available(const fc_spool_storage *storage, const fc_spool_account *account)
+static int disk_error(const spool *s)
 {
-    uint64_t max = fc_fd_clients_max(false) / 2;
-    return allowance(max - smaller(max, storage->stats.files), account->files);
+    return s->proxy->spool.disk.total < s->proxy->spool.disk_bytes_max ? -ENOSPC : -EDQUOT;
 }
 
 static bool reserve_file(spool *s)
 {
-    fc_spool_stats *stats = &s->proxy->spool.stats;
-    if (!files_available(&s->proxy->spool, s->account) || !fc_fd_available(s->proxy->server.loop, FC_FD_CLIENT))
+    fc_spool_storage *storage = &s->proxy->spool;
+    storage->files.total = fc_fd_clients_max(false) / 4;
+    if (!fc_fd_available(s->proxy->server.loop, FC_FD_CLIENT) ||
+        !fc_budget_acquire(&storage->files, s->memory.account, 1))
         return false;
-    stats->files++;
-    s->account->files++;
-    if (s->downloads)
-        s->downloads->files++;
+    storage->unread[s->memory.account] += s->kind == SPOOL_RESPONSE;
     s->has_file = true;
     s->file_start = s->memory_start;
     return true;
@@ -244,9 +226,7 @@ static void on_written(proxy_file_op *op)
 {
     spool *s = spool_of(op);
     size_t written = s->result > 0 ? (size_t)s->result : 0;
-    release_disk(s, s->size - written);
-    if (s->fd >= 0)
-        s->proxy->spool.file_system_free = s->file_system_free;
+    set_disk_bytes(s, s->disk_bytes - (s->size - written));
     if (written)
         release_memory(s, written);
     else
@@ -256,14 +236,13 @@ static void on_written(proxy_file_op *op)
 
 static void start_write(spool *s)
 {
-    uint64_t own = s->kind == SPOOL_RESPONSE ? s->proxy->spool.response_disk_bytes - s->disk_bytes : UINT64_MAX;
+    uint64_t own = s->kind == SPOOL_RESPONSE ? s->proxy->spool.disk_bytes_max / 4 - s->disk_bytes : UINT64_MAX;
     uint64_t limit = smaller(own, disk_available(s));
     if (!limit || !(s->has_file || reserve_file(s))) {
-        set_exhausted(s, limit ? -EMFILE : own ? -EDQUOT : 0);
+        set_exhausted(s, limit ? -EMFILE : own ? disk_error(s) : 0);
         return;
     }
     s->offset = s->memory_start - s->file_start;
-    s->account_bytes = s->account->disk_bytes;
     s->size = 0;
     s->iov_len = 0;
     for (uint32_t i = 0; i < s->memory.len && i < WRITE_SEGMENTS && s->size < limit; i++) {
@@ -276,11 +255,7 @@ static void start_write(spool *s)
         set_exhausted(s, rc);
         return;
     }
-    s->disk_bytes += s->size;
-    s->account->disk_bytes += s->size;
-    if (s->downloads)
-        s->downloads->disk_bytes += s->size;
-    s->proxy->spool.stats.disk_bytes += s->size;
+    set_disk_bytes(s, s->disk_bytes + s->size);
 }
 
 static void fail_read(spool *s, int rc)
@@ -293,7 +268,7 @@ static void fail_read(spool *s, int rc)
 static void on_read(proxy_file_op *op)
 {
     spool *s = spool_of(op);
-    release_disk(s, s->hole_end - s->hole_bytes);
+    set_disk_bytes(s, s->disk_bytes - (s->hole_end - s->hole_bytes));
     s->hole_bytes = s->hole_end;
     if (s->result < 0)
         fail_read(s, (int)s->result);
@@ -311,10 +286,10 @@ static void on_read(proxy_file_op *op)
 static void start_read(spool *s, uint64_t position)
 {
     s->offset = position - s->file_start;
-    s->size = smaller(s->memory_start - position, FC_BUF_LARGE);
+    s->size = smaller(s->memory_start - position, read_size(s));
     /* Without holes, an upstream would stall, and time out, until the client has read the whole file. */
     s->hole_end = s->reclaims ? s->offset - s->offset % HOLE_ALIGNMENT : 0;
-    s->block = fc_buf_get(s->proxy->server.loop->bufs, s->size);
+    s->block = allocate(s, s->size);
     int rc = s->block ? submit(s, run_read, on_read) : -ENOMEM;
     if (rc < 0)
         fail_read(s, rc);
@@ -365,51 +340,42 @@ static spool_reader *add_reader(spool *s, unsigned index, void (*wake)(void *own
     return &s->readers[index];
 }
 
-spool_reader *spool_open(fc_proxy *proxy, spool_kind kind, void (*wake)(void *owner), void *owner)
+spool_reader *spool_open(fc_proxy *proxy, fc_account client, spool_kind kind, void (*wake)(void *owner), void *owner)
 {
     spool *s = malloc(sizeof *s);
     if (!s)
         return NULL;
     memset(s, 0, offsetof(spool, fd));
     s->proxy = proxy;
-    s->account = &proxy->spool.responses;
     s->kind = kind;
     s->fd = -1;
     fc_outq_init(&s->memory);
+    s->memory.account = client;
     return add_reader(s, 0, wake, owner);
 }
 
-static size_t client_index(const fc_proxy *proxy, fc_addr client)
-{
-    /* An IPv6 client usually controls a whole /64. */
-    return fc_hash(&proxy->hash_key, client.ip, client.is_v4 ? sizeof client.ip : 8) % FC_SPOOL_CLIENTS;
-}
-
-void spool_set_client(spool_reader *reader, fc_addr client)
+bool spool_reserve(spool_reader *reader, uint64_t length)
 {
     spool *s = reader->spool;
-    size_t index = client_index(s->proxy, client);
-    if (s->kind == SPOOL_RESPONSE)
-        s->downloads = &s->proxy->spool.downloads[index];
-    else
-        s->account = &s->proxy->spool.uploads[index];
+    int rc = length > disk_available(s) ? disk_error(s) : reserve_file(s) ? 0 : -EMFILE;
+    if (rc < 0) {
+        count_failure(s, rc);
+        return false;
+    }
+    s->reserved = length;
+    set_disk_bytes(s, 0);
+    return true;
 }
 
-bool spool_overused_by(const fc_proxy *proxy, fc_addr client, uint64_t length, bool is_write)
+static bool is_nearly_used(const fc_budget *budget, fc_account client)
 {
-    const fc_spool_storage *storage = &proxy->spool;
-    const fc_spool_account *held = &storage->downloads[client_index(proxy, client)];
-    if (held->files < FEW_FILES)
-        return false;
-    uint64_t free_bytes = smaller(storage->total_disk_bytes - storage->stats.disk_bytes, storage->file_system_free);
-    uint64_t available = allowance(free_bytes, storage->responses.disk_bytes);
-    uint64_t reserve = length ? smaller(length, held->disk_bytes / RESERVED_RESPONSES) * RESERVED_RESPONSES
-                              : held->disk_bytes / held->files * RESERVED_FILES;
-    if ((is_write ? reserve / 2 : reserve) > available)
-        return true;
-    unsigned ratio = is_write ? RESERVE_WRITE_RATIO : RESERVE_RATIO;
-    return held->files >= MANY_FILES && (held->disk_bytes / ratio > available ||
-                                         held->files / ratio > files_available(storage, &storage->responses));
+    return fc_budget_available(budget, client) < budget->held[client] / 4;
+}
+
+bool spool_overused_by(const fc_proxy *proxy, fc_account client)
+{
+    return proxy->spool.unread[client] >= MANY_UNREAD &&
+           (is_nearly_used(&proxy->spool.disk, client) || is_nearly_used(&proxy->spool.files, client));
 }
 
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner)
@@ -432,7 +398,7 @@ static int append_copy(spool *s, const char *p, size_t n)
     for (size_t part; n; p += part, n -= part) {
         if (!s->tail || !fc_buf_available(s->tail)) {
             fc_buf_clear(&s->tail);
-            if (!(s->tail = fc_buf_get(s->proxy->server.loop->bufs, smaller(s->memory.bytes + n, FC_BUF_MEDIUM))))
+            if (!(s->tail = allocate(s, smaller(s->memory.bytes + n, FC_BUF_MEDIUM))))
                 return -ENOMEM;
         }
         part = smaller(n, fc_buf_available(s->tail));
@@ -447,10 +413,8 @@ static int append_copy(spool *s, const char *p, size_t n)
 int spool_append(spool_reader *reader, fc_buf *buf, const char *p, size_t n)
 {
     spool *s = reader->spool;
-    size_t before = s->memory.bytes;
     /* Keep only nearly full buffers. Otherwise a peer that sends single bytes would occupy a buffer with each. */
     int rc = buf && n >= buf->cap - buf->cap / 8 ? fc_outq_push(&s->memory, buf, p, n) : append_copy(s, p, n);
-    s->proxy->spool.stats.memory_bytes += s->memory.bytes - before;
     advance(s);
     return rc;
 }

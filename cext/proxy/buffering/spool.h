@@ -5,19 +5,18 @@
  *  2. The producer must stop while spool_full is true. It may overshoot by the bytes that it has already received.
  *  3. At most one file operation is in progress, on a thread. Each reader's `wake` callback runs after it, and never
  *     inside one of the functions below.
- *  4. An account takes disk space and descriptors only while it holds less than remains free, so it cannot starve the
- *     others (dynamic thresholds, Choudhury and Hahne 1998). */
+ *  4. Memory, disk space and files are charged to the client's account (fc/base/budget.h). */
 #ifndef FC_PROXY_SPOOL_H
 #define FC_PROXY_SPOOL_H
 
 #include "fc/proxy/proxy.h"
 
-/* Every spool may keep this much in memory, so that small requests succeed when others have used up all limits. */
-#define SPOOL_RESERVED_BYTES 16384u
+/* A larger body moves to a file. So does a smaller one while its client is short of memory. */
+#define SPOOL_MEMORY_BYTES (256u << 10)
 
 typedef enum spool_kind {
     SPOOL_REQUEST,  /* Keeps all bytes, so that they can be read again. */
-    SPOOL_MEMORY,   /* Likewise, but never uses a file. Only the limit on total memory makes it full. */
+    SPOOL_MEMORY,   /* Likewise, but never uses a file. Only a shortage of memory makes it full. */
     SPOOL_RESPONSE, /* Discards bytes once they are read. */
 } spool_kind;
 
@@ -25,12 +24,11 @@ typedef enum spool_kind {
 typedef struct spool_reader spool_reader;
 
 /* Create a spool and return its first reader, or NULL if allocation fails. */
-spool_reader *spool_open(fc_proxy *proxy, spool_kind kind, void (*wake)(void *owner), void *owner);
-/* Charge a body to its client's account. REQUIRES: the spool is empty. */
-void spool_set_client(spool_reader *reader, fc_addr client);
-/* Return whether the client's unread responses leave too little storage for another one of `length` bytes (0 if
- * unknown). The threshold is higher with `is_write`, so that unread downloads alone do not reach it. */
-bool spool_overused_by(const fc_proxy *proxy, fc_addr client, uint64_t length, bool is_write);
+spool_reader *spool_open(fc_proxy *proxy, fc_account client, spool_kind kind, void (*wake)(void *owner), void *owner);
+/* Reserve a file of `length` bytes for an empty spool. Returns false if that exceeds the client's share. */
+bool spool_reserve(spool_reader *reader, uint64_t length);
+/* Return whether the client has many unread responses, and so little of its share left that more might not fit. */
+bool spool_overused_by(const fc_proxy *proxy, fc_account client);
 /* Return a second reader of a request body. Call this at most once for a spool. */
 spool_reader *spool_share(spool_reader *first, void (*wake)(void *owner), void *owner);
 /* Release *reader and set it to NULL. The spool is freed after its last reader. */

@@ -174,10 +174,10 @@ void cached_sharing_end(struct fc_exchange *ex);
 typedef struct cached_body cached_body;
 
 /* Returns a copy of `n` bytes of the item's value from offset `at`, or NULL if the entry is gone or memory is short. */
-cached_body *cached_body_open(fc_proxy *proxy, fc_cache_item *item, uint64_t at, uint64_t n);
+cached_body *cached_body_open(fc_exchange *ex, fc_cache_item *item, uint64_t at, uint64_t n);
 /* Return the buffer that holds byte offset `at` of the cached body, and set *bytes to the rest of that buffer from
  * `at`. */
 fc_buf *cached_body_piece(const cached_body *body, uint64_t at, fc_slice *bytes);
-void cached_body_close(fc_proxy *proxy, cached_body *body);
+void cached_body_close(cached_body *body);
 
 #endif

@@ -40,7 +40,7 @@ bool cached_parse_forwarded(fc_exchange *ex)
     static const size_t sizes[] = {FC_BUF_SMALL, FC_BUF_LARGE};
     cached_context *use = ex->cache;
     for (size_t i = 0; i < FC_ARRAY_LEN(sizes); i++) {
-        fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, sizes[i]);
+        fc_buf *buf = exchange_alloc(ex, sizes[i]);
         if (!buf)
             return false;
         parsed_head *parsed = (parsed_head *)(void *)buf->data;
@@ -91,7 +91,7 @@ void cached_set_validators(fc_exchange *ex)
      * appended later. */
     size_t capacity =
         use->forwarded_len + use->forwarded->fields_len + use->head.etag_len + use->head.modified_len + 1024;
-    if ((use->validating || ex->background) && (ex->head_out = fc_buf_get(exchange_loop(ex)->bufs, capacity))) {
+    if ((use->validating || ex->background) && (ex->head_out = exchange_alloc(ex, capacity))) {
         fc_text out = fc_text_at(ex->head_out->data, ex->head_out->cap);
         put_conditional(ex, &out);
         ex->head_out_len = (uint32_t)fc_text_len(&out);

@@ -28,11 +28,8 @@ void exchange_cache_drain(fc_exchange *ex)
             return;
         if (!use->body_left)
             break;
-        if (fc_http_full(ex->req)) {
-            fc_http_flush(ex->req);
-            if (fc_http_full(ex->req))
-                return; /* The drain callback resumes sending. */
-        }
+        if (fc_http_blocked(ex->req))
+            return; /* The drain callback resumes sending. */
         if (pieces == PIECES_PER_ITERATION) {
             fc_loop_timer(loop, &use->timer, fc_loop_now_ms(loop));
             fc_http_flush(ex->req);
@@ -150,10 +147,11 @@ bool exchange_cache_serve(fc_exchange *ex)
     if (varies)
         exchange_select_encoding(ex, base, &head);
     ex->coding_varies = varies;
-    size_t inline_len =
-        !ex->encoder && !ex->response_decoder && use->body_left + capacity <= FC_BUF_LARGE ? (size_t)use->body_left : 0;
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs,
-                             capacity + inline_len < FC_BUF_LARGE ? capacity + inline_len : FC_BUF_LARGE);
+    size_t inline_len = !ex->encoder && !ex->response_decoder &&
+                                use->body_left + capacity <= fc_conn_read_size(&req->conn->conn, FC_BUF_LARGE)
+                            ? (size_t)use->body_left
+                            : 0;
+    fc_buf *buf = exchange_alloc(ex, capacity + inline_len < FC_BUF_LARGE ? capacity + inline_len : FC_BUF_LARGE);
     if (!buf) {
         proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return true;
@@ -169,7 +167,7 @@ bool exchange_cache_serve(fc_exchange *ex)
     if (ready && inline_len)
         ready = fc_cache_read(proxy->cache, &use->item, (uint32_t)use->body_at, out.p, (uint32_t)inline_len);
     else if (ready && use->body_left)
-        ready = (use->body = cached_body_open(proxy, &use->item, use->body_at, use->body_left)) != NULL;
+        ready = (use->body = cached_body_open(ex, &use->item, use->body_at, use->body_left)) != NULL;
     if (use->withdrawn)
         cached_delete_entry(ex, use->key);
     if (!ready) {

@@ -13,7 +13,7 @@ static uint64_t now_ns(const fc_exchange *ex) { return ex->req->server->loop->no
 
 cached_context *cached_begin(fc_exchange *ex, void (*on_timer)(fc_timer *timer, void *ctx))
 {
-    if (!(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_context))))
+    if (!(ex->cache_mem = exchange_alloc(ex, sizeof(cached_context))))
         return NULL;
     cached_context *use = ex->cache = (cached_context *)(void *)ex->cache_mem->data;
     memset(use, 0, sizeof *use);
@@ -39,7 +39,7 @@ void exchange_cache_end(fc_exchange *ex)
         cached_refresh_end(ex);
     fc_buf_clear(&use->text);
     if (use->body)
-        cached_body_close(proxy_of(ex->req), use->body);
+        cached_body_close(use->body);
     fc_buf_clear(&use->forwarded_text);
     fc_buf_clear(&use->forwarded_parsed);
     fc_buf_clear(&ex->cache_mem);
@@ -116,7 +116,7 @@ static bool read_head(fc_exchange *ex)
     cached_context *use = ex->cache;
     fc_buf_clear(&use->text);
     if (use->item.meta_len < sizeof(cached_head) || use->item.meta_len > FC_BUF_LARGE ||
-        !(use->text = fc_buf_get(exchange_loop(ex)->bufs, use->item.meta_len)))
+        !(use->text = exchange_alloc(ex, use->item.meta_len)))
         return false;
     if (!fc_cache_read_meta(proxy_of(ex->req)->cache, &use->item, use->text->data))
         return false;

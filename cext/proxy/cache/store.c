@@ -154,7 +154,7 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, cons
 static fc_buf *make_metadata(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                              const fc_response_info *info)
 {
-    fc_buf *text = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_head) + head_len + 128);
+    fc_buf *text = exchange_alloc(ex, sizeof(cached_head) + head_len + 128);
     if (!text)
         return NULL;
     cached_head h;
@@ -367,7 +367,7 @@ static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
     fc_http1_field old_fields[CACHED_FIELDS_MAX], merged[CACHED_FIELDS_MAX];
     fc_http1_head old = {.fields = old_fields, .fields_max = CACHED_FIELDS_MAX};
     size_t old_len = use->head.text_len;
-    fc_buf *both = fc_buf_get(exchange_loop(ex)->bufs, old_len + fresh_len);
+    fc_buf *both = exchange_alloc(ex, old_len + fresh_len);
     bool usable = false;
     if (!both)
         return false;

@@ -426,10 +426,9 @@ static void on_complete(fc_quota_wait *wait)
 
 bool exchange_limit(fc_exchange *ex, bool after_auth)
 {
-    fc_loop *loop = exchange_loop(ex);
     const fc_route_limits *set = ex->route->limits;
     if (!ex->limit_state) {
-        ex->limit_state = fc_buf_get(loop->bufs, sizeof(struct fc_limit_state));
+        ex->limit_state = exchange_alloc(ex, sizeof(struct fc_limit_state));
         if (!ex->limit_state) {
             proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
             return false;

@@ -67,7 +67,7 @@ static void on_prefetched(fc_exchange *ex, int result)
 static int copy_piece(fc_exchange *ex, size_t n)
 {
     const static_transfer *t = ex->transfer;
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, n);
+    fc_buf *buf = exchange_alloc(ex, n);
     if (!buf)
         return -ENOMEM;
     ssize_t got = pread(t->file->handle.fd, buf->data, n, (off_t)t->at);
@@ -88,7 +88,7 @@ static int send_piece(fc_exchange *ex)
     if (handle->content) /* Without compression, the content was sent with the head. */
         rc = exchange_encode(ex, handle->content + t->at, n, FC_ENCODE_MORE);
     else if (ex->encoder || ex->req->conn->conn.transport)
-        rc = copy_piece(ex, n = smaller(n, FC_BUF_LARGE));
+        rc = copy_piece(ex, n = fc_conn_read_size(&ex->req->conn->conn, n));
     else if (t->at && static_is_overwritten(handle))
         rc = -ESTALE;
     else
@@ -105,11 +105,10 @@ void exchange_static_drain(fc_exchange *ex)
     uint64_t yield_at = t->at + (ex->encoder ? COMPRESS_BUDGET : SEND_BUDGET);
     int rc = 0;
     while (rc == 0 && t->at < t->end) {
-        if (fc_http_full(ex->req) || t->at >= yield_at)
-            fc_http_flush(ex->req);
-        if (fc_http_full(ex->req))
+        if (fc_http_blocked(ex->req))
             return; /* The drain callback resumes sending. */
         if (t->at >= yield_at) {
+            fc_http_flush(ex->req);
             fc_loop_timer(exchange_loop(ex), &t->yield, fc_loop_now_ms(exchange_loop(ex)));
             return;
         }

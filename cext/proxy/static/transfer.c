@@ -34,7 +34,7 @@ static void on_yield(fc_timer *timer, void *loop)
 bool static_transfer_begin(fc_exchange *ex, size_t path_max)
 {
     fc_slice root = ex->route->files->directory;
-    fc_buf *mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(static_transfer) + root.n + path_max + 2);
+    fc_buf *mem = exchange_alloc(ex, sizeof(static_transfer) + root.n + path_max + 2);
     if (!mem)
         return false;
     static_transfer *t = ex->transfer = (static_transfer *)(void *)mem->data;

@@ -78,19 +78,30 @@ static bool client_accepts(const fc_exchange *ex, fc_coding coding)
     return fc_accept_coding_best(&accepted, 1u << coding) == coding;
 }
 
+/* Return roughly how much memory a compressor takes. Brotli's hash table doubles with each quality level. */
+static uint64_t encoder_bytes(const fc_coding_policy *policy, fc_coding coding)
+{
+    if (coding == FC_CODING_GZIP)
+        return 300u << 10;
+    return (2u << 20) + (32u << 10 << (policy->br_quality < 9 ? policy->br_quality : 9));
+}
+
 static void encode_begin(fc_exchange *ex)
 {
     const fc_coding_policy *policy = ex->route->coding;
     fc_accept_coding accepted = exchange_accepted_codings(ex);
-    uint32_t allowed =
-        (policy->gzip_level ? 1u << FC_CODING_GZIP : 0) | (policy->br_quality >= 0 ? 1u << FC_CODING_BR : 0);
+    uint64_t memory = exchange_optional_memory(ex);
+    bool gzip = policy->gzip_level && memory >= encoder_bytes(policy, FC_CODING_GZIP);
+    /* Brotli stops early, because the same memory compresses many more responses with gzip. */
+    bool br = policy->br_quality >= 0 && memory >= encoder_bytes(policy, FC_CODING_BR) + exchange_memory(ex)->total / 4;
+    uint32_t allowed = (gzip ? 1u << FC_CODING_GZIP : 0) | (br ? 1u << FC_CODING_BR : 0);
     fc_coding coding = ex->req->head.minor ? fc_accept_coding_best(&accepted, allowed) : FC_CODING_IDENTITY;
     if (coding == FC_CODING_IDENTITY)
         return;
     ex->encoder = fc_encoder_new(coding, coding == FC_CODING_GZIP ? policy->gzip_level : policy->br_quality);
     ex->coding = (uint8_t)coding;
     if (ex->encoder)
-        proxy_of(ex->req)->coders++;
+        fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), encoder_bytes(policy, coding));
 }
 
 static bool is_compressible(const fc_coding_policy *policy, body_info info, const fc_http1_head *head)
@@ -128,7 +139,7 @@ void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_
     ex->coding_varies = can_compress || is_decompressible(policy, info);
     bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
                     (head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || head->content_length);
-    if (!ex->coding_varies || !has_body || ex->background || proxy->coders >= proxy->settings.coders_max)
+    if (!ex->coding_varies || !has_body || ex->background)
         return;
     if (can_compress)
         encode_begin(ex);
@@ -139,15 +150,13 @@ void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_
         count(proxy, ex->encoder ? FC_CELL_COMPRESSED : FC_CELL_DECOMPRESSED, 1);
 }
 
-void exchange_select_request_decoding(fc_exchange *ex)
+bool exchange_select_request_decoding(fc_exchange *ex)
 {
-    const fc_proxy *proxy = proxy_of(ex->req);
     const fc_http1_head *q = &ex->req->head;
     /* Do not decompress the body if the route has a request hook, because hooks receive the original encoding. */
     bool hooked = ex->route->hooks && ex->route->hooks->request >= 0;
-    if (ex->request_decoder || ex->request_done || ex->upgrade || ex->grpc || hooked ||
-        proxy->coders >= proxy->settings.coders_max)
-        return;
+    if (ex->request_decoder || ex->request_done || ex->upgrade || ex->grpc || hooked)
+        return true;
     unsigned codings = 0;
     fc_coding coding = FC_CODING_IDENTITY;
     for (uint32_t i = 0; i < q->fields_len; i++)
@@ -155,10 +164,11 @@ void exchange_select_request_decoding(fc_exchange *ex)
             codings++;
             coding = coding_of(fc_slice_at(ex->req->base, q->fields[i].value));
         }
-    if (codings == 1 && coding != FC_CODING_IDENTITY)
-        exchange_decode_request_begin(ex, coding);
-    if (ex->request_decoder)
-        count(proxy_of(ex->req), FC_CELL_DECOMPRESSED_REQUESTS, 1);
+    if (codings != 1 || coding == FC_CODING_IDENTITY)
+        return true;
+    exchange_decode_request_begin(ex, coding);
+    count(proxy_of(ex->req), FC_CELL_DECOMPRESSED_REQUESTS, ex->request_decoder != NULL);
+    return ex->request_decoder;
 }
 
 bool exchange_is_encoding_header(fc_slice name)
@@ -192,7 +202,7 @@ int exchange_send_block(fc_exchange *ex, fc_buf *buf)
 int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op)
 {
     for (bool more = true; more;) {
-        fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, FC_BUF_MEDIUM);
+        fc_buf *buf = exchange_alloc(ex, FC_BUF_MEDIUM);
         if (!buf)
             return -ENOMEM;
         char *out = buf->data + FC_CHUNK_HEAD_MAX;
@@ -218,5 +228,5 @@ void exchange_encode_free(fc_exchange *ex)
 {
     fc_encoder_free(ex->encoder);
     ex->encoder = NULL;
-    proxy_of(ex->req)->coders--;
+    fc_budget_release(exchange_memory(ex), fc_http_account(ex->req), encoder_bytes(ex->route->coding, ex->coding));
 }

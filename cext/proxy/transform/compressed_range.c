@@ -33,7 +33,7 @@ static fc_slice forwarded_range(const fc_exchange *ex)
  * if `range` is empty. Returns false if no buffer is available or the header does not fit. */
 static bool set_range_header(fc_exchange *ex, fc_slice range)
 {
-    fc_buf *copy = fc_buf_get(exchange_loop(ex)->bufs, ex->head_out->cap);
+    fc_buf *copy = exchange_alloc(ex, ex->head_out->cap);
     if (!copy)
         return false;
     fc_text out = fc_text_at(copy->data, copy->cap);

@@ -19,8 +19,9 @@ bool exchange_needs_decompression(const fc_exchange *ex, const char *base, const
 fc_accept_coding exchange_accepted_codings(const fc_exchange *ex);
 /* Write the Content-Encoding and Vary headers. REQUIRES ex->coding_varies. */
 void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out);
-/* Set ex->request_decoder if the request body should be decompressed. Call this before building the request head. */
-void exchange_select_request_decoding(fc_exchange *ex);
+/* Set ex->request_decoder if the request body should be decompressed. Call this before building the request head.
+ * Returns false if the client's share of memory has no space for it. */
+bool exchange_select_request_decoding(fc_exchange *ex);
 /* Return whether a header becomes invalid when the content encoding changes. */
 bool exchange_is_encoding_header(fc_slice name);
 /* Compress body bytes and send them as chunks. Returns 0 or -errno. REQUIRES ex->encoder. */

@@ -20,20 +20,23 @@ struct decompressor {
     const char *p;
     size_t n;
     uint64_t output_bytes; /* Total decompressed size so far. */
+    uint32_t memory;       /* Bytes charged to the client. */
     bool input_done;       /* The sender has finished the body. */
     fc_timer resume_timer;
 };
 
 static struct decompressor *decompressor_new(fc_exchange *ex, fc_coding coding, fc_timer_fn on_resume)
 {
-    struct decompressor *u = calloc(1, sizeof *u);
+    uint32_t memory = coding == FC_CODING_BR ? 16u << 20 : 48u << 10; /* Mostly the largest window. */
+    bool fits = memory <= fc_budget_available(exchange_memory(ex), fc_http_account(ex->req)) / 3;
+    struct decompressor *u = fits ? calloc(1, sizeof *u) : NULL;
     if (!u || !(u->decoder = fc_decoder_new(coding))) {
         free(u);
         return NULL;
     }
     u->ex = ex;
     u->resume_timer.fn = on_resume;
-    proxy_of(ex->req)->coders++;
+    fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), u->memory = memory);
     return u;
 }
 
@@ -44,7 +47,7 @@ void exchange_decode_free(struct decompressor **decoder)
     fc_loop_timer_cancel(exchange_loop(u->ex), &u->resume_timer);
     fc_buf_clear(&u->input);
     fc_decoder_free(u->decoder);
-    proxy_of(u->ex->req)->coders--;
+    fc_budget_release(exchange_memory(u->ex), fc_http_account(u->ex->req), u->memory);
     free(u);
 }
 
@@ -61,7 +64,7 @@ static void set_input(struct decompressor *u, fc_buf *buf, const char *p, size_t
  * -ENOMEM. */
 static fc_buf *next_block(struct decompressor *u, int *rc)
 {
-    fc_buf *buf = fc_buf_get(exchange_loop(u->ex)->bufs, FC_BUF_MEDIUM);
+    fc_buf *buf = exchange_alloc(u->ex, FC_BUF_MEDIUM);
     if (!buf) {
         *rc = -ENOMEM;
         return NULL;

@@ -1,5 +1,6 @@
 /* Request and response hooks: suspends the exchange, passes the head and optionally the body to the hook, and applies
  * the result. */
+#include <errno.h>
 #include <string.h>
 
 #include "proxy/exchange.h"
@@ -12,6 +13,7 @@ static void fail_hook(fc_exchange *ex, const char *detail) { proxy_send_error(ex
 
 static void detach_call(fc_exchange *ex)
 {
+    fc_budget_release(exchange_memory(ex), fc_http_account(ex->req), ex->hook->body.len);
     ex->hook = NULL;
     ex->hook_buffering = false;
 }
@@ -74,8 +76,8 @@ static bool apply_request_head(fc_exchange *ex, fc_hook_call *call)
                        : head.framing != ex->req->head.framing ||
                              (head.framing == FC_BODY_LENGTH && head.content_length != ex->req->head.content_length))
         return false;
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs,
-                             call->new_head.len + 1024 < FC_BUF_LARGE ? call->new_head.len + 1024 : FC_BUF_LARGE);
+    fc_buf *buf =
+        exchange_alloc(ex, call->new_head.len + 1024 < FC_BUF_LARGE ? call->new_head.len + 1024 : FC_BUF_LARGE);
     if (!buf)
         return false;
     size_t n = call->new_head.len - (add_host ? 2 : 0);
@@ -198,7 +200,15 @@ void exchange_hook_request(fc_exchange *ex)
     fc_http_resume(req); /* Reading may have been paused during authentication. */
 }
 
-bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n) { return fc_grow_add(&ex->hook->body, p, n); }
+int exchange_hook_body(fc_exchange *ex, const char *p, size_t n)
+{
+    if (!fc_conn_admits(&ex->req->conn->conn))
+        return -ENOMEM;
+    if (!fc_grow_add(&ex->hook->body, p, n))
+        return -E2BIG;
+    fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), n);
+    return 0;
+}
 
 void exchange_hook_body_end(fc_exchange *ex)
 {

@@ -432,6 +432,7 @@ void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool 
     fc_upstream *u = e->upstream;
     fc_lease_drop_upstream_trial(lease);
     lease_detach(c, latency_ns, failed);
+    c->conn.out.account = 0;
     if (reusable)
         e->down_until_ms = 0;
     /* A readable connection has trailing bytes or an EOF pending, so it cannot be reused. */

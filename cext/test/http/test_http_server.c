@@ -410,10 +410,11 @@ static void test_body_below_minimum_rate_times_out(void)
 {
     fc_http_settings s = small_settings();
     s.body_timeout_ms = 50;
-    s.body_rate_min = 100000;
     start(&s);
     client c = dial();
     send_and_settle(&c, ECHO_HEAD("100000"));
+    if (!failures)
+        server.conns->req->body_rate_min = 100000;
     for (int i = 0; i < 100 && !failures; i++) { /* The gaps are short, but the rate is far below the minimum. */
         send_all(&c, "x", 1);
         run();

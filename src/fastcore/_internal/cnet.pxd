@@ -13,7 +13,9 @@ cdef extern from "fc/base/buf.h" nogil:
         char *data
 
     size_t FC_BUF_SMALL, FC_BUF_MEDIUM, FC_BUF_LARGE
-    fc_buf *fc_buf_get(fc_bufpool *pool, size_t n)
+    ctypedef struct fc_budget:
+        uint64_t total, used
+    fc_budget *fc_bufpool_budget(fc_bufpool *pool)
     void fc_buf_unref(fc_buf *buf)
     size_t fc_buf_available(const fc_buf *buf)
     size_t fc_bufpool_mapped(const fc_bufpool *pool)
@@ -161,7 +163,7 @@ cdef extern from "fc/net/http_server.h" nogil:
         fc_http1_limits parse
         uint32_t fields_max, chunk_ext_max, trailer_bytes_max
         uint64_t body_bytes_max
-        uint32_t body_rate_min, requests_max, connections_max
+        uint32_t requests_max, connections_max
         uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms, drain_idle_ms
         uint32_t out_high, out_low, app_bytes
         bint h2
@@ -174,6 +176,7 @@ cdef extern from "fc/net/http_server.h" nogil:
         int (*parse_proxy_header)(fc_http_conn *c, const char *p, size_t n) noexcept
 
     ctypedef struct fc_http_stats:
+        uint64_t over_share
         uint64_t accepted, requests, refused, accept_errors, h2_sessions, h2_failed, proxy_protocol_errors
         uint32_t open, idle, streams
 
@@ -182,6 +185,7 @@ cdef extern from "fc/net/http_server.h" nogil:
         void *app
         fc_http_settings settings
         fc_http_stats stats
+        char over_share_client[46]
         bint draining, admin, borrows
         char proxy_protocol_error[128]
         int accept_errno
@@ -220,6 +224,7 @@ cdef extern from "fc/net/http_server.h" nogil:
     int fc_http_send_copy(fc_http_req *req, const char *p, size_t n)
     int fc_http_send_file(fc_http_req *req, int fd, long off, size_t n)
     void fc_http_flush(fc_http_req *req)
+    fc_buf *fc_http_alloc(fc_http_conn *c, size_t n)
     bint fc_http_full(const fc_http_req *req)
     void fc_http_end(fc_http_req *req, bint keep)
     void fc_http_abort(fc_http_req *req)

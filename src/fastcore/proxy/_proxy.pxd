@@ -14,7 +14,7 @@ from fastcore.sharedcache cimport fc_cache, fc_cache_stamp, fc_cache_stamp_now
 from fastcore.proxy.spans cimport fc_records
 from fastcore._internal.cnet cimport (
     fc_h2_settings, fc_http1_limits, fc_http_server, fc_http_server_drain, fc_http_server_listen, fc_http_settings,
-    fc_http_listener_settings, fc_http_settings_default, fc_http_stats, fc_securer,
+    fc_http_listener_settings, fc_http_settings_default, fc_http_stats, fc_securer, fc_budget, fc_bufpool_budget,
 )
 
 
@@ -408,20 +408,16 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         bint x_forwarded, forwarded, underscores_in_headers
         uint32_t hops_max
         bint log_subject
-        uint32_t coders_max
         double log_sample
     ctypedef struct fc_proxy_tracing:
         bint on, trust
         uint64_t sample
         fc_records *spans
-    ctypedef struct fc_spool_stats:
-        uint64_t memory_bytes, disk_bytes, failures
-        uint32_t files
-        int last_errno
     ctypedef struct fc_spool_storage:
         const char *directory
-        uint64_t memory_bytes, response_disk_bytes, total_memory_bytes, total_disk_bytes
-        fc_spool_stats stats
+        uint64_t disk_bytes_max, disk_bytes, failures
+        int last_errno
+        fc_budget files
     ctypedef struct fc_proxy:
         fc_spool_storage spool
         fc_http_server server

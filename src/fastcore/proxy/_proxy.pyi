@@ -525,16 +525,12 @@ class SpoolLimits:
 
     Attributes:
         directory: Where temporary files are created. If empty, large requests with a declared length are streamed.
-        memory_bytes: Size above which a body moves to a file.
-        total_memory_bytes: Memory for all bodies.
-        response_disk_bytes: Disk space for one response.
+        total_memory_bytes: Memory for the buffers of all clients on the proxy's reactor.
         total_disk_bytes: Disk space for all bodies.
     """
 
     directory: str = ...
-    memory_bytes: int = 262144
-    total_memory_bytes: int = 33554432
-    response_disk_bytes: int = 1073741824
+    total_memory_bytes: int = 134217728
     total_disk_bytes: int = 4294967296
 
 @dataclass(frozen=True)
@@ -638,7 +634,6 @@ class Proxy:
         buffer_bytes: High watermark of a connection's output buffer.
         drain_idle: How long idle connections stay open after `drain`.
         http2: HTTP/2 settings. None serves only HTTP/1.1.
-        compressions: Maximum number of bodies that are compressed or decompressed concurrently.
         spool: Limits for buffered bodies. None uses the defaults of SpoolLimits.
     """
 
@@ -660,7 +655,6 @@ class Proxy:
         headers: int = 100,
         url_bytes: int = 8192,
         body_bytes: int = 0,
-        body_rate_min: int = 0,
         requests_per_connection: int = 0,
         connections: int = 65536,
         buffer_bytes: int = 131072,
@@ -670,7 +664,6 @@ class Proxy:
         write_timeout: float = 30.0,
         drain_idle: float = 1.0,
         http2: Http2 | None = None,
-        compressions: int = 1000,
         spool: SpoolLimits | None = None,
     ) -> None: ...
     def upstream(
@@ -818,8 +811,8 @@ class Proxy:
 
         Waits up to five seconds for buffered lines to be written, but gives up after one second without progress.
         """
-    def spool_stats(self) -> dict[str, int]:
-        """Return the memory, disk space and files that buffered bodies use, the failure count and the last errno."""
+    def spool_stats(self) -> dict[str, Any]:
+        """Return the memory, disk space and files that clients hold, and the counts of failures and refusals."""
     def log_stats(self) -> dict[str, int] | None:
         """Return access log statistics, or None if no log is open.
 

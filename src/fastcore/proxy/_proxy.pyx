@@ -76,16 +76,12 @@ class SpoolLimits:
 
     Attributes:
         directory: Where temporary files are created. If empty, large requests with a declared length are streamed.
-        memory_bytes: Size above which a body moves to a file.
-        total_memory_bytes: Memory for all bodies.
-        response_disk_bytes: Disk space for one response.
+        total_memory_bytes: Memory for the buffers of all clients on the proxy's reactor.
         total_disk_bytes: Disk space for all bodies.
     """
 
     directory: str = "/var/tmp"
-    memory_bytes: int = 262144
-    total_memory_bytes: int = 33554432
-    response_disk_bytes: int = 1073741824
+    total_memory_bytes: int = 134217728
     total_disk_bytes: int = 4294967296
 
 
@@ -157,7 +153,6 @@ cdef class Proxy:
         buffer_bytes: High watermark of a connection's output buffer.
         drain_idle: How long idle connections stay open after `drain`.
         http2: HTTP/2 settings. None serves only HTTP/1.1.
-        compressions: Maximum number of bodies that are compressed or decompressed concurrently.
         spool: Limits for buffered bodies. None uses the defaults of SpoolLimits.
     """
 
@@ -181,10 +176,10 @@ cdef class Proxy:
 
     def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), x_forwarded=True, forwarded=False,
                  underscores_in_headers=False, hops_max=10, log_sample=1.0, log_subject=False, lenient=0,
-                 header_bytes=32768, headers=100, url_bytes=8192, body_bytes=0, body_rate_min=0,
+                 header_bytes=32768, headers=100, url_bytes=8192, body_bytes=0,
                  requests_per_connection=0, connections=65536, buffer_bytes=131072, header_timeout=10.0,
                  idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0, drain_idle=1.0, http2=None,
-                 compressions=1000, spool=None):
+                 spool=None):
         cdef fc_proxy_settings settings
         cdef bytes name_bytes = name.encode("ascii"), text
         cdef fc_net *nets
@@ -197,7 +192,6 @@ cdef class Proxy:
         settings.http.parse.target_bytes_max = _count(url_bytes, "url_bytes")
         settings.http.fields_max = _count(headers, "headers")
         settings.http.body_bytes_max = body_bytes
-        settings.http.body_rate_min = _count(body_rate_min, "body_rate_min")
         settings.http.requests_max = _count(requests_per_connection, "requests_per_connection")
         settings.http.connections_max = _count(connections, "connections")
         settings.http.out_high = _count(buffer_bytes, "buffer_bytes")
@@ -221,7 +215,6 @@ cdef class Proxy:
         settings.hops_max = _count(hops_max, "hops_max")
         settings.log_sample = log_sample
         settings.log_subject = log_subject
-        settings.coders_max = _count(compressions, "compressions")
         nets = <fc_net *>PyMem_Calloc(len(trusted) + 1, sizeof(fc_net))
         if nets is NULL:
             raise MemoryError
@@ -247,10 +240,8 @@ cdef class Proxy:
         spool = spool or SpoolLimits()
         self.spool_directory = os.fsencode(spool.directory)
         self.handle.spool.directory = self.spool_directory
-        self.handle.spool.memory_bytes = spool.memory_bytes
-        self.handle.spool.total_memory_bytes = spool.total_memory_bytes
-        self.handle.spool.response_disk_bytes = spool.response_disk_bytes
-        self.handle.spool.total_disk_bytes = spool.total_disk_bytes
+        fc_bufpool_budget(reactor.loop.bufs).total = spool.total_memory_bytes
+        self.handle.spool.disk_bytes_max = spool.total_disk_bytes
         self.retired = []
 
     def __dealloc__(self):
@@ -630,8 +621,12 @@ cdef class Proxy:
         return bool(self.handle.server.draining)
 
     def spool_stats(self):
-        """Return the memory, disk space and files that buffered bodies use, the failure count and the last errno."""
-        return self.handle.spool.stats
+        """Return the memory, disk space and files that clients hold, and the counts of failures and refusals."""
+        cdef fc_spool_storage *s = &self.handle.spool
+        return {"memory_bytes": fc_bufpool_budget(self.reactor.loop.bufs).used, "disk_bytes": s.disk_bytes,
+                "files": s.files.used, "failures": s.failures, "last_errno": s.last_errno,
+                "over_share": self.handle.server.stats.over_share,
+                "over_share_client": self.handle.server.over_share_client.decode()}
 
     def stats(self):
         """Return this worker's connection, request and HTTP/2 counters, and the errno of the last failed accept."""

@@ -493,7 +493,7 @@ cdef class Request:
         if self.stage is not NULL and fc_buf_available(self.stage) < n:
             self.release_buffer()
         if self.stage is NULL:
-            self.stage = fc_buf_get(self.server.reactor.loop.bufs, n)
+            self.stage = fc_http_alloc(self.req.conn, n)
             if self.stage is NULL:
                 raise MemoryError("cannot allocate a response buffer: the reactor's buffer limit is reached")
         return self.stage.data + self.stage.used
@@ -546,6 +546,7 @@ cdef class Request:
         self.flush()
         while self.req is not NULL and fc_http_full(self.req):
             self.park()
+            self.flush()
         self.require_active()
         return 0
 

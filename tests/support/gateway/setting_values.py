@@ -176,7 +176,6 @@ changes(
     body_bytes=4,
     connections=1000,
     requests_per_connection=1,
-    compressions=10,
     buffer_bytes="64KB",
 )
 changes(
@@ -353,9 +352,7 @@ changes(
     requests=False,
     responses=False,
     directory="$dir",
-    memory_bytes="16KB",
-    total_memory_bytes="1MB",
-    response_disk_bytes=0,
+    total_memory_bytes="8MB",
     total_disk_bytes="1MB",
 )
 changes("routes.0.buffering", requests=False, responses=False)

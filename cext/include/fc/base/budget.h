@@ -11,7 +11,7 @@
 
 #define FC_BUDGET_ACCOUNTS 16384u
 
-/* A keyed hash of a client's address. Clients with the same hash have one share between them. */
+/* A keyed hash of a client's address. Clients with the same hash have one share between them. 0 is no client. */
 typedef uint16_t fc_account;
 
 /* Set `total` and zero the rest. `total` may change at any time. */
@@ -20,10 +20,10 @@ typedef struct fc_budget {
     uint64_t held[FC_BUDGET_ACCOUNTS];
 } fc_budget;
 
-/* Return the account of an IPv4 address or an IPv6 /64, which one client usually controls. */
+/* Return the account of an IPv4 address or an IPv6 /64, which one client usually controls. `key` must be secret. */
 static inline fc_account fc_account_of(const fc_hash_key *key, fc_addr client)
 {
-    return (fc_account)(fc_hash(key, client.ip, client.is_v4 ? sizeof client.ip : 8) % FC_BUDGET_ACCOUNTS);
+    return (fc_account)(1 + fc_hash(key, client.ip, client.is_v4 ? sizeof client.ip : 8) % (FC_BUDGET_ACCOUNTS - 1));
 }
 
 /* Return how much the client may add to what it holds. */

@@ -13,7 +13,7 @@
 #ifndef FC_BASE_BUF_H
 #define FC_BASE_BUF_H
 
-#include "fc/base/base.h"
+#include "fc/base/budget.h"
 
 typedef struct fc_bufpool fc_bufpool;
 
@@ -21,10 +21,10 @@ typedef struct fc_buf {
     struct fc_buf *next; /* Free list link; unused while the buffer is referenced. */
     fc_bufpool *pool;
     uint32_t refs;
-    uint32_t cap;  /* Capacity of `data` in bytes. */
-    uint32_t used; /* Bytes filled. Starts at 0 and is maintained by the owner. */
-    uint32_t size_class;
-    char data[];
+    uint32_t cap;       /* Capacity of `data` in bytes. */
+    uint32_t used;      /* Bytes filled. Starts at 0 and is maintained by the owner. */
+    fc_account account; /* The client that is charged for the buffer, or 0. */
+    _Alignas(8) char data[];
 } fc_buf;
 
 #define FC_BUF_SMALL (4096u - sizeof(fc_buf))
@@ -47,6 +47,20 @@ bool fc_bufpool_has_spare(const fc_bufpool *pool);
 /* Allocate a buffer with cap >= n and one reference. Returns NULL if n > FC_BUF_LARGE or the pool is exhausted. */
 fc_buf *fc_buf_get(fc_bufpool *pool, size_t n);
 void fc_buf_recycle(fc_buf *buf); /* Return a buffer to its pool. Called by fc_buf_unref. */
+
+/* Return the budget for the memory that clients hold. Its total starts as `bytes_max`.
+ *
+ * A request that has been admitted cannot be refused a buffer, so a client is slowed down before its share is gone:
+ * first it loses optional memory (fc_bufpool_optional), and then it may start nothing new (fc_bufpool_admits). */
+fc_budget *fc_bufpool_budget(fc_bufpool *pool);
+/* Return how many bytes the client may spend on what only improves speed, such as long queues and compression. */
+uint64_t fc_bufpool_optional(const fc_bufpool *pool, fc_account client);
+/* Return whether the client may start more work. Its share must have space for its current work to grow by half. */
+bool fc_bufpool_admits(const fc_bufpool *pool, fc_account client);
+/* Return how many bytes to read at a time for the client: FC_BUF_LARGE, or a smaller size when memory is short. */
+size_t fc_bufpool_read_size(const fc_bufpool *pool, fc_account client);
+/* Charge `buf` to the client, instead of any other, until it is recycled. Returns `buf`, which may be NULL. */
+fc_buf *fc_buf_charge(fc_buf *buf, fc_account client);
 
 static inline fc_buf *fc_buf_ref(fc_buf *buf)
 {

@@ -6,6 +6,8 @@
  *
  * Writing: bytes are queued by reference (fc/net/outq.h) and sent by fc_conn_flush. When the queue reaches `out_high`,
  * fc_conn_full returns true and the producer should stop. `ops->drain` runs once the queue has fallen to `out_low`.
+ * While the client in `out.account` is short of memory, any queued byte makes the queue full. That can change at any
+ * time, so a producer must flush and test again before it waits.
  *
  * Deadline: postponing it only stores a number, and the timer is rescheduled when it fires early. A busy keep-alive
  * connection therefore updates the timer wheel about once per timeout period.
@@ -160,7 +162,19 @@ int fc_conn_flush(fc_conn *c);
  * If fewer than `n` bytes were accepted, flush any queued data with fc_conn_flush, and send the rest when ops->sent is
  * called. With a transport such as TLS, up to 16 KB of the accepted bytes may be copied to the queue. */
 ssize_t fc_conn_send(fc_conn *c, const char *p, size_t n);
-static inline bool fc_conn_full(const fc_conn *c) { return c->out.bytes >= c->out_high; }
+static inline bool fc_conn_full(const fc_conn *c)
+{
+    return c->out.bytes >= c->out_high ||
+           (c->out.account && c->out.bytes && !fc_bufpool_optional(c->loop->bufs, c->out.account));
+}
+/* Return fc_bufpool_admits for the connection's client. */
+static inline bool fc_conn_admits(const fc_conn *c) { return fc_bufpool_admits(c->loop->bufs, c->out.account); }
+/* Return `wanted`, or fc_bufpool_read_size for the connection's client if that is smaller. */
+static inline size_t fc_conn_read_size(const fc_conn *c, size_t wanted)
+{
+    size_t max = fc_bufpool_read_size(c->loop->bufs, c->out.account);
+    return wanted < max ? wanted : max;
+}
 /* Half-close the connection: shut down the transport, if any, then send a FIN. */
 void fc_conn_shutdown_write(fc_conn *c);
 /* Return a description of the transport's failure, or NULL if it has not failed or the cause is unknown. */

@@ -124,6 +124,10 @@ void fc_h2_fail_connect(fc_h2 *h2, int error, const char *why);
 fc_transport *fc_h2_transport(fc_h2_stream *stream, fc_conn *conn);
 /* Return the connection that carries `c` if it is a stream of a live session, and otherwise `c` itself. */
 fc_conn *fc_h2_underlying(fc_conn *c);
+/* Return whether `c` is a stream whose queued data fills its flow-control window. If so, ops->drain follows once the
+ * window has grown, and fc_h2_awaits_window returns true until the next call. */
+bool fc_h2_await_window(fc_conn *c);
+bool fc_h2_awaits_window(const fc_conn *c);
 /* Return whether `c` is an HTTP/2 stream whose request the peer has not processed, so that it can be retried whatever
  * its method (RFC 9113 8.7). This holds if the stream was reset with REFUSED_STREAM, if its ID is above the last one
  * that a GOAWAY accepted, or if it was never sent. */

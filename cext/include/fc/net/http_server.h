@@ -17,8 +17,12 @@
  * fc_http_version. A session without streams is idle.
  *
  * Timeouts: the head must be complete within header_timeout_ms of its first byte. An idle connection closes after
- * idle_timeout_ms. A request body must make progress every body_timeout_ms and average body_rate_min bytes/s. The
+ * idle_timeout_ms. A request body must make progress every body_timeout_ms, and keep up its body_rate_min. The
  * client must read part of the response every write_timeout_ms.
+ *
+ * Memory: buffers are charged to the client's address in the loop's budget (fc/base/buf.h). A client over its share
+ * gets 503 or REFUSED_STREAM. The small buffers of one request per connection are free, because connections_max bounds
+ * them.
  *
  * Invariants
  *  1. Every request passed to `ops->request` or `ops->refuse` ends with one call of fc_http_end or `ops->failed`. The
@@ -79,9 +83,7 @@ typedef struct fc_http_settings {
     uint32_t fields_max;
     uint32_t chunk_ext_max;
     uint32_t trailer_bytes_max;
-    uint64_t body_bytes_max; /* Maximum request body size; 0 means no limit. */
-    /* Minimum average upload rate of a request body, in bytes per second; 0 disables the check. */
-    uint32_t body_rate_min;
+    uint64_t body_bytes_max;  /* Maximum request body size; 0 means no limit. */
     uint32_t requests_max;    /* Maximum requests per connection; 0 means no limit. */
     uint32_t connections_max; /* The server stops accepting while this many connections are open. */
     uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms;
@@ -111,6 +113,7 @@ typedef struct fc_http_listener_settings {
 
 typedef struct fc_http_stats {
     uint64_t proxy_protocol_errors; /* Connections closed for an untrusted peer, or an invalid or late PROXY header. */
+    uint64_t over_share;            /* Connections and requests refused because their client had used up its share. */
     uint64_t accepted, requests, refused, accept_errors;
     uint64_t h2_sessions, h2_failed; /* HTTP/2 sessions started, and those ended by a protocol error or limit. */
     uint32_t open, idle;             /* Current connection counts. */
@@ -145,10 +148,16 @@ struct fc_http_server {
     void (*stalled)(fc_http_server *server, const fc_addr *peer);
     /* Called before a connection is freed, if the application has set its `app`. */
     void (*closed)(fc_http_conn *c);
-    /* Return whether `peer` may send a PROXY header. */
+    /* Optional. Return whether `peer` is a trusted proxy, which may send a PROXY header. If this is set, any other
+     * public peer gets only its share of the connections. */
     bool (*trusts)(fc_http_server *server, const fc_addr *peer);
     /* The reason and the peer of the latest of stats.proxy_protocol_errors, for the log. */
     char proxy_protocol_error[128];
+    /* Optional. Return the client of a request, which may have come through a proxy. The default is the peer. */
+    fc_addr (*client_of)(const fc_http_req *req);
+    char over_share_client[FC_ADDR_TEXT_MAX]; /* The client of the latest of stats.over_share, for the log. */
+    fc_hash_key account_key;
+    fc_budget connections;
 };
 
 struct fc_http_req {
@@ -164,6 +173,8 @@ struct fc_http_req {
     uint64_t body_left;  /* Remaining body bytes, for FC_BODY_LENGTH. */
     uint64_t bytes_out;  /* head and body bytes queued for the client */
     fc_chunked chunked;
+    /* Set by the application, in bytes per second: the body times out once it lags body_timeout_ms behind this rate. */
+    uint32_t body_rate_min;
     bool body_done;
     bool continue_sent; /* A "100 Continue" response has been sent. */
     bool ended;
@@ -215,11 +226,12 @@ struct fc_http_conn {
     /* This admin connection uses a file descriptor from the range meant for ordinary clients, and is closed if they
      * need it. */
     bool borrowed;
-    bool orphan;          /* This stream is counted in stats.orphans. */
-    bool in_header_block; /* An HTTP/2 header block has been partly received. */
-    bool unknown_source;  /* The PROXY header had no address, so the requests may not come from `peer`. */
-    fc_h2 *h2;            /* The connection's HTTP/2 session, while it is in state FC_HTTP_SESSION. */
-    fc_addr peer;         /* The source address of the PROXY header if there is one, and otherwise the socket's peer. */
+    bool orphan;             /* This stream is counted in stats.orphans. */
+    bool in_header_block;    /* An HTTP/2 header block has been partly received. */
+    bool unknown_source;     /* The PROXY header had no address, so the requests may not come from `peer`. */
+    fc_h2 *h2;               /* The connection's HTTP/2 session, while it is in state FC_HTTP_SESSION. */
+    fc_account peer_account; /* 0 until `peer` is final. conn.out.account belongs to the current request's client. */
+    fc_addr peer; /* The source address of the PROXY header if there is one, and otherwise the socket's peer. */
 };
 
 /* --- server ----------------------------------------------------------------------------------------------------- */
@@ -242,6 +254,14 @@ static inline void *fc_http_app(fc_http_req *req)
 {
     uintptr_t fields_end = (uintptr_t)(req->head.fields + req->head.fields_max);
     return (void *)((fields_end + 15) & ~(uintptr_t)15);
+}
+/* Return the budget account of the request's client. */
+static inline fc_account fc_http_account(const fc_http_req *req) { return req->conn->conn.out.account; }
+/* Allocate a buffer like fc_buf_get, on behalf of the connection's current client. */
+static inline fc_buf *fc_http_alloc(fc_http_conn *c, size_t n)
+{
+    fc_buf *buf = fc_buf_get(c->conn.loop->bufs, n);
+    return c->extra_stream || n > FC_BUF_SMALL ? fc_buf_charge(buf, c->conn.out.account) : buf;
 }
 /* Return whether the request arrived over TLS. */
 static inline bool fc_http_secure(const fc_http_req *req) { return req->conn->secure; }
@@ -272,6 +292,9 @@ int fc_http_send_shared_file(fc_http_req *req, fc_buf *owner, int fd, off_t off,
 /* Write queued bytes to the socket. Optional within ops->request, after which the server flushes. */
 void fc_http_flush(fc_http_req *req);
 bool fc_http_full(const fc_http_req *req);
+/* Return whether more of the body would only wait in memory: the queue stays full after a flush, or an HTTP/2 stream
+ * has no flow-control window. ops->drain then follows, or a write timeout. */
+bool fc_http_blocked(fc_http_req *req);
 
 /* Finish the response. `keep` is whether its framing allows another request on this connection. */
 void fc_http_end(fc_http_req *req, bool keep);

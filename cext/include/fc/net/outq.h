@@ -24,6 +24,9 @@ typedef struct fc_seg {
 typedef struct fc_outq {
     fc_seg *segs; /* Ring buffer of `cap` segments. Points to `local` until the queue outgrows it. */
     uint32_t head, len, cap;
+    /* The client that is charged for copies and small buffers, or 0. A larger buffer may be shared between clients, so
+     * its creator must charge it. */
+    fc_account account;
     size_t bytes;
     fc_seg local[1];
 } fc_outq;

@@ -326,9 +326,8 @@ typedef struct fc_proxy_settings {
     bool underscores_in_headers; /* forward request headers whose names have punctuation other than '-' */
     /* Respond with 508 (Loop Detected) if this proxy's name occurs this many times in the Via header. */
     uint32_t hops_max;
-    bool log_subject;    /* Include the authenticated subject in the access log. */
-    uint32_t coders_max; /* Maximum concurrent compressors and decompressors. Further bodies pass through unchanged. */
-    double log_sample;   /* Fraction of requests to log, from 0 to 1. Failures are always logged. */
+    bool log_subject;  /* Include the authenticated subject in the access log. */
+    double log_sample; /* Fraction of requests to log, from 0 to 1. Failures are always logged. */
 } fc_proxy_settings;
 
 /* Distributed tracing settings (fc/proto/trace.h). */
@@ -373,11 +372,9 @@ struct fc_proxy {
     uint32_t static_abandoned;         /* Running operations on static files whose clients have left. */
     /* This worker's copies of the large cached bodies that it is currently sending to clients. */
     struct cached_body *downloads;
-    uint64_t download_bytes; /* Total size of `downloads`. */
-    fc_cache_peers peers;    /* Zero unless the cache is shared with other machines. */
-    uint32_t refreshes;      /* Number of running background revalidations. */
-    uint32_t coders;         /* Number of active compressors and decompressors. */
-    uint64_t log_second;     /* The Unix time that is formatted in `log_time`. */
+    fc_cache_peers peers; /* Zero unless the cache is shared with other machines. */
+    uint32_t refreshes;   /* Number of running background revalidations. */
+    uint64_t log_second;  /* The Unix time that is formatted in `log_time`. */
     char log_time[sizeof "2000-01-01T00:00:00"];
     double log_share;
     fc_spool_storage spool;

@@ -1,5 +1,6 @@
 """Response compression: eligibility, content negotiation, streaming and limits."""
 
+import contextlib
 import gzip
 import os
 import threading
@@ -304,21 +305,20 @@ def test_response_is_sent_uncompressed_at_compression_concurrency_limit(
 ) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
-        f"compress: true\nlimits: {{compressions: 1}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        f"compress: true\nbuffering: {{total_memory_bytes: 4MB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /, upstream: u}]\n"
     )
-    with gateway.connect() as first, gateway.connect() as second:
-        for wire, coding in ((first, "gzip"), (second, None)):
+    with contextlib.ExitStack() as stack:
+        for coding in ["gzip"] * 4 + [None]:
+            wire = stack.enter_context(gateway.connect())
             wire.send(get("/", "Accept-Encoding: gzip"))
             target = upstream.accept()
             target.read_request()
             target.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 5000\r\n\r\nhalf")
             assert wire.read_head()["content-encoding"] == coding
-        first.reset()
-        second.reset()
     gateway.wait_idle()
-    eventually(lambda: gateway.metrics()["compressed_responses_total"] == 1)
-    with gateway.connect() as third:  # The compression slot is free again.
+    eventually(lambda: gateway.metrics()["compressed_responses_total"] == 4)
+    with gateway.connect() as third:  # The memory is free again.
         third.send(get("/", "Accept-Encoding: gzip"))
         target = upstream.accept()
         target.read_request()

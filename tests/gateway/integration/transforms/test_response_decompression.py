@@ -471,26 +471,26 @@ def test_response_stays_compressed_at_compression_concurrency_limit(
 ) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
-        f"compress: true\nlimits: {{compressions: 1}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        f"compress: true\nbuffering: {{total_memory_bytes: 72MB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /, upstream: u}]\n"
     )
     head = "\r\n".join(
-        ["HTTP/1.1 200 OK", *HTML_HEADERS, "Content-Encoding: gzip", "Content-Length: 5000", "", ""]
+        ["HTTP/1.1 200 OK", *HTML_HEADERS, "Content-Encoding: br", "Content-Length: 5000", "", ""]
     ).encode()
     with gateway.connect() as first, gateway.connect() as second:
-        for wire, coding in ((first, None), (second, "gzip")):
+        for wire, coding in ((first, None), (second, "br")):
             wire.send(get("/"))
             target = upstream.accept()
             target.read_request()
-            target.send(head + COMPRESSED["gzip"][:10])
+            target.send(head + COMPRESSED["br"][:10])
             assert wire.read_head()["content-encoding"] == coding
         first.reset()
         second.reset()
     gateway.wait_idle()
-    with gateway.connect() as third:  # The compression slot is free again.
+    with gateway.connect() as third:  # The memory is free again.
         third.send(get("/"))
         target = upstream.accept()
         target.read_request()
-        target.send(compressed_response("gzip"))
+        target.send(compressed_response("br"))
         assert third.read_response().body == TEXT
     eventually(lambda: gateway.metrics()["decompressed_responses_total"] == 2)

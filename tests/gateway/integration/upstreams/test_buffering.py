@@ -26,7 +26,7 @@ MB = 1 << 20
 BODY = os.urandom(8 * MB)  # More than the kernel's socket buffers hold.
 CHUNKED = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n"
 SETTINGS = """
-buffering: {directory: %(directory)s, response_disk_bytes: 10MB, total_disk_bytes: 40MB}
+buffering: {directory: %(directory)s, total_disk_bytes: 40MB}
 tls: {listen: ['127.0.0.1:%(port)d'], certificate: %(pem)s, key: %(pem)s}
 hooks: {directory: %(hooks)s}
 cache: {memory: 256MB}

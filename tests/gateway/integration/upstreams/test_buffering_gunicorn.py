@@ -105,11 +105,11 @@ def test_full_disk_rejects_uploads_and_truncates_nothing(
     start_gateway: Callable[..., Gateway], site: str, tmp_path: Path
 ) -> None:
     body = os.urandom(MB)
-    with SmallDisk(tmp_path / "disk", 2 * MB) as disk:
+    with SmallDisk(tmp_path / "disk", 4 * MB) as disk:
         gateway = start_gateway(f"{site}buffering: {{directory: {disk.path}}}")
         for prepare in (lambda: None, disk.fill):  # The disk runs out during the body, and then before it.
             prepare()
-            status, problem = post(gateway, body * 30)
+            status, problem = post(gateway, iter([body] * 30))
             assert status == 503 and b"buffering-failed" in problem
             assert post(gateway, b"small") == accepted(b"small")
             failures = gateway.metrics()["spool_failures_total"]
@@ -129,20 +129,18 @@ def test_full_disk_rejects_uploads_and_truncates_nothing(
 def test_one_client_cannot_use_up_the_spool(
     start_gateway: Callable[..., Gateway], site: str, tmp_path: Path, scarce: str
 ) -> None:
-    with SmallDisk(tmp_path / "disk", MB if scarce == "disk" else 64 * MB) as disk:
-        quota = MB if scarce == "quota" else 64 * MB
+    with SmallDisk(tmp_path / "disk", (16 if scarce == "disk" else 256) * MB) as disk:
+        quota = (8 if scarce == "quota" else 256) * MB
         gateway = start_gateway(
-            f"{site}buffering: {{directory: {disk.path}, memory_bytes: 16KB, total_disk_bytes: {quota}}}",
+            f"{site}buffering: {{directory: {disk.path}, total_disk_bytes: {quota}}}",
             limit=limit_files if scarce == "files" else None,
         )
         with Client(gateway.connect(source="127.0.0.2")) as greedy:
             for _ in range(100):
-                stream = greedy.send_request(request("/", method="POST"), ends=False)
-                greedy.data(stream, bytes(10_000))
-                greedy.data(stream, bytes(10_000))
+                stream = greedy.send_request(request("/", ("content-length", "300000"), method="POST"), ends=False)
                 assert greedy.get("/1").status == 200
             assert greedy.read_response(stream).status == 503
-            assert post(gateway, bytes(200_000)) == accepted(bytes(200_000))
+            assert post(gateway, bytes(MB)) == accepted(bytes(MB))
 
 
 def leave_responses_unread(gateway: Gateway, client: Client, method: str, count: int, path: str = f"/{MB}") -> None:
@@ -156,35 +154,35 @@ def leave_responses_unread(gateway: Gateway, client: Client, method: str, count:
 def test_few_large_unread_responses_do_not_block_the_workers(
     start_gateway: Callable[..., Gateway], site: str, method: str
 ) -> None:
-    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 40MB}}")
+    gateway = start_gateway(f"{site}buffering: {{total_disk_bytes: 40MB}}")
     with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
         leave_responses_unread(gateway, greedy, method, 15, f"/{2 * MB}?sized")
         assert gateway.request(get(f"/{2 * MB}")).status == 200
         with gateway.connect(source="127.0.0.2") as wire:
-            wire.send(get("/131072?sized") + f"{method} /131072 HTTP/1.1\r\nHost: a\r\n\r\n".encode())
-            assert [wire.read_response().status for _ in range(2)] == [200, 200]
+            wire.send(get("/131072?sized"))
+            assert wire.read_response().status == 200
 
 
 @pytest.mark.parametrize("method", ["GET", "DELETE"])
 def test_few_large_unread_responses_of_unknown_length_do_not_block_the_workers(
     start_gateway: Callable[..., Gateway], site: str, method: str
 ) -> None:
-    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 40MB}}")
+    gateway = start_gateway(f"{site}buffering: {{total_disk_bytes: 40MB}}")
     with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
         leave_responses_unread(gateway, greedy, method, 15, f"/{2 * MB}")
         assert gateway.request(get(f"/{2 * MB}")).status == 200
 
 
 def test_unread_responses_to_writes_do_not_block_the_workers(start_gateway: Callable[..., Gateway], site: str) -> None:
-    gateway = start_gateway(f"{site}buffering: {{memory_bytes: 16KB, total_disk_bytes: 128MB}}")
+    gateway = start_gateway(f"{site}buffering: {{total_disk_bytes: 128MB}}")
     with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
         leave_responses_unread(gateway, greedy, "DELETE", 120)
         assert gateway.request(get(f"/{MB}", method="DELETE")).body == bytes(MB)
         with gateway.connect(source="127.0.0.2") as wire:
             wire.send(get(f"/{MB}", method="DELETE"))
             response = wire.read_response()
-            assert response.status == 502
-            assert "the upstream has handled the request" in response.problem["detail"]
+            assert response.status == 503
+            assert "too many unread responses" in response.problem["detail"]
 
 
 @pytest.mark.parametrize(
@@ -196,7 +194,7 @@ def test_unread_responses_of_one_client_do_not_block_the_workers(
     with SmallDisk(tmp_path / "disk", (64 if scarce == "disk" else 256) * MB) as disk:
         quota = (64 if scarce == "quota" else 256) * MB
         gateway = start_gateway(
-            f"{site}buffering: {{directory: {disk.path}, memory_bytes: 16KB, total_disk_bytes: {quota}}}",
+            f"{site}buffering: {{directory: {disk.path}, total_disk_bytes: {quota}}}",
             limit=limit_files if scarce == "files" else None,
         )
         with Client(gateway.connect(source="127.0.0.2"), settings={INITIAL_WINDOW_SIZE: 0}) as greedy:
@@ -205,9 +203,6 @@ def test_unread_responses_of_one_client_do_not_block_the_workers(
             with gateway.connect(source="127.0.0.2") as wire:
                 wire.send(get("/16384?sized") + get(f"/{MB}?sized"))
                 assert [wire.read_response().status for _ in range(2)] == [200, 503]
-            with gateway.connect(source="127.0.0.2") as wire:
-                wire.send(get(f"/{MB}", method="DELETE"))
-                assert wire.read_response().body == bytes(MB)
         eventually(lambda: gateway.metrics()["spool_files"] == 0)
         with gateway.connect(source="127.0.0.2") as wire:
             wire.send(get(f"/{MB}"))

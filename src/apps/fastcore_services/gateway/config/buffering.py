@@ -30,26 +30,20 @@ class Buffering(Section):
     """Store the part of a response that a slow client has not read, so that the upstream can finish."""
     directory: Annotated[str, Field(min_length=1), AfterValidator(_writable_directory)] | None = None
     """Directory for temporary files. The default is the first writable one of `$TMPDIR`, `/var/tmp` and `/tmp`."""
-    memory_bytes: Annotated[Size, Field(ge=16 << 10, le=16 << 20)] = 256 << 10
-    """Size above which a body moves from memory to a temporary file, from 16KB to 16MB."""
-    total_memory_bytes: Annotated[Size, Field(le=512 << 20)] = 32 << 20
-    """Memory for all bodies of one worker, at most 512MB. Beyond it, every body above 16KB moves to a file."""
-    response_disk_bytes: Size = 1 << 30
-    """Disk space for one response; 0 allows none. At the limit, the upstream must wait for the client. Requests are
-    limited by `limits.body_bytes`.
+    total_memory_bytes: Annotated[Size, Field(ge=4 << 20, le=768 << 20)] = 128 << 20
+    """Memory for the queues, bodies, compressors and HTTP/2 streams of one worker, from 4MB to 768MB. When it runs
+    short, queues shrink and compression stops. A client over its share receives 503.
     """
     total_disk_bytes: Size = 4 << 30
-    """Disk space for all bodies of one worker; 0 allows none. At the limit, uploads receive 503. The uploads of one
-    client may use at most half of it, and so may all responses together.
+    """Disk space for all bodies of one worker; 0 allows none. One client may use three quarters of it, and one response
+    a quarter. An upload that does not fit receives 503.
     """
 
     def engine(self) -> SpoolLimits:
         """Return the proxy engine's settings. The default directory depends on the user of the calling process."""
         candidates = filter(None, (os.environ.get("TMPDIR"), *SYSTEM_DIRECTORIES))
         directory = self.directory or next(filter(is_writable_directory, candidates), "")
-        return SpoolLimits(
-            directory, self.memory_bytes, self.total_memory_bytes, self.response_disk_bytes, self.total_disk_bytes
-        )
+        return SpoolLimits(directory, self.total_memory_bytes, self.total_disk_bytes)
 
 
 class RouteBuffering(Section):

@@ -183,20 +183,17 @@ class Limits(Section):
     """Maximum number of request headers. Requests with more receive 431."""
     url_bytes: Annotated[Size, Field(ge=128, le=1 << 20)] = 8 * 1024
     """Maximum length of the request target, from 128 bytes to 1MB. Longer requests receive 414."""
-    body_bytes: Size = 1 << 30
+    body_bytes: Size = 100 << 20
     """Maximum request body size, or 0 for no limit. Larger requests receive 413. The default does not apply to gRPC
     calls.
     """
     connections: Annotated[int, Field(ge=1, le=10_000_000), Whole] = 65_536
     """Maximum client connections per worker. At the limit, the worker stops accepting until one closes. The limit on
-    open files can lower it; clients beyond that limit receive 503.
+    open files can lower it; clients beyond that limit receive 503. One address may have three quarters of the
+    connections, unless it is private or in `trusted_proxies`.
     """
     requests_per_connection: Annotated[int, Field(ge=0), Whole] = 0
     """Number of requests after which a client connection is closed. 0 means no limit."""
-    compressions: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1000
-    """Maximum responses that a worker compresses or decompresses concurrently. Further responses pass unchanged. Each
-    uses up to 1 MB of memory, or up to 16 MB for Brotli decompression.
-    """
     buffer_bytes: Annotated[Size, Field(ge=4096, le=64 << 20)] = 128 * 1024
     """High watermark per request and direction, from 4KB to 64MB. While this many bytes are waiting to be written,
     further bytes are buffered, or reading pauses.

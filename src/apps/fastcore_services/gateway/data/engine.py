@@ -36,7 +36,6 @@ def create_proxy(reactor: Reactor, settings: Gateway) -> Proxy:
         body_timeout=settings.timeouts.body / 1000,
         write_timeout=settings.timeouts.write / 1000,
         http2=http2 if h2.enabled else None,
-        compressions=settings.limits.compressions,
         spool=settings.buffering.engine(),
     )
 

@@ -13,11 +13,11 @@ log = logging.getLogger("fastcore.gateway")
 
 LOG_INTERVAL_SECONDS = 60
 HINTS = {
-    errno.EDQUOT: " (one client may use half of buffering.total_disk_bytes)",
-    errno.ENOSPC: " (one client may use half of the free space)",
+    errno.EDQUOT: " (one client may use three quarters of buffering.total_disk_bytes)",
+    errno.ENOSPC: " (the gateway leaves up to 1 GB free, and one client may use three quarters of the rest)",
 }
 GAUGES = {
-    "memory_bytes": "Bytes of buffered bodies in memory",
+    "memory_bytes": "Bytes of buffering.total_memory_bytes in use",
     "disk_bytes": "Bytes of buffered bodies in temporary files",
     "files": "Open temporary files for buffered bodies",
 }
@@ -30,8 +30,11 @@ class SpoolMonitor:
         self._proxy, self._directory = proxy, directory
         self._gauges = {name: metrics.gauge(f"{prefix}_spool_{name}", text) for name, text in GAUGES.items()}
         self._failures = metrics.counter(f"{prefix}_spool_failures", "Bodies that could not use a temporary file")
-        self._published = 0
-        self._next_log = 0.0
+        self._refusals = metrics.counter(
+            f"{prefix}_over_share", "Connections and requests refused because their client had used up its share"
+        )
+        self._published = self._refused = 0
+        self._next_log = self._next_refusal_log = 0.0
         if not directory:
             log.warning(
                 "no temporary directory is writable (see buffering.directory): large bodies are streamed, "
@@ -50,6 +53,15 @@ class SpoolMonitor:
             self._next_log = time.monotonic() + LOG_INTERVAL_SECONDS
             code = stats["last_errno"]
             self._log(os.strerror(code) + HINTS.get(code, ""))
+        new, self._refused = stats["over_share"] - self._refused, stats["over_share"]
+        self._refusals.inc(new)
+        if new and time.monotonic() >= self._next_refusal_log:
+            self._next_refusal_log = time.monotonic() + LOG_INTERVAL_SECONDS
+            log.warning(
+                "refusing %s, which has used up its share of buffering.total_memory_bytes or limits.connections; "
+                "if it is an HTTP proxy, list it in trusted_proxies",
+                stats["over_share_client"],
+            )
 
     def _log(self, cause: str) -> None:
         log.error(
