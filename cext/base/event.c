@@ -5,13 +5,16 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #define RESERVED_FOR_ERRORS 64u
+#define LOGINS_MAX 32u
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static fc_event queue[FC_EVENT_QUEUE_MAX];
-static uint32_t first, count;
+static fc_failed_login logins[LOGINS_MAX];
+static uint32_t first, count, login_count;
 static uint64_t dropped;
 static _Atomic int fatal_fd = STDERR_FILENO;
 static _Atomic fc_fatal_writer fatal_writer;
@@ -46,6 +49,31 @@ bool fc_event_take(fc_event *event)
         snprintf(event->text, sizeof event->text, "dropped %" PRIu64 " log events because the queue was full", dropped);
         dropped = 0;
     }
+    pthread_mutex_unlock(&lock);
+    return found;
+}
+
+void fc_failed_login_add(const char *credential, const fc_addr *peer)
+{
+    fc_failed_login login = {.credential = credential};
+    if (peer->is_ip)
+        fc_addr_text(peer, login.address);
+    pthread_mutex_lock(&lock);
+    uint32_t i = 0;
+    while (i < login_count && (logins[i].credential != credential || strcmp(logins[i].address, login.address)))
+        i++;
+    if (i == login_count && i < LOGINS_MAX)
+        logins[login_count++] = login;
+    logins[i % LOGINS_MAX].count++;
+    pthread_mutex_unlock(&lock);
+}
+
+bool fc_failed_login_take(fc_failed_login *login)
+{
+    pthread_mutex_lock(&lock);
+    bool found = login_count;
+    if (found)
+        *login = logins[--login_count];
     pthread_mutex_unlock(&lock);
     return found;
 }

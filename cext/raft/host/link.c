@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/event.h"
 #include "internal.h"
 
 #define READ_BYTES (64u << 10)
@@ -87,6 +88,10 @@ static void on_proof(link_t *l, const char *proof)
     const char *alternate = h->o.alternate_secret;
     if (!raft_proof_verify(&l->shake, h->o.secret, !l->initiator, proof) &&
         !(alternate[0] && raft_proof_verify(&l->shake, alternate, !l->initiator, proof))) {
+        struct sockaddr_storage remote = {0};
+        getpeername(l->conn.io.fd, (struct sockaddr *)&remote, &(socklen_t){sizeof remote});
+        fc_addr address = fc_addr_from((struct sockaddr *)&remote);
+        fc_failed_login_add("peer_secret", &address);
         refuse(l, "the remote node has a different peer secret");
         return;
     }

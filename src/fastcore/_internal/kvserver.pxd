@@ -30,6 +30,12 @@ cdef extern from "fc/base/event.h" nogil:
         uint64_t dropped
         const char *text
 
+    ctypedef struct fc_failed_login:
+        const char *credential
+        const char *address
+        uint64_t count
+
+    bint fc_failed_login_take(fc_failed_login *login)
     bint fc_event_take(fc_event *event)
     void fc_fatal_set_fd(int fd)
     void fc_fatal_set_writer(void (*writer)(int fd, const char *level, const char *message) noexcept nogil)
@@ -167,6 +173,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         char *host
         char *master_name
         char *password
+        char *alternate_password
         char *acl_file
         char *notify_events
         fc_leaderless_space *spaces

@@ -38,6 +38,7 @@ __all__ = [
     "create_log",
     "set_fatal_log",
     "take_events",
+    "take_failed_logins",
     "use_one_heap",
 ]
 
@@ -56,6 +57,9 @@ def take_events() -> list[tuple[int, int | None, str]]:
     Each is a tuple of the `logging` level, the group number or None, and the text. The queue is bounded, so call this
     regularly.
     """
+
+def take_failed_logins() -> list[tuple[str, str, int]]:
+    """Remove and return the recent failed logins, as tuples of the credential's name, the address and a count."""
 
 def set_fatal_log(fd: int) -> None:
     """Set the file descriptor to which a node writes its pending log messages and the error before a fatal abort.
@@ -111,6 +115,7 @@ class Node:
         master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
         password: The password of the default user.
+        alternate_password: A second password of the default user, for a rotation.
         acl_file: Path of a file in Redis's ACL format that defines users.
         notify_events: The initial flags of Redis's notify-keyspace-events, each at most once.
         id: The node's permanent ID in a cluster. 0 means standalone.
@@ -159,6 +164,7 @@ class Node:
         id: int = 0,
         secret: str | None = None,
         alternate_secret: str | None = None,
+        alternate_password: str | None = None,
         linger: float = 0.002,
         stall: float = 0.25,
         election: float = 0.75,

@@ -55,6 +55,7 @@ __all__ = [
     "create_log",
     "set_fatal_log",
     "take_events",
+    "take_failed_logins",
     "use_one_heap",
 ]
 
@@ -192,6 +193,7 @@ cdef class Node:
         master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
         password: The password of the default user.
+        alternate_password: A second password of the default user, for a rotation.
         acl_file: Path of a file in Redis's ACL format that defines users.
         notify_events: The initial flags of Redis's notify-keyspace-events, each at most once.
         id: The node's permanent ID in a cluster. 0 means standalone.
@@ -225,7 +227,7 @@ cdef class Node:
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
                  double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
-                 uint64_t[::1] progress=None, alternate_secret=None, bint replicated=False,
+                 uint64_t[::1] progress=None, alternate_secret=None, alternate_password=None, bint replicated=False,
                  str cluster_id="", double failover=0, str eviction="noeviction", uint32_t eviction_samples=5,
                  uint32_t lfu_log_factor=10, uint32_t lfu_decay_minutes=1):
         cdef fc_kv_settings settings
@@ -269,6 +271,7 @@ cdef class Node:
         copy_string(settings.host, host, FC_KV_HOST_MAX, "a host")
         copy_string(settings.master_name, master_name, FC_KV_MASTER_NAME_MAX, "a master name")
         copy_string(settings.password, password, FC_KV_PASSWORD_MAX, "a password")
+        copy_string(settings.alternate_password, alternate_password, FC_KV_PASSWORD_MAX, "a password")
         copy_string(settings.acl_file, acl_file, FC_KV_PATH_MAX, "a path")
         copy_string(settings.notify_events, notify_events, FC_KV_NOTIFY_MAX, "notify_events")
         copy_string(settings.secret, secret, FC_KV_PASSWORD_MAX, "a secret")

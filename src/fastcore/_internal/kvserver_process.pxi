@@ -36,6 +36,15 @@ def take_events():
     return events
 
 
+def take_failed_logins():
+    """Remove and return the recent failed logins, as tuples of the credential's name, the address and a count."""
+    cdef fc_failed_login login
+    logins = []
+    while fc_failed_login_take(&login):
+        logins.append((login.credential.decode(), login.address.decode(), login.count))
+    return logins
+
+
 def set_fatal_log(int fd):
     """Set the file descriptor to which a node writes its pending log messages and the error before a fatal abort.
 

@@ -13,6 +13,7 @@ import trustme
 from falcon.testing import Result, TestClient
 
 from fastcore_services.common.config.console import instance_names
+from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import CLIENT_HEADER, data_plane_auth
@@ -47,7 +48,7 @@ def control_plane(settings: str, audit_log: str = "off") -> Callable[..., Result
     loaded = load_settings(text=settings, environ={})
     assert loaded.settings, loaded.problems
     plane = Mock(settings=loaded.settings, started=0, not_ready=list, status=dict)
-    auth = data_plane_auth(loaded.settings.password, None)
+    auth = data_plane_auth(accepted_values(loaded.settings, "password"), None)
     client = TestClient(create_control_app("tasks", plane, [], outer=[AuditTrail(audit_log)], data_plane=auth))
 
     def send(target: str, method: str = "GET", **options: Any) -> Result:

@@ -127,6 +127,7 @@ routes:
         ACTIVE + '  - {path: /x, respond: x, response_headers: {set: {A: "\\x24{file:/etc/shadow}"}}}',
         ACTIVE + "  - {path: /x, upstream: web, hooks: {on_response: 'os:system'}}",
         *(f"{key}: /x" for key in ("audit_log", "pid_file", "control_token", "control_token_file", "metrics_token")),
+        "control_token_alternate: mine",
         "reload: {directory: /x}",
         "auth: {revocations: /x}",
         "auth: {providers: {headers: {jwt: {keys: [{alg: HS256, env: KEY}]}}}}",
@@ -166,7 +167,7 @@ def test_every_setting_that_names_a_file_needs_the_admin_token_to_be_changed() -
 
 
 def test_admin_port_without_credentials_serves_only_monitoring_if_the_data_port_requires_auth() -> None:
-    guard = Guard(None, Address("127.0.0.1", 1), (), ["/readyz"], DataPlaneAuth(None))
+    guard = Guard((), Address("127.0.0.1", 1), (), ["/readyz"], DataPlaneAuth(()))
     client = falcon.testing.TestClient(falcon.App(middleware=[guard]), headers={"Host": "localhost"})
     statuses = [client.simulate_get(path).status_code for path in ("/readyz", "/metrics", "/channels")]
     assert statuses == [404, 404, 403]

@@ -81,6 +81,8 @@ changes(
     control="$spare_control",
     control_token="second-token",
     control_token_file=Also("$dir/secret", control_token=None),
+    control_token_alternate="alternate-token",
+    control_token_alternate_file="$dir/secret",
     metrics_token="scraper-token",
     metrics_token_file="$dir/other-secret",
     control_hosts=["admin.test"],

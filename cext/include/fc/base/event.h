@@ -20,6 +20,7 @@
 
 #include <sys/types.h>
 
+#include "fc/base/addr.h"
 #include "fc/base/base.h"
 
 #define FC_EVENT_NO_GROUP (-1)
@@ -48,6 +49,18 @@ void fc_event_log(fc_event_level level, int64_t group, const char *format, ...)
 /* Move the oldest queued event to `event`, or return false if there is none. If the queue overflowed, the last event
  * returned is a warning with the number of dropped events. */
 bool fc_event_take(fc_event *event);
+
+typedef struct fc_failed_login {
+    const char *credential;         /* The name of the setting, as a string literal. */
+    char address[FC_ADDR_TEXT_MAX]; /* Empty for a Unix socket. */
+    uint64_t count;
+} fc_failed_login;
+
+/* Report a wrong credential. Anyone can cause these, so they have their own table and cannot displace other events. If
+ * the table is full, the failure is counted under another address. */
+void fc_failed_login_add(const char *credential, const fc_addr *peer);
+/* Move one entry of that table to `login`, or return false if there is none. */
+bool fc_failed_login_take(fc_failed_login *login);
 
 /* Write the queued events and this message directly to the log's file descriptor, then abort. Allocates no memory. */
 void fc_fatal(const char *format, ...) __attribute__((cold, noreturn, format(printf, 1, 2)));

@@ -129,7 +129,9 @@ typedef struct fc_kv_settings {
     /* The name under which SENTINEL reports the leader. */
     char master_name[FC_KV_MASTER_NAME_MAX];
     char password[FC_KV_PASSWORD_MAX]; /* The default user's password, NUL-terminated. May be empty. */
-    char acl_file[FC_KV_PATH_MAX];     /* Path of the file that defines users. May be empty. */
+    /* A second password of the default user, for rotation. May be empty. */
+    char alternate_password[FC_KV_PASSWORD_MAX];
+    char acl_file[FC_KV_PATH_MAX]; /* Path of the file that defines users. May be empty. */
 
     fc_leaderless_space spaces[FC_LEADERLESS_SPACES];
     uint32_t spaces_count;

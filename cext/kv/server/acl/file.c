@@ -12,7 +12,7 @@
 /* Adds a user to `to`. Returns false after writing an error reply to `error`. */
 static bool add_user(const server *s, fc_slice name, fc_slice text, fc_grow *to, char error[RULE_ERROR_MAX])
 {
-    const char *password = s->settings.password;
+    const char *passwords[] = {s->settings.password, s->settings.alternate_password};
     char rule[1 + FC_KV_PASSWORD_MAX] = ">";
     fc_grow definition = {.max = SIZE_MAX / 2};
     acl_rules rules;
@@ -20,10 +20,10 @@ static bool add_user(const server *s, fc_slice name, fc_slice text, fc_grow *to,
     snprintf(error, RULE_ERROR_MAX, "%s", DEFINITION_TOO_LONG);
     bool valid = text.n <= DEFINITION_MAX && kvs_rules_check_names(text, error) &&
                  kvs_rules_apply_text(&rules, text, false, error);
-    if (valid && password[0] && fc_slice_equal(name, DEFAULT_USER)) {
-        memcpy(rule + 1, password, strlen(password));
-        valid = kvs_rules_apply(&rules, (fc_slice){"resetpass", 9}, false, error) &&
-                kvs_rules_apply(&rules, (fc_slice){rule, 1 + strlen(password)}, false, error);
+    for (size_t i = 0; valid && i < 2 && passwords[i][0] && fc_slice_equal(name, DEFAULT_USER); i++) {
+        memcpy(rule + 1, passwords[i], strlen(passwords[i]));
+        valid = (i > 0 || kvs_rules_apply(&rules, (fc_slice){"resetpass", 9}, false, error)) &&
+                kvs_rules_apply(&rules, (fc_slice){rule, 1 + strlen(passwords[i])}, false, error);
     }
     kvs_rules_describe(&rules, &definition);
     kvs_settings_encode(&(setting_list){&(setting){SETTING_USER, name, 0, list_text(&definition)}, 1, 1}, to);

@@ -158,6 +158,8 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
     kvs_hash_password(password, hash);
     if (!u || !accepts(u, hash, sizeof hash)) {
         kvs_acl_log_add(c, (denial){DENIED_AUTH, {"AUTH", 4}}, IN_TOP_LEVEL, name);
+        if (c->user != c->s->acl->internal_user) /* The control plane tests for `nopass` with a random password. */
+            fc_failed_login_add("password", &c->peer);
         PUT_ERROR(&c->s->out, "WRONGPASS invalid username-password pair or user is disabled.");
         return false;
     }

@@ -7,7 +7,8 @@ from itertools import groupby
 
 import gevent
 
-from fastcore._internal.kvserver import set_fatal_log, take_events
+from fastcore._internal.kvserver import set_fatal_log, take_events, take_failed_logins
+from fastcore_services.common.runtime.failed_logins import failed_logins
 
 log = logging.getLogger("fastcore.kv")
 
@@ -37,6 +38,8 @@ def flush_events() -> None:
             with contextlib.suppress(AttributeError, OSError, ValueError):  # The stream is not an open file.
                 set_fatal_log(handler.stream.fileno())
     log_events(take_events())
+    for login in take_failed_logins():
+        failed_logins.record(*login)
 
 
 def log_events(events: Iterable[Event]) -> None:

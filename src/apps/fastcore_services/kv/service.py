@@ -20,6 +20,7 @@ from fastcore.worker import FastcoreWorker
 from fastcore_services.common.control.history import History
 from fastcore_services.common.runtime import background, unsaved_data
 from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.runtime.shutdown_request import request_shutdown
@@ -74,6 +75,7 @@ class KvService:
         clustered = self.settings.is_clustered
         peers = [sock for sock, address in assigned.items() if clustered and address == self.settings.peer_listen]
         self.metrics, self._worker = worker.metrics, worker
+        failed_logins.export_to(worker.metrics)
         use_one_heap()
         tls = watched_context(self.settings.tls, worker.region)
         worker.tls = control_context(self.settings.control_tls, worker.region)
@@ -280,6 +282,7 @@ def open_node(
         port=announced.port,
         master_name=settings.master_name,
         password=settings.password.get_secret_value() if settings.password else None,
+        alternate_password=settings.password_alternate.get_secret_value() if settings.password_alternate else None,
         acl_file=settings.acl_file,
         id=identity.node if identity else 0,
         cluster_id=identity.cluster_id if identity else "",

@@ -17,6 +17,7 @@ from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services.common.control.history import History
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import ServiceApp
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
@@ -78,6 +79,7 @@ class RealtimeService:
         """
         settings, memory = self.settings, self.settings.memory
         self.metrics = worker.metrics
+        failed_logins.export_to(worker.metrics)
         history = open_history(worker.region, memory.history)
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
         metrics = RealtimeMetrics(worker.metrics)

@@ -98,6 +98,10 @@ class Tasks(ProcessSettings):
     """Password that clients must authenticate with. Required if `listen` is reachable from other machines."""
     password_file: str | None = None
     """File that holds the password."""
+    password_alternate: SecretStr | None = None
+    """A second value that is accepted while you [rotate](../secrets.md#rotating-a-secret) `password`."""
+    password_alternate_file: str | None = None
+    """File that contains `password_alternate`."""
     tls: Tls | None = None
     """Enables TLS on all TCP addresses in `listen`. Clients then connect with `tcp+tls://`."""
     grpc: Annotated[Grpc, short_for("listen")] = Grpc()
@@ -146,5 +150,5 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
         yield ("data",), f"{settings.data} is not a directory"
 
 
-_settings = ServiceSettings(Tasks, PREFIX, _validate, ("control_token", "metrics_token", "password"))
+_settings = ServiceSettings(Tasks, PREFIX, _validate, ("password", "password_alternate"))
 load_settings, checked = _settings.load, _settings.checked

@@ -11,8 +11,10 @@ from gunicorn.arbiter import Arbiter
 from fastcore import durable, lsm
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker, wsgi_server
+from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
@@ -67,7 +69,7 @@ class TaskService:
             self._store = self._open_store(rules, is_first=worker.age == 1)
         self.server = TaskServer(
             self._store,
-            password=settings.password.get_secret_value() if settings.password else None,
+            passwords=accepted_values(settings, "password"),
             line_bytes=limits.line_bytes,
             result_bytes=limits.result_bytes,
             hello_seconds=settings.timeouts.hello / 1000,
@@ -76,6 +78,7 @@ class TaskService:
         )
         worker.tls = control_context(settings.control_tls, worker.region)
         self.metrics = worker.metrics
+        failed_logins.export_to(worker.metrics)
         self.publisher = MetricsPublisher(self._store, self.server.demand, worker.metrics, settings.target_wait / 1000)
         assigned = assign_addresses(listeners, settings.addresses())
         data_listeners = [sock for sock, address in assigned.items() if address in settings.listen]

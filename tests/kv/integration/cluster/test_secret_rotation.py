@@ -73,5 +73,8 @@ def test_cluster_stays_healthy_and_loses_no_data_while_the_peer_secret_is_rotate
     one.file.write_text(one.file.read_text().replace(NEW, OLD))
     one.launch()
     one.wait_for_line("the peer secrets may differ")
+    for line in ("wrong peer_secret(?! in)", "wrong peer_secret in gossip"):
+        pattern = re.compile(rf"failed login from 127\.[\d.]+: {line}")
+        eventually(lambda pattern=pattern: pattern.search(two.log_text() + three.log_text()), line)
     for node in two, three:
         assert node.get("/status")["connected"] <= 1

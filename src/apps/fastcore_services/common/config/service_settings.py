@@ -10,6 +10,7 @@ from pydantic import Field, SecretStr
 from fastcore.logformat import LogFormat, LogLevel
 from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, Section, short_for
 from fastcore_services.common.config.console import INSTANCES_MAX, Instance, check_console
+from fastcore_services.common.config.credentials import WEAK, is_weak
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
 from fastcore_services.common.config.referenced_files import root_reader
 from fastcore_services.common.config.settings_file import read_settings, read_token
@@ -44,6 +45,10 @@ class ProcessSettings(Section):
     top-level `password` or `api_key`, in services that have one, serves as the token for everything but monitoring."""
     control_token_file: str | None = None
     """File that contains `control_token`, such as a mounted secret."""
+    control_token_alternate: SecretStr | None = None
+    """A second value that is accepted while you [rotate](../secrets.md#rotating-a-secret) `control_token`."""
+    control_token_alternate_file: str | None = None
+    """File that contains `control_token_alternate`."""
     metrics_token: SecretStr | None = None
     """Bearer token that authorizes only reading `/metrics`, for a scraper such as Prometheus. It requires
     `control_token`, and must differ from the service's other tokens and passwords."""
@@ -69,7 +74,7 @@ class ServiceSettings(Generic[Model]):
         prefix: Prefix of the service's environment variables.
         findings: Called with the settings and the environment. Yields the errors that involve several keys.
         secrets: Names of the settings that can also be read from the file named by `<name>_file`. A setting in
-            a section is written as `section.name`.
+            a section is written as `section.name`. The control plane's tokens are always included.
         partial_findings: Like `findings`, but called with the `Loaded` result even if some settings are invalid.
     """
 
@@ -82,7 +87,8 @@ class ServiceSettings(Generic[Model]):
         partial_findings: Callable[[Loaded[Model], Mapping[str, str]], Iterable[Finding]] = lambda loaded, environ: (),
     ):
         self._partial_findings = partial_findings
-        self._model, self._prefix, self._findings, self._secrets = model, prefix, findings, secrets
+        self._model, self._prefix, self._findings = model, prefix, findings
+        self._secrets = "control_token", "control_token_alternate", "metrics_token", *secrets
 
     def load(
         self,
@@ -146,8 +152,11 @@ class ServiceSettings(Generic[Model]):
             for key in sections:
                 section = section[key] if isinstance(section.get(key), Mapping) else {}
             secret, file = section.get(name), section.get(f"{name}_file")
-            if secret == "":
+            if isinstance(secret, str) and not secret.strip():
                 yield (*sections, name), "the secret must not be empty"
+            primary = name.removesuffix("_alternate")
+            if (secret or file) and section.get(primary) is None and section.get(f"{primary}_file") is None:
+                yield (*sections, name if secret else f"{name}_file"), f"requires {primary}"
             if secret is None and file is None and name in section:
                 yield (*sections, name), NULL_SECRET
             if secret is not None and file is not None:
@@ -157,8 +166,7 @@ class ServiceSettings(Generic[Model]):
         if not settings.metrics_token:
             return
         # The control plane ignores whitespace around tokens.
-        if not (token := settings.metrics_token.get_secret_value().strip()):
-            yield "the secret must not be empty"
+        token = settings.metrics_token.get_secret_value().strip()
         if settings.control_token is None and settings.control_token_file is None:
             yield "requires control_token, because without that, local clients can read /metrics and more with no token"
         for name in self._secrets:
@@ -173,6 +181,9 @@ class ServiceSettings(Generic[Model]):
         for name in self._secrets:
             if (file := attrgetter(f"{name}_file")(settings)) is not None:
                 settings = _replace(settings, name, read_token(loaded, file, f"{name}_file"))
+            if (secret := attrgetter(name)(settings)) and is_weak(secret.get_secret_value()):
+                key = name if file is None else f"{name}_file"
+                loaded.warnings.append(f"{loaded.origin(tuple(key.split('.')))}: {key}: {WEAK}")
         return settings
 
 

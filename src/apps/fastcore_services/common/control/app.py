@@ -8,6 +8,7 @@ import falcon
 
 from fastcore import __version__
 from fastcore.metrics import OPENMETRICS
+from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.config.loader import Loaded, describe_settings
 from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.control import openapi, problems
@@ -126,10 +127,9 @@ def create_control_app(
         console.endpoint,
         Endpoint("/openapi.json", "Get this OpenAPI document.", describe),
     )
-    token = settings.control_token.get_secret_value() if settings.control_token else None
-    metrics_token = settings.metrics_token.get_secret_value() if settings.metrics_token else None
+    tokens, metrics_tokens = accepted_values(settings, "control_token"), accepted_values(settings, "metrics_token")
     open_paths = [endpoint.path for endpoint in table if not endpoint.needs_token] + console.open_paths
-    guard = Guard(token, settings.control, settings.control_hosts, open_paths, data_plane, metrics_token)
+    guard = Guard(tokens, settings.control, settings.control_hosts, open_paths, data_plane, metrics_tokens)
     app: falcon.App[Any, Any] = falcon.App(middleware=[*outer, guard])
     problems.install(app)
     openapi.add_routes(app, table)

@@ -11,16 +11,16 @@
 """
 
 import functools
-import hmac
 import ipaddress
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 import falcon
-from pydantic import SecretStr
 
+from fastcore_services.common.config.credentials import is_accepted
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.failed_logins import failed_logins
 
 SECURITY_HEADERS = {
     "X-Content-Type-Options": "nosniff",
@@ -41,17 +41,17 @@ only ever restricts access."""
 class DataPlaneAuth:
     """Describes how a service's clients authenticate, so that its admin API can require credentials too."""
 
-    password: SecretStr | None
-    """The client password, which also protects the control plane if `control_token` is not set. None if clients
+    passwords: Sequence[str]
+    """The client passwords, which also protect the control plane if `control_token` is not set. Empty if clients
     authenticate only by other means, such as JWTs or certificates.
     """
     is_required: Callable[[str], bool] = lambda path: True
     """Returns whether a request for a path needs credentials at the moment. It may raise an HTTP error instead."""
 
 
-def data_plane_auth(password: SecretStr | None, tls: Tls | None) -> DataPlaneAuth | None:
+def data_plane_auth(passwords: Sequence[str], tls: Tls | None) -> DataPlaneAuth | None:
     """Return a DataPlaneAuth if clients need a password or a TLS certificate, or None if they need neither."""
-    return DataPlaneAuth(password) if password or (tls and tls.requires_client_certificate()) else None
+    return DataPlaneAuth(passwords) if passwords or (tls and tls.requires_client_certificate()) else None
 
 
 class Guard:
@@ -59,14 +59,14 @@ class Guard:
 
     def __init__(
         self,
-        token: str | None,
+        tokens: Sequence[str],
         address: Address,
         hosts: Collection[str],
         open_paths: Collection[str],
         data_plane: DataPlaneAuth | None = None,
-        metrics_token: str | None = None,
+        metrics_tokens: Sequence[str] = (),
     ):
-        self._token, self._data_plane, self._metrics_token = token or None, data_plane, metrics_token
+        self._tokens, self._data_plane, self._metrics_tokens = tokens, data_plane, metrics_tokens
         self._local = address.is_loopback
         self._hosts = LOCAL_NAMES | {host.lower() for host in hosts} | ({address.host} if address.host else set())
         self._open = frozenset(open_paths)
@@ -82,7 +82,7 @@ class Guard:
                 description="cross-origin request rejected: web pages of other origins must not send state-changing "
                 "requests to the control port"
             )
-        if self._token is None:
+        if not self._tokens:
             if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
                 raise falcon.HTTPForbidden(description="the control port needs a control_token to serve remote clients")
             if (client := req.get_header(CLIENT_HEADER)) not in (None, "unix") and not is_local_peer(client or "?"):
@@ -92,8 +92,8 @@ class Guard:
                 )
             is_public = req.path in self._open or (is_read and req.path in MONITORING_PATHS)
             if self._data_plane and not is_public and self._data_plane.is_required(req.path):
-                _require_password(req, self._data_plane.password)
-        elif req.path not in self._open and not self.is_authorized(req) and not (is_read and self._is_scraper(req)):
+                _require_password(req, self._data_plane.passwords)
+        elif req.path not in self._open and not (is_read and self._is_scraper(req)) and not self.is_authorized(req):
             raise falcon.HTTPUnauthorized(
                 description="send Authorization: Bearer <control_token>", challenges=["Bearer"]
             )
@@ -105,12 +105,12 @@ class Guard:
 
     def is_authorized(self, req: falcon.Request) -> bool:
         """Return whether the request has the control token, or no token is configured."""
-        return self._token is None or _has_bearer_token(req, self._token)
+        return not self._tokens or _log_in(req, "control_token", self._tokens)
 
     def _is_scraper(self, req: falcon.Request) -> bool:
-        if not self._metrics_token or req.path != "/metrics" or req.get_header(CLIENT_HEADER) is not None:
+        if req.path != "/metrics" or req.get_header(CLIENT_HEADER) is not None:
             return False
-        return _has_bearer_token(req, self._metrics_token)
+        return _has_bearer_token(req, self._metrics_tokens)
 
     def _is_allowed_host(self, req: falcon.Request) -> bool:
         host = req.get_header("Host")
@@ -118,22 +118,29 @@ class Guard:
         return req.path in self._open if host is None else host_name(host) in self._hosts
 
 
-def _require_password(req: falcon.Request, password: SecretStr | None) -> None:
-    if password is None:
+def _require_password(req: falcon.Request, passwords: Sequence[str]) -> None:
+    if not passwords:
         raise falcon.HTTPForbidden(
             description="clients must authenticate, so this endpoint requires a control_token; set one in the config"
         )
-    if not _has_bearer_token(req, password.get_secret_value()):
+    if not _log_in(req, "password or api_key", passwords):
         raise falcon.HTTPUnauthorized(
             description="no control_token is set; send the service's password or API key as Authorization: Bearer",
             challenges=["Bearer"],
         )
 
 
-def _has_bearer_token(req: falcon.Request, token: str) -> bool:
+def _log_in(req: falcon.Request, credential: str, tokens: Sequence[str]) -> bool:
+    # A request without a token guesses nothing. Probes and the console's login page send such requests.
+    if not (is_valid := _has_bearer_token(req, tokens)) and req.auth:
+        failed_logins.record(credential, req.env.get("REMOTE_ADDR", ""))
+    return is_valid
+
+
+def _has_bearer_token(req: falcon.Request, tokens: Sequence[str]) -> bool:
     scheme, _, given = (req.auth or "").partition(" ")
     # WSGI decodes headers as Latin-1, so encoding the token as Latin-1 restores the bytes that the client sent.
-    return scheme.lower() == "bearer" and hmac.compare_digest(given.encode("latin-1").strip(), token.encode().strip())
+    return scheme.lower() == "bearer" and is_accepted(given.encode("latin-1"), tokens)
 
 
 def bearer_header(token: str) -> str:

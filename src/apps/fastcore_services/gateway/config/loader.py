@@ -165,5 +165,5 @@ def _address(value: Any) -> Address | None:
         return None
 
 
-_settings = ServiceSettings(Gateway, PREFIX, secrets=["control_token", "metrics_token"], partial_findings=_findings)
+_settings = ServiceSettings(Gateway, PREFIX, partial_findings=_findings)
 load_settings, checked = _settings.load, _settings.checked

@@ -18,7 +18,7 @@ from fastcore_services.common.config.yaml_source import Path, dotted
 
 PRIVILEGED_KEY = re.compile(
     r"(.*_)?(file|env|folder|directory|storage)|static|key|certificate|revocations|on_request|on_response|"
-    r"(control|metrics)_token"
+    r"(control|metrics)_token(_alternate)?"
 )
 USER_NAMED = {
     "set",

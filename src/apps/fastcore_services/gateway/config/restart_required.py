@@ -17,6 +17,8 @@ LIVE = frozenset(
         "https_redirect",
         "control_token",
         "control_token_file",
+        "control_token_alternate",
+        "control_token_alternate_file",
         "metrics_token",
         "metrics_token_file",
         "control_hosts",

@@ -19,6 +19,7 @@ from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
@@ -86,6 +87,7 @@ class DataPlane:
         settings = self.settings
         assert worker.metrics is not None
         self.metrics_registry: Metrics = worker.metrics
+        failed_logins.export_to(worker.metrics)
         self._region: Region = worker.region
         self._reactor = reactor
         self.proxy = create_proxy(reactor, settings)

@@ -55,7 +55,14 @@ RETRY_SECONDS = 1.0
 HTPASSWD_POLL_SECONDS = 1.0
 WRITER_POLL_SECONDS = 0.1
 # Changing these settings rebuilds the control plane.
-CONTROL_SETTINGS = ("control_token", "metrics_token", "control_hosts", "console", "audit_log")
+CONTROL_SETTINGS = (
+    "control_token",
+    "control_token_alternate",
+    "metrics_token",
+    "control_hosts",
+    "console",
+    "audit_log",
+)
 TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 WORKER_POLL_SECONDS = 0.005
 # A reload yields to the event loop after this much work, so that requests are still served. A proxied request waits for

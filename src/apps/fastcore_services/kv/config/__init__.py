@@ -191,6 +191,10 @@ class Kv(ProcessSettings):
     """The password of the default user. It or `acl_file` is required when `listen` is reachable from other machines."""
     password_file: str | None = None
     """File that holds the password."""
+    password_alternate: SecretStr | None = None
+    """A second value that is accepted while you [rotate](../secrets.md#rotating-a-secret) `password`."""
+    password_alternate_file: str | None = None
+    """File that contains `password_alternate`."""
     acl_file: Annotated[str, Field(min_length=1, max_length=1000)] | None = None
     """File that defines [users](access-control.md), in the format of Redis's `aclfile`. It is read at startup and by
     `ACL LOAD`. If `password` is set, it replaces the default user's passwords in the file."""
@@ -325,7 +329,7 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
 
 
 def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
-    for name in ("password", *PEER_SECRETS):
+    for name in ("password", "password_alternate", *PEER_SECRETS):
         if (secret := getattr(settings, name)) is None:
             continue
         path = (f"{name}_file" if getattr(settings, f"{name}_file") else name,)
@@ -389,5 +393,5 @@ def _check_peers(settings: Kv) -> Iterator[Finding]:
         yield ("peer_listen",), "must be a specific address that other nodes can reach, unless peer_announce is set"
 
 
-_settings = ServiceSettings(Kv, PREFIX, _check_settings, ("control_token", "metrics_token", "password", *PEER_SECRETS))
+_settings = ServiceSettings(Kv, PREFIX, _check_settings, ("password", "password_alternate", *PEER_SECRETS))
 load_settings, checked = _settings.load, _settings.checked

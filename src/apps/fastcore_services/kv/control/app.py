@@ -4,6 +4,7 @@ from typing import Any
 
 import falcon
 
+from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import DataPlaneAuth, data_plane_auth
@@ -47,9 +48,9 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
 
 def _data_plane_auth(service: ServiceState) -> DataPlaneAuth:
     settings = service.settings
-    if settings.acl_file or data_plane_auth(settings.password, settings.tls):
-        return DataPlaneAuth(settings.password)
-    return DataPlaneAuth(None, lambda path: _requires_login(service, path))
+    if settings.acl_file or data_plane_auth(accepted_values(settings, "password"), settings.tls):
+        return DataPlaneAuth(accepted_values(settings, "password"))
+    return DataPlaneAuth((), lambda path: _requires_login(service, path))
 
 
 def _requires_login(service: ServiceState, path: str) -> bool:

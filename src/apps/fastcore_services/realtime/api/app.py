@@ -1,6 +1,5 @@
 """Routes and API key check for `POST /api/<method>`."""
 
-import hmac
 import json
 from dataclasses import replace
 from functools import partial
@@ -8,8 +7,10 @@ from typing import Any
 
 import falcon
 
+from fastcore_services.common.config.credentials import accepted_values, is_accepted
 from fastcore_services.common.control import openapi, problems
 from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.realtime.api.documents import Documents
 from fastcore_services.realtime.api.methods import Methods
 from fastcore_services.realtime.api.requests import LegacyCommand
@@ -24,8 +25,7 @@ OPENAPI_PATH = "/api/openapi.json"
 
 def create_app(node: Node, tracer: ApiTracer, rooms: RoomManager | None = None) -> "falcon.App[Any, Any]":
     """Create the Falcon app of the server API. If `rooms` is given, it includes the `collab_*` methods."""
-    key = node.settings.api_key.get_secret_value() if node.settings.api_key else None
-    app: falcon.App[Any, Any] = falcon.App(middleware=[HttpErrorLog(node), KeyGuard(key)])
+    app: falcon.App[Any, Any] = falcon.App(middleware=[HttpErrorLog(node), KeyGuard(node)])
     problems.install(app)
     methods = Methods(node, Documents(rooms).table if rooms is not None else {})
     endpoints = [
@@ -102,14 +102,16 @@ class KeyGuard:
     routes `//api/info` to the same handler as `/api/info`.
     """
 
-    def __init__(self, key: str | None):
-        self._key = key.encode() if key else None
+    def __init__(self, node: Node):
+        self._keys, self._proxies = accepted_values(node.settings, "api_key"), node.settings.trusted_proxies
 
     def process_resource(self, req: falcon.Request, resp: falcon.Response, resource: object, params: object) -> None:
-        if self._key is None:
+        if not self._keys:
             raise falcon.HTTPUnauthorized(description="the server API is disabled; set api_key to enable it")
         supplied = req.get_header("X-API-Key") or req.get_param("api_key") or ""
         if not supplied and (req.auth or "").startswith("apikey "):
             supplied = (req.auth or "").removeprefix("apikey ")
-        if not hmac.compare_digest(supplied.encode("latin-1", "replace"), self._key):
+        if not is_accepted(supplied.encode("latin-1", "replace"), self._keys):
+            if supplied:
+                failed_logins.record("api_key", client_address(req.env, self._proxies))
             raise falcon.HTTPUnauthorized(description="X-API-Key is missing or wrong")

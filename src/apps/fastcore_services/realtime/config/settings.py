@@ -213,6 +213,10 @@ class Realtime(ProcessSettings):
     """The key that your backend must send as `X-API-Key` to `/api/`. Without it, the server API is disabled."""
     api_key_file: str | None = None
     """Path of a file that contains `api_key`."""
+    api_key_alternate: SecretStr | None = None
+    """A second value that is accepted while you [rotate](../secrets.md#rotating-a-secret) `api_key`."""
+    api_key_alternate_file: str | None = None
+    """File that contains `api_key_alternate`."""
     tokens: Tokens | None = None
     """Keys and rules for verifying connection tokens (JWT)."""
     subscription_tokens: Tokens | None = None
@@ -307,7 +311,5 @@ def _check_channels(at: Path, options: ChannelOptions, settings: Realtime) -> It
             yield (*at, f"{name}_webhook"), f"{name}_webhook requires webhooks.{name} to be set"
 
 
-_settings = ServiceSettings(
-    Realtime, PREFIX, _findings, ("control_token", "metrics_token", "api_key", "webhooks.secret")
-)
+_settings = ServiceSettings(Realtime, PREFIX, _findings, ("api_key", "api_key_alternate", "webhooks.secret"))
 load_settings, checked = _settings.load, _settings.checked

@@ -5,6 +5,7 @@ from typing import Any
 
 import falcon
 
+from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.control import openapi
 from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
@@ -54,8 +55,8 @@ def _handle_engine_error(req: falcon.Request, resp: falcon.Response, error: Exce
 def _data_plane_auth(settings: Realtime) -> DataPlaneAuth | None:
     webhooks = settings.webhooks
     if settings.tokens or settings.subscription_tokens or webhooks.connect or webhooks.subscribe or webhooks.collab:
-        return DataPlaneAuth(settings.api_key)
-    return data_plane_auth(settings.api_key, settings.tls)
+        return DataPlaneAuth(accepted_values(settings, "api_key"))
+    return data_plane_auth(accepted_values(settings, "api_key"), settings.tls)
 
 
 class Plane:

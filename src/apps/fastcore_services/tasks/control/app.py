@@ -6,6 +6,7 @@ import falcon
 import msgspec
 
 from fastcore.tasks._internal.masking import mask_secrets
+from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.control import openapi
 from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
@@ -52,7 +53,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         BrokerStatus(service, access),
         [*map(idempotency.protect, endpoints), *BackupViews(access).endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),
-        data_plane=data_plane_auth(service.settings.password, service.settings.tls),
+        data_plane=data_plane_auth(accepted_values(service.settings, "password"), service.settings.tls),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, exclude=PRODUCER_PATHS)],
     )
     app.resp_options.media_handlers[falcon.MEDIA_JSON] = falcon.media.JSONHandler(dumps=_serialize)

@@ -31,10 +31,12 @@ class ClientConnection(Protocol):
         self.requests: deque[bytes] = deque()
         self.pending = 0
         """Number of received requests whose replies have not been sent."""
-        self.salt = secrets.token_hex(8) if server.password else ""
-        self.rounds = HASH_ROUNDS[0] + secrets.randbelow(HASH_ROUNDS[1] - HASH_ROUNDS[0]) if server.password else 0
-        self.password_hash = ""
-        """The password hash expected in HELLO. It is computed when the first request arrives."""
+        self.salt = secrets.token_hex(8) if server.passwords else ""
+        self.rounds = HASH_ROUNDS[0] + secrets.randbelow(HASH_ROUNDS[1] - HASH_ROUNDS[0]) if server.passwords else 0
+        self.password_hashes: list[str] = []
+        """The password hashes that HELLO accepts. They are computed when the first request arrives."""
+        self.address = ""
+        """The IP address of a TCP client that has to send a password."""
         self.authenticated = False
         self.supports_extensions = False
         self.worker: Worker | None = None
@@ -62,6 +64,7 @@ class ClientConnection(Protocol):
         greeting: dict[str, Any] = {"v": 2, "fastcore": 1, "line_bytes": self._server.line_bytes}
         greeting["result_bytes"] = self._server.result_bytes
         if self.salt:
+            self.address = peer[0] if isinstance(peer := connection.peername, tuple) else ""
             greeting |= {"s": self.salt, "i": self.rounds}
         connection.set_deadline(self._server.hello_seconds)
         connection.write(protocol.simple("HI " + to_json(greeting).decode()))
@@ -79,7 +82,7 @@ class ClientConnection(Protocol):
         if lines:
             self.requests.extend(lines)
             self.pending += len(lines)
-            needs_hash = bool(self.salt) and not self.password_hash
+            needs_hash = bool(self.salt) and not self.password_hashes
             if (needs_hash or self.pending > PENDING_MAX) and self.connection is not None:
                 self.connection.pause_reading()
             if needs_hash:
@@ -88,14 +91,14 @@ class ClientConnection(Protocol):
                 self._server.executor.on_requests(self)
 
     def _hash_password(self) -> None:
-        """Compute the password hash that this client must send.
+        """Compute the password hashes that this client may send.
 
         Hashing blocks for milliseconds, so only one client's hash is computed per event loop iteration.
         """
         with self._server.hash_lock:
             if self.ended:
                 return
-            self.password_hash = protocol.password_hash(self._server.password or "", self.salt, self.rounds)
+            self.password_hashes = [protocol.password_hash(p, self.salt, self.rounds) for p in self._server.passwords]
             self._server.executor.on_requests(self)
             yield_to_loop()
 

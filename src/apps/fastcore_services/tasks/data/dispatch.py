@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from fastcore.cache import LRUCache
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.timestamps import TIME_MAX
 from fastcore_services.tasks.data import batching, extension_commands, faktory_commands, protocol, watches
@@ -107,8 +108,9 @@ class Dispatcher:
         if command.upper() != b"HELLO":
             raise BadRequestError("the first command must be HELLO")
         hello = read_hello(rest)
-        password = self.server.password
-        if password and not protocol.verify_password(hello, password, client.salt, client.password_hash):
+        passwords = self.server.passwords
+        if passwords and not protocol.verify_password(hello, passwords, client.salt, client.password_hashes):
+            failed_logins.record("password", client.address)
             raise BadRequestError("wrong password")
         if hello.wid:  # Faktory's Ruby and Go producers send an empty one.
             if len(hello.wid) > 255 or "\0" in hello.wid:

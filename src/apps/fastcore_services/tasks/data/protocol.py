@@ -1,12 +1,14 @@
 """Parser and reply encoder for version 2 of the Faktory protocol. See PROTOCOL.md."""
 
 import hashlib
-import hmac
 import re
+from collections.abc import Sequence
 from typing import Annotated, Any, Generic, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
+
+from fastcore_services.common.config.credentials import is_accepted
 
 _CONTROL = re.compile(r"[\r\n\0]+")
 T = TypeVar("T")
@@ -146,12 +148,11 @@ def password_hash(password: str, salt: str, rounds: int) -> str:
     return digest.hex()
 
 
-def verify_password(hello: Hello, password: str, salt: str, expected: str) -> bool:
+def verify_password(hello: Hello, passwords: Sequence[str], salt: str, expected: Sequence[str]) -> bool:
     """Return whether the client's HELLO handshake contains the correct password hash.
 
-    `expected` is the precomputed hash for current clients. Clients of protocol version 1 use a single hash round, so
-    their hash is computed here from `password` and `salt`.
+    `expected` has the precomputed hashes for current clients. Clients of protocol version 1 use a single hash round, so
+    their hash is computed here from `passwords` and `salt`.
     """
-    wanted = expected if hello.v is not None else password_hash(password, salt, 1)
-    given = hello.pwdhash
-    return bool(wanted) and isinstance(given, str) and hmac.compare_digest(given.encode(), wanted.encode())
+    wanted = expected if hello.v is not None else [password_hash(password, salt, 1) for password in passwords]
+    return isinstance(hello.pwdhash, str) and is_accepted(hello.pwdhash.encode(), wanted)

@@ -1,7 +1,7 @@
 """The server that accepts Faktory protocol connections."""
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import cast
 
 import gevent.lock
@@ -26,7 +26,7 @@ class TaskServer:
         self,
         store: JobStore,
         *,
-        password: str | None = None,
+        passwords: Sequence[str] = (),
         line_bytes: int = 1 << 20,
         result_bytes: int = 5 << 20,
         hello_seconds: float = 5.0,
@@ -34,7 +34,7 @@ class TaskServer:
         clock: Callable[[], int] = now_ms,
         tls: ServerContext | None = None,
     ):
-        self.store, self.password, self.clock = store, password, clock
+        self.store, self.passwords, self.clock = store, passwords, clock
         self.line_bytes, self.hello_seconds, self._connections = line_bytes, hello_seconds, connections
         self.result_bytes = result_bytes
         self.clients: set[ClientConnection] = set()

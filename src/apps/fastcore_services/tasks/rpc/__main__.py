@@ -1,7 +1,7 @@
 """Entry point of the gRPC child process of `fastcore tasks` (see `process.py`).
 
 The first line of standard input holds the settings, and the second the TLS files that only root can read. End of input
-means that the broker has exited.
+means that the broker has exited. Each line of standard output reports a failed login, for the broker to log and count.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from fastcore_services.tasks.rpc.server_config import ServerSettings
 
 async def serve(settings: ServerSettings) -> None:
     stopping = asyncio.Event()
-    server = Server(settings)
+    server = Server(settings, lambda credential, address: print(credential, address, flush=True))
     asyncio.get_running_loop().add_reader(0, lambda: None if os.read(0, 1) else stopping.set())
     await server.start()
     await stopping.wait()

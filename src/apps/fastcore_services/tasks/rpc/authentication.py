@@ -1,41 +1,45 @@
 """Authentication of gRPC calls. It runs before the request body is read, so rejected calls use few resources."""
 
 import asyncio
-import hmac
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
+from urllib.parse import unquote
 
 import grpc
 import grpc.aio
 
+from fastcore_services.common.config.credentials import is_accepted
 from fastcore_services.tasks.rpc.errors import CallError, abort
 from fastcore_services.tasks.rpc.messages import pb
 
 PUBLIC_PREFIXES = ("/grpc.health.v1.", "/grpc.reflection.")
 ADMIN_PREFIX = f"/{pb.services['Admin'].full_name}/"
 
+Reporter = Callable[[str, str], None]
+
 
 class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
     """Requires the broker's password on all gRPC calls except health checks and reflection.
 
     Args:
-        control_token: The token of the broker's HTTP API. If `password` is empty, Admin calls must send this instead.
+        control_tokens: The tokens of the broker's HTTP API. Without `passwords`, Admin calls must send one of these.
+        report: Called with the name of the credential and the client's address after a failed login.
         public_calls: Maximum number of concurrent unauthenticated health check and reflection calls.
     """
 
-    def __init__(self, password: str, control_token: str, public_calls: int):
-        self._password, self._admin_secret = password, password or control_token
+    def __init__(self, passwords: Sequence[str], control_tokens: Sequence[str], report: Reporter, public_calls: int):
+        self._passwords, self._admin_secrets, self._report = passwords, passwords or control_tokens, report
         self._public_calls_max = public_calls
         self._public_calls: set[asyncio.Task[Any]] = set()
 
     async def intercept_service(self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: Any) -> Any:
         method = handler_call_details.method
-        secret = self._admin_secret if method.startswith(ADMIN_PREFIX) else self._password
-        if secret and not _has_bearer_token(handler_call_details.invocation_metadata, secret):
+        secrets = self._admin_secrets if method.startswith(ADMIN_PREFIX) else self._passwords
+        if secrets and not _has_bearer_token(handler_call_details.invocation_metadata, secrets):
             if not method.startswith(PUBLIC_PREFIXES):
                 return grpc.stream_stream_rpc_method_handler(self._reject_unauthenticated)
             if len(self._public_calls) >= self._public_calls_max:
-                return grpc.stream_stream_rpc_method_handler(_reject_overload)
+                return grpc.stream_stream_rpc_method_handler(self._reject_overload)
             # gRPC runs the whole call in this asyncio task, so the call counts as open until the task finishes.
             task = asyncio.current_task()
             assert task is not None
@@ -44,7 +48,8 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
         return await continuation(handler_call_details)
 
     async def _reject_unauthenticated(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
-        name = "the broker's password" if self._password else "the control token"
+        self._report_failure(context)
+        name = "the broker's password" if self._passwords else "the control token"
         await abort(
             context,
             CallError(
@@ -52,17 +57,23 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
             ),
         )
 
+    async def _reject_overload(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
+        self._report_failure(context)  # This reply also tells the client that its password is wrong.
+        await context.abort(
+            grpc.StatusCode.RESOURCE_EXHAUSTED,
+            "too many calls without a password are open; send the broker's password, or retry later",
+        )
 
-async def _reject_overload(requests: object, context: "grpc.aio.ServicerContext") -> None:
-    await context.abort(
-        grpc.StatusCode.RESOURCE_EXHAUSTED,
-        "too many calls without a password are open; send the broker's password, or retry later",
-    )
+    def _report_failure(self, context: "grpc.aio.ServicerContext") -> None:
+        if any(name == "authorization" for name, _ in context.invocation_metadata() or ()):
+            scheme, _, peer = unquote(context.peer()).partition(":")  # For example, ipv6:[::1]:50000.
+            address = peer.rpartition(":")[0].strip("[]") if scheme.startswith("ip") else ""
+            self._report("password" if self._passwords else "control_token", address)
 
 
-def _has_bearer_token(metadata: Any, secret: str) -> bool:
+def _has_bearer_token(metadata: Any, secrets: Sequence[str]) -> bool:
     for name, value in metadata or ():
         if name == "authorization":
             scheme, _, given = str(value).partition(" ")
-            return scheme.lower() == "bearer" and hmac.compare_digest(given.strip().encode(), secret.encode())
+            return scheme.lower() == "bearer" and is_accepted(given.encode(), secrets)
     return False

@@ -19,12 +19,14 @@ from fastcore.metrics import Metrics
 from fastcore.wsgi import WSGIServer
 from fastcore_services.common.config.referenced_files import root_only_files
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.helper_process import HelperProcess
 from fastcore_services.common.runtime.process_directory import create_process_directory
 from fastcore_services.tasks.config import Tasks
 
 log = logging.getLogger("fastcore.tasks")
 
+SECRETS = "control_token", "control_token_alternate", "password_alternate"
 BACKLOG = 1024
 # Seconds between checks of whether this gunicorn worker has been elected to run the gRPC server.
 LEADER_POLL_SECONDS = 1.0
@@ -86,15 +88,22 @@ class GrpcProcess:
     def _run(self) -> object:
         """Run the gRPC server until it exits, and return its exit status."""
         self._process = HelperProcess(
-            "fastcore_services.tasks.rpc", stderr=subprocess.PIPE, pass_fds=[self._directory_fd]
+            "fastcore_services.tasks.rpc", stdout=subprocess.PIPE, stderr=subprocess.PIPE, pass_fds=[self._directory_fd]
         )
         settings = server_settings(self._settings, self.socket.getsockname(), self._control_socket.getsockname())
         self._process.send_settings(settings)
         tls = self._settings.grpc.tls
         files = root_only_files.keys() & (tls.files() if tls else ())
         self._process.send_settings({file: root_only_files[file].hex() for file in files})
+        background.spawn(_record_failed_logins, self._process.stdout)
         self._process.forward_log()
         return self._process.wait()
+
+
+def _record_failed_logins(pipe: Any) -> None:
+    for line in pipe:
+        credential, _, address = line.decode().strip().partition(" ")
+        failed_logins.record(credential, address)
 
 
 def server_settings(settings: Tasks, path: str, control_path: str) -> dict[str, Any]:
@@ -107,6 +116,6 @@ def server_settings(settings: Tasks, path: str, control_path: str) -> dict[str, 
         **settings.grpc.model_dump(mode="json"),
         "broker": f"unix://{password}{quote(path)}",
         "control": f"unix:{control_path}",
-        "control_token": settings.control_token.get_secret_value() if settings.control_token else None,
+        **{name: value.get_secret_value() for name in SECRETS if (value := getattr(settings, name))},
         "line_bytes": settings.limits.line_bytes,
     }

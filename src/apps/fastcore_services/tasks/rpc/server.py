@@ -12,10 +12,12 @@ from grpc_reflection.v1alpha import reflection
 
 from fastcore._internal.descriptors import raise_file_limit
 from fastcore.tasks._internal.address import read_address
+from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.tasks.rpc.admin_service import AdminService
-from fastcore_services.tasks.rpc.authentication import Authenticator
+from fastcore_services.tasks.rpc.authentication import Authenticator, Reporter
 from fastcore_services.tasks.rpc.broker_client import BrokerClient
 from fastcore_services.tasks.rpc.connection import BrokerEndpoint
 from fastcore_services.tasks.rpc.control_client import ControlClient
@@ -52,7 +54,7 @@ OPTIONS = {
 class Server:
     """Serves the Queue and Admin services. The constructor raises OSError if an address cannot be bound."""
 
-    def __init__(self, settings: ServerSettings):
+    def __init__(self, settings: ServerSettings, report: Reporter = failed_logins.record):
         self._settings = settings
         address = read_address(settings.broker_url)
         self._broker = BrokerClient(BrokerEndpoint(address, settings.line_bytes))
@@ -66,7 +68,9 @@ class Server:
         options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}
         # Allow client connections 3/8 of the open file limit. The rest is for their broker connections and other files.
         options["grpc.max_allowed_incoming_connections"] = raise_file_limit() * 3 // 8 // len(settings.listen)
-        authenticator = Authenticator(address.password, token, public_calls=max(1, settings.calls // 10))
+        passwords = [address.password, *accepted_values(settings, "password")] if address.password else []
+        tokens = accepted_values(settings, "control_token")
+        authenticator = Authenticator(passwords, tokens, report, public_calls=max(1, settings.calls // 10))
         self._server = grpc.aio.server(
             interceptors=[authenticator], options=list(options.items()), maximum_concurrent_rpcs=settings.calls
         )

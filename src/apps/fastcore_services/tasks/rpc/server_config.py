@@ -28,6 +28,8 @@ class ServerSettings(Grpc):
     """Broker URL: `tcp://:PASSWORD@HOST:7419`, `tls://...` or `unix://...`. Defaults to FASTCORE_TASKS_URL, then to
     localhost. gRPC clients must send the same password.
     """
+    password_alternate: SecretStr | None = None
+    """A second password that gRPC clients may send during a rotation."""
     control: SocketAddress | None = None
     """Address of the broker's control plane, which the Admin service calls. Defaults to port 7420 on the broker's
     host.
@@ -38,6 +40,8 @@ class ServerSettings(Grpc):
     """Bearer token of the control plane."""
     control_token_file: str | None = None
     """File that contains `control_token`."""
+    control_token_alternate: SecretStr | None = None
+    """A second token that Admin calls may send during a rotation, if the broker has no password."""
     line_bytes: Size = 1 << 20
     """Maximum size of a request to the broker. Should equal the broker's `limits.line_bytes`."""
     drain: Timeout = 10_000
@@ -79,4 +83,12 @@ def _validate(settings: ServerSettings) -> Iterator[Finding]:
     except ValueError as error:
         yield ("broker",), str(error)
         return
+    for name, primary in (
+        ("password", password),
+        ("control_token", settings.control_token or settings.control_token_file),
+    ):
+        if (alternate := getattr(settings, f"{name}_alternate")) and not (
+            primary and alternate.get_secret_value().strip()
+        ):
+            yield (f"{name}_alternate",), f"must not be empty, and requires the broker's {name}"
     yield from check_grpc(settings, bool(password), ())

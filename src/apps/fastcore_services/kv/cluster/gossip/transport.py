@@ -13,6 +13,7 @@ from gevent import socket
 from gevent.pool import Pool
 
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.kv.cluster.gossip.authentication import Datagram, Greeting, sign_datagram, verify_datagram
 from fastcore_services.kv.cluster.gossip.membership import Action, Address, Changed, Membership, Message, Send
@@ -106,6 +107,7 @@ class Gossip:
             datagram = verify_datagram(self._secrets, packet)
             if datagram is None:
                 self.refused += 1
+                failed_logins.record("peer_secret in gossip", source[0])
             elif datagram.cluster_id != self.cluster_id:
                 self._on_outsider(datagram, source[:2])
             elif not isinstance(datagram.message, Greeting):

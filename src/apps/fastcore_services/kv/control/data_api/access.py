@@ -6,11 +6,10 @@ protections that a login does not: client certificates, and the fact that only l
 password.
 """
 
-import hmac
-
 import falcon
 from msgspec import Struct
 
+from fastcore_services.common.config.credentials import accepted_values, is_accepted
 from fastcore_services.common.control.guard import is_local_peer
 from fastcore_services.kv.config import Kv
 
@@ -35,11 +34,11 @@ def check_enabled(settings: Kv) -> None:
 
 def bearer_login(settings: Kv, req: falcon.Request) -> Login | None:
     """Return the default user's credentials if the request's bearer token is, or stands in for, `password`."""
-    password = settings.password.get_secret_value() if settings.password else ""
+    passwords = accepted_values(settings, "password")
     token = (req.auth or "").partition(" ")[2].encode("latin-1")
     # With `token` access, the guard has already required the control_token.
-    is_accepted = settings.data_api.access == "token" or hmac.compare_digest(token, password.encode())
-    return Login(password=password) if password and is_accepted else None
+    is_valid = settings.data_api.access == "token" or is_accepted(token, passwords)
+    return Login(password=passwords[0]) if passwords and is_valid else None
 
 
 def may_omit_password(settings: Kv, req: falcon.Request, username: str) -> bool:

@@ -14,6 +14,7 @@ from msgspec import Meta, Struct
 
 from fastcore_services.common.control import audit
 from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.kv.control.data_api import access, commands
 from fastcore_services.kv.control.data_api.quoting import split_command, unescape, unescape_pattern
 from fastcore_services.kv.control.data_api.scan import KeyPage, Scan
@@ -117,6 +118,8 @@ class DataViews:
                     # The page first asks without credentials, to find out whether it needs any.
                     if login and error.status_code == 403:
                         audit.record_failed_login(req)
+                        # The store has counted a wrong password, but it does not know the caller's address.
+                        failed_logins.record("password", req.env.get("REMOTE_ADDR", ""), count=0)
                     raise
                 # The name is logged only now, because that of a failed login could be a misplaced password.
                 audit.details(req).update(user=session.username, db=body.db)
