@@ -13,7 +13,6 @@ from typing import Any
 import gevent
 from gunicorn.arbiter import Arbiter
 
-from fastcore import durable
 from fastcore._internal.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
@@ -21,6 +20,7 @@ from fastcore_services.common.control.history import History
 from fastcore_services.common.runtime import background, unsaved_data
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.failed_logins import failed_logins
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.runtime.shutdown_request import request_shutdown
@@ -88,7 +88,7 @@ class KvService:
         if clustered:
             startup_tasks.append(background.spawn(reject_clients, clients, tls is not None))
         try:
-            in_thread(durable.make_directory, self.settings.data)
+            in_thread(make_ignored_directory, self.settings.data)
             check_no_pending_repair(Path(self.settings.data))
             self._monitor.check_predecessor()
             lock_timeout = 0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS

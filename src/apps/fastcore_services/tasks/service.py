@@ -8,13 +8,14 @@ import time
 import gevent
 from gunicorn.arbiter import Arbiter
 
-from fastcore import durable, lsm
+from fastcore import lsm
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.failed_logins import failed_logins
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
@@ -110,7 +111,7 @@ class TaskService:
                 from fastcore_services.tasks.store.postgres import PostgresStore  # psycopg is an optional dependency.
 
                 return PostgresStore(settings.store.get_secret_value(), rules, schema=settings.store_schema)
-            in_thread(durable.make_directory, settings.data)
+            in_thread(make_ignored_directory, settings.data)
             return self._open_embedded(rules, 0.0 if is_first else settings.timeouts.drain / 1000 + EXIT_GRACE_SECONDS)
         except lsm.LockedError:
             log.critical(DIRECTORY_IN_USE, settings.data)

@@ -23,6 +23,7 @@ from fastcore_services.cli.kv.node_directory import (
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_services.common.runtime.gitignore import ignore_file
 from fastcore_services.kv.cluster.startup import describe_node, peer_address
 from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked, load_settings
 
@@ -135,7 +136,8 @@ def _write_cluster_settings(file: Path, old: Kv, values: dict[str, Any], argumen
         if problems := load_settings(text=json.dumps(values)).problems:
             reasons = "; ".join(f"{'.'.join(map(str, problem.path))}: {problem.message}" for problem in problems)
             raise CommandError(f"cannot convert: the settings do not suit a cluster: {reasons}", CONFIG)
-        write_settings(file, values, 0o600)  # The old settings may include secrets.
+        ignore_file(file)  # The old settings may include secrets.
+        write_settings(file, values, 0o600)
 
 
 def _print_next_steps(file: Path, old: Kv, new: Kv) -> None:

@@ -17,6 +17,7 @@ from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.damage import with_end_marker
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, CommandError
+from fastcore_services.common.runtime.gitignore import ignore_file, make_ignored_directory
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.startup import bootstrap_local
 from fastcore_services.kv.config import CONFIG_VARIABLE, PREFIX, Flags, Kv, checked
@@ -43,7 +44,7 @@ def preparing(directory: Path, configs: str, data: str) -> Iterator[None]:
     """
     try:
         refuse_database_directory(directory)
-        durable.make_directory(directory)
+        make_ignored_directory(directory)
         with ExitStack() as stack:
             lock = os.open(directory, os.O_RDONLY)
             stack.callback(os.close, lock)
@@ -127,6 +128,7 @@ def write_secret(file: Path, secret: str = "") -> Path:
 
     A new file is readable only by its owner.
     """
+    ignore_file(file)
     durable.write(file, f"{secret or secrets.token_urlsafe(32)}\n".encode())
     return file.resolve()
 

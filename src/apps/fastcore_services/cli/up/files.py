@@ -11,6 +11,7 @@ from typing import BinaryIO
 from fastcore import durable
 from fastcore_services.common.config.damage import is_blank, with_end_marker
 from fastcore_services.common.runtime.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.gitignore import ignore_file, make_ignored_directory
 
 # Suffix of the unmodified copy of a generated config file. Comparing the two files reveals edits by the user.
 ORIGINAL_SUFFIX = ".generated"
@@ -35,7 +36,7 @@ class Files:
         """
         path = self.directory / "up.lock"
         try:
-            durable.make_directory(self.directory, 0o777)
+            make_ignored_directory(self.directory, 0o777)
             file = path.open("ab")  # Not durable: a lock file has no contents, so it needs no fsync.
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -62,7 +63,7 @@ class Files:
         path = self.directory / "gateway.yaml"
         text = with_end_marker(f"# Written by `fastcore up` at each start, unless it has been modified.\n{settings}")
         try:
-            durable.make_directory(self.directory, 0o777)
+            make_ignored_directory(self.directory, 0o777)
             _write_unless_modified(path, text.encode())
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
@@ -72,6 +73,7 @@ class Files:
         """Write a shell script that exports `variables`. Only its owner can read it, because it has secrets."""
         text = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
         try:
+            ignore_file(self.environment)
             durable.write(self.environment, text.encode())
         except OSError as error:
             raise CommandError(f"{self.environment}: {error.strerror}", NO_PERMISSION) from None
@@ -87,7 +89,8 @@ class Files:
     def _ensure_secret(self, path: Path) -> None:
         """Write a random secret to `path` unless the file exists. Reusing it keeps tokens valid across restarts."""
         try:
-            durable.make_directory(self.directory, 0o777)
+            make_ignored_directory(self.directory, 0o777)
+            ignore_file(path)
             durable.create(path, secrets.token_urlsafe(32).encode())
             if is_blank(path.read_bytes()):
                 raise CommandError(f"{path}: the file is empty; restore it, or delete it to get a new secret", CONFIG)

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from fastcore import durable
 from fastcore_services.common.config.referenced_files import file_version, root_reader
+from fastcore_services.common.runtime.gitignore import GITIGNORE, make_ignored_directory
 
 LINKS_MAX = 40  # The kernel's limit on symbolic links in one path.
 
@@ -118,9 +119,10 @@ def create_directory_for_user(path: Path) -> None:
     mask = os.umask(0o022)  # The user must be able to traverse the new parents, but not to modify them.
     try:
         with _effective_root():
-            durable.make_directory(path)
-            os.chown(path, os.getuid(), os.getgid(), follow_symlinks=False)
-            durable.sync(path)
+            make_ignored_directory(path)
+            for created in (path / GITIGNORE, path):
+                os.chown(created, os.getuid(), os.getgid(), follow_symlinks=False)
+                durable.sync(created)
     finally:
         os.umask(mask)
 

@@ -26,6 +26,7 @@ from josepy.jwk import JWK, JWKEC
 from fastcore import durable
 from fastcore.tls import ServerContext
 from fastcore_services.common.config.referenced_files import read
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.gateway.acme.keys import generate_key
 from fastcore_services.gateway.config.acme import Acme
 
@@ -64,8 +65,8 @@ class Storage:
         """Return the account's key, creating it if necessary. Raises ValueError if the key is unusable."""
         file = self._directory / "account.key"
         if not file.exists():
-            durable.make_directory(self._settings.storage)
-            durable.make_directory(self._directory)
+            make_ignored_directory(self._settings.storage)
+            make_ignored_directory(self._directory)
             durable.create(file, generate_key()[1])
         with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
             key = serialization.load_pem_private_key(read(str(file)), None)

@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import IO
 
 from fastcore import durable
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.common.runtime.process_directory import (
     create_process_directory,
     is_alive,
@@ -91,7 +92,7 @@ class History:
     """
 
     def __init__(self, directory: Path):
-        durable.make_directory(directory)
+        make_ignored_directory(directory)
         info = directory.stat()
         if info.st_uid != os.geteuid() or stat.S_IMODE(info.st_mode) & 0o077:
             raise PermissionError(

@@ -18,7 +18,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from fastcore import directories, durable
+from fastcore import directories
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.messages import NodeStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Node
@@ -88,7 +89,7 @@ def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int
     }
     cluster, cluster_id = initial_metadata(list(members.values()), groups=groups, replicas=replicas), new_cluster_id()
     for directory, node in members.items():
-        durable.make_directory(directory)
+        make_ignored_directory(directory)
         node_record.save(
             directory, node_record.Record(node.id, node.directory_id, cluster=cluster, cluster_id=cluster_id)
         )

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore import directories, durable
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.kv.cluster.metadata.state import Cluster, EntryId, NodeId
 
 NAME = "cluster.json"
@@ -106,7 +107,7 @@ def new_node_id() -> int:
 def create(directory: Path, node: int) -> Record:
     """Create `cluster.json` in a new data directory, with the node ID `node`, or a random ID if that is 0."""
     record = Record(node or new_node_id(), new_directory_id())
-    durable.make_directory(directory)
+    make_ignored_directory(directory)
     save(directory, record)
     return record
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from fastcore import directories, durable
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.realtime.collab.store import room_locks
 from fastcore_services.realtime.collab.store.base import Log, Notification, Position, StorageLimitError, Version
 from fastcore_services.realtime.config.collab import Collab
@@ -81,7 +82,7 @@ class Database:
         directory = settings.directory
         assert directory is not None
         check_directory(Path(directory))
-        durable.make_directory(directory)
+        make_ignored_directory(directory)
         path = Path(directory) / FILE
         # Do not open an existing database file here: closing it would release SQLite's POSIX locks in this process.
         if not path.exists():

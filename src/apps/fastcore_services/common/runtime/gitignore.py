@@ -1,0 +1,22 @@
+"""Keeps data and secrets out of git, because the services often run inside a project's working tree."""
+
+from pathlib import Path
+
+from fastcore import durable
+
+GITIGNORE = ".gitignore"
+
+
+def make_ignored_directory(path: str | Path, mode: int = 0o700) -> None:
+    """Create a directory that git ignores. An existing one may have the user's files, so it is only synced."""
+    is_new = not Path(path).exists()
+    durable.make_directory(path, mode)
+    if is_new:
+        durable.create(Path(path, GITIGNORE), b"*\n", mode & 0o666)
+
+
+def ignore_file(path: Path) -> None:
+    """Add `path` to the .gitignore of its directory, unless that already lists it. Raises OSError."""
+    rules, rule = path.with_name(GITIGNORE), f"/{path.name}".encode()
+    if not rules.exists() or {b"*", rule}.isdisjoint(rules.read_bytes().splitlines()):
+        durable.append_line(rules, rule)
