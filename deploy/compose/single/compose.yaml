@@ -43,7 +43,7 @@ services:
     <<: *fastcore
     command: [gateway, -c, /etc/fastcore/gateway.yaml]
     # Large bodies are buffered in /var/tmp. Without a volume there, clients could fill the memory through /tmp.
-    volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp"]
+    volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp", "gateway:/var/lib/fastcore"]
     environment: {<<: *token, READY_URL: "http://127.0.0.1:8081/readyz"}
     healthcheck: *ready
     depends_on: [app, realtime]
@@ -99,5 +99,6 @@ networks:
 
 volumes:
   buffers:
+  gateway:  # token revocations
   tasks:
   kv:

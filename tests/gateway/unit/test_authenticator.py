@@ -36,6 +36,12 @@ routes: [{{path: /, upstream: u, auth: {{providers: p, scopes: [read]}}}}]
 KEY = b"k" * 32
 
 
+@pytest.fixture(autouse=True)
+def private_state_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.delenv("STATE_DIRECTORY", raising=False)
+    monkeypatch.chdir(tmp_path)
+
+
 class StubEngine:
     """A stub for the engine's Authenticator that records auth results."""
 
@@ -312,3 +318,13 @@ def test_full_revocation_table_is_saved_completely_to_a_newly_configured_file(tm
     with_revocation_file(tmp_path / "new", region)
     saved = {json.loads(record)["mark"] for record in (tmp_path / "new").read_text().splitlines()}
     assert count >= 8000 and saved == {tag("jti", "", str(number)).hex() for number in range(count)}
+
+
+@pytest.mark.parametrize("redis", ["", "redis: redis://127.0.0.1:1"])
+def test_default_revocation_file_is_enforced_but_does_not_stand_in_for_redis(redis: str) -> None:
+    service()[0].revoke(token="key")
+    assert Path("var/gateway/revocations").exists()
+    worker, engine = service(text=TEXT + redis)
+    worker._dispatch(0, KEY, b"key")
+    assert reason(engine.settled[0][1]) == "revoked"
+    assert (worker.has_revocation_file or worker.revocations.is_table_complete()) == (not redis)

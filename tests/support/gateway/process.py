@@ -9,6 +9,7 @@ import http.client
 import json
 import os
 import re
+import secrets
 import signal
 import socket
 import subprocess
@@ -52,7 +53,7 @@ def _environment() -> dict[str, str]:
 class Gateway(LoggedProcess):
     """A gateway process. `settings` is YAML without `listen` and `control`, which are set to free ports.
 
-    `listeners` are further entries of `listen`.
+    `listeners` are further entries of `listen`. Each gateway has its own state directory, unless `state` is given.
 
     `log` collects the server's log lines. `access` collects the parsed access log entries if `access_log` is "-".
     """
@@ -66,16 +67,18 @@ class Gateway(LoggedProcess):
         ready: bool = True,
         listeners: tuple[str, ...] = (),
         limit: Callable[[], None] | None = None,
+        state: Path | None = None,
     ):
         self.port, self.control = free_ports(2)
         self.file = directory / f"gateway-{self.port}.yaml"
+        state = state or directory / f"state-{secrets.token_hex(4)}"
         self.workers = workers
         self._listeners = "".join(f", {listener}" for listener in listeners)
         self.write(settings)
         super().__init__()
         self.access: list[dict[str, Any]] = []
         command = [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(self.file)]
-        self.spawn(command, env=_environment(), preexec_fn=limit)
+        self.spawn(command, env=_environment() | {"STATE_DIRECTORY": str(state)}, preexec_fn=limit)
         if ready:
             try:
                 self.wait_log("Listening at")

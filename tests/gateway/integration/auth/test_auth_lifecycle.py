@@ -216,27 +216,31 @@ def test_reload_invalidates_cached_auth_results_of_changed_provider(
     assert auth_metrics(gateway)["auth_verified_total"] == before + 1
 
 
-@pytest.mark.full
+@pytest.mark.parametrize("is_default", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_revocations_survive_restart(
-    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
+    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path, is_default: bool
 ) -> None:
-    text = settings(issuer, upstream, auth=f"revocations: {tmp_path / 'revoked'}")
+    state = tmp_path / "state"
+    file = state / "revocations" if is_default else tmp_path / "revoked"
+    text = settings(issuer, upstream) if is_default else settings(issuer, upstream, auth=f"revocations: {file}")
     revoked, kept = make_token(sub="gone", iat=time.time() - 10), make_token(sub="kept", jti="7")
-    gateway = start_gateway(text, workers=2)
+    gateway = start_gateway(text, workers=2, state=state)
     assert {send_tagged(gateway, "/token", bearer(each)).status for each in (revoked, kept)} == {200}
+    assert not state.exists()
     assert revoke(gateway, sub="gone")[0] == 200
     assert revoke(gateway, jti="8")[0] == 200
     gateway.stop()
-    restarted = start_gateway(text, workers=2)
+    restarted = start_gateway(text, workers=2, state=state)
     assert [send_tagged(restarted, "/token", bearer(each)).status for each in (revoked, kept)] == [401, 200]
     assert send_tagged(restarted, "/token", bearer(make_token(sub="other", jti="8"))).status == 401
     assert (
         send_tagged(restarted, "/token", bearer(make_token(sub="gone", iat=time.time()))).status == 200
     )  # Issued after the revocation.
-    (tmp_path / "revoked").unlink()
-    (tmp_path / "revoked").mkdir()
+    assert (state / ".gitignore").exists() == is_default
+    file.unlink()
+    file.mkdir()
     status, result = revoke(restarted, jti="7")
-    assert (status, "not saved" in result["detail"]) == (500, True)
+    assert (status, "not saved" in result["detail"]) == (202, True)
     assert send_tagged(restarted, "/token", bearer(kept)).status == 401
 
 

@@ -38,7 +38,12 @@ from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
 from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, Keys, StaticKeys
 from fastcore_services.gateway.auth.result_cache import AuthResult, AuthResultCache
-from fastcore_services.gateway.auth.revocation_file import RevocationFile, RevocationRecord
+from fastcore_services.gateway.auth.revocation_file import (
+    DefaultRevocationFile,
+    NotSavedError,
+    RevocationFile,
+    RevocationRecord,
+)
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, KeysNeededError, Verifier
 from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAuth
@@ -99,12 +104,12 @@ class AuthService:
             _open_cache(region, "gateway.auth.revoked.index", INDEX_MEMORY, tag_slots=1, shards=1),
         )
         self.results = AuthResultCache(self.verified, self.refused, self.revocations)
-        self._file = RevocationFile(settings.auth.revocations) if settings.auth.revocations else None
+        path, default = settings.auth.revocations, DefaultRevocationFile()
+        self.has_revocation_file = bool(path) or settings.redis is None
+        """Whether the file is complete. Otherwise Redis is, and an existing default file only adds to it."""
+        self._file = RevocationFile(path) if path else default if settings.redis is None or default.exists() else None
         self.on_revoke: Callable[[RevocationRecord], object] = bool
         """Called with each revocation that is requested from this worker."""
-        self.has_revocation_file = self._file is not None
-        if settings.redis is None and self._file is None:
-            self.revocations.mark_loaded()  # There is nothing to load. A reload that adds `redis` must keep serving.
         self._load_revocations()
         self._numbers = itertools.count()
         self._providers: dict[str, ProviderState] = {}
@@ -229,7 +234,7 @@ class AuthService:
         Raises:
             KeyError: The provider does not exist.
             TableFullError, TableBusyError: Nothing was revoked.
-            OSError: The revocation is enforced but could not be saved.
+            NotSavedError: The revocation is enforced but could not be saved.
         """
         now = time.time()
         if provider and provider not in self._providers:
@@ -244,7 +249,11 @@ class AuthService:
         self.verified.invalidate_tag(mark)
         self.on_revoke(RevocationRecord(mark.hex(), now, now + seconds))
         if self._file is not None:
-            in_thread(self._file.append, mark, now, now + seconds)
+            try:
+                in_thread(self._file.append, mark, now, now + seconds)
+            except OSError as error:
+                log.error("auth.revocations: cannot save a revocation: %s", describe_error(error))
+                raise NotSavedError(describe_error(error), now + seconds) from None
         return now + seconds
 
     def accept_revocations(self, records: list[RevocationRecord]) -> None:
@@ -277,7 +286,8 @@ class AuthService:
             return
         for record in self.revocations.restore(lines):
             self.verified.invalidate_tag(bytes.fromhex(record.mark))
-        self.revocations.mark_loaded()
+        if self.has_revocation_file:
+            self.revocations.mark_loaded()
         self.revocations.problem = None
 
     def _retry_loading(self) -> None:

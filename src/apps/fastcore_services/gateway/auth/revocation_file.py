@@ -8,6 +8,7 @@ expired, the file is replaced with a compacted copy.
 import fcntl
 import json
 import logging
+import os
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -16,6 +17,7 @@ from pathlib import Path
 
 from fastcore import durable
 from fastcore_services.common.config.referenced_files import describe_error, read_prefix
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -31,6 +33,10 @@ class RevocationRecord:
     mark: str
     at: float
     until: float
+
+
+class NotSavedError(Exception):
+    """A revocation is enforced, but is not on disk. The arguments are the reason and its expiry in Unix time."""
 
 
 class RevocationFile:
@@ -158,3 +164,25 @@ def unexpired(lines: Iterable[RevocationRecord], now: float) -> list[RevocationR
             earlier = merged.get(line.mark, line)
             merged[line.mark] = RevocationRecord(line.mark, max(earlier.at, line.at), max(earlier.until, line.until))
     return list(merged.values())
+
+
+class DefaultRevocationFile(RevocationFile):
+    """The file in the state directory. The first revocation creates it, so most gateways need no writable directory."""
+
+    def __init__(self) -> None:
+        # systemd sets this variable to a list of paths.
+        directory = os.environ.get("STATE_DIRECTORY", "").partition(":")[0] or "var/gateway"
+        super().__init__(f"{directory}/revocations")
+
+    def exists(self) -> bool:
+        """Return whether the file exists, or may exist in a state directory that this user cannot enter."""
+        directory = self._path.parent
+        return os.path.lexists(self._path if os.access(directory, os.X_OK) else directory)
+
+    def extend(self, records: Iterable[RevocationRecord]) -> None:
+        if not self.exists():
+            make_ignored_directory(self._path.parent)
+        super().extend(records)
+
+    def load(self, now: float, enforced: Iterable[RevocationRecord] = ()) -> list[RevocationRecord]:
+        return super().load(now, enforced) if self.exists() else []

@@ -183,7 +183,8 @@ class Auth(Section):
     used recently are evicted. Changing it requires a restart.
     """
     revocations: str | None = None
-    """File that persists revocations across restarts. Without it, only those shared through `redis` are kept."""
+    """File that persists revocations across restarts. By default, they are kept in `redis` if that is set, and
+    otherwise in the file `revocations` in `$STATE_DIRECTORY` or `var/gateway`."""
     max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1024
     """Maximum number of credentials awaiting verification per worker. Requests beyond that receive 503. Passwords
     and forward auth requests have separate queues, each limited to three quarters of this number.

@@ -8,12 +8,14 @@ import falcon
 from fastcore_services.common.config.units import parse_duration
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.gateway.auth.revocation_file import NotSavedError
 from fastcore_services.gateway.auth.revocations import TableBusyError, TableFullError
 from fastcore_services.gateway.control.sharing import NOT_SHARED, Sharer, share_and_report
 
 VALUE_LENGTH_MAX = 16_384  # Maximum length of a token, token ID or subject.
 
 REVOCATION_NOT_SHARED = f"{NOT_SHARED} (a restart before then loses it, unless `auth.revocations` is set)"
+NOT_SAVED = "enforced, but not saved, so a restart can undo it; `auth.revocations` must name a writable file"
 REVOCATION_SCHEMA = {
     "type": "object",
     "properties": {
@@ -45,6 +47,7 @@ class Revoker(Sharer, Protocol):
         Raises:
             KeyError: The provider does not exist.
             TableFullError, TableBusyError: Nothing was revoked.
+            NotSavedError: The revocation is enforced, but is not on disk.
         """
         ...
 
@@ -60,7 +63,10 @@ class AuthViews:
                 "/tokens/revoke",
                 "Revoke a credential. All workers reject it by the time the response is sent.",
                 self.revoke,
-                responses={200: "revoked; `until` is the expiry of the revocation", 202: REVOCATION_NOT_SHARED},
+                responses={
+                    200: "revoked; `until` is the expiry of the revocation",
+                    202: "enforced on this gateway, but not saved or not shared yet; `detail` has the reason",
+                },
                 method="POST",
                 body=REVOCATION_SCHEMA,
             ),
@@ -87,6 +93,7 @@ class AuthViews:
         # Leave the token out of the audit log, because it is a secret.
         audited = {key: value for key, value in selector.items() if key != "token"}
         details(req).update(revoked=kinds[0], **audited)
+        unsaved = ""
         try:
             seconds = parse_duration(document["for"]) / 1000 if "for" in document else None
             until = self._service.revoke(selector, seconds)
@@ -106,12 +113,11 @@ class AuthViews:
                 description="the credential was not revoked: a worker is stalled while holding the revocation table's "
                 "lock; try again"
             ) from None
-        except OSError as error:
-            raise falcon.HTTPInternalServerError(
-                description=f"the revocation was not saved and lasts only until a restart: {error.filename}: "
-                f"{error.strerror}"
-            ) from None
+        except NotSavedError as error:
+            unsaved, until = error.args
         if until is None:
             raise falcon.HTTPConflict(description="cannot revoke the credential: no auth provider is configured")
         resp.media = {"revoked": kinds[0], "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}
         share_and_report(self._service, "revocations", req, resp, REVOCATION_NOT_SHARED)
+        if unsaved:
+            resp.status, resp.media["detail"] = falcon.HTTP_202, f"{NOT_SAVED}: {unsaved}"
