@@ -71,13 +71,24 @@ class Up:
         [found] = [line.strip() for line in self.lines if line.strip().startswith(start)]
         return found
 
+    @property
+    def token(self) -> str:
+        """The generated control token."""
+        return (self.directory / "var/control.secret").read_text()
+
+    def shell(self, command: str) -> str:
+        """Run a command in a shell that has sourced var/env, and return its output."""
+        script = f"source var/env; {command}"
+        return subprocess.check_output(["bash", "-c", script], cwd=self.directory, text=True)
+
+    def admin(self, path: str) -> tuple[int, str]:
+        """Send a GET request with the token to the console, and return the status and body of the response."""
+        return self.curl(f"curl {self.console}{path}", "--oauth2-bearer", self.token)
+
     def curl(self, command: str, *more: str) -> tuple[int, str]:
         """Run a curl command in a shell, and return the status and body of the response."""
         line = shlex.join(["-s", "-w", "\n%{http_code}", *more])
-        ran = subprocess.run(
-            ["bash", "-c", f"{command} {line}"], cwd=self.directory, capture_output=True, text=True, check=True
-        )
-        body, _, status = ran.stdout.rpartition("\n")
+        body, _, status = self.shell(f"{command} {line}").rpartition("\n")
         return int(status), body
 
     def stop(self, number: int = signal.SIGINT) -> int:

@@ -128,7 +128,8 @@ import sys, pathlib
 from fastcore_services.cli.up.files import Files
 files = Files(pathlib.Path(sys.argv[1]))
 with files.lock():
-    files.create_secrets(with_demo=True)
+    files.ensure_secret("control")
+    files.ensure_secret("kv")
     files.write_gateway("workers: 1\\n")
 """
     var = disk.path / "new/var"

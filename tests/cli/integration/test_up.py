@@ -3,12 +3,12 @@
 import json
 import os
 import re
-import shlex
+import socket
 import subprocess
 import sys
 import time
-import urllib.request
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import jwt
@@ -71,7 +71,7 @@ def test_gateway_admin_port_with_tls_starts_and_is_printed_as_https(tmp_path: Pa
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(tmp_path / "server.pem"))
     up = Up(tmp_path, FASTCORE_GATEWAY_CONTROL_TLS="{certificate: server.pem, key: server.pem}")
     try:
-        [metrics] = [line for line in up.lines if re.fullmatch(r" +curl https://\S+/metrics", line)]
+        [metrics] = [line for line in up.lines if re.fullmatch(r" +curl https://\S+/metrics .*", line)]
         assert up.curl(metrics, "--cacert", "ca.pem")[0] == 200
     finally:
         assert up.stop() == 0
@@ -81,12 +81,7 @@ def test_job_enqueued_through_the_gateway_succeeds_after_retries(up: Up) -> None
     status, body = up.curl(up.command("curl --json"))
     assert status == 200 and json.loads(body)["jids"] == ["mail-1"]
     status_command = up.command(f"curl {up.front}/tasks/jobs/")
-
-    def state() -> str:
-        with urllib.request.urlopen(status_command.split()[-1], timeout=SECONDS) as response:  # noqa: S310
-            return str(json.load(response)["state"])
-
-    eventually(lambda: state() == "success")
+    eventually(lambda: json.loads(up.curl(status_command)[1])["state"] == "success")
     assert json.loads(up.curl(status_command)[1])["result"] == "sent to ann@example.com at attempt 3"
 
 
@@ -106,9 +101,11 @@ def test_job_enqueued_through_the_gateway_succeeds_after_retries(up: Up) -> None
 )
 def test_task_admin_endpoints_are_not_reachable_through_the_gateway(up: Up, method: str, path: str) -> None:
     kept = '{"jid":"kept","jobtype":"send_mail","args":["ann"],"at":"2100-01-01T00:00:00Z"}'
-    assert up.curl(f"curl --json '{kept}' {up.front}/tasks/jobs")[0] == 200
+    assert up.curl(f"curl --json '{kept}' {up.front}/tasks/jobs", "--oauth2-bearer", up.token)[0] == 200
     sent = ["--json", '{"state":"scheduled"}'] if method == "POST" else []
-    status, body = up.curl(f"curl --path-as-is -X {method} '{up.front}/tasks/{path}'", *sent)
+    status, body = up.curl(
+        f"curl --path-as-is -X {method} '{up.front}/tasks/{path}'", "--oauth2-bearer", up.token, *sent
+    )
     assert status in (400, 404, 405), body
 
 
@@ -153,8 +150,7 @@ def test_demos_work_in_a_browser_through_the_gateway(up: Up, tmp_path: Path) -> 
 
 
 def test_redis_cli_example_printed_by_fastcore_up_succeeds_and_kv_data_stays_below_50_mib(up: Up) -> None:
-    result = subprocess.run(shlex.split(up.command("redis-cli")), capture_output=True, text=True, check=True)
-    assert result.stdout == "OK\n"
+    assert up.shell(up.command("redis-cli")) == "OK\n"
     assert sum(file.stat().st_size for file in (up.directory / "var/kv").iterdir()) < 50 << 20
 
 
@@ -167,11 +163,59 @@ def test_curl_examples_and_job_page_url_printed_by_fastcore_up_succeed(up: Up) -
     assert "<title>" in up.curl(f"curl {page.partition('#')[0]}")[1]
 
 
-def test_one_console_reaches_all_services_with_one_token(up: Up) -> None:
-    assert up.command("console").split()[1:] == f"{up.console} log in with the token in var/realtime-api.secret".split()
-    for path in ("routes", "instances/tasks/queues", "instances/realtime/channels", "instances/kv/status"):
-        status, body = up.curl(f'curl -H "Authorization: Bearer $(cat var/realtime-api.secret)" {up.console}/{path}')
-        assert status == 200, body
+@pytest.mark.parametrize(
+    "path", ["routes", "instances/tasks/queues", "instances/realtime/channels", "instances/kv/status"]
+)
+def test_one_console_reaches_all_services_with_one_token(up: Up, path: str) -> None:
+    assert up.command("console").split()[1] == f"{up.console}/#token={up.token}"
+    assert up.admin(f"/{path}")[0] == 200
+
+
+def test_no_port_serves_a_client_without_its_credential(up: Up) -> None:
+    config = json.loads(up.admin("/config")[1])
+    for url in [up.console, *(config[f"console[{index}].url"]["value"] for index in range(3))]:
+        assert up.curl(f"curl {url}/status")[0] == 401
+        assert up.curl(f'curl --oauth2-bearer "$FASTCORE_REALTIME_API_KEY" {url}/status')[0] == 401
+    assert up.curl(f"curl {up.front}/tasks/jobs/mail-1")[0] == 401
+    for name, request, error in (("KV", b"GET a", b"-NOAUTH"), ("TASKS", b'HELLO {"v":2}', b"wrong password")):
+        port = int(up.shell(f"echo $FASTCORE_{name}_URL").rpartition(":")[2])
+        with socket.create_connection(("127.0.0.1", port), SECONDS) as client, client.makefile("rb") as replies:
+            client.sendall(request + b"\r\n")
+            assert error in next(line for line in replies if not line.startswith(b"+HI"))
+
+
+def test_git_ignores_everything_that_fastcore_up_writes(up: Up) -> None:
+    assert up.shell("git init -q && git status --porcelain var") == ""
+    assert [(up.directory / f"var/{name}/.gitignore").read_text() for name in ("tasks", "kv", "collab")] == ["*\n"] * 3
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["tasks", "kv"])
+def test_backup_commands_get_their_credentials_from_var_env(up: Up, name: str, tmp_path: Path) -> None:
+    config = json.loads(up.admin(f"/instances/{name}/config")[1])
+    addresses = (
+        f"FASTCORE_{name.upper()}_CONTROL={config['control']['value']} FASTCORE_KV_LISTEN=${{FASTCORE_KV_URL#*@}}"
+    )
+    up.shell(f"{addresses} {sys.executable} -m fastcore_services.cli.main {name} backup {tmp_path}/backup")
+
+
+@pytest.mark.full
+def test_login_link_opens_the_console_of_all_services_and_leaves_the_address_bar(up: Up, tmp_path: Path) -> None:
+    up.shell(up.command("redis-cli"))
+    up.curl(up.command("curl --json"))
+    with closing(Browser(tmp_path)) as browser:
+        browser.open(f"{up.console}/")
+        browser.wait_for("Enter the control plane token")
+        browser.open(up.command("console").split()[1])
+        browser.wait_for("All services")
+        assert browser.run("location.href") == f"{up.console}/"
+        for page, text in (("kv/#/keys", "greeting"), ("tasks/#/queues", "default"), ("realtime/", "Channels")):
+            browser.open(f"{up.console}/instances/{page}")
+            browser.wait_for(text)
+        browser.run("sessionStorage.clear()")
+        browser.open(up.command("Watch that job").split()[-1])
+        browser.wait_for("send_mail")
+        assert browser.run("location.hash") == "#/job/mail-1"
 
 
 def test_chat_ranking_uses_all_four_services(up: Up) -> None:

@@ -145,7 +145,11 @@ def test_log_lines_are_json_with_the_name_of_their_service_and_without_secrets(u
     assert {json.loads(line)["service"] for line in lines if line} >= {"app", "worker", "tasks", "realtime", "kv"}
     text = "\n".join([*up.lines, *map(command_line, descendants(up.process.pid))])
     assert "not a known setting" not in text
-    assert not [file for file in up.directory.glob("var/*.secret") if file.read_text() in text]
+    assert not [
+        file
+        for file in up.directory.glob("var/*.secret")
+        if file.read_text() in text.replace(up.command("console"), "")
+    ]
 
 
 def test_services_are_restarted_after_their_masters_are_killed(up: Up) -> None:
@@ -156,7 +160,7 @@ def test_services_are_restarted_after_their_masters_are_killed(up: Up) -> None:
 
     def is_back() -> bool:
         with contextlib.suppress(subprocess.CalledProcessError):
-            ready = [up.curl(f"curl {up.console}/instances/{name}/readyz")[0] for name in ("tasks", "realtime", "kv")]
+            ready = [up.admin(f"/instances/{name}/readyz")[0] for name in ("tasks", "realtime", "kv")]
             return ready == [200] * 3 and up.curl(f"curl {up.front}/job") == (200, "first")
         return False
 
@@ -183,7 +187,7 @@ def test_asgi_application_is_served_and_reloaded_and_no_process_survives_sigkill
     flags = "--app=main:app", "--app-workers=2", "--reload", f"--statsd=127.0.0.1:{free_ports(1)[0]}"
     with running(tmp_path, *flags, FASTCORE_LOG_FORMAT="console") as up:
         for prefix in ("", "/instances/tasks", "/instances/realtime", "/instances/kv"):
-            assert "_STATSD" in up.curl(f"curl {up.console}{prefix}/config")[1], prefix
+            assert "_STATSD" in up.admin(f"{prefix}/config")[1], prefix
         assert "NOT RUNNING" in up.command("task worker")
         assert get(up, "/client", "--interface", "127.0.0.9") == "127.0.0.9"
         with connect(f"ws{up.front[4:]}/ws") as socket:

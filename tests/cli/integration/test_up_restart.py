@@ -67,7 +67,7 @@ def test_crashed_services_come_back_with_the_settings_that_they_last_accepted(tm
         eventually(lambda: slowlog_size() == "2", "KV is back", 3 * SECONDS)
         eventually(lambda: body(up, f"curl {up.front}/") == "second", "the gateway is back", 3 * SECONDS)
         for name in ("realtime", "tasks"):
-            command = f"curl --oauth2-bearer the-first-api-key {up.console}/instances/{name}/status"
+            command = f"curl --oauth2-bearer {up.token} {up.console}/instances/{name}/status"
             eventually(lambda command=command: up.curl(command)[0] == 200, f"{name} is back", 3 * SECONDS)
 
         # The gateway still watches its file.

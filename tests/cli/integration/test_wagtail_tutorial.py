@@ -112,8 +112,8 @@ def cache_url() -> Iterator[str]:
         thread.join()
 
 
-def curl(url: str) -> str:
-    return subprocess.run(["curl", "-si", "--path-as-is", url], capture_output=True, text=True).stdout
+def curl(url: str, *flags: str) -> str:
+    return subprocess.run(["curl", "-si", "--path-as-is", *flags, url], capture_output=True, text=True).stdout
 
 
 def sign_in(browser: Browser, site: str) -> None:
@@ -166,8 +166,9 @@ def test_wagtail_site_works_as_the_tutorial_describes(site: Site, tmp_path: Path
             return browser.sees("Aardvark")
 
         eventually(is_found, "the search finds the page", SLOW_SECONDS)
+        login = "--oauth2-bearer", (site.project / "var/control.secret").read_text()
         history = f"{site.console}/instances/tasks/history?outcome=success"
-        eventually(lambda: "insert_or_update_object_task" in curl(history), "the indexing job", SLOW_SECONDS)
+        eventually(lambda: "insert_or_update_object_task" in curl(history, *login), "the indexing job", SLOW_SECONDS)
 
         # Unlike Django's views, the gateway sends an ETag.
         for url in (thumbnail, f"{site.url}/static/css/mysite.css"):
@@ -181,7 +182,9 @@ def test_wagtail_site_works_as_the_tutorial_describes(site: Site, tmp_path: Path
 
         session = next(cookie["value"] for cookie in browser.context.cookies() if cookie["name"] == "sessionid")
         for database, pattern in enumerate(["*wagtail*", f"*{session}"]):
-            with redis.Redis(port=site.kv_port, db=database) as store:
+            with redis.Redis(
+                port=site.kv_port, db=database, password=(site.project / "var/kv.secret").read_text()
+            ) as store:
                 assert store.keys(pattern), pattern
 
 

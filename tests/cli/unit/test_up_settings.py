@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
@@ -99,7 +100,35 @@ def test_generated_secrets_are_private_and_survive_restarts() -> None:
     assert variables == services().client_variables()
     assert variables["FASTCORE_REALTIME_API_KEY"] != variables["FASTCORE_REALTIME_TOKEN_SECRET"]
     Files(Path("var")).write_environment(variables)
-    assert [file.stat().st_mode & 0o077 for file in Path("var").iterdir()] == [0, 0, 0]
+    assert {file.stat().st_mode & 0o077 for file in Path("var").glob("[!.]*")} == {0}
+
+
+def test_existing_directory_keeps_the_files_of_the_user_in_git_but_not_the_secrets(
+    start: Callable[..., object],
+) -> None:
+    Path("var").mkdir()
+    Path("var/mine.secret").touch()
+    Path("var/.gitignore").write_text("*.log")
+    start()
+    rules = Path("var/.gitignore").read_text()
+    start()
+    assert rules.startswith("*.log\n") and Path("var/.gitignore").read_text() == rules
+    untracked = subprocess.check_output(["bash", "-c", "git init -q && git ls-files -o --exclude-standard"], text=True)
+    assert [name for name in untracked.split() if name.endswith(("secret", "env"))] == ["var/mine.secret"]
+
+
+def test_control_token_of_the_user_is_not_printed(
+    start: Callable[..., object], capsys: pytest.CaptureFixture[str]
+) -> None:
+    os.environ["FASTCORE_KV_CONTROL_TOKEN"] = "the-token-of-the-user"
+    start()
+    assert "the-token-of-the-user" not in capsys.readouterr().out
+
+
+def test_application_does_not_get_the_control_token(start: Callable[..., stack.Stack]) -> None:
+    environments = [child.environment for child in start()._reloadable]
+    assert Path("var/kv.secret").read_text() in str(environments)
+    assert Path("var/control.secret").read_text() not in str(environments)
 
 
 @pytest.mark.parametrize("with_demo", [True, False])
@@ -116,8 +145,11 @@ def test_settings_of_the_user_override_the_defaults_and_determine_the_urls(monke
     assert variables["FASTCORE_KV_URL"] == "redis://:p%40ss%2Fword@127.0.0.1:7000"
     assert variables["FASTCORE_REALTIME_API_KEY"] == "the-key-of-the-user"
     assert (chosen.tasks.settings.data, chosen.kv.settings.limits.request) == ("jobs", 32 << 20)
-    assert chosen.share_login(None) is None
-    assert chosen.kv.settings.control_token == SecretStr("the-key-of-the-user")
+    assert (
+        chosen.share_login(None)
+        == chosen.kv.settings.control_token
+        == SecretStr(Path("var/control.secret").read_text())
+    )
     assert chosen.kv.settings.data_api.access == "token"
 
 
@@ -219,10 +251,9 @@ def test_metrics_token_relies_on_the_control_token_of_another_service(
 ) -> None:
     flags = "-c", "gateway", "--kv-config", "kv"
     Path(scraped).write_text("{metrics_token: scraper, control: '127.0.0.1:7001'}\n")
-    for text, message in (("{}", "requires control_token"), ("control_token: scraper", "must differ")):
-        Path(owner).write_text(f"{text}\n")
-        assert main(["up", *flags]) == 78
-        assert message in capsys.readouterr().err
+    Path(owner).write_text("control_token: scraper\n")
+    assert main(["up", *flags]) == 78
+    assert "must differ" in capsys.readouterr().err
     Path(owner).write_text("control_token: admin\n")
     running = start(*flags)
     settings = running._gateway if scraped == "gateway" else running._services.kv.settings

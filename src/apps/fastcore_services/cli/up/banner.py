@@ -5,11 +5,14 @@ import shutil
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import quote
 
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.services import Services, url
 from fastcore_services.gateway.config.model import Gateway
 
+BEARER = '--oauth2-bearer "$FASTCORE_CONTROL_TOKEN"'
+API_KEY = '-H "X-API-Key: $FASTCORE_REALTIME_API_KEY"'
 JOB = '{"jid":"mail-1","jobtype":"send_mail","args":["ann@example.com"],"custom":{"track":600}}'
 MESSAGE = '{"channel":"chat:lobby","data":{"text":"hello from curl"}}'
 
@@ -28,7 +31,7 @@ class Banner:
         table = [("gateway", url(each.address) or str(each.address)) for each in self.gateway.listen]
         table += [("gateway", url(each.address, tls=True) or str(each.address)) for each in self.gateway.tls.listen]
         table += [
-            ("console", f"{self._console() or self.gateway.control}   log in with {self._login()}"),
+            ("console", self._login()),
             *rows.items(),
             ("task queue", f"{services.tasks.address}   FASTCORE_TASKS_URL"),
             ("real-time", f"{services.realtime.address}   FASTCORE_REALTIME_URL"),
@@ -44,31 +47,30 @@ class Banner:
         return url(self.gateway.control, tls=self.gateway.control_tls is not None)
 
     def _login(self) -> str:
-        if self.gateway.control_token is not None:
-            return "your control_token"
-        if self.services.realtime.is_set("api_key_file"):
-            return "the real-time server's API key"
-        return f"the token in {self.files.api_key}"
+        if self._console() and (parameter := self._token_parameter("#")):
+            return f"{self._console()}/{parameter}"
+        return f"{self._console() or self.gateway.control}   log in with FASTCORE_CONTROL_TOKEN"
+
+    def _token_parameter(self, separator: str) -> str:
+        """Return the end of a login link. A token that the user has chosen may be valid elsewhere, so it is omitted."""
+        token = self.services.generated_token
+        return f"{separator}token={quote(token.get_secret_value())}" if self.gateway.control_token == token else ""
 
     def _demo_examples(self) -> list[str]:
-        """Return example commands, except those that would need a secret that the user has chosen."""
         services, console = self.services, self._console()
         front = next((url(each.address) for each in self.gateway.listen if not each.address.path), "")
-        queue = "" if services.tasks.settings.control_token else url(services.tasks.settings.control)
-        examples = []
+        queue = url(services.tasks.settings.control)
+        examples = [f"source {shlex.quote(str(self.files.environment))}"]
         if front:
             examples += [f"curl -i {front}/", f"curl {front}/echo?hello=world"]
             examples += [f"curl -s {front}/bytes/1000000 | wc -c"]
-        if console and self.gateway.control_token is None:
-            examples += [f"curl {console}/readyz", f"curl {console}/metrics"]
+        if console:
+            examples += [f"curl {console}/readyz", f"curl {console}/metrics {BEARER}"]
         if queue:
             jobs = f"{front}/tasks/jobs" if front and is_private(self.gateway) else f"{queue}/jobs"
-            examples += [f"curl --json '{JOB}' {jobs}", f"curl {jobs}/mail-1"]
-        if not services.realtime.is_set("api_key_file"):
-            key = f'"X-API-Key: $(cat {shlex.quote(str(self.files.api_key))})"'
-            examples.append(f"curl -H {key} --json '{MESSAGE}' {url(services.realtime.address)}/api/publish")
-        if services.kv.settings.password is None:
-            examples.append(f"redis-cli -p {services.kv.address.port} set greeting hello")
+            examples += [f"curl --json '{JOB}' {jobs} {BEARER}", f"curl {jobs}/mail-1 {BEARER}"]
+        examples.append(f"curl {API_KEY} --json '{MESSAGE}' {url(services.realtime.address)}/api/publish")
+        examples.append(f"redis-cli -p {services.kv.address.port} set greeting hello")
         if front:
             installed = shlex.quote(str(Path(sys.executable).with_name("fastcore")))
             examples.append(f"{'fastcore' if shutil.which('fastcore') else installed} bench {front}/")
@@ -79,13 +81,14 @@ class Banner:
             lines += [f"  {front}/editor     collaborative editor"]
             lines += [f"  {front}/analytics  live analytics", ""]
         if queue and console:
-            lines += [f"Watch that job fail and be retried at {console}/instances/tasks/#/job/mail-1", ""]
+            page = f"{console}/instances/tasks/#/job/mail-1{self._token_parameter('?')}"
+            lines += [f"Watch that job fail and be retried at {page}", ""]
         return lines
 
 
 def is_private(settings: Gateway) -> bool:
     """Return whether the gateway listens only on loopback.
 
-    Only then may it expose the demo's unauthenticated /tasks/jobs route, which lets any client run jobs.
+    Only then may it expose the demo's /tasks/jobs route, which leads to an admin port.
     """
     return all(each.address.is_loopback for each in (*settings.listen, *settings.tls.listen))

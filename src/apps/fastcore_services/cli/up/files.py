@@ -26,7 +26,6 @@ class Files:
 
     def __init__(self, directory: Path):
         self.directory = directory
-        self.api_key = directory / "realtime-api.secret"
         self.environment = directory / "env"
 
     def lock(self) -> BinaryIO:
@@ -78,16 +77,9 @@ class Files:
         except OSError as error:
             raise CommandError(f"{self.environment}: {error.strerror}", NO_PERMISSION) from None
 
-    def create_secrets(self, *, with_demo: bool) -> Path:
-        """Create the real-time server's secrets, unless they exist, and return the path of the token secret."""
-        # The demos issue tokens without a login, so an application must not share their secret.
-        token_secret = self.directory / ("realtime-tokens.secret" if with_demo else "realtime-app-tokens.secret")
-        for secret in (self.api_key, token_secret):
-            self._ensure_secret(secret)
-        return token_secret
-
-    def _ensure_secret(self, path: Path) -> None:
-        """Write a random secret to `path` unless the file exists. Reusing it keeps tokens valid across restarts."""
+    def ensure_secret(self, name: str) -> Path:
+        """Return the file of a random secret. An existing one is kept, so that it stays valid across restarts."""
+        path = self.directory.absolute() / f"{name}.secret"
         try:
             make_ignored_directory(self.directory, 0o777)
             ignore_file(path)
@@ -96,6 +88,7 @@ class Files:
                 raise CommandError(f"{path}: the file is empty; restore it, or delete it to get a new secret", CONFIG)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
+        return path
 
 
 def _is_modified(path: Path) -> bool:

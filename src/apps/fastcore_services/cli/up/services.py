@@ -38,6 +38,7 @@ CLIENT_VARIABLES = "FASTCORE_TASKS_URL", "FASTCORE_KV_URL", "FASTCORE_REALTIME_U
 ALTERNATIVES = {
     "data": ("store",),
     "api_key_file": ("api_key",),
+    "password_file": ("password",),
     "control_token": ("control_token_file",),
     "collab": ("redis",),  # The default keeps documents in a directory, which is not allowed with Redis.
 }
@@ -178,14 +179,18 @@ class Services:
         self.warnings: list[str] = []
         self.all = [Service(name, config_files[name], awaits_token=True) for name in LOADERS]
         self.tasks, self.realtime, self.kv = self.all
-        self._token_secret = files.create_secrets(with_demo=with_demo)
+        # The demos issue tokens without a login, so an application must not share their secret.
+        self._token_secret = files.ensure_secret("realtime-tokens" if with_demo else "realtime-app-tokens")
+        self.generated_token = SecretStr(files.ensure_secret("control").read_text().strip())
+        for service in (self.tasks, self.kv):
+            service.add_defaults(password_file=files.ensure_secret(service.name))
         directory = files.directory.absolute()
         self.tasks.add_defaults(data=directory / "tasks")
         # Smaller segments limit the log's preallocated files to 48 MB instead of 192 MB.
         self.kv.add_defaults(data=directory / "kv", limits={"request": "4MB", "segment": "16MB"})
         self.realtime.add_defaults(
             trusted_proxies=["127.0.0.1"],
-            api_key_file=files.api_key,
+            api_key_file=files.ensure_secret("realtime-api"),
             tokens={"keys": [{"alg": "HS256", "file": str(self._token_secret)}]},
             collab={"directory": str(directory / "collab"), "clients": "write" if with_demo else "none"},
         )
@@ -220,11 +225,19 @@ class Services:
             variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._token_secret.read_text().strip()
         return variables
 
-    def share_login(self, gateway_token: SecretStr | None) -> SecretStr | None:
+    def operator_variables(self) -> dict[str, str]:
+        """Return the credentials for curl, redis-cli and the `fastcore` commands. The application does not get them."""
+        supplied = self.tasks.variables | self.kv.variables
+        return {
+            "FASTCORE_CONTROL_TOKEN": self.kv.settings.control_token.get_secret_value(),
+            "REDISCLI_AUTH": self.kv.settings.password.get_secret_value(),
+            **{name: value for name, value in supplied.items() if name.endswith(("CONTROL_TOKEN", "PASSWORD_FILE"))},
+        }
+
+    def share_login(self, gateway_token: SecretStr | None) -> SecretStr:
         """Make all control planes accept one bearer token, because the console passes on that of its user.
 
-        Returns the user's `control_token`, which then protects all control planes. Without one, the token is the
-        real-time server's API key, and only the services that authenticate their clients ask for it.
+        Returns the user's `control_token`, or else the generated one.
         """
         tokens = {gateway_token, *(service.settings.control_token for service in self.all)} - {None}
         if len(tokens) > 1:
@@ -233,16 +246,12 @@ class Services:
                 "set it for one service only, and `fastcore up` applies it to all",
                 CONFIG,
             )
-        chosen = next(iter(tokens), None)
-        if (token := chosen or self.realtime.settings.api_key) is not None:
-            for service in self.all:
-                if chosen or any(getattr(service.settings, key, None) for key in ("password", "acl_file")):
-                    service.add_defaults(control_token=token.get_secret_value())
-        if self.kv.settings.control_token is not None:
-            self.kv.add_defaults(data_api={"access": "token"})
+        token = next(iter(tokens), None) or self.generated_token
+        self.kv.add_defaults(data_api={"access": "token"})
         for service in self.all:
+            service.add_defaults(control_token=token.get_secret_value())
             service.validate()
-        return chosen
+        return token
 
     def _assign_addresses(self) -> None:
         for service in self.all:
@@ -283,5 +292,5 @@ def url(address: Address, *, tls: bool = False) -> str:
     return "" if address.path else f"http{'s' if tls else ''}://{reachable(address)}"
 
 
-def _credentials(password: SecretStr | None) -> str:
-    return "" if password is None else f":{quote(password.get_secret_value(), safe='')}@"
+def _credentials(password: SecretStr) -> str:
+    return f":{quote(password.get_secret_value(), safe='')}@"

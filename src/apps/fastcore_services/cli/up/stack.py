@@ -127,11 +127,12 @@ class Stack:
         supplied = up_environment.SuppliedSettings(
             console=[{"service": name, "url": url(control) or str(control)} for name, control in controls.items()],
             access_log=None if self._gateway.tracing is None else "-",  # Only that log has the gateway's trace IDs.
-            control_token=None if token is None else token.get_secret_value(),
+            control_token=token.get_secret_value(),
             token_source=self._token_source,
         )
         variables[up_environment.VARIABLE] = msgspec.json.encode(supplied).decode()
         variables["OTEL_SERVICE_NAME"] = "fastcore-gateway"
+        variables["STATE_DIRECTORY"] = str(self._files.directory.absolute() / "gateway")
         self._gateway, _ = self._load_gateway(variables)
         ports = {target.address.port for upstream in self._gateway.upstreams.values() for target in upstream.targets}
         if self._config and self._arguments.app and self._app_address.port not in ports:
@@ -142,18 +143,19 @@ class Stack:
             )
 
     def _export_variables(self) -> dict[str, str]:
-        variables = self._services.client_variables()
+        for_clients = self._services.client_variables()
+        variables = for_clients | self._services.operator_variables()
         supplied = [name for name, value in variables.items() if os.environ.get(name) != value]
         for name in supplied:
-            if name in os.environ:
+            if name in os.environ and name in for_clients:
                 log.warning("%s is replaced with the value for the service that `fastcore up` starts", name)
         digests = " ".join(_digest(name, variables[name]) for name in supplied)
         self._files.write_environment({**variables, EXPORTED_VARIABLE: digests})
-        return variables
+        return for_clients
 
     def _write_demo_routes(self) -> None:
         tasks = self._services.tasks.settings
-        jobs = tasks.control if is_private(self._gateway) and tasks.control_token is None else None
+        jobs = tasks.control if is_private(self._gateway) else None
         self._files.write_gateway(routes.demo_routes(self._app_address, self._services.realtime.address, jobs))
 
     def _start_application(self) -> dict[str, str]:

@@ -19,7 +19,7 @@ class SuppliedSettings(msgspec.Struct):
     """The instances to add to the console, unless it already has their URLs."""
     access_log: str | None
     """The default of `access_log`."""
-    control_token: str | None
+    control_token: str
     """The token that the gateway shares with the other services, and that therefore cannot change."""
     token_source: str
     """The result of `token_source` for the config file with which `fastcore up` started."""
@@ -36,10 +36,8 @@ class SuppliedSettings(msgspec.Struct):
         if self.access_log is not None and "access_log" not in data:
             data["access_log"] = self.access_log
             paths.append(("access_log",))
-        if self.control_token is not None:
-            data.update(control_token=self.control_token, control_token_file=None)
-            paths += [(key,) for key in TOKEN_KEYS]
-        return paths
+        data.update(control_token=self.control_token, control_token_file=None)
+        return [*paths, *((key,) for key in TOKEN_KEYS)]
 
 
 def token_source(document: Any) -> str:

@@ -24,6 +24,8 @@ let isLoaded = false; // Whether `draw` shows the page, instead of an error or t
  */
 export function start(name, routes, navigation) {
   [service, pages, links] = [name, { ...routes, raw: { load: raw, manualRefresh: true } }, navigation];
+  takeToken();
+  addEventListener("hashchange", takeToken);
   addEventListener("hashchange", refresh);
   addEventListener("changed", refresh); // A user action has changed the server's state.
   addEventListener("cursormove", redraw); // The chart cursor has moved.
@@ -35,6 +37,14 @@ export function start(name, routes, navigation) {
     main.focus();
   };
   poll();
+}
+
+/** Signs in with a link that ends in #token=... or #/page?token=..., and removes the token from the address bar. */
+function takeToken() {
+  const [page, token] = location.hash.split(/[#?]token=/);
+  if (!token) return;
+  setToken(decode(token));
+  history.replaceState(null, "", location.pathname + page);
 }
 
 /** Parses the URL fragment. For #/jobs/dead?queue=mail, `name` is "jobs" and `about` is "dead". */
