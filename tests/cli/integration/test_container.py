@@ -169,13 +169,14 @@ def test_fastcore_up_in_a_container_handles_crash_restart_and_orphans_and_log_ro
 ) -> None:
     container.environment["FASTCORE_GATEWAY_ACCESS_LOG"] = str(container.volume / "access.log")
     command = [FASTCORE, "up", f"--var={container.volume}", "--workers=1"]
-    ready = f"{http_ok(8081)}; {http_ok(8080, '/echo')}; {SERVICES['kv'].ready}"
+    source = f". {container.volume}/env; "
+    ready = f"{http_ok(8081)}; {http_ok(8080, '/echo')}; {source}{SERVICES['kv'].ready}"
     start(container, command, ready)
-    container.run_client(SERVICES["kv"].write)
+    container.run_client(source + SERVICES["kv"].write)
     crash_and_restart(container, command, ready)
     container.leave_orphans(0, 1, 3, 4)
     rotate_access_log(container)
-    container.run_client(SERVICES["kv"].read)
+    container.run_client(source + SERVICES["kv"].read)
     assert_stops_cleanly(container)
 
 

@@ -193,10 +193,8 @@ def test_git_ignores_everything_that_fastcore_up_writes(up: Up) -> None:
 @pytest.mark.parametrize("name", ["tasks", "kv"])
 def test_backup_commands_get_their_credentials_from_var_env(up: Up, name: str, tmp_path: Path) -> None:
     config = json.loads(up.admin(f"/instances/{name}/config")[1])
-    addresses = (
-        f"FASTCORE_{name.upper()}_CONTROL={config['control']['value']} FASTCORE_KV_LISTEN=${{FASTCORE_KV_URL#*@}}"
-    )
-    up.shell(f"{addresses} {sys.executable} -m fastcore_services.cli.main {name} backup {tmp_path}/backup")
+    flag = "--port ${FASTCORE_KV_URL##*:}" if name == "kv" else f"--control {config['control']['value']}"
+    up.shell(f"{sys.executable} -m fastcore_services.cli.main {name} backup {tmp_path}/backup {flag}")
 
 
 @pytest.mark.full

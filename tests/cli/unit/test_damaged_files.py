@@ -87,12 +87,12 @@ def test_generated_config_is_valid_with_appended_settings_but_is_rejected_if_tru
 
 def test_fastcore_up_regenerates_a_secret_after_its_empty_file_is_deleted(tmp_path: Path) -> None:
     files = Files(tmp_path)
-    files.api_key.touch()
+    (file := files.directory / "realtime-api.secret").touch()
     with pytest.raises(CommandError, match=r"realtime-api\.secret: the file is empty; .* delete it"):
-        files.create_secrets(with_demo=True)
-    files.api_key.unlink()
-    files.create_secrets(with_demo=True)
-    assert files.api_key.read_text()
+        files.ensure_secret("realtime-api")
+    file.unlink()
+    files.ensure_secret("realtime-api")
+    assert file.read_text()
 
 
 def run_until_sync(command: Callable[[], object], number: int) -> bool:

@@ -31,6 +31,7 @@ FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
 SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", 0))
 OVERFLOW = 5  # The number of floods that overflows both buffers.
 MEMORY_GROWTH_MAX = 8 << 20
+TOKEN = "the-token-for-fastcore-up"
 SETTINGS = {
     "gateway": """\
 workers: 1
@@ -56,9 +57,9 @@ def noisy(path):
 """
 
 
-def get(port: int, path: str) -> tuple[int, str]:
+def get(port: int, path: str, **headers: str) -> tuple[int, str]:
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS)) as connection:
-        connection.request("GET", path)
+        connection.request("GET", path, headers=headers)
         response = connection.getresponse()
         return response.status, response.read().decode()
 
@@ -112,7 +113,8 @@ class Command:
         return pid
 
     def dropped(self) -> int:
-        found = re.search(r"^fastcore_log_lines_dropped_total (\d+)", get(self.control, "/metrics")[1], re.MULTILINE)
+        metrics = get(self.control, "/metrics", Authorization=f"Bearer {TOKEN}")[1]
+        found = re.search(r"^fastcore_log_lines_dropped_total (\d+)", metrics, re.MULTILINE)
         assert found is not None
         return int(found[1])
 
@@ -294,7 +296,7 @@ def test_full_log_pipe_does_not_block_start_or_stop_of_fastcore_up_and_dropped_l
     command: Command,
 ) -> None:
     command.output.fill()
-    command.start(up_command(command.port, command.control))
+    command.start(up_command(command.port, command.control), FASTCORE_GATEWAY_CONTROL_TOKEN=TOKEN)
     assert command.dropped() == 0
     command.flooder.flood(command.pid, 2 * OVERFLOW)
     eventually(command.dropped, "the gateway reports the drops")

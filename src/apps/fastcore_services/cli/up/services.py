@@ -231,7 +231,7 @@ class Services:
         return {
             "FASTCORE_CONTROL_TOKEN": self.kv.settings.control_token.get_secret_value(),
             "REDISCLI_AUTH": self.kv.settings.password.get_secret_value(),
-            **{name: value for name, value in supplied.items() if name.endswith(("CONTROL_TOKEN", "PASSWORD_FILE"))},
+            **{name: value for name, value in supplied.items() if name.endswith("CONTROL_TOKEN")},
         }
 
     def share_login(self, gateway_token: SecretStr | None) -> SecretStr:
