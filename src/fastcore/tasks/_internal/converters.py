@@ -96,6 +96,21 @@ def _builtin(cls: type, dump: Callable[[Any], Any], load: Callable[[Any], Any] |
     return Converter(cls.__name__, cls, dump, load or cls)
 
 
+def _require(kind: type, state: Any) -> Any:
+    """Return `state` if its type is `kind`. A tiny range or IP network can yield billions of items."""
+    if type(state) is not kind:
+        raise UnsupportedValueError(f"its encoded state must be a {kind.__name__}, not {type_name(type(state))}")
+    return state
+
+
+def _from_arguments(cls: type, dump: Callable[[Any], list[Any]]) -> Converter:
+    return _builtin(cls, dump, lambda parts: cls(*_require(list, parts)))
+
+
+def _collection(cls: type, kind: type) -> Converter:
+    return _builtin(cls, kind, lambda items: cls(_require(kind, items)))
+
+
 _ADDRESSES = [
     getattr(ipaddress, f"IPv{version}{kind}") for version in "46" for kind in ("Address", "Network", "Interface")
 ]
@@ -106,24 +121,32 @@ BUILTIN_CONVERTERS = [
     _builtin(
         str, lambda text: text.encode("utf-8", "surrogatepass"), lambda data: data.decode("utf-8", "surrogatepass")
     ),
-    _builtin(dict, lambda value: [list(pair) for pair in value.items()]),
-    *(_builtin(cls, list) for cls in (tuple, set, frozenset)),
+    _builtin(
+        dict,
+        lambda value: [list(pair) for pair in value.items()],
+        lambda pairs: dict(_require(list, pair) for pair in pairs),
+    ),
+    *(_collection(cls, list) for cls in (tuple, set, frozenset)),
     *(_builtin(cls, str) for cls in (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)),
     _builtin(bytes, _dump_bytes, b64decode),
     # Decode through memoryview, which accepts only bytes-like data. Otherwise a crafted job could pass a huge integer,
     # and bytearray() would allocate that many bytes.
     _builtin(bytearray, bytes, lambda data: bytearray(memoryview(data))),
-    _builtin(complex, lambda value: [value.real, value.imag], lambda parts: complex(*parts)),
+    _from_arguments(complex, lambda value: [value.real, value.imag]),
     _builtin(Fraction, lambda value: [value.numerator, value.denominator], lambda parts: Fraction(parts[0], parts[1])),
-    _builtin(range, lambda value: [value.start, value.stop, value.step], lambda parts: range(*parts)),
+    _from_arguments(range, lambda value: [value.start, value.stop, value.step]),
     _builtin(date, date.isoformat, date.fromisoformat),
     *(_builtin(cls, _dump_datetime, functools.partial(_load_datetime, cls)) for cls in (datetime, time)),
-    _builtin(timedelta, lambda value: [value.days, value.seconds, value.microseconds], lambda parts: timedelta(*parts)),
-    _builtin(timezone, _dump_timezone, lambda parts: timezone(*parts)),
+    _from_arguments(timedelta, lambda value: [value.days, value.seconds, value.microseconds]),
+    _from_arguments(timezone, _dump_timezone),
     _builtin(ZoneInfo, _dump_zone_info),
-    *(_builtin(cls, dict) for cls in (OrderedDict, Counter)),
-    _builtin(defaultdict, _dump_defaultdict, lambda parts: defaultdict(_DEFAULT_FACTORIES[parts[0]], parts[1])),
-    _builtin(deque, lambda value: [list(value), value.maxlen], lambda parts: deque(*parts)),
+    *(_collection(cls, dict) for cls in (OrderedDict, Counter)),
+    _builtin(
+        defaultdict,
+        _dump_defaultdict,
+        lambda parts: defaultdict(_DEFAULT_FACTORIES[parts[0]], _require(dict, parts[1])),
+    ),
+    _builtin(deque, lambda value: [list(value), value.maxlen], lambda parts: deque(_require(list, parts[0]), parts[1])),
     _builtin(msgspec.UnsetType, lambda _: None, lambda _: msgspec.UNSET),
 ]
 
@@ -282,7 +305,7 @@ def _load_struct(cls: Any, state: dict[str, Any]) -> Any:
     for name, field in state.items():
         msgspec.structs.force_setattr(value, name, field)
     if others:
-        vars(value).update(others)
+        vars(value).update(_require(dict, others))
     return value
 
 
@@ -331,7 +354,9 @@ def _load_model(cls: Any, state: dict[str, Any]) -> Any:
         )
     model = cls.__new__(cls)
     object.__setattr__(model, "__dict__", values | others)
-    object.__setattr__(model, "__pydantic_fields_set__", set(state if fields_set is None else fields_set))
+    object.__setattr__(
+        model, "__pydantic_fields_set__", set(state if fields_set is None else _require(list, fields_set))
+    )
     if not cls.__pydantic_root_model__:
         object.__setattr__(model, "__pydantic_extra__", extra)
     if not cls.__pydantic_root_model__ or private is not None:

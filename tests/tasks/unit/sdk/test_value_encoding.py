@@ -6,6 +6,7 @@ import enum
 import json
 import pickle
 import sys
+import tracemalloc
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, date, datetime, timedelta, tzinfo
@@ -423,7 +424,32 @@ def test_enqueue_rejects_a_struct_whose_post_init_would_prevent_decoding_it() ->
         Receiver(Booking).wire(Booking("2026-01-31"))
 
 
-@pytest.mark.parametrize(("name", "state"), [("bytearray", 10**8), ("Fraction", ["1e100000"])])
+LONG_RANGE = {"$fastcore": "range", "value": [0, 10**6, 1]}
+NETWORK = {"$fastcore": "IPv4Network", "value": "10.0.0.0/15"}
+
+
+@pytest.mark.parametrize(
+    ("name", "state"),
+    [
+        ("bytearray", 10**8),
+        ("Fraction", ["1e100000"]),
+        *(
+            (name, LONG_RANGE)
+            for name in ("tuple", "set", "frozenset", "Counter", "complex", "range", "timedelta", "timezone", "deque")
+        ),
+        ("tuple", NETWORK),
+        ("deque", [LONG_RANGE, None]),
+        ("dict", [LONG_RANGE]),
+        ("OrderedDict", [LONG_RANGE]),
+        ("defaultdict", ["int", [LONG_RANGE]]),
+    ],
+)
 def test_small_payload_that_would_decode_to_a_huge_value_fails_the_job(name: str, state: Any) -> None:
-    failure = Receiver().run({"args": [{"$fastcore": name, "value": state}], "custom": {"typed": True}})
-    assert isinstance(failure, Failed) and f"cannot decode this {name}" in failure.message.replace("fractions.", "")
+    receiver = Receiver()
+    tracemalloc.start()
+    try:
+        failure = receiver.run({"args": [{"$fastcore": name, "value": state}], "custom": {"typed": True}})
+        assert tracemalloc.get_traced_memory()[1] < 10 << 20
+    finally:
+        tracemalloc.stop()
+    assert isinstance(failure, Failed) and f"{name} in a task argument" in failure.message
