@@ -187,3 +187,7 @@ class TestChannels:
                 "unsubscribe": {"code": 2501, "reason": "subscription expired"},
             }
             assert server.api("presence_stats", channel="$ends")["num_clients"] == 0
+
+
+def test_token_that_is_bound_to_a_key_is_rejected(server: RealtimeProcess) -> None:
+    assert rejection_code(server, jwt.encode(claims(cnf={"jkt": "thumbprint"}), SECRET)) == 3500

@@ -114,6 +114,8 @@ class TokenVerifier:
         audiences = audience if isinstance(audience, list) else [audience]
         if settings.audience and not any(name in settings.audience for name in audiences):
             raise CredentialError("audience", f"aud {str(audience)!r} is not in {self._name}.audience")
+        if claims.get("cnf"):
+            raise CredentialError("claim", "a token with cnf requires a proof of possession, which is not supported")
         return claims
 
     def _check_signature(self, token: Token) -> None:
