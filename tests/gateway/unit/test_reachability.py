@@ -78,3 +78,83 @@ def test_percent_encoding_in_a_route_regex_or_dot_segment_in_a_rewrite_is_a_conf
 ) -> None:
     [error], _ = check(route)
     assert message in error
+
+
+GUARD = "ip_filter: {allow: [10.0.0.0/8]}"
+
+
+@pytest.mark.parametrize(
+    ("wrong", "right"),
+    [
+        ("path: /admin/*", "path: '/admin'"),
+        ("exact: /admin/**", "path: '/admin'"),
+        ("path: /admin*", "regex: '/admin.*'"),
+        ("path: /*.sql", r"regex: '/.*\.sql'"),
+        ("path: /orders/:id", "template: '/orders/{id}'"),
+        ("path: '/orders/<int:id>/'", "template: '/orders/{id}/'"),
+        ("template: '/a/{b}/*/c/*'", "template: '/a/{b}/{segment3}/c/{rest*}'"),
+        (r"regex: '\.(sql|bak)$'", r"regex: '.*\.(sql|bak)$'"),
+        (r"regex: '(?i)[.]sql$'", r"regex: '(?i).*[.]sql$'"),
+        ("regex: '^/(internal|debug)'", "regex: '^/(internal|debug).*'"),
+        ("regex: '^/internal|^/debug'", "regex: '^/internal.*|^/debug.*'"),
+        (r"regex: '/\.env$'", r"regex: '.*/\.env$'"),
+        ("regex: 'admin'", "regex: '.*admin.*'"),
+    ],
+)
+def test_protected_route_in_the_syntax_of_another_proxy_is_an_error_that_shows_ours(wrong: str, right: str) -> None:
+    [error], _ = check("path: /", f"{wrong}, {GUARD}")
+    assert f"`{right}`" in error
+    assert check("path: /", f"{right}, {GUARD}") == ([], [])
+
+
+@pytest.mark.parametrize(
+    "matcher",
+    [
+        "path: /v1/jobs:cancel",
+        "path: /a/%2A",
+        "regex: '^/a$'",
+        "regex: '^/a(/.*)?'",
+        "regex: '(/v1)?/a|/b'",
+        "regex: '/a/.*[.]b$'",
+    ],
+)
+def test_protected_route_that_matches_as_written_is_accepted(matcher: str) -> None:
+    assert check("path: /", f"{matcher}, {GUARD}") == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("protected", "opened", "example"),
+    [
+        ("path: /api/admin", "template: '/api/{kind}/{id}'", "GET /api/admin/1"),
+        ("path: /api/admin", "template: '/api/{kind}/export', methods: [POST]", "POST /api/admin/export"),
+        ("path: /staff", "regex: '/[a-z]+/[0-9]+'", "GET /staff/1"),
+        ("path: /staff", "host: shop.test, path: /", "GET http://shop.test/staff"),
+        ("regex: '/staff/.*'", "host: '*.a.test', path: /", "GET http://www.a.test/staff/"),
+        ("path: /staff", r"regex: '.*\.(css|js)'", "GET /staff/1.css"),
+        ("path: /staff", "path: /, priority: 1, query: {beta: a}", "GET /staff (depending on beta)"),
+    ],
+)
+def test_open_route_that_takes_part_of_a_protected_route_is_a_warning(
+    protected: str, opened: str, example: str
+) -> None:
+    errors, [warning] = check(f"{protected}, {GUARD}", opened)
+    assert not errors and f"routes[0]: requests such as {example} reach the same upstream through routes[1]" in warning
+    assert check(f"{protected}, {GUARD}, priority: 2", opened) == ([], [])
+
+
+@pytest.mark.parametrize(
+    "opened",
+    [
+        "path: /api/health",
+        "exact: /api",
+        "template: '/api/{id}/icon'",
+        "regex: '/api/v[12]/status'",
+        "path: /api, methods: [GET]",
+        "path: /api, host: a.test",
+        "path: /",
+        "path: /, priority: 1, methods: [OPTIONS]",
+        f"path: /, host: a.test, {GUARD}",
+    ],
+)
+def test_deliberate_exception_to_a_protected_route_is_not_reported(opened: str) -> None:
+    assert check(f"path: /api, {GUARD}", opened) == ([], [])

@@ -1,6 +1,6 @@
 """Validates path templates and regular expressions, and extracts their parameter names.
 
-All functions raise ValueError with a user-facing message if the pattern is invalid.
+The functions raise ValueError with a user-facing message if the pattern is invalid.
 """
 
 import re
@@ -11,6 +11,8 @@ from fastcore_services.common.config.references import Expanded
 
 _PARAMETER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 _BRACES = re.compile(r"\{([^{}]*)\}")
+_FOREIGN_PARAMETER = re.compile(r"(?<=/)(?::(\w+)|<(?:\w+:)?(\w+)>)(?=/|$)")
+_REGEX_TOKEN = re.compile(r"\\x..|\\.|\[\^?\]?(?:\\.|[^]])*\]|.", re.DOTALL)
 
 
 def refuse_inserted_braces(value: Any) -> Any:
@@ -56,3 +58,50 @@ def rewrite_parameters(path: str) -> frozenset[str]:
     if re.search(r"[{}]", _BRACES.sub("", path)):
         raise ValueError(f"the path {path!r} has an unmatched brace; write a parameter as {{name}}")
     return frozenset(_BRACES.findall(path))
+
+
+def respell_path(path: str) -> str | None:
+    """Return our matcher for a path with the wildcards or parameters of other routers, or None if it has none."""
+    if "*" not in _BRACES.sub("", path) and not _FOREIGN_PARAMETER.search(path):
+        return None
+    path = _FOREIGN_PARAMETER.sub(r"{\1\2}", path)
+    start = re.sub(r"/\.?\*+$", "", path)
+    template = "/".join(f"{{segment{at}}}" if part == "*" else part for at, part in enumerate(start.split("/")))
+    if "*" in _BRACES.sub("", template):
+        pattern = _BRACES.sub("[^/]+", re.sub(r"\*+", ".*", path.replace(".", r"\.")))
+        return f"regex: '{pattern}'"
+    if "{" not in template:
+        return f"path: '{template or '/'}'"
+    return f"template: '{template}{'' if start == path else '/{rest*}'}'"
+
+
+def respell_regex(pattern: str) -> str:
+    """Return a valid `pattern` with `.*` added wherever it was evidently written to search a path, as in nginx.
+
+    The evidence is an alternative that has only one of its two anchors, or that cannot start with a slash.
+    """
+    body = re.sub(r"^\(\?[a-z]+\)", "", pattern)
+    branches, depth = [[""]], 0  # Each alternative is a list of characters, classes and whole groups.
+    for token in _REGEX_TOKEN.findall(body):
+        if depth:
+            branches[-1][-1] += token
+        elif token == "|":  # noqa: S105
+            branches.append([""])
+        else:
+            branches[-1].append(token)
+        depth += {"(": 1, ")": -1}.get(token, 0)
+    return pattern.removesuffix(body) + "|".join(_respell_branch(items[1:] or items) for items in branches)
+
+
+def _respell_branch(items: list[str]) -> str:
+    text = "".join(items)
+    has_start, has_end = items[0] in ("^", r"\A"), items[-1] in ("$", r"\Z")
+    first, following, *_ = *items[has_start:], "", ""
+    lacks_slash = following not in ("?", "*", "{") and not re.search(r"/|(?<![\\[])\.|\[\^|\\[SWDx]|[?*|]\)", first)
+    if lacks_slash and has_start:
+        text = "^/" + "".join(items[1:])
+    elif lacks_slash or (has_end and not has_start and not re.search(r"\.[*+]", text)):
+        text = ".*" + text
+    if (has_start or lacks_slash) and not has_end and not re.search(r"(?<!\\)\.[*+][)?|$]*$", text):
+        text += ".*"
+    return text

@@ -73,7 +73,7 @@ def find_fallbacks(routes: Mapping[int, Route], router: Router, settings: Gatewa
                 continue
             other = routes[found]
             is_redirected = redirects and scheme == "http" and other.scheme != "http"
-            is_deliberate = next(_paths(other)) == next(_paths(route)) and _hosts(other) == _hosts(route)
+            is_deliberate = next(_paths(other)) == next(_paths(route)) and hosts_of(other) == hosts_of(route)
             if other.upstream and other.upstream == route.upstream and not is_redirected and not is_deliberate:
                 yield index, found
                 break
@@ -85,8 +85,8 @@ def _accepts(route: Route, listener: str | None, scheme: str) -> bool:
 
 def _match_samples(route: Route, router: Router, listener: str | None, scheme: str) -> Iterator[int | None]:
     """Match sample requests that are meant for `route`, and yield for each the index of its route, or None."""
-    headers, query = _values(route.headers), urlencode(_values(route.query))
-    for host in _hosts(route) or (f"{_WORD}.invalid",):
+    headers, query = sample_values(route.headers), urlencode(sample_values(route.query))
+    for host in hosts_of(route) or (f"{_WORD}.invalid",):
         for method in route.methods or (_WORD.upper(),):
             for path in _paths(route):
                 name = host.replace("*", _WORD)
@@ -107,7 +107,7 @@ def _hides(winner: Route, route: Route) -> bool:
     # not prove that `winner` shadows `route`, so compare their precedence directly.
     if winner.priority != route.priority:
         return winner.priority > route.priority
-    return set(_hosts(route)) <= set(_hosts(winner)) and _kind(winner) < _kind(route)
+    return set(hosts_of(route)) <= set(hosts_of(winner)) and _kind(winner) < _kind(route)
 
 
 def _kind(route: Route) -> int:
@@ -115,11 +115,11 @@ def _kind(route: Route) -> int:
     return [item is not None for item in (route.exact, route.template, route.regex, route.path)].index(True)
 
 
-def _hosts(route: Route) -> tuple[str, ...]:
+def hosts_of(route: Route) -> tuple[str, ...]:
     return (route.host,) if route.host else route.hosts
 
 
-def _values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
+def sample_values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
     return [
         (name, item.equals if item.equals is not None else (item.prefix or "") + _WORD)
         for name, item in conditions.items()

@@ -9,6 +9,8 @@ from fastcore.proxy.router import RouterBuilder
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
+from fastcore_services.gateway.config.overlaps import find_overlaps
+from fastcore_services.gateway.config.patterns import respell_path, respell_regex
 from fastcore_services.gateway.config.reachability import find_fallbacks, find_shadows
 from fastcore_services.gateway.config.transforms import edits_of
 
@@ -107,7 +109,7 @@ def check_table(
     """
     default_limits = settings.default_rate_limits if settings else ()
     builder = RouterBuilder()
-    added = {}
+    added, protected = {}, set()
     for index, route in routes.items():
         if sum(matcher is not None for matcher in (route.path, route.exact, route.template, route.regex)) != 1:
             continue  # Skip a route that does not have exactly one path matcher. check_route_shape reports that error.
@@ -116,6 +118,11 @@ def check_table(
             added[index] = route
         except ValueError as error:
             yield ("routes", index), str(error)
+            continue
+        if access_guards_of(route):
+            protected.add(index)
+        if (index in protected or route.rate_limits) and (problem := _find_misspelling(route)):
+            yield ("routes", index), problem
     try:
         router = builder.build()
     except ValueError as error:
@@ -129,18 +136,39 @@ def check_table(
                 f"with another scheme or listener, its requests reach the same upstream through routes[{fallback}]; "
                 "to prevent that, add a route for the same path with `respond: {status: 404}`",
             )
+    advice, reported = "give this route a higher priority", set()
     for shadow in find_shadows(added, router, settings):
         at, route = ("routes", shadow.index), routes[shadow.index]
         guards = guards_of(route, default_limits)
         unprotected = any(not guards <= guards_of(routes[index], default_limits) for index in shadow.winners)
         winners = " or ".join(f"routes[{index}]" for index in sorted(shadow.winners))
-        advice = "give this route a higher priority"
+        if unprotected:
+            reported.add(shadow.index)
         if shadow.complete and unprotected:
             yield at, f"unreachable: its requests go to {winners}, without this route's protection; {advice}"
         elif shadow.complete:
             warn(at, f"unreachable: its requests go to {winners}; {advice} or remove it")
         elif unprotected:
             warn(at, f"requests for {route.path} itself go to {winners}, without this route's protection; {advice}")
+    for index, other, example in find_overlaps(added, protected, router):
+        if index not in reported:
+            warn(
+                ("routes", index),
+                f"requests such as {example} reach the same upstream through routes[{other}], without this route's "
+                f"protection; {advice}",
+            )
+
+
+def _find_misspelling(route: Route) -> str | None:
+    """Return an error if the route's path is written for another proxy, so that it would not protect its URLs."""
+    if route.regex is not None and (pattern := respell_regex(route.regex)) != route.regex:
+        return (
+            f"a regex must match the whole path: write `regex: '{pattern}'` to protect all paths with a match, "
+            "or spell out the path from ^/ to $"
+        )
+    if matcher := respell_path(route.path or route.exact or route.template or ""):
+        return f"*, :name and <name> are literal in a path: write `{matcher}`, or percent-encode the character"
+    return None
 
 
 def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hashable]) -> None:

@@ -1,0 +1,106 @@
+"""Finds open routes that take some of the URLs of a protected route, by building requests that both routes match."""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from fnmatch import fnmatchcase
+from functools import cached_property
+from itertools import product, zip_longest
+from urllib.parse import quote, unquote, urlencode
+
+from fastcore._internal import regex
+from fastcore.proxy.router import Router
+from fastcore_services.gateway.config.model import Route
+from fastcore_services.gateway.config.reachability import hosts_of, sample_values
+
+
+class _Paths:
+    """The paths of a route, as `segments` in which None is a parameter. A regex has those of its literal prefix."""
+
+    def __init__(self, route: Route):
+        self.route, self.hosts = route, hosts_of(route) or ("*",)
+        self.regex = regex.compile(route.regex) if route.regex else None
+        if self.regex:
+            text = quote(self.regex.literal.rpartition(b"/")[0])
+        else:
+            text = route.exact or route.template or (route.path or "").removesuffix("/")
+        self.has_rest = text.endswith("*}") or not (route.exact or route.template)
+        parts = re.sub(r"/\{\w+\*\}", "", text).split("/")
+        self.segments = [None if part.startswith("{") else unquote(part) for part in parts]
+        length = [*self.segments, None].index(None)
+        self.literal = self.regex.literal.decode(errors="ignore") if self.regex else unquote(text.partition("{")[0])
+        self.prefixes = [(route.upstream, *self.segments[: end + 1]) for end in range(length)]
+
+    @cached_property
+    def samples(self) -> list[str]:
+        return list(self.common(self)) or [self.literal]
+
+    def contains(self, path: str) -> bool:
+        if self.regex:
+            return self.regex.fullmatch(path.encode()) is not None
+        parts = path.split("/")[: len(self.segments) if self.has_rest else None]
+        return (
+            path.startswith(unquote(self.route.path or ""))
+            and len(parts) == len(self.segments)
+            and all(part if own is None else part == own for own, part in zip(self.segments, parts, strict=True))
+        )
+
+    def common(self, other: "_Paths") -> Iterator[str]:
+        """Yield some paths that both routes match. For a regex, this tries the words that it contains."""
+        start = "/".join(
+            next(part for part in (*pair, "1") if part is not None)
+            for pair in zip_longest(self.segments, other.segments)
+        )
+        words = re.findall(r"\w+", f"{self.route.regex or ''} {other.route.regex or ''}")
+        for end in ("", "/", "/1", *map("".join, product(("/", "/1."), words))):
+            if (path := start + end) and self.contains(path) and other.contains(path):
+                yield path
+
+
+def find_overlaps(routes: Mapping[int, Route], protected: set[int], router: Router) -> Iterator[tuple[int, int, str]]:
+    """Yield (protected route, open route, example request) if the open one takes requests to the same upstream.
+
+    An open route whose paths all lie within the protected one, or that is only for OPTIONS, is a deliberate exception.
+    """
+    upstreams = {routes[index].upstream for index in protected} - {None}
+    paths = {index: _Paths(route) for index, route in routes.items() if route.upstream in upstreams}
+    # Routes overlap only if the literal prefix of one starts with that of the other, so most pairs are never compared.
+    at, below = defaultdict[object, list[int]](list), defaultdict[object, list[int]](list)
+    for index in sorted(paths.keys() - protected):
+        *ancestors, prefix = paths[index].prefixes
+        at[prefix].append(index)
+        for ancestor in ancestors:
+            below[ancestor].append(index)
+    for index in sorted(paths.keys() & protected):
+        own = paths[index]
+        candidates = [other for prefix in own.prefixes for other in at[prefix]]
+        for other in candidates if own.route.path else candidates + below[own.prefixes[-1]]:
+            if example := _find_request(own, paths[other], other, router):
+                yield index, other, example
+                break
+
+
+def _find_request(own: _Paths, other: _Paths, other_index: int, router: Router) -> str | None:
+    if not (own.literal.startswith(other.literal) or other.literal.startswith(own.literal)):
+        return None
+    first, second = own.route, other.route
+    hosts = [
+        a
+        for pair in product(own.hosts, other.hosts)
+        for a, b in (pair, pair[::-1])
+        if a == b or (b[0] == "*" and fnmatchcase(a, b))
+    ]
+    if not hosts or all(map(own.contains, other.samples)):
+        return None
+    # Where both routes have a condition, the request meets that of the protected one. The router checks the other.
+    methods = [method for method in first.methods or second.methods or ("GET",) if method != "OPTIONS"]
+    headers, query = sample_values(second.headers | first.headers), urlencode(sample_values(second.query | first.query))
+    scheme, listeners = first.scheme or second.scheme or "http", first.listeners or second.listeners or (None,)
+    for method, host, path, listener in product(methods, hosts, map(quote, own.common(other)), listeners):
+        name = host.replace("*", "www")
+        if router.match(method, name, path, query, headers, scheme=scheme, listener=listener).index == other_index:
+            # The values of conditions can be secrets.
+            conditions = ", ".join(second.headers | second.query)
+            url = path if host == "*" else f"{scheme}://{name}{path}"
+            return f"{method} {url}" + (f" (depending on {conditions})" if conditions else "")
+    return None
