@@ -92,6 +92,18 @@ int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n)
 
 int fc_outq_push_copy(fc_outq *q, fc_bufpool *pool, const char *p, size_t n)
 {
+    /* Fill the last buffer if only this queue refers to it. Otherwise each unread two-byte reply would occupy 4 KB. */
+    fc_seg *last = n && q->len ? seg_at(q, q->len - 1) : NULL;
+    if (last && last->fd < 0 && last->buf && last->buf->refs == 1) {
+        size_t end = (uintptr_t)last->p + last->n - (uintptr_t)last->buf->data;
+        size_t room = end < last->buf->cap ? last->buf->cap - end : 0, part = n < room ? n : room;
+        if (part)
+            memcpy(last->buf->data + end, p, part);
+        last->n += part;
+        q->bytes += part;
+        p += part;
+        n -= part;
+    }
     while (n) {
         fc_buf *buf = fc_buf_charge(fc_buf_get(pool, n < FC_BUF_LARGE ? n : FC_BUF_LARGE), q->account);
         if (!buf)
