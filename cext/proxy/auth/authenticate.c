@@ -139,11 +139,11 @@ static fc_auth_found find_credential(const fc_auth_provider *provider, fc_http_r
     return credential->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;
 }
 
-/* Suspend the request until `credential` has been verified, or reject it if the queue is full. */
+/* Suspend the request until `credential` has been verified, or reject it if its share of the queue is full. */
 static void await_verification(fc_exchange *ex, const fc_auth_provider *provider, const unsigned char *key,
                                fc_slice credential)
 {
-    if (fc_auth_enqueue(proxy_of(ex->req)->auth, &ex->wait, provider, key, credential) < 0) {
+    if (fc_auth_enqueue(proxy_of(ex->req)->auth, &ex->wait, provider, key, credential, exchange_client(ex->req)) < 0) {
         reject(ex, FC_AUTH_BUSY);
         return;
     }
@@ -153,8 +153,8 @@ static void await_verification(fc_exchange *ex, const fc_auth_provider *provider
         fc_http_pause(ex->req); /* Do not read more of the body until verification completes. */
 }
 
-/* Write the client's address as a line. The verifier uses it to share its capacity fairly between clients. An
- * unknown address is 0.0.0.0, because a forward auth service may grant more access to that of the trusted proxy. */
+/* Write the client's address as a line. An unknown address is 0.0.0.0, because a forward auth service may grant more
+ * access to that of the trusted proxy. */
 static void put_client(fc_text *out, const fc_exchange *ex)
 {
     char text[FC_ADDR_TEXT_MAX];
@@ -241,11 +241,6 @@ static bool try_providers(fc_exchange *ex)
                 return true;
             }
             continue;
-        }
-        if (provider->source == FC_AUTH_BASIC) {
-            put_client(&out, ex);
-            fc_text_slice(&out, credential);
-            credential = (fc_slice){buffer, fc_text_len(&out)};
         }
         await_verification(ex, provider, key, credential);
         return false;

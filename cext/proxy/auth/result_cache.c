@@ -14,7 +14,7 @@ struct fc_auth_pending {
     fc_auth_wait *waiters;
     uint32_t provider, credential_len;
     bool taken;
-    fc_auth_class kind;
+    fc_account client;
     fc_auth_result *result; /* NULL before completion, and if the result could not be allocated. */
     char credential[];
 };
@@ -35,7 +35,7 @@ int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const f
     auth->loop = loop;
     auth->verified = verified;
     auth->refused = refused;
-    auth->pending_max = pending_max;
+    auth->providers.total = pending_max;
     auth->queue_end = &auth->queue;
     auth->completed_end = &auth->completed;
     auth->job.done = notify_waiters;
@@ -67,8 +67,8 @@ static void remove_pending(fc_auth *auth, fc_auth_pending *pending)
     while (*at != pending)
         at = &(*at)->bucket_next;
     *at = pending->bucket_next;
-    auth->pending_len--;
-    auth->pending_by_class[pending->kind]--;
+    fc_budget_release(&auth->providers, pending->provider % FC_BUDGET_ACCOUNTS, 1);
+    fc_budget_release(&auth->clients, pending->client, 1);
 }
 
 void fc_auth_close(fc_auth *auth)
@@ -123,14 +123,14 @@ fc_buf *fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_
 }
 
 int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
-                    const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential)
+                    const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential, fc_addr client)
 {
     fc_auth_pending *pending = find(auth, key);
     if (!pending) {
-        fc_auth_class kind = provider->source == FC_AUTH_BASIC     ? FC_AUTH_CLASS_PASSWORD
-                             : provider->source == FC_AUTH_REQUEST ? FC_AUTH_CLASS_REQUEST
-                                                                   : FC_AUTH_CLASS_TOKEN;
-        if (auth->pending_by_class[kind] >= auth->pending_max)
+        /* The shares are nested, so that a stalled provider with many clients leaves room for the other providers. */
+        fc_account account = fc_account_of(&auth->key, client), provider_account = provider->id % FC_BUDGET_ACCOUNTS;
+        auth->clients.total = auth->clients.used + fc_budget_available(&auth->providers, provider_account);
+        if (!fc_budget_available(&auth->clients, account))
             return -EBUSY;
         pending = malloc(sizeof *pending + credential.n);
         if (!pending)
@@ -142,9 +142,9 @@ int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *p
         pending->provider = provider->id;
         pending->bucket_next = *bucket(auth, key);
         *bucket(auth, key) = pending;
-        auth->pending_len++;
-        pending->kind = kind;
-        auth->pending_by_class[kind]++;
+        pending->client = account;
+        fc_budget_charge(&auth->providers, provider_account, 1);
+        fc_budget_charge(&auth->clients, account, 1);
         bool was_empty = !auth->queue;
         *auth->queue_end = pending;
         auth->queue_end = &pending->queue_next;
@@ -164,7 +164,7 @@ void fc_auth_cancel(fc_auth_wait *wait)
     wait->pending = NULL;
 }
 
-bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential)
+bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_account *client)
 {
     fc_auth_pending *pending;
     while ((pending = auth->queue)) {
@@ -180,16 +180,16 @@ bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **ke
         pending->taken = true;
         *provider = pending->provider;
         *key = pending->key;
-        *credential = (fc_slice){pending->credential, pending->credential_len};
+        *client = pending->client;
         return true;
     }
     return false;
 }
 
-bool fc_auth_has_waiters(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES])
+fc_slice fc_auth_credential(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES])
 {
     const fc_auth_pending *pending = find(auth, key);
-    return pending && pending->waiters;
+    return pending && pending->waiters ? (fc_slice){pending->credential, pending->credential_len} : (fc_slice){NULL, 0};
 }
 
 bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n)

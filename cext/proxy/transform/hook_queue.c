@@ -2,7 +2,7 @@
 
 static void free_call(fc_hook_call *call)
 {
-    call->hooks->waiting--;
+    fc_budget_release(&call->hooks->waiting, call->account, 1);
     free(call->head.p);
     free(call->body.p);
     free(call->subject.p);
@@ -30,15 +30,15 @@ static void notify_owners(fc_loop *loop, fc_job *job)
 
 void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
 {
-    *hooks = (fc_hooks){.loop = loop, .waiting_max = waiting_max, .job = {.done = notify_owners}};
+    *hooks = (fc_hooks){.loop = loop, .waiting.total = waiting_max, .job = {.done = notify_owners}};
     hooks->queue_end = &hooks->queue;
     hooks->completed_end = &hooks->completed;
 }
 
 fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_hook_call *call), int32_t function,
-                          size_t body_max)
+                          size_t body_max, fc_account client)
 {
-    if (hooks->waiting >= hooks->waiting_max)
+    if (!fc_budget_available(&hooks->waiting, client))
         return NULL;
     fc_hook_call *call = calloc(1, sizeof *call);
     if (!call)
@@ -52,7 +52,8 @@ fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_h
     fc_grow_init(&call->subject, SIZE_MAX / 4);
     fc_grow_init(&call->new_head, SIZE_MAX / 4);
     fc_grow_init(&call->new_body, SIZE_MAX / 4);
-    hooks->waiting++;
+    call->account = client;
+    fc_budget_charge(&hooks->waiting, client, 1);
     return call;
 }
 

@@ -51,7 +51,7 @@ static int enqueue(client *c, const fc_auth_provider *provider, const char *cred
     memset(c, 0, sizeof *c);
     c->wait.on_complete = on_complete;
     fc_auth_key(&auth, provider, s, key);
-    return fc_auth_enqueue(&auth, &c->wait, provider, key, s);
+    return fc_auth_enqueue(&auth, &c->wait, provider, key, s, (fc_addr){.ip = {(uint8_t)credential[0]}});
 }
 
 /* Dequeue a credential, copy its key to `key`, and return whether it is the expected one. */
@@ -59,10 +59,11 @@ static bool dequeues(const char *credential, uint32_t id, unsigned char *key)
 {
     uint32_t provider;
     const unsigned char *at;
-    fc_slice c;
-    if (!fc_auth_dequeue(&auth, &provider, &at, &c))
+    fc_account account;
+    if (!fc_auth_dequeue(&auth, &provider, &at, &account))
         return false;
     memcpy(key, at, FC_AUTH_KEY_BYTES);
+    fc_slice c = fc_auth_credential(&auth, key);
     return provider == id && c.n == strlen(credential) && memcmp(c.p, credential, c.n) == 0;
 }
 
@@ -72,15 +73,15 @@ static void test_identical_credentials_share_one_verification_and_cancelled_wait
     unsigned char key[FC_AUTH_KEY_BYTES], other[FC_AUTH_KEY_BYTES];
     uint32_t provider;
     const unsigned char *at;
-    fc_slice credential;
+    fc_account account;
     fc_auth_result accepted = {.expires_s = 1, .reason = FC_AUTH_OK, .scopes = 5},
                    rejected = {.reason = FC_AUTH_SIGNATURE};
     CHECK(enqueue(&a, &one, "x") == 0 && enqueue(&b, &one, "x") == 0 && enqueue(&c, &two, "x") == 0 &&
           enqueue(&d, &one, "y") == 0);
-    CHECK(wakes == 1 && auth.pending_len == 3); /* Each provider verifies "x" separately. */
+    CHECK(wakes == 1 && auth.clients.used == 3); /* Each provider verifies "x" separately. */
     CHECK(dequeues("x", 1, key));
     CHECK(enqueue(&e, &one, "x") == 0); /* Joins the verification in progress. */
-    CHECK(enqueue(&f, &one, "z") == 0 && auth.pending_len == PENDING_MAX);
+    CHECK(enqueue(&f, &one, "z") == 0 && auth.clients.used == PENDING_MAX);
     client over;
     CHECK(enqueue(&over, &one, "w") == -EBUSY && !over.wait.pending);
     fc_auth_cancel(&over.wait);
@@ -95,7 +96,7 @@ static void test_identical_credentials_share_one_verification_and_cancelled_wait
     fc_auth_cancel(&d.wait); /* Cancel "y" before it is dequeued. */
     CHECK(dequeues("x", 2, other));
     CHECK(dequeues("z", 1, key));
-    CHECK(!fc_auth_dequeue(&auth, &provider, &at, &credential));
+    CHECK(!fc_auth_dequeue(&auth, &provider, &at, &account));
     fc_auth_cancel(&f.wait); /* Cancel "z" during its verification. */
     CHECK(fc_auth_complete(&auth, key, &rejected, sizeof rejected));
     CHECK(!fc_auth_complete(&auth, other, &rejected, sizeof rejected - 1)); /* Truncated result. */
@@ -105,10 +106,10 @@ static void test_identical_credentials_share_one_verification_and_cancelled_wait
     CHECK(fc_auth_complete(&auth, other, &rejected, sizeof rejected));
     fc_loop_run(loop, 1000, FC_NS_PER_S);
     CHECK(c.notified == 1 && c.result.reason == FC_AUTH_SIGNATURE && f.notified == 0 && d.notified == 0 &&
-          auth.pending_len == 0);
+          auth.clients.used == 0);
     CHECK(enqueue(&a, &one, "x") == 0 && wakes == 2); /* A completed credential is queued again as new. */
     fc_auth_cancel(&a.wait);
-    CHECK(!fc_auth_dequeue(&auth, &provider, &at, &credential) && auth.pending_len == 0);
+    CHECK(!fc_auth_dequeue(&auth, &provider, &at, &account) && auth.clients.used == 0);
 }
 
 static void cache_result(fc_cache *table, const unsigned char *key, const void *value, size_t n, uint64_t ns)

@@ -120,15 +120,15 @@ cdef extern from "fc/proxy/auth.h" nogil:
         uint16_t subject_len, fields_len, status, reply_len, body_len
         uint8_t reason
     ctypedef struct fc_auth:
-        uint32_t pending_len
+        uint64_t pending_len "clients.used"
         bint posted
         void (*wake)(fc_auth *auth) noexcept
         uint32_t *cell
     int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const fc_cache *refused,
                      const fc_hash_key *secret, uint32_t pending_max)
     void fc_auth_close(fc_auth *auth)
-    bint fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential)
-    bint fc_auth_has_waiters(const fc_auth *auth, const unsigned char *key)
+    bint fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, uint16_t *client)
+    fc_slice fc_auth_credential(const fc_auth *auth, const unsigned char *key)
     bint fc_auth_complete(fc_auth *auth, const unsigned char *key, const void *result, size_t n)
 
 
@@ -306,7 +306,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         char *request_id
         char *trace_id
     ctypedef struct fc_hooks:
-        uint32_t waiting
+        uint64_t waiting "waiting.used"
         bint posted
         void (*wake)(fc_hooks *hooks) noexcept
         uint64_t *calls

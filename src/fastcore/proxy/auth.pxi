@@ -22,8 +22,7 @@ class Credential:
     Attributes:
         id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
-        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth. For the last two,
-            the credential from `Authenticator.take` starts with a line that holds the client's address.
+        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth.
         name: Name of the header or query parameter, or the realm for "basic".
         forward: Pass the credential on to the upstream.
         cookie: A cookie that may also carry the "bearer" token.
@@ -123,7 +122,7 @@ cdef class Authenticator:
         verified: Cache of accepted credentials.
         refused: Cache of rejected credentials.
         wake: Called on the reactor, without arguments, when the queue becomes non-empty.
-        pending: Maximum number of distinct credentials that await verification. Further requests get a 503.
+        pending: Maximum number of distinct credentials that await verification. A client over its share gets a 503.
     """
 
     cdef owned_auth *owned
@@ -152,19 +151,20 @@ cdef class Authenticator:
             free(self.owned)
 
     def take(self):
-        """Return the next credential to verify as (provider ID, auth cache key, credential), or None if none is
-        queued.
-        """
+        """Return the next credential to verify as (provider ID, auth cache key, hash of the client's address), or None."""
         cdef uint32_t provider
         cdef const unsigned char *key
-        cdef fc_slice credential
-        if not fc_auth_dequeue(&self.owned.auth, &provider, &key, &credential):
+        cdef uint16_t client
+        if not fc_auth_dequeue(&self.owned.auth, &provider, &key, &client):
             return None
-        return provider, (<const char *>key)[:FC_AUTH_KEY_BYTES], credential.p[:credential.n]
+        return provider, (<const char *>key)[:FC_AUTH_KEY_BYTES], client
 
-    def has_waiters(self, bytes key):
-        """Return whether any request still waits for the credential that `take` returned with `key`."""
-        return len(key) == FC_AUTH_KEY_BYTES and fc_auth_has_waiters(&self.owned.auth, key)
+    def credential(self, bytes key):
+        """Return the credential for a `key` from `take`, or None if no request waits for it any more."""
+        if len(key) != FC_AUTH_KEY_BYTES:
+            return None
+        cdef fc_slice credential = fc_auth_credential(&self.owned.auth, key)
+        return None if credential.p is NULL else credential.p[:credential.n]
 
     def complete(self, bytes key, bytes result):
         """Report the result of verifying a credential. The requests that sent it resume in the next loop iteration.

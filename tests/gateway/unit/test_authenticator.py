@@ -48,6 +48,9 @@ class StubEngine:
     def __init__(self) -> None:
         self.settled: list[tuple[bytes, bytes]] = []
 
+    def credential(self, key: bytes) -> bytes:
+        return b"key" if key == KEY else key.hex().encode()
+
     def complete(self, key: bytes, result: bytes) -> bool:
         self.settled.append((key, result))
         return True
@@ -68,18 +71,18 @@ def reason(result: bytes) -> str:
 
 def test_valid_and_invalid_credentials_are_cached_in_separate_tables() -> None:
     worker, engine = service()
-    worker._dispatch(0, KEY, b"key")
+    worker._dispatch(0, KEY, 0)
     assert reason(engine.settled[0][1]) == "ok" and worker.verified.get(KEY) == engine.settled[0][1]
-    worker._dispatch(0, b"o" * 32, b"other")
+    worker._dispatch(0, b"o" * 32, 0)
     assert reason(engine.settled[1][1]) == "unknown" and worker.refused.get(b"o" * 32) == engine.settled[1][1]
     assert len(worker.verified) == 1 and len(worker.refused) == 1
 
 
 def test_cached_invalid_credentials_do_not_evict_cached_valid_ones() -> None:
     worker, _ = service()
-    worker._dispatch(0, KEY, b"key")
+    worker._dispatch(0, KEY, 0)
     for number in range(5000):
-        worker._dispatch(0, number.to_bytes(32, "big"), b"%d" % number)
+        worker._dispatch(0, number.to_bytes(32, "big"), 0)
     assert worker.refused.stats().evictions > 0
     assert worker.verified.get(KEY) is not None and worker.verified.stats().evictions == 0
 
@@ -88,7 +91,7 @@ def test_auth_cache_is_shared_by_workers() -> None:
     region = Region()
     one, _ = service(region)
     two, _ = service(region)
-    one._dispatch(0, KEY, b"key")
+    one._dispatch(0, KEY, 0)
     assert two.verified.get(KEY) is not None
     two.revoke(token="key")
     assert one.verified.get(KEY) is None
@@ -132,11 +135,11 @@ def test_credential_revoked_during_verification_is_not_cached(
         monkeypatch.setattr(verifying.revocations, "covers", call_then(verifying.revocations.covers, revoke))
     else:
         verifying.results.verified = RacingTable(verifying.verified, step, revoke)  # type: ignore[assignment]
-    verifying._dispatch(0, KEY, b"key")
+    verifying._dispatch(0, KEY, 0)
     assert len(engine.settled) == 1  # The in-flight request may still have been accepted.
     assert other.verified.get(KEY) is None
     later, engine = service(region)
-    later._dispatch(0, KEY, b"key")
+    later._dispatch(0, KEY, 0)
     assert reason(engine.settled[0][1]) == "revoked"
 
 
@@ -149,7 +152,7 @@ def test_exception_during_credential_verification_reports_auth_as_unavailable_an
         raise RuntimeError("odd")
 
     monkeypatch.setattr(worker._by_number[0].verifier, "verify", fails)
-    worker._dispatch(0, KEY, b"key")
+    worker._dispatch(0, KEY, 0)
     assert reason(engine.settled[0][1]) == "unavailable" and worker.refused.get(KEY) is None
     assert "unexpected error verifying a credential" in caplog.text and "b'key'" not in caplog.text
 
@@ -166,7 +169,9 @@ def test_token_is_verified_again_if_signing_keys_are_fetched_during_verification
     class Fetched:
         error = ""
 
-        def would_fetch(self) -> bool:
+        def fetch(self) -> bool:
+            if keys_arrived:
+                provider.verifier = verifier
             return False
 
     class Keyless:
@@ -175,12 +180,7 @@ def test_token_is_verified_again_if_signing_keys_are_fetched_during_verification
 
     provider.remote = Fetched()  # type: ignore[assignment]
     provider.verifier = Keyless()  # type: ignore[assignment]
-    job = (provider, KEY, b"key")
-    result = worker._verify(job)
-    assert result is None
-    if keys_arrived:
-        provider.verifier = verifier
-    worker._complete(job, result)
+    worker._resolve(provider, KEY, 0)
     assert [reason(result) for _, result in engine.settled] == [expected]
 
 
@@ -194,13 +194,13 @@ def test_credential_is_accepted_even_if_caching_it_fails(monkeypatch: pytest.Mon
             raise TimeoutError("busy")
 
     worker.results.verified = Busy()  # type: ignore[assignment]
-    worker._dispatch(0, KEY, b"key")
+    worker._dispatch(0, KEY, 0)
     assert reason(engine.settled[0][1]) == "ok"
 
 
 def test_reload_that_changes_the_auth_cache_size_keeps_the_existing_cache(caplog: pytest.LogCaptureFixture) -> None:
     region = Region()
-    service(region)[0]._dispatch(0, KEY, b"key")
+    service(region)[0]._dispatch(0, KEY, 0)
     worker, _ = service(region, TEXT.replace("memory: 1MB", "memory: 2MB"))
     assert worker.verified.get(KEY) is not None
     assert "keep their size" in caplog.text
@@ -223,7 +223,7 @@ def save(path: Path, marks: list[bytes]) -> None:
 
 def verify_key(worker: AuthService) -> str:
     worker.authenticator = engine = StubEngine()  # type: ignore[assignment]
-    worker._dispatch(0, KEY, b"key")
+    worker._dispatch(0, KEY, 0)
     return reason(engine.settled[0][1])
 
 

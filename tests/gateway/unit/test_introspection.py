@@ -1,12 +1,9 @@
 """Interpretation of token introspection responses (RFC 7662)."""
 
 import json
-from collections.abc import Callable
 from typing import Any
 from urllib.parse import parse_qs
 
-import gevent
-import gevent.event
 import pytest
 
 from fastcore_services.common.jwt.parser import CredentialError
@@ -78,26 +75,6 @@ def test_issuer_and_audience_are_checked_when_configured() -> None:
     assert reason(GOOD, issuer="i") == "issuer"
     assert reason({**GOOD, "iss": ["i"]}, issuer="i") == "issuer"
     assert reason({**GOOD, "aud": "x"}, audience="api") == "audience"
-
-
-def test_concurrent_introspection_requests_are_limited() -> None:
-    release, in_flight, peak = gevent.event.Event(), 0, 0
-
-    def post(form: bytes) -> bytes:
-        nonlocal in_flight, peak
-        in_flight += 1
-        peak = max(peak, in_flight)
-        release.wait()
-        in_flight -= 1
-        return json.dumps(GOOD).encode()
-
-    introspector = Introspector(Introspection(url="https://as.test/i", client_id="gw", connections=3), post)
-    verify: Callable[[], Any] = lambda: introspector.verify(b"t", NOW)  # noqa: E731
-    waiting = [gevent.spawn(verify) for _ in range(10)]
-    gevent.sleep(0)
-    release.set()
-    assert [greenlet.get(timeout=5).subject for greenlet in waiting] == ["alice"] * 10
-    assert peak == 3
 
 
 @pytest.mark.parametrize("field", ["token_type", "token_use", "token_usage", "typ"])

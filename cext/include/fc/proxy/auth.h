@@ -17,8 +17,8 @@
  *
  * Invariants
  *  1. A cache hit costs two hashes, one lock-free read and one buffer. It does not enter the Python interpreter.
- *  2. At most `pending_max` distinct credentials of each fc_auth_class are pending. Identical credentials share one
- *     verification.
+ *  2. At most `pending_max` distinct credentials are pending. A provider gets a share of them (fc/base/budget.h), and a
+ *     client address gets a share of what is open to its provider. Identical credentials share one verification.
  *  3. Every waiter receives exactly one result, unless it cancels with fc_auth_cancel.
  *  4. Expiry is also checked against the wall clock, because the tables' CLOCK_MONOTONIC stops during suspend.
  *
@@ -28,6 +28,7 @@
 
 #include <stdbool.h>
 
+#include "fc/base/budget.h"
 #include "fc/net/loop.h"
 #include "fc/proto/http1.h"
 #include "fc/shm/cache.h"
@@ -45,8 +46,7 @@ typedef enum fc_auth_source {
     FC_AUTH_HEADER,      /* The credential is the value of a configured header, such as X-API-Key. */
     FC_AUTH_QUERY,       /* A query parameter. Its value must not be percent-encoded. */
     FC_AUTH_CERTIFICATE, /* The client certificate that was verified in the TLS handshake. */
-    /* Authorization: Basic, RFC 7617. The verifier receives the client's address, CRLF and the credential. */
-    FC_AUTH_BASIC,
+    FC_AUTH_BASIC,       /* Authorization: Basic, RFC 7617 */
     /* Forward auth. The verifier receives a description of each request (auth/forward_auth.c), and nothing is cached.
      */
     FC_AUTH_REQUEST,
@@ -151,21 +151,13 @@ typedef enum fc_auth_cell {
     FC_AUTH_CELL_COUNT = FC_AUTH_CELL_REFUSED + FC_AUTH_REASON_COUNT
 } fc_auth_cell;
 
-/* Slow kinds of verification have their own limit of pending credentials, so that they cannot crowd out the others. */
-typedef enum fc_auth_class {
-    FC_AUTH_CLASS_TOKEN,
-    FC_AUTH_CLASS_PASSWORD,
-    FC_AUTH_CLASS_REQUEST,
-    FC_AUTH_CLASS_COUNT
-} fc_auth_class;
-
 struct fc_auth {
     fc_loop *loop;
     const fc_cache *verified, *refused;
     fc_hash_key key;
-    uint32_t pending_max, pending_len, mask;
-    uint32_t pending_by_class[FC_AUTH_CLASS_COUNT];
-    uint64_t requests; /* Counts forward auth requests, to give each one its own key. */
+    uint32_t mask;
+    fc_budget providers, clients; /* Both count the pending credentials. */
+    uint64_t requests;            /* Counts forward auth requests, to give each one its own key. */
     fc_auth_pending **buckets;
     fc_auth_pending *queue, **queue_end;         /* Credentials that the verifier has not dequeued yet. */
     fc_auth_pending *completed, **completed_end; /* Results to deliver in the next loop iteration. */
@@ -191,18 +183,18 @@ void fc_auth_key(const fc_auth *auth, const fc_auth_provider *provider, fc_slice
                  unsigned char key[FC_AUTH_KEY_BYTES]);
 /* Return a new buffer with the cached result for `key`, or NULL if it is missing or expired, or if allocation fails. */
 fc_buf *fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES]);
-/* Queue a credential for verification and register `wait` for the result. Returns 0, -ENOMEM, or -EBUSY if pending_max
- * other credentials of its class are pending. */
+/* Queue a credential for verification and register `wait` for the result. Returns 0, -ENOMEM, or -EBUSY if the client
+ * or the provider has used its share. */
 int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
-                    const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential);
+                    const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential, fc_addr client);
 /* Unregister a waiter. Does nothing if it is not waiting. */
 void fc_auth_cancel(fc_auth_wait *wait);
 
-/* Dequeue the next credential that still has a waiter. Returns false if there is none. *key and *credential stay valid
+/* Dequeue the next credential that still has a waiter. Returns false if there is none. *key stays valid
  * until fc_auth_complete. */
-bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential);
-/* Return whether any request still waits for the credential with this key. */
-bool fc_auth_has_waiters(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES]);
+bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_account *client);
+/* Return the pending credential with this key, or a NULL slice if no request waits for it any more. */
+fc_slice fc_auth_credential(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES]);
 /* Submit the `n`-byte verification result for the credential that fc_auth_dequeue returned with `key`. Waiting requests
  * are notified in the next loop iteration. Returns false if no such credential was dequeued or the result is
  * malformed. */

@@ -7,14 +7,14 @@
  *
  * Invariants
  *  1. A route without hooks costs one comparison.
- *  2. At most waiting_max calls are queued or running.
+ *  2. At most waiting_max calls are queued or running, of which a client gets a share (fc/base/budget.h).
  *  3. The completion callback runs in the next loop iteration, never inside fc_hooks_complete.
  *
  * Thread safety: use only from the owning event loop. */
 #ifndef FC_PROXY_HOOK_H
 #define FC_PROXY_HOOK_H
 
-#include "fc/base/addr.h"
+#include "fc/base/budget.h"
 #include "fc/base/grow.h"
 #include "fc/net/loop.h"
 
@@ -55,6 +55,7 @@ struct fc_hook_call {
     fc_grow subject;
     char client[FC_ADDR_TEXT_MAX];
     uint8_t client_len;
+    fc_account account;
     /* The IDs that the access log has for this request. Both are NUL-terminated; the trace ID may be empty. */
     char request_id[FC_REQUEST_ID_MAX + 1], trace_id[32 + 1];
     fc_hook_result result;
@@ -65,7 +66,7 @@ struct fc_hooks {
     fc_loop *loop;
     fc_hook_call *queue, **queue_end;
     fc_hook_call *completed, **completed_end;
-    uint32_t waiting, waiting_max;
+    fc_budget waiting;
     bool posted;
     fc_job job;
     void (*wake)(fc_hooks *hooks); /* Called when the queue becomes non-empty. */
@@ -75,9 +76,9 @@ struct fc_hooks {
 void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max);
 
 /* Allocate a call to the hook with ID `function`. The caller fills in call->head and up to `body_max` bytes of
- * call->body, and then calls fc_hook_submit. Returns NULL if waiting_max calls are pending or allocation fails. */
+ * call->body, and then calls fc_hook_submit. Returns NULL if the client has used its share or allocation fails. */
 fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_hook_call *call), int32_t function,
-                          size_t body_max);
+                          size_t body_max, fc_account client);
 /* Queue a hook call for execution, after call->head and call->body have been filled in. */
 void fc_hook_submit(fc_hook_call *call);
 /* Cancel a call, so that its callback does not run. `submitted` is whether fc_hook_submit was called. */

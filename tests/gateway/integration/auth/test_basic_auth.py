@@ -93,23 +93,20 @@ def test_killed_hasher_is_replaced(gateway: Gateway) -> None:
     assert gateway.request(get("/", basic("x"))).status == 200
 
 
-@pytest.mark.parametrize(("source", "victim", "user"), [("127.0.0.2", "guess{}", "y"), ("127.0.0.1", "B", "z")])
-def test_flood_of_wrong_passwords_does_not_lock_others_out(
-    gateway: Gateway, source: str, victim: str, user: str
-) -> None:
+def test_flood_of_wrong_passwords_does_not_lock_others_out(gateway: Gateway) -> None:
     assert gateway.request(get("/", basic("B"))).status == 200
     pid = hasher_pid(gateway)
     with contextlib.ExitStack() as stack:
         os.kill(pid, signal.SIGSTOP)
         stack.callback(os.kill, pid, signal.SIGCONT)
-        flood = [stack.enter_context(gateway.connect(source)) for _ in range(24)]
+        flood = [stack.enter_context(gateway.connect("127.0.0.2")) for _ in range(24)]
         for number, client in enumerate(flood):
-            client.send(get("/", basic(victim.format(number), str(number))))
+            client.send(get("/", basic(f"guess{number}", str(number))))
             assert gateway.request(get("/", basic("B"))).status == 200
-        assert gateway.request(get("/either", f"X-Key: {user}")).status == 401
+        assert gateway.request(get("/either", "X-Key: y")).status == 401
         parked = gateway.metrics()["auth_parked_total"]
         other = stack.enter_context(gateway.connect())
-        other.send(get("/", basic(user)))
+        other.send(get("/", basic("y")))
         eventually(lambda: gateway.metrics()["auth_parked_total"] > parked)
         os.kill(pid, signal.SIGCONT)
         assert other.read_response().status == 200

@@ -349,19 +349,22 @@ def test_route_without_hooks_makes_no_hook_calls(gateway: Gateway) -> None:
     eventually(lambda: gateway.metrics()["hook_calls_total"] == before + 2)
 
 
-def test_request_gets_503_when_pending_hook_limit_is_reached(
+def test_only_the_address_beyond_its_share_of_pending_hook_calls_gets_503(
     start_gateway: Callable[..., Gateway], origin: Origin, gate: socket.socket
 ) -> None:
     gateway = start_gateway(
-        f"hooks: {{directory: {HOOKS_DIRECTORY}, max_pending: 2}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\n"
+        f"hooks: {{directory: {HOOKS_DIRECTORY}, max_pending: 4}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\n"
         "routes: [{path: /, upstream: u, hooks: {on_request: 'hook_functions:pause'}}]\n"
     )
-    with gateway.connect() as one, gateway.connect() as two:
-        for wire in (one, two):
+    with gateway.connect() as one, gateway.connect() as two, gateway.connect() as three:
+        for wire in (one, two, three):
             wire.send(get("/", gate_header(gate)))
-        with gate.accept()[0], gate.accept()[0]:
+        with gate.accept()[0], gate.accept()[0], gate.accept()[0], gateway.connect("127.0.0.2") as other:
             assert gateway.request(get("/", gate_header(gate))).status == 503
-        assert one.read_response().status == two.read_response().status == 200
+            other.send(get("/", gate_header(gate)))
+            gate.accept()[0].close()
+            assert other.read_response().status == 200
+        assert {wire.read_response().status for wire in (one, two, three)} == {200}
         one.send(get("/", gate_header(gate)))
         gate.accept()[0].close()
         assert one.read_response().status == 200

@@ -1,8 +1,8 @@
 """Verifies the credentials that miss the shared auth cache, in one worker.
 
 On a cache miss, the proxy engine parks the request and queues its credential. A greenlet takes the credential from the
-queue, verifies it, caches the result and resumes the waiting requests. JWTs are verified on a background thread. Each
-introspection request and JWKS fetch runs in its own greenlet. Passwords and forward auth requests wait in fair queues.
+queue, verifies it, caches the result and resumes the waiting requests. JWTs are verified on a background thread.
+The engine bounds the number of pending credentials, and `Permits` keeps one address from delaying the others.
 """
 
 import hashlib
@@ -11,7 +11,7 @@ import json
 import logging
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import gevent
@@ -30,9 +30,10 @@ from fastcore_services.common.jwt.issuer_http import discovering_fetcher, fetche
 from fastcore_services.common.jwt.jwks import RemoteKeys
 from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date, parse
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.budget import Permits
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.auth.background_thread import BackgroundThread
-from fastcore_services.gateway.auth.basic_verifier import BasicVerifier, PasswordHasher, parse_basic
+from fastcore_services.gateway.auth.basic_verifier import BasicVerifier, PasswordHasher
 from fastcore_services.gateway.auth.certificate_verifier import CertificateVerifier
 from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
@@ -57,6 +58,8 @@ log = logging.getLogger("fastcore.gateway")
 NEGATIVE_CACHE_DIVISOR = 4  # The negative cache's size is `auth.memory` divided by this.
 TAG_SLOTS = 65_536
 TIME_SLICE_SECONDS = 0.0005  # How long a worker verifies credentials before it yields to the event loop.
+QUEUE_SECONDS = 30.0  # How long a credential waits for its turn. Forward auth has its own timeout.
+LOCAL_PERMITS = 64  # Enough tokens to keep the background thread busy while the hub serves requests.
 DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jti` or `sub`.
 RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
 MAX_REVOCATION_SECONDS = 366 * 86_400.0
@@ -79,10 +82,11 @@ class ProviderState:
     remote: RemoteKeys | None
     credential: Credential
     verified: Counter
+    permits: Permits
 
 
-# A credential awaiting verification: (provider, cache key, credential).
-PendingCredential = tuple[ProviderState, bytes, bytes]
+# A job of the background thread: the verification, and the function that receives its result.
+ThreadJob = tuple[Callable[[], AuthResult | None], Callable[[AuthResult | None], None]]
 
 
 class AuthService:
@@ -91,9 +95,7 @@ class AuthService:
     def __init__(self, settings: Gateway, region: Region, metrics: Metrics, prefix: str):
         self._metrics, self._prefix = metrics, prefix
         self._max_pending = settings.auth.max_pending
-        # A fair queue must fill up before the engine's limit is reached, because that limit rejects all clients alike.
-        self._queue_capacity = self._max_pending * 3 // 4
-        self._hasher = PasswordHasher(self._queue_capacity)
+        self._hasher = PasswordHasher()
         memory = settings.auth.memory
         self.verified = _open_cache(region, "gateway.auth.verified", memory)
         self.refused = _open_cache(
@@ -117,10 +119,9 @@ class AuthService:
         self._started = False
         self.prepare(settings)
         self.commit()
-        self._fetching = 0
         self._wakeup = gevent.event.Event()
         self._greenlets: list[gevent.Greenlet[..., None]] = []
-        self._thread: BackgroundThread[PendingCredential, AuthResult | None] | None = None
+        self._thread: BackgroundThread[ThreadJob, AuthResult | None] | None = None
 
     def start(self, reactor: Reactor, proxy: Proxy) -> None:
         """Start verifying the credentials that `proxy` receives, and start downloading the providers' JWK Sets."""
@@ -128,7 +129,7 @@ class AuthService:
             reactor, self.verified, self.refused, self._wakeup.set, pending=self._max_pending
         )
         proxy.use_auth(self.authenticator)
-        self._thread = BackgroundThread(self._verify, self._complete)
+        self._thread = BackgroundThread(lambda job: job[0](), lambda job, result: job[1](result))
         self._greenlets = [background.spawn_critical(self._run)]
         if self.revocations.problem:
             self._greenlets.append(background.spawn(self._retry_loading))
@@ -184,14 +185,16 @@ class AuthService:
         number = next(self._numbers)
         source = credential(number, name, provider, scopes)
         if old is not None and old.provider == provider:
-            return ProviderState(number, name, provider, scopes, old.verifier, old.remote, source, old.verified)
+            return replace(old, number=number, scopes=scopes, credential=source)
         verifier, remote = self._create_verifier(name, provider)
         if remote and self._started:
             remote.start()
         verified = self._metrics.counter(
             f"{self._prefix}_auth_verified", "Credentials verified successfully", provider=name
         )
-        return ProviderState(number, name, provider, scopes, verifier, remote, source, verified)
+        service = provider.introspection or provider.forward_auth
+        permits = self._hasher.permits if provider.basic else Permits(service.connections if service else LOCAL_PERMITS)
+        return ProviderState(number, name, provider, scopes, verifier, remote, source, verified, permits)
 
     # --- Route table ---
 
@@ -322,57 +325,26 @@ class AuthService:
                 self._dispatch(*queued)
                 maybe_yield()
 
-    def _dispatch(self, number: int, key: bytes, presented: bytes) -> None:
-        state = self._by_number.get(number)
+    def _dispatch(self, number: int, key: bytes, client: int) -> None:
         # Only the auth providers of the current and the previous configuration are kept. If this credential stayed in
         # the queue through two reloads, its provider may no longer exist, so reject it.
-        if state is None:
-            self._refuse(None, key, "unavailable")
-        elif isinstance(state.verifier, BasicVerifier | ForwardVerifier):
-            self._enqueue(state, key, presented)
-        elif state.provider.introspection is not None:
-            # The `auth.max_pending` setting limits how many of these greenlets run at once.
-            gevent.spawn(self._verify_and_complete, (state, key, presented))
-        elif state.provider.jwt is not None and self._thread is not None:
-            self._thread.submit((state, key, presented))
+        if (state := self._by_number.get(number)) is None:
+            self.authenticator.complete(key, self.results.refuse(key, "unavailable", 0.0).packed)
+        elif isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier):  # These never wait.
+            self._resolve(state, key, client)
         else:
-            self._verify_and_complete((state, key, presented))
+            gevent.spawn_raw(self._resolve, state, key, client)
 
-    def _enqueue(self, state: ProviderState, key: bytes, presented: bytes) -> None:
-        """Submit a password or a forward auth request to its fair queue. Both start with the client's address."""
-        client, _, rest = presented.partition(b"\r\n")
-        if isinstance(state.verifier, ForwardVerifier):
-            queue, user = state.verifier.queue, ""
-        else:
-            queue, user, presented = self._hasher.queue, parse_basic(rest)[0], rest
-
-        def reject() -> None:
-            self._refuse(state, key, "busy")
-
-        def run() -> None:
-            if self.authenticator.has_waiters(key):
-                self._verify_and_complete((state, key, presented))
-            else:
-                reject()
-
-        queue.submit(client.decode(), user, run, reject)
-
-    def _verify_and_complete(self, pending: PendingCredential) -> None:
-        self._complete(pending, self._verify(pending))
-
-    def _verify(self, pending: PendingCredential) -> AuthResult | None:
-        """Verify a credential. Return None if the signing keys must be fetched first."""
-        state, key, presented = pending
-        try:
-            return self.results.verify(state.name, state.provider, state.scopes, state.verifier, key, presented)
-        except KeysNeededError:
-            return None
-
-    def _complete(self, pending: PendingCredential, result: AuthResult | None) -> None:
-        state, key, _ = pending
+    def _resolve(self, state: ProviderState, key: bytes, client: int) -> None:
+        """Verify a pending credential, and resume the requests that wait for it."""
+        result = self._verify_in_turn(state, key, client)
+        if result is None and state.remote:
+            # Verify again even if no fetch is due, because the keys may have arrived since the first attempt.
+            state.remote.fetch()
+            result = self._verify_in_turn(state, key, client)
         if result is None:
-            self._fetch(*pending)
-            return
+            reason = "unavailable" if state.remote and state.remote.error else "unknown_key"
+            result = self.results.refuse(key, reason, state.provider.negative_cache_ttl / 1000)
         if result.error is not None:
             log.error("auth provider %s: unexpected error verifying a credential", state.name, exc_info=result.error)
         if result.cache_error is not None:
@@ -381,41 +353,28 @@ class AuthService:
             state.verified.inc()
         self.authenticator.complete(key, result.packed)
 
-    def _fetch(self, state: ProviderState, key: bytes, presented: bytes) -> None:
-        remote = state.remote
-        if remote is None:
-            self._refuse(state, key, "unknown_key")
-        elif not remote.would_fetch():
-            # Verify again, because the signing keys may have been downloaded since the first attempt found them
-            # missing.
-            self._verify_again(state, remote, key, presented)
-        elif self._fetching * 4 > self._max_pending:
-            # Reject the token if over a quarter of the verification queue's capacity is already waiting for signing
-            # keys (JWKS) to download. Otherwise, tokens with forged key IDs could fill the queue while the issuer is
-            # unresponsive.
-            self._refuse(state, key, "unavailable")
-        else:
-            self._fetching += 1
-            gevent.spawn(self._fetch_and_verify, state, remote, key, presented)
-
-    def _fetch_and_verify(self, state: ProviderState, remote: RemoteKeys, key: bytes, presented: bytes) -> None:
+    def _verify_in_turn(self, state: ProviderState, key: bytes, client: int) -> AuthResult | None:
+        """Wait for a permit and call `_verify`, unless all requests with the credential have ended by then."""
+        service = state.provider.forward_auth
+        if not state.permits.acquire(client, service.timeout / 1000 if service else QUEUE_SECONDS):
+            return self.results.refuse(key, "busy", 0.0)
         try:
-            remote.fetch()
-            self._verify_again(state, remote, key, presented)
+            if (presented := self.authenticator.credential(key)) is None:
+                return self.results.refuse(key, "busy", 0.0)
+            if state.provider.jwt is None or self._thread is None:
+                return self._verify(state, key, presented)
+            result: gevent.event.AsyncResult[AuthResult | None] = gevent.event.AsyncResult()
+            self._thread.submit((lambda: self._verify(state, key, presented), result.set))
+            return result.get()
         finally:
-            self._fetching -= 1
+            state.permits.release(client)
 
-    def _verify_again(self, state: ProviderState, remote: RemoteKeys, key: bytes, presented: bytes) -> None:
-        """Verify a token whose signing key was missing, and reject it if the key is still missing."""
-        result = self._verify((state, key, presented))
-        if result is None:
-            self._refuse(state, key, "unavailable" if remote.error else "unknown_key")
-        else:
-            self._complete((state, key, presented), result)
-
-    def _refuse(self, state: ProviderState | None, key: bytes, reason: str) -> None:
-        seconds = state.provider.negative_cache_ttl / 1000 if state else 0.0
-        self.authenticator.complete(key, self.results.refuse(key, reason, seconds).packed)
+    def _verify(self, state: ProviderState, key: bytes, presented: bytes) -> AuthResult | None:
+        """Verify a credential. Return None if the signing keys must be fetched first."""
+        try:
+            return self.results.verify(state.name, state.provider, state.scopes, state.verifier, key, presented)
+        except KeysNeededError:
+            return None
 
     def _create_verifier(self, name: str, provider: Provider) -> tuple[Verifier, RemoteKeys | None]:
         if provider.introspection is not None:
@@ -425,7 +384,7 @@ class AuthService:
         if provider.basic is not None:
             return BasicVerifier(provider.basic, self._hasher), None
         if provider.forward_auth is not None:
-            return ForwardVerifier(name, provider, self._queue_capacity), None
+            return ForwardVerifier(name, provider), None
         if provider.jwt is None:
             assert provider.api_keys is not None
             return ApiKeyVerifier(provider.api_keys), None

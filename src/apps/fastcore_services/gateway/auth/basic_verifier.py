@@ -7,23 +7,22 @@ import gevent
 from gevent import subprocess
 
 from fastcore_services.common.jwt.parser import CredentialError
+from fastcore_services.common.runtime.budget import Permits
 from fastcore_services.common.runtime.helper_process import HelperProcess
-from fastcore_services.gateway.auth.fair_queue import FairQueue
 from fastcore_services.gateway.auth.verifiers import NEVER, Identity
 from fastcore_services.gateway.config.basic_auth import BasicAuth
 
 log = logging.getLogger("fastcore.gateway")
 
 PASSWORD_BYTES_MAX = 256  # The limit of htpasswd. The cost of SHA-crypt grows with the square of the length.
-QUEUE_SECONDS = 30.0
 HASH_SECONDS = 60.0
 
 
 class PasswordHasher:
-    """The helper process that hashes one worker's passwords. It starts on first use. Call it only through `queue`."""
+    """The helper process that hashes one worker's passwords. It starts on first use. A caller must hold its permit."""
 
-    def __init__(self, capacity: int):
-        self.queue = FairQueue(1, capacity, QUEUE_SECONDS)
+    def __init__(self) -> None:
+        self.permits = Permits(1)
         self._process: HelperProcess | None = None
         self._is_stopped = False
 

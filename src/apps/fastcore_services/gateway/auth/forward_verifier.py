@@ -10,7 +10,6 @@ from urllib.parse import quote
 from fastcore.hooks import FRAMING, fold_header_name
 from fastcore.proxy import pack_auth_result
 from fastcore_services.common.jwt.parser import CredentialError
-from fastcore_services.gateway.auth.fair_queue import FairQueue
 from fastcore_services.gateway.auth.request_variants import request_variants
 from fastcore_services.gateway.auth.service_response import HeaderList, Response
 from fastcore_services.gateway.auth.verifiers import DenialError, Identity
@@ -37,9 +36,9 @@ class _Request:
 
 
 class ForwardVerifier:
-    """Calls one provider's auth service. Call it only through `queue`, which limits the number of connections."""
+    """Calls one provider's auth service."""
 
-    def __init__(self, name: str, provider: Provider, capacity: int):
+    def __init__(self, name: str, provider: Provider):
         # Imported only when forward auth is configured, because h11 takes a third of a worker's import time.
         from fastcore_services.gateway.auth.service_client import ServiceClient
 
@@ -49,7 +48,6 @@ class ForwardVerifier:
         self._claim_headers["sub"] = settings.subject_header or ""
         self._client = ServiceClient(settings.url, settings.timeout / 1000, settings.ca_file)
         self._next_log = 0.0
-        self.queue = FairQueue(settings.connections, capacity, settings.timeout / 1000)
 
     def verify(self, credential: bytes, now: float) -> Identity:
         """Return the identity for the request that `credential` describes. It has expired, so that it is not cached.

@@ -3,8 +3,6 @@
 import base64
 from urllib.parse import quote_plus, urlencode
 
-import gevent.lock
-
 from fastcore_services.common.jwt.issuer_http import PostForm, form_poster
 from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date
 from fastcore_services.gateway.auth.verifiers import (
@@ -18,14 +16,10 @@ from fastcore_services.gateway.config.auth import Introspection
 
 
 class Introspector:
-    """Verifies opaque tokens by sending them to an OAuth introspection endpoint (RFC 7662).
-
-    At most `settings.connections` requests run at a time.
-    """
+    """Verifies opaque tokens by sending them to an OAuth introspection endpoint (RFC 7662)."""
 
     def __init__(self, settings: Introspection, post: PostForm | None = None):
         self._settings = settings
-        self._permits = gevent.lock.BoundedSemaphore(settings.connections)
         self._post = post or form_poster(
             settings.url,
             settings.timeout / 1000,
@@ -39,12 +33,11 @@ class Introspector:
         Raises:
             CredentialError: The token is invalid, or the request failed (reason "unavailable").
         """
-        with self._permits:
-            try:
-                response = self._post(urlencode({"token": credential, "token_type_hint": "access_token"}).encode())
-                document = json_object(response)
-            except Exception as error:  # Any socket, TLS, HTTP or JSON error means that the token could not be checked.
-                raise CredentialError("unavailable", str(error)) from None
+        try:
+            response = self._post(urlencode({"token": credential, "token_type_hint": "access_token"}).encode())
+            document = json_object(response)
+        except Exception as error:  # Any socket, TLS, HTTP or JSON error means that the token could not be checked.
+            raise CredentialError("unavailable", str(error)) from None
         return self._validate_response(document, now)
 
     def _validate_response(self, document: dict[str, object], now: float) -> Identity:

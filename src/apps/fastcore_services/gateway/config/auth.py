@@ -185,9 +185,9 @@ class Auth(Section):
     revocations: str | None = None
     """File that persists revocations across restarts. By default, they are kept in `redis` if that is set, and
     otherwise in the file `revocations` in `$STATE_DIRECTORY` or `var/gateway`."""
-    max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1024
-    """Maximum number of credentials awaiting verification per worker. Requests beyond that receive 503. Passwords
-    and forward auth requests have separate queues, each limited to three quarters of this number.
+    max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 2048
+    """Maximum number of credentials awaiting verification per worker. One provider may use three quarters of it, and
+    one client address three quarters of that. Requests beyond their share receive 503.
     """
 
     @property

@@ -51,7 +51,7 @@ class HookSettings(Section):
     them.
     """
     max_pending: Annotated[int, Field(ge=1, le=1_000_000)] = 1024
-    """Maximum number of queued and running hook calls per worker. Requests beyond that receive 503."""
+    """Maximum number of queued and running hook calls per worker. An address beyond its share receives 503."""
 
 
 def check_imports(routes: Mapping[int, Hooks], directory: str | None) -> Iterator[Finding]:

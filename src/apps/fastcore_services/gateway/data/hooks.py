@@ -9,7 +9,6 @@ from typing import Any
 
 import gevent
 import gevent.event
-import gevent.lock
 
 from fastcore import proxy as engine
 from fastcore._internal.descriptors import raise_file_limit
@@ -18,6 +17,7 @@ from fastcore.metrics import Metrics
 from fastcore.proxy import HookCall, Proxy, RouteHooks
 from fastcore.reactor import Reactor
 from fastcore_services.common.runtime import background, process_log
+from fastcore_services.common.runtime.budget import Permits, account_of
 from fastcore_services.gateway.config.hook_import import import_hook
 from fastcore_services.gateway.config.hooks import Hooks, HookSettings
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
@@ -76,7 +76,7 @@ class HookRunner:
         # Limit the concurrent calls of each hook to an eighth of the open-file limit, because each call may open a
         # socket.
         permits = raise_file_limit() // 8
-        self._permits: dict[str, gevent.lock.Semaphore] = defaultdict(lambda: gevent.lock.Semaphore(permits))
+        self._permits: dict[str, Permits] = defaultdict(lambda: Permits(permits))
         self._wakeup = gevent.event.Event()
         self._hooks = engine.Hooks(reactor, self._wakeup.set, max_pending=settings.max_pending)
         proxy.use_hooks(self._hooks)
@@ -182,7 +182,7 @@ class HookRunner:
             else:
                 # Wait until the hook is below its concurrency limit. Waiting and running have separate timeouts. With a
                 # shared timeout, calls would use it up in the queue under overload, and none would finish.
-                if not self._permits[name].acquire(timeout=pipeline.seconds):
+                if not self._permits[name].acquire(client := account_of(call.client), pipeline.seconds):
                     raise QueueTimeoutError
                 try:
                     if call.cancelled:
@@ -191,7 +191,7 @@ class HookRunner:
                     with gevent.Timeout(pipeline.seconds, HookTimeoutError):
                         returned = step(message)
                 finally:
-                    self._permits[name].release()
+                    self._permits[name].release(client)
             if isinstance(returned, DirectResponse) and not call.response:
                 call.respond(returned.text(), returned.body)
                 return
