@@ -6,11 +6,51 @@
 
 #include "internal.h"
 
-#define CLOSE_WAIT_MS 2000u /* Time to wait for the client's Close frame. */
-#define READING_MS 1000u    /* A client that has accepted output within this time is still reading. */
+#define CLOSE_WAIT_MS 2000u        /* Time to wait for the client's Close frame. */
+#define READING_MS 1000u           /* A client that has accepted output within this time is still reading. */
+#define INFLATER_BYTES (40u << 10) /* The state and the window of zlib. */
 
 static inline uint64_t now_ms(const fc_client *c) { return fc_loop_now_ms(c->conn.loop); }
 static inline fc_client *client_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_client, conn); }
+
+/* --- budgets --- */
+
+/* Charge the client's account for what the client buffers now. */
+static void update_charge(fc_client *c)
+{
+    const fc_client_input *in = c->input;
+    size_t bytes = c->conn.out.bytes;
+    if (!bytes)
+        c->excess = 0;
+    if (in)
+        bytes += in->reader.text.cap + (in->reader.inflater ? INFLATER_BYTES : 0) + (in->rest ? in->rest_len : 0);
+    fc_budget_release(&c->fanout->memory, c->account, c->charged);
+    c->charged = bytes < UINT32_MAX ? (uint32_t)bytes : UINT32_MAX;
+    fc_budget_charge(&c->fanout->memory, c->account, c->charged);
+}
+
+bool fc_client_has_room(const fc_client *c, size_t n)
+{
+    return c->conn.out.bytes + n <= SMALL_BYTES || n <= fc_budget_available(&c->fanout->memory, c->account);
+}
+
+static void close_over_share(fc_client *c)
+{
+    static const char reason[] = "too much data is buffered; try again later";
+    fc_client_close(c, FC_FANOUT_TRY_LATER, (fc_slice){reason, sizeof reason - 1});
+}
+
+bool fc_client_set_account(fc_client *c, fc_account account)
+{
+    fc_fanout *f = c->fanout;
+    fc_budget_release(&f->connections, c->account, 1);
+    fc_budget_release(&f->memory, c->account, c->charged);
+    if (fc_budget_available(&f->connections, account))
+        c->account = account;
+    fc_budget_charge(&f->connections, c->account, 1);
+    fc_budget_charge(&f->memory, c->account, c->charged);
+    return c->account == account;
+}
 
 /* --- deadlines ---------------------------------------------------------------------------------------------------- */
 
@@ -127,13 +167,16 @@ static void flush(fc_client *c)
         list_append(&c->fanout->lagging, &c->link);
         fanout_schedule(c->fanout);
     }
+    update_charge(c);
 }
 
 static int queue(fc_client *c, const char *p, size_t n)
 {
     if (!has_pending_output(c))
         fanout_note_progress(c);
-    return fc_conn_write_copy(&c->conn, p, n);
+    int rc = fc_conn_write_copy(&c->conn, p, n);
+    update_charge(c);
+    return rc;
 }
 
 void fanout_queue_remainder(fc_client *c, const char *p, size_t n)
@@ -154,10 +197,14 @@ int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n)
 {
     char head[FC_WS_HEAD_MAX];
     /* The output queue is over its limit. Try to flush it before treating the client as too slow. */
-    if (!fits_in_queue(c, n)) {
+    if (!fits_in_queue(c, n) || !fc_client_has_room(c, n)) {
         c->conn.writable = true;
         flush(c);
     }
+    /* A few small messages may follow a large one, so that a download that was admitted can finish. */
+    if (!fc_client_has_room(c, n) &&
+        (n > SMALL_BYTES || (c->excess += (uint16_t)(n + FC_WS_HEAD_MAX)) > 2 * SMALL_BYTES))
+        close_over_share(c);
     if (c->conn.dead || c->closing || c->broken)
         return -EPIPE;
     if (!fits_in_queue(c, n)) {
@@ -254,42 +301,17 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
 
 /* --- input --- */
 
-/* Record that `size` bytes of a partly received message are buffered for this client. Only messages larger than one
- * read buffer (INPUT_BYTES) count toward the memory limit incomplete_max. */
-static void count_incomplete(fc_client *c, size_t size)
+/* Close the client if the `size` bytes that its current message occupies exceed its share of memory. It cannot wait,
+ * because partly received messages would wait for each other. */
+static void limit_input(fc_client *c, size_t size)
 {
-    fc_fanout *f = c->fanout;
-    fc_client_input *in = c->input;
-    uint32_t bytes = size > INPUT_BYTES && c->policy->incomplete_max ? (uint32_t)size : 0;
-    if (bytes && !in->incomplete_bytes) {
-        list_append(&f->incomplete, &in->incomplete);
-        in->incomplete_since_ms = (uint32_t)now_ms(c);
-    } else if (!bytes && in->incomplete_bytes) {
-        list_remove(&in->incomplete);
-    }
-    f->incomplete_bytes = f->incomplete_bytes - in->incomplete_bytes + bytes;
-    in->incomplete_bytes = bytes;
-}
-
-/* Close clients until partly received messages use at most incomplete_max bytes. If the oldest such message has taken
- * longer than write_ms to arrive, its sender is closed. Otherwise the sender of the newest message is closed, so that
- * the earlier messages can complete. */
-static void limit_incomplete(fc_client *c)
-{
-    static const char reason[] = "too many long messages are being received; try again later";
-    fc_fanout *f = c->fanout;
-    count_incomplete(c, c->input->reader.text.len);
-    while (c->input->incomplete_bytes && f->incomplete_bytes > c->policy->incomplete_max) {
-        const fc_client_input *oldest = FC_CONTAINER_OF(f->incomplete.next, fc_client_input, incomplete);
-        const fc_client_input *newest = FC_CONTAINER_OF(f->incomplete.prev, fc_client_input, incomplete);
-        bool is_overdue = (uint32_t)now_ms(c) - oldest->incomplete_since_ms >= oldest->client->policy->write_ms;
-        fc_client *victim = is_overdue ? oldest->client : newest->client;
-        count_incomplete(victim, 0);
-        fc_client_close(victim, FC_FANOUT_TRY_LATER, (fc_slice){reason, sizeof reason - 1});
-        /* Close the socket without waiting for the client's Close frame, which would arrive only after the rest of the
-         * large message that the client is sending. */
-        fc_conn_close(&victim->conn);
-    }
+    if (size <= SMALL_BYTES)
+        return;
+    update_charge(c);
+    if (fc_budget_available(&c->fanout->memory, c->account))
+        return;
+    close_over_share(c);
+    fc_conn_close(&c->conn); /* The client's Close frame would arrive only after the rest of its message. */
 }
 
 /* Allocate c->input unless it exists. Returns false if out of memory. */
@@ -302,7 +324,7 @@ static bool ensure_input(fc_client *c)
     c->input = malloc(sizeof *c->input);
     if (!c->input)
         return false;
-    *c->input = (fc_client_input){.client = c};
+    *c->input = (fc_client_input){0};
     fc_ws_reader_init(&c->input->reader, &options, c->decompresses ? &c->deflate : NULL, 0);
     return true;
 }
@@ -311,7 +333,6 @@ static void free_input(fc_client *c)
 {
     if (!c->input)
         return;
-    count_incomplete(c, 0);
     fc_ws_reader_free(&c->input->reader);
     free(c->input->rest);
     free(c->input);
@@ -353,11 +374,11 @@ static size_t feed(fc_client *c, char *p, size_t n)
         fc_ws_result result = fc_ws_read(reader, p + at, n - at, &used, &ev);
         at += used;
         if (result == FC_WS_DATA) {
+            limit_input(c, ev.n);
             on_message(c, &ev);
             /* Free the message now instead of at the next read, which may be much later if the callback has paused
              * reading. */
             fc_ws_reader_clear(reader);
-            count_incomplete(c, 0);
         } else if (result == FC_WS_CONTROL) {
             on_control(c, &ev);
         } else {
@@ -367,7 +388,8 @@ static size_t feed(fc_client *c, char *p, size_t n)
             uint16_t code = is_too_big ? c->too_big_code : 0;
             if (result == FC_WS_ERROR)
                 fc_client_close(c, code ? code : fc_ws_error_code(error), (fc_slice){why, strlen(why)});
-            limit_incomplete(c);
+            if (!fc_ws_reader_is_stateless(reader))
+                limit_input(c, reader->text.cap + (reader->inflater ? INFLATER_BYTES : 0));
             return n; /* After a protocol error, input is discarded until the client closes. */
         }
     }
@@ -409,7 +431,9 @@ static void on_read(fc_conn *conn)
     if (in->rest)
         read_rest(c);
     while (conn->readable && !conn->paused && !conn->dead) {
-        ssize_t n = fc_conn_recv(conn, input, INPUT_BYTES);
+        /* If a message pauses the client, the rest of this read must be kept. */
+        size_t size = fc_client_has_room(c, INPUT_BYTES) ? INPUT_BYTES : SMALL_BYTES;
+        ssize_t n = fc_conn_recv(conn, input, size);
         if (n == -EAGAIN)
             break;
         if (n <= 0) {
@@ -422,7 +446,7 @@ static void on_read(fc_conn *conn)
             c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
         if (!conn->dead && !keep_rest(in, input + used, (size_t)n - used))
             fc_conn_abort(conn);
-        if (n == INPUT_BYTES) { /* More input is likely, so yield to other clients. */
+        if ((size_t)n == size) { /* More input is likely, so yield to other clients. */
             fc_conn_schedule_read(conn);
             break;
         }
@@ -432,6 +456,7 @@ static void on_read(fc_conn *conn)
         free_input(c);
     if (!conn->dead && conn->out.len)
         flush(c);
+    update_charge(c);
 }
 
 /* The message is framed and appended to the unparsed input, so that pausing, pongs and the size and UTF-8 checks work
@@ -445,6 +470,8 @@ int fc_client_receive(fc_client *c, uint8_t byte0, const char *p, size_t n)
     size_t backlog = has_rest(c) ? c->input->rest_len - c->input->rest_at : 0;
     if (backlog && backlog + n > c->policy->queue_max)
         fc_client_close(c, FC_FANOUT_TOO_MANY_REQUESTS, (fc_slice){reason, sizeof reason - 1});
+    if (backlog + n > SMALL_BYTES && n > fc_budget_available(&c->fanout->memory, c->account))
+        close_over_share(c);
     if (c->conn.dead || c->closing)
         return -EPIPE;
     if (!ensure_input(c))
@@ -459,6 +486,7 @@ int fc_client_receive(fc_client *c, uint8_t byte0, const char *p, size_t n)
         return -ENOMEM;
     in->rest = rest;
     in->rest_len += (uint32_t)fc_ws_frame_write(rest + backlog, byte0, p, n, &key, FC_MASK_PLAIN);
+    update_charge(c);
     fc_conn_force_read(&c->conn);
     return 0;
 }
@@ -491,6 +519,7 @@ static void on_sent(fc_conn *conn)
 {
     fc_client *c = client_of(conn);
     c->conn.out_high = c->policy->queue_max;
+    update_charge(c);
     if (c->closing && is_stream(c) && !conn->out.len) {
         fc_conn_close(conn);
     } else if (c->lagging) {
@@ -512,6 +541,8 @@ static void on_closed(fc_conn *conn)
     fc_fanout *f = c->fanout;
     unsubscribe_all(c);
     free_input(c);
+    fc_budget_release(&f->memory, c->account, c->charged);
+    fc_budget_release(&f->connections, c->account, 1);
     f->stats.clients--;
     f->ops->closed(c, c->code);
 }
@@ -536,12 +567,15 @@ int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *
         return rc;
     }
     f->stats.clients++;
+    c->account = o->account;
+    fc_budget_charge(&f->connections, c->account, 1);
     if (o->transport)
         fc_conn_attach(&c->conn, o->transport);
     if (o->response.n && (queue(c, o->response.p, o->response.n) < 0 || fc_conn_flush(&c->conn) < 0)) {
         fc_conn_abort(&c->conn);
         return 0;
     }
+    update_charge(c);
     if (o->policy->ping_ms) { /* Add jitter, so that a burst of connections does not cause a burst of pings. */
         uint64_t seed = (uint64_t)(uintptr_t)c ^ fc_loop_now_ms(f->loop);
         c->ping_at_ms = now_ms(c) + o->policy->ping_ms / 2 + fc_hash_next(&seed) % (o->policy->ping_ms / 2 + 1);

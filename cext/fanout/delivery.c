@@ -209,7 +209,8 @@ static void deliver(fc_client *c)
                                                : gather_custom(c, &records, sizes);
     if (!records)
         return;
-    ssize_t sent = bytes.n ? fc_conn_send(&c->conn, bytes.p, bytes.n) : 0;
+    /* The socket may leave nearly a whole frame to be queued. Without room for that, the client starts lagging. */
+    ssize_t sent = bytes.n && fc_client_has_room(c, bytes.n) ? fc_conn_send(&c->conn, bytes.p, bytes.n) : 0;
     f->stats.sends++;
     if (FC_LIKELY(sent == (ssize_t)bytes.n && sent > 0)) {
         f->stats.deliveries += (uint64_t)__builtin_popcountll(records);

@@ -75,6 +75,15 @@ static void on_watch(fc_timer *timer, void *ctx)
     poll_ring(FC_CONTAINER_OF(timer, fc_fanout, watch));
 }
 
+static void on_retry(fc_timer *timer, void *ctx)
+{
+    (void)ctx;
+    fc_fanout *f = FC_CONTAINER_OF(timer, fc_fanout, retry);
+    for (fc_client *c; (c = list_pop(&f->waiting));)
+        list_append(&f->lagging, &c->link);
+    fanout_schedule(f);
+}
+
 /* --- lifecycle --- */
 
 fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_ops *ops, void *owner,
@@ -93,10 +102,12 @@ fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_o
                      .io = {.fn = on_woken, .fd = channels->fd},
                      .timer = {.fn = on_timer},
                      .watch = {.fn = on_watch},
+                     .retry = {.fn = on_retry},
                      .again = {.fn = on_again}};
     list_init(&f->batch.due);
     list_init(&f->lagging);
-    list_init(&f->incomplete);
+    list_init(&f->waiting);
+    f->memory.total = f->connections.total = UINT64_MAX;
     fanout_init_buffers(f);
     f->topics = calloc((size_t)channels->slots_mask + 1, sizeof *f->topics);
     if (!f->topics || fc_loop_watch(loop, &f->io, EPOLLIN) < 0) {
@@ -113,6 +124,7 @@ void fc_fanout_free(fc_fanout *f)
     fc_loop_unwatch(f->loop, &f->io);
     fc_loop_timer_cancel(f->loop, &f->timer);
     fc_loop_timer_cancel(f->loop, &f->watch);
+    fc_loop_timer_cancel(f->loop, &f->retry);
     fc_deflater_free(f->deflater);
     for (uint32_t slot = 0; slot <= f->channels->slots_mask; slot++)
         if (f->topics[slot]) { /* All clients are closed, so only channels registered with fc_fanout_listen remain. */
@@ -128,6 +140,8 @@ void fc_fanout_free(fc_fanout *f)
 }
 
 const fc_fanout_stats *fc_fanout_stats_of(const fc_fanout *f) { return &f->stats; }
+fc_budget *fc_fanout_memory(fc_fanout *f) { return &f->memory; }
+fc_budget *fc_fanout_connections(fc_fanout *f) { return &f->connections; }
 void fc_fanout_measure(fc_fanout *f, uint64_t *cells) { f->latency = cells; }
 void fc_fanout_compress(fc_fanout *f, uint32_t min_bytes) { f->compress_min = min_bytes; }
 

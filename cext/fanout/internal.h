@@ -7,6 +7,7 @@
 #define BATCH_RECORDS 64u  /* Maximum records per batch, so that a set of them fits in a uint64_t bitmask. */
 #define BATCH_BYTES 65536u /* A batch ends once its frames reach this size. */
 #define INPUT_BYTES 65536u
+#define SMALL_BYTES 4096u /* A client may buffer this much even beyond its share of memory. */
 #define NO_POSITION UINT64_MAX
 
 /* One subscribed client in a channel's subscriber array. Four entries fit in a cache line. */
@@ -19,13 +20,9 @@ typedef struct member {
 /* The state of receiving from a client. It is allocated when input arrives and freed once every message has been
  * handled, because it is larger than the rest of the client. */
 struct fc_client_input {
-    fc_client *client;
     fc_ws_reader reader;
     char *rest; /* Input that is unparsed because the client was paused. */
     uint32_t rest_len, rest_at;
-    fc_client_link incomplete;    /* Link in the list of large, partly received messages. */
-    uint32_t incomplete_since_ms; /* Modulo 2^32, which suffices to compute the age. */
-    uint32_t incomplete_bytes;
 };
 
 struct fc_subscription {
@@ -110,11 +107,12 @@ struct fc_fanout {
     fc_task again;
     bool freed;
     batch batch;
-    fc_client_link lagging;    /* Clients that have fallen behind and can now be sent the messages that they missed. */
-    fc_client_link incomplete; /* The inputs that hold a large, partly received message, oldest first. */
-    uint64_t incomplete_bytes;
+    fc_client_link lagging; /* Clients that have fallen behind and can now be sent the messages that they missed. */
+    fc_client_link waiting; /* Lagging clients whose share of memory has no room for their next message. */
+    fc_timer retry;         /* Moves `waiting` to `lagging`. */
     fc_fanout_stats stats;
     char input[INPUT_BYTES];
+    fc_budget memory, connections;
 };
 
 /* --- circular client lists with a sentinel node; a link is in at most one */

@@ -7,6 +7,7 @@
 /* A message that must be filtered or encoded counts as CALLBACK_RECORDS records, plus one per CALLBACK_BYTES. */
 #define CALLBACK_RECORDS 32u
 #define CALLBACK_BYTES 128u
+#define RETRY_MS 20u
 
 void fanout_start_lagging(fc_client *c, uint64_t position)
 {
@@ -72,6 +73,16 @@ static bool add_converted(fc_client *c, const fc_subscription *s, fc_grow *frame
     return fanout_encode(f, e, message, (fc_slice){NULL, 0}, false, frames);
 }
 
+/* Try again later, when the client's share of memory may have room. The wait does not count as a stalled write. */
+static void wait_for_room(fc_client *c)
+{
+    fc_fanout *f = c->fanout;
+    fanout_note_progress(c);
+    list_append(&f->waiting, &c->link);
+    if (!fc_timer_armed(&f->retry))
+        fc_loop_timer(f->loop, &f->retry, fc_loop_now_ms(f->loop) + RETRY_MS);
+}
+
 /* Copy one batch of the client's missed frames from the ring buffer to `frames`, and set *len to their number. For each
  * frame, `ends` receives its end offset in `frames` and its end position in the ring. Returns false if the frames were
  * overwritten or memory ran out. */
@@ -89,6 +100,11 @@ static bool gather(fc_client *c, fc_grow *frames, uint64_t *ends, uint32_t *len,
         bool has_topic = r.slot != FC_CHANNELS_PADDING && f->topics[r.slot];
         const fc_subscription *s = has_topic ? fanout_find_subscription(c, r.slot) : NULL;
         if (s && r.frame && is_due(s, c->cursor, r.epoch, r.offset)) {
+            if (!fc_client_has_room(c, r.frame)) {
+                wait_for_room(c);
+                *scanned = SCAN_RECORDS;
+                break;
+            }
             size_t begin = frames->len;
             if (s->custom || c->policy->encoding) {
                 *scanned += CALLBACK_RECORDS + r.frame / CALLBACK_BYTES;

@@ -13,6 +13,12 @@ from fastcore.websocket.handshake cimport fc_deflate_params
 cdef extern from "fc/net/fanout.h" nogil:
     ctypedef bint cbool "bool"
 
+    enum:
+        FC_BUDGET_ACCOUNTS
+
+    ctypedef struct fc_budget:
+        uint64_t total, used
+
     ctypedef struct fc_fanout:
         pass
 
@@ -30,13 +36,13 @@ cdef extern from "fc/net/fanout.h" nogil:
         uint32_t queue_max
         fc_slice ping
         fc_encoding *encoding
-        uint64_t incomplete_max
         bint reads_to_end
         uint16_t too_big_code
 
     ctypedef struct fc_client:
         fc_conn conn
         uint64_t cursor
+        uint16_t account
         uint16_t too_big_code
         bint lagging
         uint8_t pongs
@@ -58,6 +64,7 @@ cdef extern from "fc/net/fanout.h" nogil:
 
     ctypedef struct fc_client_options:
         uint32_t message_max
+        uint16_t account
         const fc_client_policy *policy
         const fc_deflate_params *deflate
         fc_transport *transport
@@ -67,6 +74,13 @@ cdef extern from "fc/net/fanout.h" nogil:
                              uint64_t budget_ns)
     void fc_fanout_free(fc_fanout *f)
     const fc_fanout_stats *fc_fanout_stats_of(const fc_fanout *f)
+    fc_budget *fc_fanout_memory(fc_fanout *f)
+    fc_budget *fc_fanout_connections(fc_fanout *f)
+    uint64_t fc_budget_available(const fc_budget *budget, uint16_t client)
+    void fc_budget_charge(fc_budget *budget, uint16_t client, uint64_t n)
+    void fc_budget_release(fc_budget *budget, uint16_t client, uint64_t n)
+    bint fc_client_set_account(fc_client *c, uint16_t account)
+    bint fc_client_has_room(const fc_client *c, size_t n)
     void fc_fanout_measure(fc_fanout *f, uint64_t *cells)
     void fc_fanout_compress(fc_fanout *f, uint32_t min_bytes)
     fc_encoding *fc_fanout_add_encoding(fc_fanout *f, void *arg, uint8_t byte0, bint uses_previous)

@@ -18,7 +18,7 @@ the reactor's loop and must not block.
 
 import socket
 from collections.abc import Callable
-from typing import Any, Final, Literal, Protocol, final
+from typing import Any, Final, Literal, Protocol, Self, final
 
 from typing_extensions import Buffer
 
@@ -27,7 +27,7 @@ from fastcore.metrics import Histogram
 from fastcore.reactor import Reactor, Transport
 from fastcore.websocket.handshake import Deflate
 
-__all__ = ["NO_PONG", "SLOW", "Client", "ConnectionOptions", "Encoding", "Fanout"]
+__all__ = ["NO_PONG", "SLOW", "Client", "ConnectionOptions", "Encoding", "Fanout", "Reservation"]
 
 SLOW: Final[int]
 NO_PONG: Final[int]
@@ -75,8 +75,6 @@ class ConnectionOptions:
         text: A message to use as both ping and pong, because browser scripts cannot see Ping frames. It is sent with
             the framing of `encoding`.
         encoding: How published messages are sent. By default they are sent unchanged.
-        incomplete: Limit on the total bytes of the process's partly received messages over 64 KB. Beyond it, a sender
-            is closed with 1013. 0 means no limit.
         reads_to_end: After a reset or a failed write, deliver the messages already received before closing.
             `Client.closing` is true meanwhile, and also once the peer has closed its side.
         too_big_code: The close code for a client that sends a message longer than its `message_max`.
@@ -89,7 +87,6 @@ class ConnectionOptions:
         write: float = 10,
         queue: int = 1048576,
         text: bytes = b"",
-        incomplete: int = 0,
         reads_to_end: bool = False,
         too_big_code: int = 1009,
         encoding: Encoding | None = None,
@@ -104,6 +101,9 @@ class Fanout:
         budget: Seconds of work before yielding to the reactor.
         compress: Minimum size in bytes of messages to compress, once for all clients that negotiated compression. None
             disables compression.
+        memory: Total bytes of buffered input and output. An account gets three quarters of what the others leave.
+            Beyond that, publications wait, and other messages over 4 KB close their client with 1013.
+        connections: Total number of clients, which `admits` and `Client.set_account` divide by the same rule.
 
     Attributes:
         on_gap: Optional function that is called with a channel's slot when messages are missing from that channel,
@@ -122,6 +122,8 @@ class Fanout:
         latency: Histogram | None = None,
         budget: float = 0.002,
         compress: int | None = None,
+        memory: int = ...,
+        connections: int = ...,
     ) -> Fanout: ...
     @property
     def reactor(self) -> Reactor: ...
@@ -151,6 +153,8 @@ class Fanout:
 
         `slot` identifies the channel. It is a field of the Position that `Client.subscribe` returns.
         """
+    def admits(self, account: object) -> bool:
+        """Return whether `account` has room for another client in its share of `connections`."""
     def stats(self) -> dict[str, int]:
         """Return a dict of message delivery statistics for this process.
 
@@ -163,6 +167,7 @@ class Fanout:
             process_overruns: Times that this whole process missed messages for that reason.
             slow, ping_timeouts: Clients disconnected for reading too slowly, or for not replying to a ping.
             clients, lagging: The current numbers of connected clients and of clients that are behind.
+            buffered: The bytes that currently count towards `memory`.
             topics, subscriptions: The current numbers of subscribed channels and of subscriptions to them.
         """
 
@@ -180,6 +185,7 @@ class Client:
         rest: Input that was already read after the handshake.
         response: The handshake's HTTP response, if the caller has not sent it.
         tls: The TLS state from environ["fastcore.take_connection"]. The client takes ownership of it.
+        account: A hashable value, such as a user ID. Clients with the same one have one share of the fan-out's totals.
     """
 
     session: Any
@@ -195,6 +201,7 @@ class Client:
         rest: bytes = b"",
         response: bytes = b"",
         tls: Transport | None = None,
+        account: object = 0,
     ) -> None: ...
     @property
     def fanout(self) -> Fanout: ...
@@ -250,6 +257,10 @@ class Client:
 
         Once the connection has closed, the `closed` method of this client's session object is called.
         """
+    def set_account(self, account: object) -> bool:
+        """Move the client to `account`. Return False if it is closed, or if that account may have no more clients."""
+    def has_room(self, size: int) -> bool:
+        """Return whether the client's share of the fan-out's `memory` has room for a message of `size` bytes."""
     def set_too_big_code(self, code: int) -> None:
         """Replace the `too_big_code` of this client's ConnectionOptions, for this client only."""
     def pause(self) -> None:
@@ -284,3 +295,13 @@ class Client:
     @property
     def lag_bytes(self) -> int:
         """How many bytes this client is behind in the message buffer that all channels share, or 0 if up to date."""
+
+@final
+class Reservation:
+    """Charges `size` bytes that a session holds to its client's account, for as long as this object exists."""
+
+    def __new__(cls, client: Client, size: int) -> Self: ...
+    @property
+    def size(self) -> int: ...
+    def add(self, size: int) -> None:
+        """Change the size by a positive or negative number of bytes, even beyond the account's share."""

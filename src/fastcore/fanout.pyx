@@ -34,7 +34,7 @@ from fastcore.reactor cimport Transport
 from fastcore.websocket cimport fc_ws_code_valid
 from fastcore.websocket.handshake cimport Deflate
 
-__all__ = ["NO_PONG", "SLOW", "Client", "Encoding", "Fanout", "ConnectionOptions"]
+__all__ = ["NO_PONG", "SLOW", "Client", "Encoding", "Fanout", "ConnectionOptions", "Reservation"]
 
 SLOW = 3008     #: WebSocket close code for a client that reads the server's messages too slowly.
 NO_PONG = 3012  #: Close code for a client that does not reply to a ping.
@@ -99,15 +99,13 @@ cdef class ConnectionOptions:
         text: A message to use as both ping and pong, because browser scripts cannot see Ping frames. It is sent with
             the framing of `encoding`.
         encoding: How published messages are sent. By default they are sent unchanged.
-        incomplete: Limit on the total bytes of the process's partly received messages over 64 KB. Beyond it, a sender
-            is closed with 1013. 0 means no limit.
         reads_to_end: After a reset or a failed write, deliver the messages already received before closing.
             `Client.closing` is true meanwhile, and also once the peer has closed its side.
         too_big_code: The close code for a client that sends a message longer than its `message_max`.
     """
 
     def __cinit__(self, *, double ping=25, double pong=8, double write=10, uint32_t queue=1 << 20,
-                  bytes text=b"", uint64_t incomplete=0, bint reads_to_end=False, uint16_t too_big_code=1009,
+                  bytes text=b"", bint reads_to_end=False, uint16_t too_big_code=1009,
                   Encoding encoding=None):
         if not (0 <= ping < 1e6 and 0 < pong < 1e6 and 0 < write < 1e6):
             raise ValueError(
@@ -125,7 +123,6 @@ cdef class ConnectionOptions:
         self.m.pong_ms = <uint32_t>(pong * 1000)
         self.m.write_ms = <uint32_t>(write * 1000)
         self.m.queue_max = queue
-        self.m.incomplete_max = incomplete
         self.m.reads_to_end = reads_to_end
         self.m.too_big_code = too_big_code
         self.m.ping = slice_of(text)
@@ -141,6 +138,9 @@ cdef class Fanout:
         budget: Seconds of work before yielding to the reactor.
         compress: Minimum size in bytes of messages to compress, once for all clients that negotiated compression. None
             disables compression.
+        memory: Total bytes of buffered input and output. An account gets three quarters of what the others leave.
+            Beyond that, publications wait, and other messages over 4 KB close their client with 1013.
+        connections: Total number of clients, which `admits` and `Client.set_account` divide by the same rule.
 
     Attributes:
         on_gap: Optional function that is called with a channel's slot when messages are missing from that channel,
@@ -150,7 +150,7 @@ cdef class Fanout:
     """
 
     def __cinit__(self, Reactor reactor not None, Channels channels not None, *, Histogram latency=None,
-                  double budget=0.002, compress=None):
+                  double budget=0.002, compress=None, uint64_t memory=1 << 62, uint64_t connections=1 << 62):
         if not 0 <= budget < 1e6:
             raise ValueError(f"the delivery time budget must be at least 0 and below 1e6 seconds, not {budget}")
         if channels.c.reader >= 0:
@@ -168,6 +168,8 @@ cdef class Fanout:
         if self.f is NULL:
             fc_channels_leave(&channels.c)
             raise MemoryError("out of memory while creating the Fanout object")
+        fc_fanout_memory(self.f).total = memory
+        fc_fanout_connections(self.f).total = connections
         if latency is not None:
             fc_fanout_measure(self.f, latency.metrics.row() + latency.cell)
         if compress is not None:
@@ -255,6 +257,10 @@ cdef class Fanout:
         self.check_slot(slot)
         return fc_fanout_subscribers(self.require_open(), slot)
 
+    def admits(self, account):
+        """Return whether `account` has room for another client in its share of `connections`."""
+        return fc_budget_available(fc_fanout_connections(self.require_open()), number_of(account)) > 0
+
     def stats(self):
         """Return a dict of message delivery statistics for this process.
 
@@ -267,9 +273,16 @@ cdef class Fanout:
             process_overruns: Times that this whole process missed messages for that reason.
             slow, ping_timeouts: Clients disconnected for reading too slowly, or for not replying to a ping.
             clients, lagging: The current numbers of connected clients and of clients that are behind.
+            buffered: The bytes that currently count towards `memory`.
             topics, subscriptions: The current numbers of subscribed channels and of subscriptions to them.
         """
-        return fc_fanout_stats_of(self.require_open())[0]
+        cdef dict stats = fc_fanout_stats_of(self.require_open())[0]
+        stats["buffered"] = fc_fanout_memory(self.f).used
+        return stats
+
+
+cdef uint16_t number_of(account) except? 0:
+    return <size_t>hash(account) % FC_BUDGET_ACCOUNTS
 
 
 cdef int check_encoding(Encoding encoding, Fanout fanout) except -1:
@@ -308,11 +321,12 @@ cdef class Client:
         rest: Input that was already read after the handshake.
         response: The handshake's HTTP response, if the caller has not sent it.
         tls: The TLS state from environ["fastcore.take_connection"]. The client takes ownership of it.
+        account: A hashable value, such as a user ID. Clients with the same one have one share of the fan-out's totals.
     """
 
     def __init__(self, Fanout fanout not None, sock, session, ConnectionOptions options not None, *,
                  uint32_t message_max=65536,
-                 Deflate deflate=None, bytes rest=b"", bytes response not None=b"", Transport tls=None):
+                 Deflate deflate=None, bytes rest=b"", bytes response not None=b"", Transport tls=None, account=0):
         cdef fc_client_options o
         if tls is not None and tls.state is NULL:
             raise ValueError("the Transport passed as `tls` cannot be reused: it already belongs to another connection")
@@ -327,6 +341,7 @@ cdef class Client:
         session.client = self
         self.options = options
         o.message_max = message_max
+        o.account = number_of(account)
         o.policy = &options.m
         o.deflate = &deflate.params if deflate is not None else NULL
         o.transport = tls.state if tls is not None else NULL
@@ -452,6 +467,15 @@ cdef class Client:
             self.fanout.reactor.sync_clock()
             fc_client_close(&self.box.client, code, slice_of(text))
 
+    def set_account(self, account):
+        """Move the client to `account`. Return False if it is closed, or if that account may have no more clients."""
+        cdef uint16_t number = number_of(account)
+        return is_open(self) and fc_client_set_account(&self.box.client, number)
+
+    def has_room(self, size_t size):
+        """Return whether the client's share of the fan-out's `memory` has room for a message of `size` bytes."""
+        return is_open(self) and fc_client_has_room(&self.box.client, size)
+
     def set_too_big_code(self, uint16_t code):
         """Replace the `too_big_code` of this client's ConnectionOptions, for this client only."""
         self.box.client.too_big_code = code
@@ -522,6 +546,30 @@ cdef class Client:
         if not self.lagging:
             return 0
         return fc_channels_written(&self.fanout.channels.c) - self.box.client.cursor
+
+
+@cython.final
+@cython.no_gc_clear
+cdef class Reservation:
+    """Charges `size` bytes that a session holds to its client's account, for as long as this object exists."""
+
+    cdef Fanout fanout
+    cdef uint16_t account
+    cdef readonly Py_ssize_t size
+
+    def __cinit__(self, Client client not None, Py_ssize_t size):
+        self.fanout, self.account = client.fanout, client.box.client.account
+        self.add(size)
+
+    def __dealloc__(self):
+        self.add(-self.size)
+
+    cpdef add(self, Py_ssize_t size):
+        """Change the size by a positive or negative number of bytes, even beyond the account's share."""
+        if self.fanout is not None and self.fanout.f is not NULL:
+            fc_budget_release(fc_fanout_memory(self.fanout.f), self.account, self.size)
+            self.size = max(0, self.size + size)
+            fc_budget_charge(fc_fanout_memory(self.fanout.f), self.account, self.size)
 
 
 # --- fan-out callbacks ---

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore.channels import Channels
-from fastcore.fanout import NO_PONG, SLOW, Client, ConnectionOptions, Encoding, Fanout
+from fastcore.fanout import NO_PONG, SLOW, Client, ConnectionOptions, Encoding, Fanout, Reservation
 from fastcore.reactor import Reactor
 from fastcore.websocket import Binary, Close, Deflate, Encoder, FrameParser, Ping, Pong, Text
 from fastcore.websocket.handshake import server_handshake
@@ -169,25 +169,48 @@ def test_messages_of_a_broken_connection_are_delivered_before_it_closes(fanout: 
     assert (peer.session.messages, peer.session.codes) == ([(message, True) for message in messages], [1006])
 
 
-@pytest.mark.parametrize("is_stalled", [False, True])
-def test_total_memory_of_incomplete_messages_is_limited(fanout: Fanout, is_stalled: bool) -> None:
-    options = ConnectionOptions(ping=0, write=0.001 if is_stalled else 1000, incomplete=200_000)
-    senders = [Peer(fanout, options, message_max=100_000) for _ in range(3)]
-    frame = senders[0].encoder.binary(b"x" * 100_000)
-    for peer in senders:
-        time.sleep(0.005)
-        peer.sock.sendall(frame[:80_000])
-        run_loop()
-    victim = senders.pop(0 if is_stalled else 2)
-    assert [close.code for close in victim.read()] == victim.session.codes == [1013]
-    victim.sock.close()
-    for peer in senders:
-        peer.sock.sendall(frame[80_000:])
-        run_loop()
-    for peer in senders:  # Complete messages no longer count.
-        peer.sock.sendall(frame)
-        run_loop()
-        assert len(peer.session.messages) == 2
+@pytest.fixture
+def small_fanout() -> Iterator[Fanout]:
+    """A fan-out in which one account may buffer 1.5 MB."""
+    fanout = Fanout(REACTOR, Channels(ring=16 << 20, channels=64), memory=2_000_000)
+    yield fanout
+    assert fanout.stats()["buffered"] == 0
+    fanout.close()
+
+
+def test_only_large_messages_of_an_account_beyond_its_share_are_refused(small_fanout: Fanout) -> None:
+    sender, receiver, modest, other = (Peer(small_fanout, account=account) for account in (1, 1, 1, 2))
+    reservation = Reservation(modest.client, 1_490_000)
+    frame = sender.encoder.binary(bytes(60_000))
+    for peer in (sender, other):
+        peer.sock.sendall(frame[:-1])
+    assert not receiver.client.send(bytes(60_000))
+    assert [close.code for close in receiver.read()] == sender.session.codes == [1013]
+    reservation.add(100_000)
+    other.sock.sendall(frame[-1:])
+    modest.sock.sendall(modest.encoder.binary(b"small"))
+    run_loop()
+    assert other.session.messages and modest.session.messages and modest.client.send(b"small")
+    for peer in (sender, receiver, modest, other):
+        disconnect(peer)
+
+
+def test_publication_waits_until_the_account_has_room_for_it(small_fanout: Fanout) -> None:
+    peers = {Peer(small_fanout): list[Binary]() for _ in range(6)}
+    for peer in peers:
+        peer.subscribe("news")
+    messages = [bytes(1_000_000), b"next"]
+    for message in messages:
+        small_fanout.channels.publish("news", message, binary=True)
+
+    def have_all_arrived() -> bool:
+        for peer, received in peers.items():
+            received += peer.read()
+            assert small_fanout.stats()["buffered"] <= 1_500_000
+        return all(received == [*map(Binary, messages)] for received in peers.values())
+
+    until(have_all_arrived)
+    for peer in peers:
         disconnect(peer)
 
 

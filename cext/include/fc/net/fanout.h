@@ -15,6 +15,10 @@
  * converted once per encoding, when the first client needs it. An encoding without WebSocket framing makes the client a
  * stream, such as the body of an HTTP response.
  *
+ * Each client belongs to an account, such as its user, which has a share of the connections and of the buffer memory
+ * (fc/base/budget.h). Beyond that share, publications wait in the ring, and a client that sends or is sent a direct
+ * message is closed with FC_FANOUT_TRY_LATER. Messages of a few kilobytes always pass.
+ *
  * Invariants
  *  1. fc_client is embedded in its owner, which must stay allocated until the single call of ops->closed.
  *  2. A subscription receives every record of its topic after its start position once and in order, unless ops->overrun
@@ -25,6 +29,7 @@
 #ifndef FC_NET_FANOUT_H
 #define FC_NET_FANOUT_H
 
+#include "fc/base/budget.h"
 #include "fc/base/hist.h"
 #include "fc/net/conn.h"
 #include "fc/proto/ws_reader.h"
@@ -53,10 +58,6 @@ typedef struct fc_client_policy {
      * client counts as the pong. If it is empty, Ping frames are sent instead, which a stream does not support. */
     fc_slice ping;
     fc_encoding *encoding; /* How published messages are sent, or NULL to send them unchanged. */
-    /* Limit on the total bytes that this process buffers for partly received messages over 64 KB; 0 means no limit.
-     * When it is exceeded, one client is disconnected with FC_FANOUT_TRY_LATER. If the oldest partial message began
-     * more than write_ms ago, its sender is chosen. Otherwise, the sender of the newest one is. */
-    uint64_t incomplete_max;
     /* If set, messages already received from a client are still passed to ops->message after its connection fails. */
     bool reads_to_end;
     uint16_t too_big_code; /* Close code for a message that exceeds message_max; 0 selects the standard code, 1009. */
@@ -112,6 +113,7 @@ typedef struct fc_fanout_stats {
 
 typedef struct fc_client_options {
     uint32_t message_max; /* Maximum size of a received message, in bytes. */
+    fc_account account;
     const fc_client_policy *policy;
     const fc_deflate_params *deflate; /* Negotiated compression parameters, or NULL. */
     fc_transport *transport;          /* TLS state from fc_conn_release, or NULL. The client takes ownership of it. */
@@ -140,6 +142,9 @@ struct fc_client {
     uint64_t ping_at_ms;
     uint64_t progress_at_ms; /* Start of the write timeout: the last write progress, or when output became pending. */
     uint32_t message_max;
+    uint32_t charged; /* Bytes of input and output that are charged to `account`. */
+    fc_account account;
+    uint16_t excess; /* Bytes of small messages that were queued beyond the share since the queue was empty. */
     fc_deflate_params deflate; /* Valid if `decompresses` is set. */
     uint16_t code;
     uint16_t too_big_code; /* Initially that of the policy. The application may change it. */
@@ -159,6 +164,10 @@ fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_o
 /* Free the fan-out. All clients must be closed. Must not be called from a callback. */
 void fc_fanout_free(fc_fanout *f);
 const fc_fanout_stats *fc_fanout_stats_of(const fc_fanout *f);
+/* Return the budgets of buffered bytes and of clients. They are unlimited until the owner sets their totals. The owner
+ * may charge its own buffers to the first, and must consult the second before fc_client_open. */
+fc_budget *fc_fanout_memory(fc_fanout *f);
+fc_budget *fc_fanout_connections(fc_fanout *f);
 /* Record the latency from publication to the last socket write in `cells`, an FC_HIST_LATENCY_US histogram that must
  * outlive the fan-out. */
 void fc_fanout_measure(fc_fanout *f, uint64_t *cells);
@@ -172,8 +181,12 @@ fc_encoding *fc_fanout_add_encoding(fc_fanout *f, void *arg, uint8_t byte0, bool
  * handshake. Callbacks run later from the event loop, never during this call. Returns 0 and takes ownership of `fd`, or
  * returns -errno. */
 int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *o, const char *rest, size_t rest_len);
+/* Move the client to another account. Returns false, and changes nothing, if that has its share of connections. */
+bool fc_client_set_account(fc_client *c, fc_account account);
+/* Return whether the client's share of memory has room for a message of `n` bytes. */
+bool fc_client_has_room(const fc_client *c, size_t n);
 /* Send a message to one client. `byte0` is the opcode with FC_WS_FIN. Returns 0, -ENOMEM, or -EPIPE if the client is
- * closing or has exceeded queue_max. */
+ * closing or has exceeded queue_max or its share of memory. */
 int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n);
 /* Queue a message for a stream client's ops->message, as if the client had sent it over a WebSocket. A stream's own
  * input is discarded. A backlog above queue_max closes the client. Returns 0, -ENOMEM, -EPIPE if the client is closing,

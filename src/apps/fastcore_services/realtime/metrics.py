@@ -38,6 +38,7 @@ FANOUT_COUNTERS = {
 FANOUT_GAUGES = {
     "clients": ("clients", "Open WebSocket connections"),
     "lagging": ("lagging_clients", "Clients that are lagging because their socket buffer is full"),
+    "buffered": ("buffered_bytes", "Unprocessed input and unread output of clients"),
     "subscriptions": ("subscriptions", "Active client subscriptions"),
     "topics": ("active_channels", "Channels with subscribers, counted once per worker, including internal channels"),
 }

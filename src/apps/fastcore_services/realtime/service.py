@@ -46,6 +46,7 @@ from fastcore_services.realtime.metrics import CHART_COLUMNS, RealtimeMetrics
 log = logging.getLogger("fastcore.realtime")
 
 SKIPLIST_BYTES_MAX = 32 << 30
+BUFFER_BYTES = 128 << 20  # A worker's budget for the input and output of its clients.
 
 
 def counts_bytes(settings: Realtime) -> int:
@@ -83,7 +84,16 @@ class RealtimeService:
         history = open_history(worker.region, memory.history)
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
         metrics = RealtimeMetrics(worker.metrics)
-        self.fanout = Fanout(reactor, channels, latency=metrics.latency, compress=settings.compress)
+        # The ring bounds the size of publications and documents, so a larger one also needs more buffer memory.
+        buffers = max(BUFFER_BYTES, 2 * memory.ring)
+        self.fanout = Fanout(
+            reactor,
+            channels,
+            latency=metrics.latency,
+            compress=settings.compress,
+            memory=buffers,
+            connections=settings.limits.connections,
+        )
         engine = self._create_engine(worker, metrics)
         node = Node(settings, self.fanout, engine, metrics)
         # A boot error in the replacement of a crashed worker would shut down the whole server. `age` numbers the

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 import msgspec
 
 from fastcore_services.common.config import masking
+from fastcore_services.common.runtime.budget import Permits, account_of
 from fastcore_services.common.runtime.http_client import ConnectionPool
-from fastcore_services.realtime.call_monitor import CallMonitor
+from fastcore_services.realtime.call_monitor import CallMonitor, admit_call
 from fastcore_services.realtime.config.webhooks import SECRET_HEADER, Webhook, Webhooks
 from fastcore_services.realtime.core import claims, codes, room_access, webhook_results
 from fastcore_services.realtime.core.claims import Fields
 from fastcore_services.realtime.core.codes import CloseReason, CommandError, DisconnectError, ErrorCode
 from fastcore_services.realtime.core.messages import CloseCode, PayloadRequest, Raw, replace_lone_surrogates
 from fastcore_services.realtime.core.room_access import Permit
-from fastcore_services.realtime.fair_limiter import FairLimiter
 from fastcore_services.realtime.metrics import RealtimeMetrics
 
 if TYPE_CHECKING:
@@ -175,7 +175,7 @@ class _Endpoint:
     def __init__(self, name: str, webhook: Webhook, settings: Webhooks, metrics: RealtimeMetrics):
         self._name, self.settings, self._refusal_statuses = name, webhook, settings.refusal_statuses
         self.connections = ConnectionPool(webhook.url, settings.ca_file, is_idempotent=name not in NOT_IDEMPOTENT)
-        self._limiter = FairLimiter(settings.max_concurrent, settings.max_pending)
+        self._permits = Permits(settings.max_concurrent, settings.max_pending)
         self.monitor = CallMonitor(metrics, "webhook", name, f"the {name} webhook {masking.dump(webhook)['url']}")
         self._has_succeeded = False
         secrets = webhook.static_headers | ({SECRET_HEADER: settings.secret} if settings.secret else {})
@@ -221,12 +221,12 @@ class _Endpoint:
         deadline = time.monotonic() + seconds
         sent = {name: headers[name] for name in self.forwarded if name in headers}
         sent |= dict.fromkeys(ADDRESS_HEADERS if address else (), address) | self._static
-        self._limiter.acquire(key, seconds)
+        admit_call(self._permits, key, seconds)
         try:
             seconds = max(0.001, deadline - time.monotonic())
             status, body = self.connections.post(msgspec.json.encode(payload), sent, seconds, RESPONSE_BYTES_MAX)
         finally:
-            self._limiter.release(key)
+            self._permits.release(key)
         if status in self._refusal_statuses:
             raise CommandError(
                 codes.UNAUTHORIZED if status == 401 else codes.PERMISSION_DENIED, self._describe_refusal(status, body)
@@ -244,5 +244,5 @@ class _Endpoint:
 
 
 def caller_key(user: str, address: str, client: str) -> str:
-    """Return the key under which a client's calls are limited. More connections do not give a user a larger share."""
-    return f"user {user}" if user else address or client
+    """Return the key of a client in the worker's budgets. More connections do not give a user a larger share."""
+    return f"user {user}" if user else account_of(address) or client

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import gevent
 
-from fastcore.fanout import Client
+from fastcore.fanout import Client, Reservation
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.collab import awareness
@@ -46,8 +46,7 @@ NO_CHANGE = b"\0\0"  # The update that y-websocket sends when it has no changes.
 INLINE_BYTES = 2048
 # Estimated memory overhead of each queued incoming message, added to its length when queue limits are checked.
 MESSAGE_BYTES = 128
-# Bytes that each editor may always queue, even if the worker's total limit for queued input is reached.
-RESERVED_BYTES = 64 << 10
+POLL_SECONDS = 0.1  # Interval for checking whether there is memory to send a document.
 # The WebSocket close code for each exceeded limit: document size, number of rooms, or updates waiting for missing
 # dependencies.
 CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}
@@ -69,10 +68,10 @@ class Editor:
     __slots__ = (
         "_close_code",
         "_inbox",
-        "_inbox_bytes",
         "_is_refused",
         "_is_warned",
         "_own_id",
+        "_reservation",
         "_rooms",
         "_time_slice",
         "address",
@@ -97,10 +96,8 @@ class Editor:
         """The Yjs client ID in the editor's first awareness entry, which describes the editor itself."""
         self._is_refused = self._is_warned = False
         self._inbox: deque[Message] = deque()
-        self._inbox_bytes = 0
-        """Bytes of received messages that are queued or being handled. Nonzero only while `_handle_inbox` is scheduled
-        or running.
-        """
+        self._reservation: Reservation | None = None
+        """Accounts for the messages that are queued or being handled, while `_handle_inbox` is scheduled or running."""
         self._close_code: int | None = None
 
     # --- incoming messages ---
@@ -114,7 +111,7 @@ class Editor:
                 raise MalformedError("Yjs messages must be binary, not text")
             messages = list(read_messages(data))
             is_cheap = len(data) <= INLINE_BYTES and [message.kind for message in messages] in ([], [AWARENESS])
-            if is_cheap and not self._inbox_bytes and not self._time_slice.is_used_up:
+            if is_cheap and not self._reservation and not self._time_slice.is_used_up:
                 for message in messages:
                     self._update_awareness(message.body)
                 return
@@ -125,32 +122,24 @@ class Editor:
             return
         finally:
             self._time_slice.charge(began)
-        size = sum(len(message.body) + MESSAGE_BYTES for message in messages)
-        if size > RESERVED_BYTES and self._rooms.inbox_bytes + size > self._rooms.input_max:
-            self._close(BUSY, "too many large messages are queued; try again later")
-        elif size:
-            if not self._inbox_bytes:
-                gevent.spawn(self._handle_inbox)
+        if messages:
+            if self._reservation is None:
+                self._reservation = Reservation(self.client, 0)
+                gevent.spawn(self._handle_inbox, self._reservation)
             self._inbox += messages
-            self._adjust_inbox_size(size)
+            self._adjust_inbox_size(self._reservation, sum(len(message.body) + MESSAGE_BYTES for message in messages))
 
-    def _adjust_inbox_size(self, size: int) -> None:
-        """Add `size` (which may be negative) to the byte count of this editor's queued incoming messages.
-
-        Reading from the connection is paused while the queue is full, and resumed otherwise.
-        """
-        rooms = self._rooms
-        self._inbox_bytes += size
-        rooms.inbox_bytes += size
-        # Shrink each editor's queue limit to RESERVED_BYTES once the worker has used half of its total input budget.
-        # This leaves the other half for large messages that are still being received.
-        capacity = rooms.inbox_max if rooms.inbox_bytes < rooms.input_max // 2 else RESERVED_BYTES
-        if self._inbox_bytes >= capacity:
+    def _adjust_inbox_size(self, queued: Reservation, size: int) -> None:
+        """Add `size`, which may be negative, to the queued bytes. Read on only if another large message would fit."""
+        queued.add(size)
+        if queued.size >= self._rooms.inbox_max or (
+            queued.size and not self.client.has_room(2 * self._rooms.inbox_max)
+        ):
             self.client.pause()
         else:
             self.client.resume()
 
-    def _handle_inbox(self) -> None:
+    def _handle_inbox(self, queued: Reservation) -> None:
         try:
             self._time_slice.yield_if_used_up()
             while self._inbox:
@@ -158,7 +147,7 @@ class Editor:
                 self._handle_with_retries(batch)
                 self._time_slice.charge(began)
                 self._time_slice.yield_if_used_up()
-                self._adjust_inbox_size(-sum(len(message.body) + MESSAGE_BYTES for message in batch))
+                self._adjust_inbox_size(queued, -sum(len(message.body) + MESSAGE_BYTES for message in batch))
         except MalformedError as error:
             self.reject(MALFORMED, str(error))
         except StorageLimitError as error:
@@ -174,7 +163,8 @@ class Editor:
             log.exception("room %r: failed to handle an editor's message", self.room.name)
             self.reject(FAILED, "the document is unavailable; see the server log")
         finally:
-            self._adjust_inbox_size(-self._inbox_bytes)
+            self._adjust_inbox_size(queued, -queued.size)
+            self._reservation = None
             if self._close_code is not None:
                 self._rooms.leave(self, self._close_code)
 
@@ -256,6 +246,13 @@ class Editor:
         that it can send its own changes.
         """
         known, missing = self._rooms.documents.diff(self.room.name, state_vector)
+        while not self.client.has_room(size := len(known) + len(missing) + MESSAGE_BYTES):
+            del known, missing  # A waiting editor must not hold a copy of the document.
+            while not self.client.has_room(size):
+                if self.client.closing:
+                    return
+                gevent.sleep(POLL_SECONDS)
+            known, missing = self._rooms.documents.diff(self.room.name, state_vector)
         self.has_document = True
         self._send_awareness()
         if self.permit.access == "write":
@@ -314,7 +311,7 @@ class Editor:
         self._close_code = code
         if code in TRANSPORT_FAILURES:
             self._log_refusal(code, TRANSPORT_FAILURES[code])
-        if not self._inbox_bytes:
+        if not self._reservation:
             self._rooms.leave(self, code)
 
 

@@ -45,9 +45,6 @@ HEADER_BYTES = 16  # Upper bound for the header that precedes the update in a sy
 MESSAGE_MAX_FLOOR = 1 << 20  # Leaves space for a room's awareness states even if `limits.document` is small.
 # Extra output buffer space per editor, for the awareness states and state vector that are sent before the document.
 INITIAL_SYNC_BYTES = 2 << 20
-# A worker process may buffer this many times the maximum document size (`limits.document`) in partially received
-# messages, and the same amount again in complete messages that wait to be processed.
-INPUT_DOCUMENTS = 32
 # Interval at which open rooms are compared with the store. It bounds the delay of an update whose relay was lost.
 POLL_SECONDS = 1.0
 POLL_ROOMS = 1_000  # Maximum number of rooms in one query.
@@ -62,14 +59,12 @@ class RoomManager:
         self.documents = DocumentCache(settings, _open_store(node, settings), self._on_stored, self._on_read)
         self._relay = Relay(node.engine)
         self._rooms: dict[str, Room] = {}
-        self.inbox_max, self.input_max = settings.limits.document, INPUT_DOCUMENTS * settings.limits.document
-        self.inbox_bytes = 0
-        """Total bytes of received messages that are queued for all editors of this worker."""
+        self.inbox_max = settings.limits.document
         self._message_max = max(settings.limits.document, MESSAGE_MAX_FLOOR, 4 * settings.limits.awareness)
         self._message_max += HEADER_BYTES
         queue = INITIAL_SYNC_BYTES + DELETION_HEADROOM * settings.limits.document
         self._connection_options = ConnectionOptions(
-            **node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True, too_big_code=FULL_DOCUMENT
+            **node.timeouts, queue=queue, reads_to_end=True, too_big_code=FULL_DOCUMENT
         )
         node.register_command("collab_remove", self._remove)
         node.register_command("collab_disconnect", self._disconnect)
@@ -120,7 +115,7 @@ class RoomManager:
             return
         editor = Editor(self, room, permit, address, connected_at)
         try:
-            self._upgrade_handler.accept(environ, editor, connection_options, message_max=message_max)
+            self._upgrade_handler.accept(environ, editor, connection_options, message_max=message_max, user=permit.user)
             self._node.metrics.connects.inc()
             room.enter(editor)
         except (ChannelsError, TimeoutError) as error:

@@ -145,7 +145,8 @@ class Timeouts(Section):
 
 class Limits(Section):
     connections: Annotated[int, Field(ge=1, le=10_000_000), Whole] = 100_000
-    """Maximum clients per worker; further handshakes get 503. The open file limit (`ulimit -Hn`) can lower it."""
+    """Maximum clients per worker; further handshakes get 503. One user, or the anonymous clients of one address, may
+    use three quarters of it. The open file limit (`ulimit -Hn`) can lower it."""
     message_bytes: Annotated[Size, Field(ge=1024, le=1 << 26)] = 64 * 1024
     """Maximum size of a frame or message from a client. Exceeding it closes the connection with code 1009."""
     channels: Annotated[int, Field(ge=1, le=100_000), Whole] = 128
@@ -175,7 +176,8 @@ class Memory(Section):
     """Sizes of the shared-memory structures. Changing one requires a restart."""
 
     ring: Annotated[Size, Field(ge=1 << 16, le=1 << 36), AfterValidator(_power_of_two)] = 64 << 20
-    """Size of the ring buffer for outgoing publications. It limits how far a slow client can lag."""
+    """Size of the ring buffer for outgoing publications. It limits how far a slow client can lag. Each worker
+    may buffer twice this size for its clients, and at least 128 MB."""
     history: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
     """Memory for channel history. When it is full, the publisher that uses the most loses its oldest publications. In
     channels with history, a publication larger than about a sixteenth of this size is rejected.

@@ -57,6 +57,7 @@ MISSED = CloseReason(3010, "insufficient state")
 FORCE_RECONNECT = CloseReason(3011, "force reconnect")
 NO_PONG = CloseReason(3012, "no pong")
 INVALID_TOKEN = CloseReason(3500, "invalid token")
+TRY_LATER = CloseReason(1013, "try again later")
 BAD_COMMAND = CloseReason(3501, "bad request")
 MESSAGE_TOO_LARGE = CloseReason(3501, "message too large")
 STALE = CloseReason(3502, "stale")
@@ -72,6 +73,7 @@ TRANSPORT_FAILURES = {
     1002: "the client violated the WebSocket protocol",
     1007: "a message has invalid UTF-8 or invalid compressed data",
     1009: "a message is larger than limits.message_bytes",
+    TRY_LATER.code: "the user or address has used its share of the worker's buffer memory",
     MESSAGE_TOO_LARGE.code: "a message is larger than limits.message_bytes",
     SLOW.code: "the client's output queue is full, or it has read nothing for timeouts.write",
     NO_PONG.code: "the client did not reply to a ping within timeouts.pong",

@@ -22,6 +22,7 @@ from fastcore_services.realtime.core.messages import (
 )
 from fastcore_services.realtime.data import subscription_handlers
 from fastcore_services.realtime.data.delivery_options import RecoveryBudget
+from fastcore_services.realtime.webhooks import caller_key
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
@@ -41,6 +42,8 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
     if session.client.closing:  # The client disconnected during authentication.
         raise DisconnectError(codes.CONNECTION_CLOSED)
     session.user = principal.user
+    if session.user and not session.client.set_account(caller_key(session.user, session.address, session.id)):
+        raise DisconnectError(codes.TRY_LATER, "the user has used its share of limits.connections")
     session.info = principal.info
     session.meta = principal.meta
     session.expires = principal.expires

@@ -100,8 +100,6 @@ class Node:
         self.sessions: dict[str, Session] = {}
         self.users = UserIndex()
         self.time_slice_of: Callable[[str], TimeSlice] = lru_cache(TIME_SLICES_MAX)(lambda client_id: TimeSlice())
-        self.unread_bytes = 0
-        """Total size of the large replies that clients have not read yet."""
         self._connect_deadlines: deque[tuple[float, list[Session]]] = deque()
         """Recent sessions, grouped by the time at which they must have connected."""
         self._queries: dict[str, _PendingQuery] = {}

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from fastcore.fanout import Reservation
 from fastcore_services.realtime.core.codes import PERMISSION_DENIED, CommandError
 from fastcore_services.realtime.core.messages import Command
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 CONCURRENT_MAX = 8  # Concurrent `subscribe` commands per client, and likewise `rpc` commands.
 # Only this many unfinished commands are considered for execution. The socket is not read while a client has more.
 WINDOW = 128
+COMMAND_BYTES = 512  # Estimated size of the objects of a parsed command.
 
 Completion = Callable[[], bytes]
 """The last part of a command. It runs as an operation of the session, and returns the encoded result."""
@@ -31,6 +33,7 @@ class PendingCommand:
     kind: str
     command: Command
     channel: str
+    reservation: Reservation | None
     is_started: bool = False
     completion: Completion | None = None
     """Set once the command's backend call has ended."""
@@ -59,7 +62,9 @@ class PendingCommands:
         )
 
     def add(self, kind: str, command: Command) -> PendingCommand:
-        pending = PendingCommand(kind, command, getattr(getattr(command, kind), "channel", ""))
+        if reservation := self._session.reservation:
+            reservation.add(COMMAND_BYTES)
+        pending = PendingCommand(kind, command, getattr(getattr(command, kind), "channel", ""), reservation)
         self._commands.append(pending)
         return pending
 
@@ -90,6 +95,7 @@ class PendingCommands:
             outcome = call()
         except Exception as error:
             outcome = error
+        pending.reservation = None  # The next line creates a reference cycle, which would delay the release.
         pending.completion = partial(_complete, pending, outcome)
         if not self._session.is_closed:
             self._session.execute_pending()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import gevent
 
-from fastcore.fanout import Client
+from fastcore.fanout import Client, Reservation
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import CloseReason, CommandError, DisconnectError
@@ -40,12 +40,7 @@ log = logging.getLogger("fastcore.realtime")
 GRACE_SECONDS = 25  # Time that a client has to refresh an expired token.
 UNREAD_BYTES = 256 << 10  # A client's commands are paused while it has more than this many bytes of unread replies.
 POLL_SECONDS = 0.02  # Interval for checking whether a paused client has read its replies.
-# A reply above this size counts as large, and is refused while the worker's unread replies exceed WORKER_UNREAD_BYTES.
-# The value matches Centrifugo's limit on a client's output queue.
-LARGE_REPLY_BYTES = 1 << 20
-# Once a worker's clients have this many unread reply bytes in total, a client that requests another large reply is
-# disconnected.
-WORKER_UNREAD_BYTES = 128 << 20
+MESSAGE_COPIES = 4  # A message is also held in parsed form, and as a request to the application.
 WORK_MAX = 1_000  # Maximum queued operations per session. Exceeding it disconnects the client.
 
 HANDLERS: Mapping[str, Handler] = {
@@ -89,6 +84,7 @@ class Session:
         "node",
         "pending",
         "ping",
+        "reservation",
         "subscriptions",
         "user",
         "wire",
@@ -125,6 +121,8 @@ class Session:
         self.is_from_webhook = False
         """Whether the connect webhook authenticated the client. Only the application can then extend the connection."""
         self.pending: PendingCommands | None = None
+        self.reservation: Reservation | None = None
+        """Accounts for the messages that are being executed. Their pending commands keep it alive."""
         self.subscriptions: Subscriptions = ()
         # The next three are None instead of empty, because an idle connection should take little memory.
         self._commands: deque[Command | memoryview] | None = None
@@ -184,6 +182,8 @@ class Session:
         if is_binary != self.wire.is_binary:
             self.disconnect(codes.INAPPROPRIATE_PROTOCOL, "JSON requires text messages, and Protobuf binary messages")
             return
+        self.reservation = self.reservation or Reservation(self.client, 0)
+        self.reservation.add(MESSAGE_COPIES * len(data))
         if self._commands is not None:
             self._commands.append(memoryview(data))
             self.client.pause()
@@ -211,9 +211,6 @@ class Session:
                 if time_slice.is_used_up or self.client.unread > UNREAD_BYTES:
                     break
                 encoded_reply = self._handle_command(ready.command if ready else self._pop_command(commands), ready)
-                if len(encoded_reply) > LARGE_REPLY_BYTES and self.node.unread_bytes >= WORKER_UNREAD_BYTES:
-                    self.log_refusal("connection", codes.SLOW.code, "clients have too many unread large replies")
-                    raise DisconnectError(codes.SLOW)
                 if encoded_reply:
                     replies.append(self.wire.write(encoded_reply))
                     size += len(encoded_reply)
@@ -229,11 +226,10 @@ class Session:
             self.disconnect(error.close_reason)
         unread = self.client.unread if self.client.unread > UNREAD_BYTES else 0
         if not self.client.closing and (commands or ready or unread):
-            self.node.unread_bytes += unread
             self.client.pause()
             self._submit_first(self._continue_later, commands, unread, time_slice)
         else:
-            self._commands = None
+            self._commands = self.reservation = None
             if self.pending is not None and self.pending.blocks_reading:
                 self.client.pause()
             else:
@@ -259,7 +255,6 @@ class Session:
         time_slice.yield_if_used_up()
         while unread and self.client.unread and not self.client.closing:
             gevent.sleep(POLL_SECONDS)
-        self.node.unread_bytes -= unread
         self.submit(self._execute, commands)
 
     def _handle_command(self, command: Command, ready: PendingCommand | None) -> bytes:
@@ -308,6 +303,8 @@ class Session:
         if self.node.commands is not None and kind != "unsubscribe" and not self.node.commands.hit(self.id):
             raise CommandError(codes.TOO_MANY_REQUESTS, "the client has exceeded limits.commands")
         if self.pending is not None:
+            if not self.client.has_room(UNREAD_BYTES):
+                raise CommandError(codes.TOO_MANY_REQUESTS, codes.TRANSPORT_FAILURES[codes.TRY_LATER.code])
             self.pending.add(kind, command)
             return b""
         result = HANDLERS[kind](self, request)

@@ -10,6 +10,8 @@ from fastcore.fanout import Client, ConnectionOptions, Fanout
 from fastcore.limiter import RateLimiter
 from fastcore.websocket.handshake import Deflate, Handshake, HandshakeError, server_handshake
 from fastcore_services.realtime.config.settings import Realtime
+from fastcore_services.realtime.core.client_address import client_address
+from fastcore_services.realtime.webhooks import caller_key
 
 HANDSHAKE_HEADERS = {
     "HTTP_CONNECTION": "Connection",
@@ -77,6 +79,7 @@ class UpgradeHandler:
         *,
         protocols: Sequence[str] = (),
         message_max: int = 0,
+        user: str = "",
     ) -> Client:
         """Take over the request's connection and complete the WebSocket handshake.
 
@@ -84,12 +87,14 @@ class UpgradeHandler:
             session: Receives the connection's events.
             protocols: The supported subprotocols.
             message_max: Maximum incoming message size in bytes. 0 selects `limits.message_bytes`.
+            user: The client's user ID, if it is already known.
 
         Raises:
             UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
         """
         handshake = self.negotiate(environ, protocols)
         header_lines = b"".join(b"%s: %s\r\n" % header for header in handshake.headers)
+        account = self._admit(environ, session, user)
         sock, rest, tls = self._take_connection(environ, "a WebSocket handshake must not have a request body")
         return Client(
             self._fanout,
@@ -101,6 +106,7 @@ class UpgradeHandler:
             rest=rest,
             response=b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n" % header_lines,
             tls=tls,
+            account=account,
         )
 
     def stream(
@@ -111,6 +117,7 @@ class UpgradeHandler:
         Raises UpgradeRejectedError if a connection limit is reached.
         """
         header_lines = "".join(f"{name}: {value}\r\n" for name, value in headers).encode("latin-1")
+        account = self._admit(environ, session, "")
         sock, _, tls = self._take_connection(environ, "a GET request must not have a body")
         return Client(
             self._fanout,
@@ -120,19 +127,20 @@ class UpgradeHandler:
             message_max=self._settings.limits.message_bytes,
             response=b"HTTP/1.1 200 OK\r\nConnection: close\r\n%s\r\n" % header_lines,
             tls=tls,
+            account=account,
         )
 
     def _take_connection(self, environ: dict[str, Any], unread_body: str) -> Any:
-        """Enforce the limits and detach the connection. `unread_body` is the error if the request has a body left."""
-        self._check_limits()
+        """Detach the connection. `unread_body` is the error if the request has a body left."""
         try:
             return environ["fastcore.take_connection"]()
         except OSError:
             raise UpgradeRejectedError("400 Bad Request", unread_body) from None
 
-    def _check_limits(self) -> None:
-        """Enforce the connection and accept-rate limits with a 503 response, after which clients retry."""
-        if self._fanout.stats()["clients"] >= self._settings.limits.connections:
+    def _admit(self, environ: dict[str, Any], session: object, user: str) -> str:
+        """Return the client's account. Enforce the connection and accept-rate limits with 503, so that it retries."""
+        account = caller_key(user, client_address(environ, self._settings.trusted_proxies), str(id(session)))
+        if not self._fanout.admits(account):
             raise UpgradeRejectedError(
                 "503 Service Unavailable", "too many connections to this worker (limits.connections)"
             )
@@ -140,3 +148,4 @@ class UpgradeHandler:
             raise UpgradeRejectedError(
                 "503 Service Unavailable", "too many new connections per second (limits.accept_rate)"
             )
+        return account

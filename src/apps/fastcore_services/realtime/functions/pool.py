@@ -16,14 +16,14 @@ import msgspec
 from gevent import subprocess
 
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.budget import Permits
 from fastcore_services.common.runtime.helper_process import HelperProcess
-from fastcore_services.realtime.call_monitor import CallMonitor
+from fastcore_services.realtime.call_monitor import CallMonitor, admit_call
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.messages import encode
 from fastcore_services.realtime.failure_log import FailureLog
-from fastcore_services.realtime.fair_limiter import FairLimiter
 from fastcore_services.realtime.functions.messages import Request, Response, Setup
 from fastcore_services.realtime.metrics import RealtimeMetrics
 
@@ -78,7 +78,7 @@ class FunctionPool:
             self._max_concurrent = max(1, self._settings.limits.function_calls // workers)
             # A function that hangs must leave some permits for the others.
             per_function = max(1, self._max_concurrent * 7 // 8) if len(self._settings.functions) > 1 else 0
-            self._limiter = FairLimiter(self._max_concurrent, self._settings.limits.function_queue, per_function)
+            self._permits = Permits(self._max_concurrent, self._settings.limits.function_queue, per_function)
             if wait:
                 self._start_process()
             self._supervisor = background.spawn(self._supervise)
@@ -106,7 +106,7 @@ class FunctionPool:
     def _call(self, method: str, data: bytes, key: str, caller: dict[str, Any]) -> bytes:
         seconds = self._settings.timeouts.function / 1000
         request = Request(next(self._ids), method, time.monotonic() + seconds, data, **caller)
-        self._limiter.acquire(key, seconds, method)
+        admit_call(self._permits, key, seconds, method)
         call = self._calls[request.id] = _Call(key, method, request.deadline, gevent.event.AsyncResult())
         self._outbox.put(request)
         response = call.response.wait(max(0, request.deadline - time.monotonic()))
@@ -195,5 +195,5 @@ class FunctionPool:
 
     def _finish(self, response: Response) -> None:
         call = self._calls.pop(response.id)
-        self._limiter.release(call.key, call.method)
+        self._permits.release(call.key, call.method)
         call.response.set(response)
