@@ -96,7 +96,8 @@ static fc_loop *loop;
 static int connect_peer(host *h, uint64_t id)
 {
     int fds[2];
-    REQUIRE(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds) == 0 && raft_link_accept(h, fds[0]) == 0);
+    REQUIRE(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds) == 0 &&
+            raft_link_accept(h, fds[0], (fc_addr){0}) == 0);
     link_t *l = h->links;
     l->peer = raft_peer_get_or_create(h, id);
     l->stage = LINK_ESTABLISHED;

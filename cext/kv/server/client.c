@@ -27,6 +27,7 @@
 #define KEEPALIVE_PROBES 3
 #define UNAUTHENTICATED_ARGS_MAX 10u /* The request limits that Redis applies before AUTH (CVE-2021-32675). */
 #define UNAUTHENTICATED_BULK_MAX 16384u
+#define INLINE_MAX 65536u
 #define SLICE_NS (5 * FC_NS_PER_MS) /* Time for which one client's pipeline may run before it yields to others. */
 
 static void on_read(fc_conn *conn);
@@ -133,14 +134,22 @@ static const fc_conn_ops conn_ops = {
 
 static void on_resume(fc_loop *loop, fc_task *task);
 
+static void set_awaits_login(client *c, bool awaits)
+{
+    if (awaits != c->awaits_login)
+        (awaits ? fc_budget_charge : fc_budget_release)(&c->s->logins, fc_account_of(&c->s->hash_key, c->peer), 1);
+    c->awaits_login = awaits;
+}
+
 void kvs_client_update_limits(client *c)
 {
+    set_awaits_login(c, !c->authenticated && !c->conn.dead);
     uint32_t max = c->s->settings.request_bytes;
     c->request.limits = (fc_resp_request_limits){
         .args_max = c->authenticated ? 1u << 20 : UNAUTHENTICATED_ARGS_MAX,
         .bulk_max = c->authenticated || max < UNAUTHENTICATED_BULK_MAX ? max : UNAUTHENTICATED_BULK_MAX,
-        .bytes_max = max,
-        .inline_max = 65536u,
+        .bytes_max = c->authenticated || max < INLINE_MAX ? max : INLINE_MAX,
+        .inline_max = INLINE_MAX,
     };
     if (c->authenticated) {
         c->auth_deadline_ms = 0;
@@ -246,6 +255,7 @@ void kvs_client_close(client *c)
     }
     *(c->prev ? &c->prev->next : &s->clients) = c->next;
     *(c->next ? &c->next->prev : &s->last_client) = c->prev;
+    set_awaits_login(c, false);
     s->stats.clients--;
     fc_conn_close(&c->conn);
 }
@@ -366,6 +376,11 @@ static size_t process_requests(client *c, const char *p, size_t n)
         if (c->request.argc && !kvs_handle_request(c))
             break;
         at += (size_t)used;
+        /* Each read can hold 20,000 requests, so a flood of connections could keep the node busy writing errors. */
+        if (FC_UNLIKELY(!c->authenticated) && s->out.n > begin + UNAUTHENTICATED_OUT_MAX) {
+            s->stats.too_slow++;
+            kvs_client_close_after_reply(c);
+        }
         if (FC_UNLIKELY(c->reply >= REPLY_SKIP_NEXT))
             c->reply = c->reply == REPLY_SKIP_NEXT ? REPLY_SKIP : REPLY_SKIPPED;
         client_release_pushes(c, &c->s->out);

@@ -50,6 +50,8 @@ typedef struct buffered_reply {
     char p[];
 } buffered_reply;
 
+#define UNAUTHENTICATED_OUT_MAX 16384u /* Maximum bytes of unread replies before AUTH (CVE-2025-21605). */
+
 /* How a client authenticated. A lagging replica checks this again when it learns of a change of the user. */
 typedef struct login {
     uint64_t generation, at_ms; /* acl_state.generation and its login_ms. */
@@ -97,6 +99,7 @@ struct client {
     uint8_t db;        /* The selected database. */
     uint8_t queued_db; /* After MULTI, the database that the queued SELECT commands will have selected. */
     uint8_t reply;
+    bool awaits_login; /* The client is counted in s->logins. */
     bool authenticated, no_evict, no_touch;
     bool readonly;           /* Set by READONLY: the client accepts stale reads. */
     int8_t read, write;      /* Levels set with CONSISTENCY (fc_kv_read, fc_kv_write); negative if unset. */

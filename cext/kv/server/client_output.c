@@ -7,8 +7,6 @@
 #include "reply.h"
 #include "server.h"
 
-#define UNAUTHENTICATED_OUT_MAX 16384u /* Maximum bytes of unread replies before AUTH (CVE-2025-21605). */
-
 void kvs_client_drop_tail(client *c)
 {
     if (c->tail)

@@ -20,6 +20,7 @@
 #include "clock.h"
 #include "command_stats.h"
 #include "commands/sentinel.h"
+#include "fc/base/budget.h"
 #include "fc/base/crc16.h"
 #include "fc/base/hash.h"
 #include "kv/cluster/peers.h"
@@ -73,6 +74,7 @@ struct fc_kvserver {
     uint64_t registry_version; /* Number of registry updates that were sent to the other nodes. */
     bool yielding;             /* A blocked client may be waiting for its turn after a client of another node. */
     fc_hash_key hash_key;
+    fc_budget logins;          /* The clients that have not authenticated, by address. */
     uint32_t tracking_clients; /* Number of clients that use CLIENT TRACKING. */
     uint32_t notifications;    /* The flags of notify-keyspace-events (notifications.c). */
 

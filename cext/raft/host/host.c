@@ -116,10 +116,10 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
             return;
         }
         if (h->unauthenticated >= UNAUTHENTICATED_MAX || h->unauthenticated >= fc_fd_share()) {
-            raft_link_evict_unauthenticated(h);
+            raft_link_evict_unauthenticated(h, peer);
             loop->stats.rejected++;
         }
-        if (raft_link_accept(h, fd) < 0) {
+        if (raft_link_accept(h, fd, peer) < 0) {
             h->stats.refused++;
             close(fd);
         }

@@ -259,6 +259,7 @@ struct link {
     host *h;
     peer *peer; /* NULL until an incoming connection has authenticated. */
     link_t *next, *prev;
+    fc_addr source; /* The remote address of an incoming connection. */
     link_stage stage;
     bool initiator; /* This node opened the connection. */
     handshake shake;
@@ -267,9 +268,9 @@ struct link {
 };
 
 int raft_link_connect(peer *p);
-int raft_link_accept(host *h, int fd);
-/* Close the oldest unauthenticated connection. */
-void raft_link_evict_unauthenticated(host *h);
+int raft_link_accept(host *h, int fd, fc_addr source);
+/* Close the oldest unauthenticated connection from `source` (or its IPv6 /64), or else the oldest of all. */
+void raft_link_evict_unauthenticated(host *h, fc_addr source);
 void raft_link_close(link_t *l);
 void raft_link_flush(link_t *l);
 

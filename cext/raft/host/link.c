@@ -325,16 +325,18 @@ int raft_link_connect(peer *p)
     return 0;
 }
 
-void raft_link_evict_unauthenticated(host *h)
+void raft_link_evict_unauthenticated(host *h, fc_addr source)
 {
-    link_t *oldest = NULL;
-    for (link_t *l = h->links; l; l = l->next)
+    link_t *oldest = NULL, *own = NULL;
+    for (link_t *l = h->links; l; l = l->next) {
         oldest = l->peer ? oldest : l;
+        own = l->peer || memcmp(l->source.ip, source.ip, source.is_v4 ? sizeof source.ip : 8) ? own : l;
+    }
     if (oldest)
-        refuse(oldest, NULL);
+        refuse(own ? own : oldest, NULL);
 }
 
-int raft_link_accept(host *h, int fd)
+int raft_link_accept(host *h, int fd, fc_addr source)
 {
     link_t *l = link_new(h);
     int error = l ? fc_conn_open(&l->conn, h->loop, fd, &ops) : -ENOMEM;
@@ -343,6 +345,7 @@ int raft_link_accept(host *h, int fd)
         return error;
     }
     l->stage = LINK_HELLO;
+    l->source = source;
     h->unauthenticated++;
     register_link(l, h->o.incoming, NULL);
     return 0;

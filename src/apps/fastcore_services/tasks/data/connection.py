@@ -9,6 +9,7 @@ import gevent
 from fastcore.reactor import Connection, Protocol, WriteState
 from fastcore.tasks._internal.handshake import WORKFLOW_PUSH
 from fastcore.tasks.job import WORKFLOW_BYTES_MAX
+from fastcore_services.common.runtime.budget import account_of
 from fastcore_services.common.runtime.time_slice import yield_to_loop
 from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.core.workers import Worker
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 
 PENDING_MAX = 1000  # Reading pauses while a connection has more outstanding requests than this.
 HASH_ROUNDS = 4000, 4095
+LINE_OVERHEAD = 64  # Estimated size of the object for a line, or for a part of one.
+REJECTION = b"-UNAVAILABLE too many connections\r\n"
 
 
 class ClientConnection(Protocol):
@@ -58,9 +61,18 @@ class ClientConnection(Protocol):
         self._postponed: list[bytes] = []
         self._closing = False
         self._half_closed = False
+        self._account = ""
+        self._login_bytes: int | None = None
+        """The input that is charged to the address, or None if the connection does not wait for a password."""
 
     def connection_made(self, connection: Connection) -> None:
         super().connection_made(connection)
+        if self.salt:
+            self._account = account_of(connection.peername[0] if connection.peername else "")
+            if not self._server.logins.acquire(self._account):
+                self._reject()
+                return
+            self._login_bytes = 0
         greeting: dict[str, Any] = {"v": 2, "fastcore": 1, "line_bytes": self._server.line_bytes}
         greeting["result_bytes"] = self._server.result_bytes
         if self.salt:
@@ -69,8 +81,22 @@ class ClientConnection(Protocol):
         connection.set_deadline(self._server.hello_seconds)
         connection.write(protocol.simple("HI " + to_json(greeting).decode()))
 
-    def allow_long_requests(self) -> None:
-        """Accept workflows and results that exceed `line_bytes`. Call this once the client has authenticated."""
+    def _reject(self) -> None:
+        if self.connection is not None:
+            self.connection.write(REJECTION)
+            self.connection.abort()
+        self.end()
+
+    def _end_login(self) -> None:
+        if self._login_bytes is not None:
+            self._server.logins.release(self._account)
+            self._server.login_bytes.release(self._account, self._login_bytes)
+            self._login_bytes = None
+
+    def authenticate(self) -> None:
+        """Lift the limits on unauthenticated clients, and accept workflows and results that exceed `line_bytes`."""
+        self.authenticated = True
+        self._end_login()
         self._lines.long_requests[WORKFLOW_PUSH] = len(WORKFLOW_PUSH) + WORKFLOW_BYTES_MAX + len(b"\r")
         if self.worker is not None:
             self._lines.long_requests[b"REPORT "] = self._server.line_bytes + self._server.result_bytes
@@ -78,6 +104,12 @@ class ClientConnection(Protocol):
     def data_received(self, data: bytes) -> None:
         if self.ended:
             return
+        if self._login_bytes is not None:
+            size = len(data) + LINE_OVERHEAD * (1 + data.count(b"\n"))
+            if not self._server.login_bytes.acquire(self._account, size):
+                self._reject()
+                return
+            self._login_bytes += size
         lines = self._lines.feed(data)
         if lines:
             self.requests.extend(lines)
@@ -95,12 +127,16 @@ class ClientConnection(Protocol):
 
         Hashing blocks for milliseconds, so only one client's hash is computed per event loop iteration.
         """
-        with self._server.hash_lock:
+        if not self._server.hashing.acquire(self._account, self._server.hello_seconds):
+            return  # The deadline for HELLO closes the connection.
+        try:
             if self.ended:
                 return
             self.password_hashes = [protocol.password_hash(p, self.salt, self.rounds) for p in self._server.passwords]
             self._server.executor.on_requests(self)
             yield_to_loop()
+        finally:
+            self._server.hashing.release(self._account)
 
     def eof_received(self) -> bool:
         self._half_closed = True
@@ -116,6 +152,8 @@ class ClientConnection(Protocol):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.end()
+        self._end_login()
+        self._lines = LineSplitter(0)  # A greenlet that waits to hash must not keep the input alive.
         self._server.on_disconnect(self)
 
     def drained(self) -> None:

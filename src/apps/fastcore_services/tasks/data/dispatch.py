@@ -138,8 +138,7 @@ class Dispatcher:
                     )
                 client.epoch, client.worker.epoch = hello.epoch, max(hello.epoch, client.worker.epoch)
         client.supports_extensions = hello.fastcore is not None
-        client.authenticated = True
-        client.allow_long_requests()
+        client.authenticate()
         if client.connection is not None:
             client.connection.set_deadline(None)
         return OK

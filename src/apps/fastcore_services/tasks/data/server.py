@@ -2,21 +2,21 @@
 
 import socket
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import cast
-
-import gevent.lock
 
 from fastcore.reactor import Reactor, Server
 from fastcore.tls import ServerContext
+from fastcore_services.common.runtime.budget import Budget, Permits
 from fastcore_services.tasks.autoscaling import DemandEstimator
 from fastcore_services.tasks.core.timestamps import now_ms
-from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.connection import REJECTION, ClientConnection
 from fastcore_services.tasks.data.dispatch import Dispatcher
 from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
 from fastcore_services.tasks.data.inline_executor import InlineExecutor
 from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
-REJECTION = b"-UNAVAILABLE too many connections\r\n"
+LOGIN_BYTES = 64 << 20
 
 
 class TaskServer:
@@ -38,7 +38,9 @@ class TaskServer:
         self.line_bytes, self.hello_seconds, self._connections = line_bytes, hello_seconds, connections
         self.result_bytes = result_bytes
         self.clients: set[ClientConnection] = set()
-        self.hash_lock = gevent.lock.Semaphore()
+        self.logins, self.login_bytes = Budget(connections), Budget(LOGIN_BYTES)
+        """The connections that have not sent the password yet, and their input, by address."""
+        self.hashing = Permits(1)
         """Limits password hashing to one connection per iteration of the event loop."""
         self.demand = DemandEstimator()
         dispatcher = Dispatcher(store, self)
@@ -48,6 +50,7 @@ class TaskServer:
         else:
             self.executor = InlineExecutor(cast(LocalStore, store), dispatcher, clock)
         self._tls = tls
+        self._clients_by_listener: dict[socket.socket, set[ClientConnection]] = {}
         self._servers: list[Server] = []
 
     def start(self, reactor: Reactor, listeners: list[socket.socket]) -> None:
@@ -55,7 +58,12 @@ class TaskServer:
         for sock in listeners:
             tls = None if sock.family == socket.AF_UNIX else self._tls
             server = Server(
-                reactor, sock, self._new_client, connections_max=self._connections, tls=tls, rejection=REJECTION
+                reactor,
+                sock,
+                partial(self._new_client, self._clients_by_listener.setdefault(sock, set())),
+                connections_max=self._connections,
+                tls=tls,
+                rejection=REJECTION,
             )
             self._servers.append(server)
         self.executor.start()
@@ -75,11 +83,14 @@ class TaskServer:
         for server in self._servers:
             server.close()
 
-    def _new_client(self) -> ClientConnection:
+    def _new_client(self, siblings: set[ClientConnection]) -> ClientConnection:
+        self.logins.total = self.logins.used + self._connections - len(siblings)
         client = ClientConnection(self)
         self.clients.add(client)
+        siblings.add(client)
         return client
 
     def on_disconnect(self, client: ClientConnection) -> None:
-        self.clients.discard(client)
+        for clients in (self.clients, *self._clients_by_listener.values()):
+            clients.discard(client)
         self.executor.on_disconnect(client)

@@ -1,0 +1,89 @@
+"""An address without credentials can neither exhaust the memory of KV or the broker, nor keep other clients out."""
+
+import contextlib
+import json
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from fastcore_services.tasks.data.protocol import password_hash
+from tests.support.abuse import Abuser, peak_megabytes, shipped_megabytes
+from tests.support.http1 import Wire, get
+from tests.support.kv.cluster import single_node_cluster
+from tests.support.limited_service import LimitedService, file_limit
+from tests.support.ports import free_ports
+from tests.support.waiting import SECONDS
+
+SECRET = "0123456789abcdef" * 2
+ATTACKS = {
+    "silence": b"",
+    "unfinished command": b"*10\r\n" + b"$16384\r\n%s\r\n" % bytes(16384) * 9,
+    "unfinished line": b"x" * 60_000,
+    "unread errors": b"ab\n" * 20_000,
+    "wrong password": b'HELLO {"v":2,"pwdhash":"00"}\r\n',
+    "unfinished head": b"GET / HTTP/1.1\r\n" + b"Cookie: %s\r\n" % (b"c" * 7000) * 9,
+    "unfinished body": get("/livez", "Content-Length: 1000000", method="POST") + bytes(100_000),
+    "unread responses": get("/", "Host: 127.0.0.1") * 20,
+}
+
+
+@contextlib.contextmanager
+def serving(name: str, directory: Path, files: int, more: str = "") -> Iterator[LimitedService]:
+    """Run a service, and check afterwards that its worker has survived within the shipped memory limit."""
+    settings = f"data: {directory}/data\npassword: {SECRET}\ncontrol_token: {SECRET}\n{more}"
+    service = LimitedService(name, directory, settings, file_limit(files, files))
+    try:
+        workers = service.workers()
+        yield service
+        assert service.workers() == workers and peak_megabytes(service) < shipped_megabytes(name)
+    finally:
+        service.stop()
+
+
+def assert_serves_others(name: str, service: LimitedService) -> None:
+    if name == "kv":
+        with redis.Redis("127.0.0.1", service.port, password=SECRET, retry=None) as client:
+            assert client.set("a", 1)
+    else:
+        with Wire(socket.create_connection(("127.0.0.1", service.port), SECONDS)) as wire:
+            greeting = json.loads(wire.read_until(b"\r\n").removeprefix(b"+HI "))
+            wire.send(
+                b'HELLO {"v":2,"pwdhash":"%s"}\r\n' % password_hash(SECRET, greeting["s"], greeting["i"]).encode()
+            )
+            assert wire.read(3) == b"+OK"
+    service.get("/livez")
+
+
+@pytest.mark.parametrize("name", ["kv", "tasks"])
+def test_one_address_cannot_take_all_connections(tmp_path: Path, name: str) -> None:
+    with serving(name, tmp_path, 256) as service, Abuser() as abuser:
+        abuser.flood(service.port, 256)
+        assert_serves_others(name, service)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("attack", ATTACKS)
+@pytest.mark.parametrize("name", ["kv", "tasks"])
+def test_flood_stays_within_the_shipped_memory_limit(tmp_path: Path, name: str, attack: str) -> None:
+    with serving(name, tmp_path, 16_384) as service, Abuser() as abuser:
+        port, count = (service.control, 550) if b"HTTP" in ATTACKS[attack] else (service.port, 1100)
+        for _ in range(10):
+            abuser.flood(port, count, ATTACKS[attack])
+            assert_serves_others(name, service)
+
+
+@pytest.mark.parametrize("count", [200, pytest.param(10_000, marks=pytest.mark.full)])
+def test_flood_of_the_peer_port_does_not_end_the_handshake_of_another_address(tmp_path: Path, count: int) -> None:
+    [port] = free_ports(1)
+    cluster = single_node_cluster(tmp_path / "data", port) + f"peer_secret: {SECRET}"
+    with serving("kv", tmp_path, 1024, cluster) as service, Abuser() as abuser:
+        abuser.flood(port, count, ATTACKS["unfinished line"])
+        with socket.create_connection(("127.0.0.1", port), SECONDS) as peer:
+            assert abuser.flood(port, 200)[100].recv(1) == b""
+            peer.setblocking(False)
+            with pytest.raises(BlockingIOError):
+                peer.recv(1)
+        assert_serves_others("kv", service)
