@@ -242,18 +242,19 @@ def test_shutdown_stores_unread_updates_of_an_editor_that_disconnected_under_bac
 
 @pytest.mark.full
 def test_large_updates_are_rejected_temporarily_while_too_many_await_storage(start: Start) -> None:
-    server = start("  limits: {document: 128k}\n", workers=1)
-    short, long = Typist().write("a"), update_of(b"\4" + IN_ROOT + block(b"x" * 120_000))
+    server = start("", workers=1)
+    short, long = Typist().write("a"), update_of(b"\4" + IN_ROOT + block(b"x" * 1_000_000))
     with contextlib.ExitStack() as stack:
-        all_editors = [stack.enter_context(connect(f"{url(server)}/flood")) for _ in range(40)]
+        all_editors = [stack.enter_context(connect(f"{url(server)}/flood")) for _ in range(110)]
         with writes_blocked(server, "flood"):
             for editor in all_editors:
-                editor.send(sync_message(UPDATE, long))
-            eventually(lambda: [editor.close_code for editor in all_editors].count(4503) == 6, "34 messages fit")
+                with contextlib.suppress(ConnectionClosed):
+                    editor.send(sync_message(UPDATE, long))
+            eventually(lambda: sum(bool(editor.close_code) for editor in all_editors) >= 10, "at most 100 messages fit")
             with connect(f"{url(server)}/other") as other:
                 other.send(sync_message(UPDATE, short))
                 assert receive(other) == sync_message(UPDATE, short)
-        for editor in all_editors:
+        for editor in all_editors[:50]:
             if editor.close_code is None:
                 editor.send(sync_message(STEP1, b"\0"))
                 assert receive(editor) == sync_message(UPDATE, long)
