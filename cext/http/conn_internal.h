@@ -23,6 +23,13 @@ static inline void drop_input(fc_http_conn *c)
     c->pos = 0;
 }
 
+static inline void set_body_charge(fc_http_req *req, uint32_t bytes)
+{
+    fc_budget *memory = fc_bufpool_budget(req->server->loop->bufs);
+    fc_budget_release(memory, fc_http_account(req), req->body_charge);
+    fc_budget_charge(memory, fc_http_account(req), req->body_charge = bytes);
+}
+
 /* Start serving a connected socket. Takes ownership of `fd` on success. */
 int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, const fc_http_listener_settings *listener);
 /* Start TLS if the listener uses it, and wait for the first request. */

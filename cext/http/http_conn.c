@@ -164,6 +164,8 @@ void fc_http_conn_req_free(fc_http_conn *c)
 {
     fc_http_req *req = c->req;
     c->req = NULL;
+    if (req->body_charge)
+        set_body_charge(req, 0);
     fc_buf_clear(&req->head_buf);
     fc_buf_unref(req->mem);
 }

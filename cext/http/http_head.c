@@ -3,6 +3,9 @@
 
 #include "conn_internal.h"
 
+/* What an application server holds outside the buffer pool for a waiting request, apart from the start of its body. */
+#define WAITING_BYTES (24u << 10)
+
 static const char OVER_SHARE[] = "this client's requests in progress have used up its share of the server's memory";
 
 /* Select the account of the request's client, and return whether its share allows another request. */
@@ -60,6 +63,9 @@ static void begin_request(fc_http_conn *c, int head_len)
         server->ops->refuse(req, 503, OVER_SHARE);
         return;
     }
+    if (!req->body_done && !server->proxies)
+        set_body_charge(req, WAITING_BYTES +
+                                 (req->body_left && req->body_left < FC_BUF_LARGE ? req->body_left : FC_BUF_LARGE));
     server->ops->request(req);
     if (c->req == req && req->body_done && !req->ended)
         server->ops->body_end(req, NULL, NULL);

@@ -56,13 +56,15 @@ cdef class Reactor:
 
     Args:
         buffer_bytes: Maximum total size of the reactor's I/O buffers.
+        client_bytes: Memory for HTTP clients, of which one address gets a share. 0 selects `buffer_bytes`.
         budget: Seconds to process events before yielding to the host loop.
     """
 
-    def __cinit__(self, *, size_t buffer_bytes=1 << 30, double budget=0.002):
+    def __cinit__(self, *, size_t buffer_bytes=1 << 30, size_t client_bytes=0, double budget=0.002):
         self.loop = fc_loop_new(buffer_bytes)
         if self.loop is NULL:
             raise OSError(errno, f"cannot create the event loop: {os.strerror(errno)}")
+        fc_bufpool_budget(self.loop.bufs).total = client_bytes or buffer_bytes
         self.budget_ns = <uint64_t>(budget * 1e9)
         self.pid = os.getpid()
 

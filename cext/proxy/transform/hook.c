@@ -34,9 +34,8 @@ static fc_hook_call *create_call(fc_exchange *ex, bool response, void (*on_compl
     const fc_route_hooks *hooks = ex->route->hooks;
     fc_addr client = exchange_client(ex->req);
     uint32_t body_max = response ? hooks->response_body_max : hooks->request_body_max;
-    fc_hook_call *call =
-        fc_hook_new(proxy_of(ex->req)->hooks, ex, on_complete, response ? hooks->response : hooks->request, body_max,
-                    fc_account_of(&proxy_of(ex->req)->hash_key, client));
+    fc_hook_call *call = fc_hook_new(proxy_of(ex->req)->hooks, ex, on_complete,
+                                     response ? hooks->response : hooks->request, body_max, fc_http_account(ex->req));
     if (!call)
         return NULL;
     call->response = response;

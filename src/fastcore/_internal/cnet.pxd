@@ -13,6 +13,7 @@ cdef extern from "fc/base/buf.h" nogil:
         char *data
 
     size_t FC_BUF_SMALL, FC_BUF_MEDIUM, FC_BUF_LARGE
+    ctypedef bint cbool "bool"
     ctypedef struct fc_budget:
         uint64_t total, used
     fc_budget *fc_bufpool_budget(fc_bufpool *pool)
@@ -190,6 +191,7 @@ cdef extern from "fc/net/http_server.h" nogil:
         char proxy_protocol_error[128]
         int accept_errno
         void (*drained)(fc_http_server *server) noexcept
+        cbool (*trusts)(fc_http_server *server, const fc_addr *peer) noexcept
         void (*stalled)(fc_http_server *server, const fc_addr *peer) noexcept
         void (*closed)(fc_http_conn *c) noexcept
 

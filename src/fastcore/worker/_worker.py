@@ -56,6 +56,7 @@ SUCCESSOR_POLL = 0.02
 CLEANUP_SECONDS = 1.0
 # Open files to allow for each of `worker_connections`. A WebSocket over TLS uses four, and the application needs more.
 FILES_PER_CONNECTION = 8
+SERVICE_CLIENT_BYTES = 128 << 20  # An ordinary application gets more, because its clients share a proxy's address.
 
 
 class Service(Protocol):
@@ -270,7 +271,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self._announce_start()
             super().run()
             return
-        self.reactor = Reactor()
+        self.reactor = Reactor(client_bytes=0 if self.service is None else SERVICE_CLIENT_BYTES)
         self.reactor.start()
         _isolate_from_forks(self.reactor)
         listeners: list[socket.socket] = list(self.sockets)

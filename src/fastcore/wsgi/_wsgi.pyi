@@ -66,6 +66,7 @@ class WSGIServer:
 
     stream_paths: frozenset[str] | None
     idle_max: int
+    is_proxy: Callable[[str], bool] | None
     def __init__(
         self,
         reactor: Reactor,

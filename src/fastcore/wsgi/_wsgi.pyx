@@ -107,6 +107,8 @@ cdef class WSGIServer:
         already_handled: A value that the application returns if it has responded through `gunicorn.socket`.
 
     Attributes:
+        is_proxy: If set before `listen`, a public address gets only a share of the connections, unless this function
+            returns true for it.
         stream_paths: Paths whose requests get environ["fastcore.take_connection"] even without an Upgrade header, so
             that the application can stream the response from its own event handlers. None by default.
         requests: Number of requests passed to the application.
@@ -121,6 +123,7 @@ cdef class WSGIServer:
     cdef readonly set greenlets
     cdef public frozenset stream_paths
     cdef public uint32_t idle_max
+    cdef public object is_proxy
     cdef uint64_t max_requests
     cdef object limit_reached, observer, already_handled, error_log, trusted, drained_callback
     cdef dict base
@@ -244,6 +247,8 @@ cdef class WSGIServer:
         l.http.admin = admin
         l.http.borrows = admin and borrow
         l.http.stalled = on_stalled
+        if self.is_proxy is not None:
+            l.http.trusts = trusts
         l.http.closed = on_closed
         l.settings.securer = &tls.slot.securer if tls is not None else NULL
         if parse_proxy_header is not None:
@@ -451,6 +456,10 @@ cdef void on_stalled(fc_http_server *http, const fc_addr *peer) noexcept with gi
                                  server.settings.write_timeout_ms / 1000.0)
     except BaseException:
         server.hub.handle_error(server, *sys.exc_info())
+
+
+cdef cbool trusts(fc_http_server *http, const fc_addr *peer) noexcept with gil:
+    return not peer.is_ip or (<Listener>http.app).server.is_proxy(ip_text(peer))
 
 
 cdef fc_http_ops OPS

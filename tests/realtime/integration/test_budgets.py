@@ -50,7 +50,6 @@ ATTACKS: dict[str, Callable[[], tuple[int, list[bytes]]]] = {
     "unfinished heads": lambda: (14_000, [UPGRADE + b"Cookie: %s\r\n" % (b"c" * 7000) * 9]),
     "unfinished bodies": lambda: (14_000, [get("/emulation", "Content-Length: 65000", method="POST") + bytes(64_000)]),
 }
-IN_HTTP_SERVER = pytest.mark.xfail(reason="the WSGI server has no budget for unfinished requests", strict=True)
 
 
 @pytest.fixture
@@ -131,10 +130,7 @@ def test_one_client_cannot_take_all_connections_but_the_users_of_one_address_can
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(
-    "attack",
-    [pytest.param(name, marks=IN_HTTP_SERVER if name.endswith(("heads", "bodies")) else ()) for name in ATTACKS],
-)
+@pytest.mark.parametrize("attack", ATTACKS)
 def test_flood_stays_within_the_shipped_memory_limit(start: Start, attack: str) -> None:
     count, parts = ATTACKS[attack]()
     with socket.create_server(("127.0.0.1", 0)) as backend, Abuser() as abuser:

@@ -5,6 +5,7 @@ import socket
 import sqlite3
 import sys
 import time
+from ipaddress import ip_address
 
 import gevent
 import gevent.event
@@ -133,6 +134,7 @@ class RealtimeService:
         self._tracer = ApiTracer(settings, worker.region, worker.metrics)
         self._server = wsgi_server(worker, reactor, DataPlaneApp(self.node, upgrade_handler, self._tracer, self.rooms))
         self._server.stream_paths = STREAM_PATHS
+        self._server.is_proxy = lambda peer: any(ip_address(peer) in each for each in settings.trusted_proxies)
         # Every stream client can keep a second connection for `/emulation`, which `limits.connections` does not count.
         self._server.idle_max = max(1, descriptor_share() // 2)
         assigned = assign_addresses(listeners, settings.addresses())
