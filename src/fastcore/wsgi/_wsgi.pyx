@@ -439,6 +439,7 @@ cdef void on_failed(fc_http_req *req, fc_http_failure cause) noexcept with gil:
         if status and not r.head_sent and not req.ended:
             r.error_status = status
             refuse(r.server, req, status, r.failure)
+            r.detach()  # Ending the response releases `req`.
             fc_http_end(req, False)
     except BaseException:
         r.server.hub.handle_error(r, *sys.exc_info())
