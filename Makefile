@@ -9,6 +9,7 @@ TEST_WORKERS ?= $(shell echo $$(($(JOBS) < 8 ? 2 * $(JOBS) : 16)))
 # Unit tests do not wait, so more workers than CPUs would only repeat the collection.
 UNIT_TEST_WORKERS = $(shell echo $$((($(TEST_WORKERS) + 1) / 2)))
 FUZZ_SECONDS ?= 60
+FUZZ_TARGETS ?= gateway wsgi realtime broker kv
 # Build only these modules and the ones they import: make build MODULES=cache,limiter
 MODULES ?=
 # The exact versions of all Python packages. `make CONSTRAINTS=` takes the newest that pyproject.toml allows instead.
@@ -40,11 +41,11 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --o
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full test-jitter chaos lint format docs check-c asan tsan refs fuzz bench flame annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-jitter chaos lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-10s %s\n", $$1, $$2 }'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-12s %s\n", $$1, $$2 }'
 
 # pip installs the run-time packages while the extensions compile.
 build: $(VENV)/.installed-build ## create .venv with the run-time packages and compile the extensions in place
@@ -114,11 +115,26 @@ check-c: ## run all C tests with gcc and clang (-Werror), and verify that the si
 	FASTCORE_SHORT=1 $(CEXT) check VARIANT=clang
 	$(CEXT) check VARIANT=unsafe
 
+# One build serves the sanitized tests, the server fuzzers and their coverage report.
+asan-build: dev build/asan/counters.o
+	FASTCORE_SANITIZE=address,undefined COVERAGE_FLAGS="--coverage -fsanitize-coverage=trace-pc" \
+	LDFLAGS="--coverage build/asan/counters.o" $(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
+	cp tests/support/sanitizers/startup.pth "$$($(PY) -c 'import site; print(site.getsitepackages()[0])')/sanitizers.pth"
+
+# setup.py does not know that the modules depend on this object, so they are removed to have them linked again.
+build/asan/counters.o: tests/support/fuzz/counters.c
+	rm -rf build/asan/lib && mkdir -p $(@D)
+	gcc -O2 -fPIC -fvisibility=hidden -I"$$($(PY) -c 'import sysconfig; print(sysconfig.get_path("include"))')" -c $< -o $@
+
 # A sanitizer writes its report to descriptor 2 and aborts the worker, so pytest must not capture that descriptor.
-asan: dev ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
+asan: asan-build ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
 	$(CEXT) check VARIANT=asan
-	FASTCORE_SANITIZE=address,undefined $(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
 	$(ASAN) $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) --capture=sys --max-worker-restart=0 $(IN_PROCESS_TESTS)
+
+test-asan: asan-build ## integration tests with every server under the sanitizers (SERVICE=kv or TESTS=path selects some)
+	@tools/system-packages test
+	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) -p tests.support.sanitizers.plugin --timeout 600 \
+	    $(or $(TESTS),tests/$(or $(SERVICE),*)/integration)
 
 tsan: ## threaded C tests under the thread sanitizer
 	@tools/system-packages build
@@ -131,6 +147,17 @@ refs: dev ## check for reference leaks under python3-dbg (LEAKS="http shm" selec
 fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new inputs are saved in build/fuzz
 	@tools/system-packages fuzz
 	$(CEXT) -j$(JOBS) fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
+
+fuzz-servers: asan-build build/asan/libfuzzer.so ## fuzz each server in FUZZ_TARGETS from its sockets, for FUZZ_SECONDS of CPU time
+	for target in $(FUZZ_TARGETS); do $(PY) -m tests.support.fuzz $$target --seconds $(FUZZ_SECONDS) || exit; done
+
+fuzz-cover: asan-build ## the lines of cext that the server fuzzers reach, by directory and file
+	$(PY) -m tests.support.fuzz $(FUZZ_TARGETS) --cover
+
+build/asan/libfuzzer.so:
+	@tools/system-packages fuzz
+	gcc -shared -o $@ -u LLVMFuzzerRunDriver "$$(find "$$(clang -print-runtime-dir)" -name libclang_rt.fuzzer_no_main.a \
+	    -o -name "libclang_rt.fuzzer_no_main-$$(uname -m).a")" -l:libstdc++.so.6 -lm
 
 bench: dev $(VENV)/.installed-bench ## run the benchmarks and write build/benchmarks/index.html (BENCH="cache kv" selects some)
 	@tools/system-packages bench

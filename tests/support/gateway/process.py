@@ -1,7 +1,4 @@
-"""A real gateway process with its log, its control plane and connections to its data plane.
-
-FASTCORE_TEST_ASAN=1 runs the gateway with the sanitized build that `make asan` leaves in build/asan/lib.
-"""
+"""A real gateway process with its log, its control plane and connections to its data plane."""
 
 import collections
 import contextlib
@@ -12,7 +9,6 @@ import re
 import secrets
 import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -21,10 +17,8 @@ from typing import Any
 from tests.support.http1 import Message, Wire
 from tests.support.logged_process import LoggedProcess
 from tests.support.ports import free_ports
-from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS, eventually
 
-ASAN = os.environ.get("FASTCORE_TEST_ASAN") == "1"
 HOOKS_DIRECTORY = Path(__file__).parent
 """The value of `hooks.directory` under which a gateway finds the module hook_functions."""
 
@@ -33,20 +27,6 @@ def _environment() -> dict[str, str]:
     environ = {name: value for name, value in os.environ.items() if not name.startswith("FASTCORE_")}
     environ["FASTCORE_LOG_FORMAT"] = "console"
     environ["PYTHONUNBUFFERED"] = "1"
-    if ASAN:
-        libraries = [
-            subprocess.run(
-                ["gcc", f"-print-file-name={name}"], capture_output=True, text=True, check=True
-            ).stdout.strip()
-            for name in ("libasan.so", "libstdc++.so")
-        ]
-        environ |= {
-            "LD_PRELOAD": " ".join(libraries),
-            "PYTHONMALLOC": "malloc",
-            "ASAN_OPTIONS": "detect_leaks=0:abort_on_error=1",
-            "UBSAN_OPTIONS": "print_stacktrace=1",
-            "PYTHONPATH": f"{ROOT / 'build/asan/lib'}:{ROOT}",
-        }
     return environ
 
 

@@ -12,8 +12,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.process import ASAN, Gateway
+from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, get
+from tests.support.sanitizers.environment import ASAN
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway.process import ASAN, Gateway
+from tests.support.gateway.process import Gateway
 from tests.support.http1 import build_response, get
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
+from tests.support.sanitizers.environment import ASAN
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 

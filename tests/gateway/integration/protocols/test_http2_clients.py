@@ -28,9 +28,10 @@ from tests.support.gateway.http2_frames import (
     Client,
     request,
 )
-from tests.support.gateway.process import ASAN, Gateway
+from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.processes import stopped_children
+from tests.support.sanitizers.environment import ASAN
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 

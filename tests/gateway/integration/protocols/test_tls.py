@@ -17,9 +17,10 @@ import trustme
 
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import PREFACE, Client, request
-from tests.support.gateway.process import ASAN, Gateway
+from tests.support.gateway.process import Gateway
 from tests.support.http1 import EndOfStreamError, Wire, get
 from tests.support.ports import free_ports
+from tests.support.sanitizers.environment import ASAN
 from tests.support.upstream import Handler, RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 

@@ -15,10 +15,11 @@ from typing import Any
 import pytest
 
 from tests.support.gateway.http2_frames import HEADERS, INITIAL_WINDOW_SIZE, Client, request
-from tests.support.gateway.process import ASAN, Gateway
+from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.logged_process import LoggedProcess
 from tests.support.processes import ROOT
+from tests.support.sanitizers.environment import ASAN
 from tests.support.small_disk import SmallDisk
 from tests.support.waiting import SECONDS, eventually
 

@@ -1,0 +1,48 @@
+"""Runs child processes on the build of `make asan-build`, and collects the reports of ASan and UBSan."""
+
+import os
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+from tests.support.processes import ROOT
+
+BUILD = ROOT / "build/asan"
+ASAN = "tests.support.sanitizers.plugin" in sys.modules
+"""Whether the tests run under `make test-asan`, where the memory usage of a server means little."""
+
+
+def sanitized_environment(reports: Path) -> dict[str, str]:
+    """Return the variables that sanitize every Python descendant, and send its reports to the directory `reports`."""
+    assert Path(sysconfig.get_path("purelib"), "sanitizers.pth").exists() and BUILD.exists(), (
+        "the sanitized build is missing; run `make asan-build`"
+    )
+    runtime = [
+        subprocess.check_output(["gcc", f"-print-file-name={name}"], text=True).strip()
+        for name in ("libasan.so", "libstdc++.so")
+    ]
+    prefix = reports / "sanitizer"
+    return {
+        "SANITIZER_STARTUP": str(Path(__file__).with_name("startup.py")),
+        "SANITIZER_RUNTIME": " ".join(runtime),
+        "SANITIZER_MODULES": str(BUILD / "lib"),
+        "SANITIZER_REPORTS": str(prefix),
+        # Leak detection is off because CPython frees little at exit.
+        "ASAN_OPTIONS": f"log_path={prefix}:detect_leaks=0:quarantine_size_mb=32:malloc_context_size=8",
+        "UBSAN_OPTIONS": f"log_path={prefix}:print_stacktrace=1",
+        "GCOV_PREFIX": os.devnull,
+        "GCOV_ERROR_FILE": os.devnull,
+    }
+
+
+def take_reports(reports: Path) -> str:
+    """Return and remove the errors that the sanitizers have written to the directory `reports`."""
+    errors = ""
+    for file in reports.glob("sanitizer.*"):
+        text = file.read_text(errors="replace")
+        # ASan also prints a harmless warning when a Lua script switches stacks.
+        if "Sanitizer" in text or "runtime error" in text:
+            errors += text
+            file.unlink()
+    return errors

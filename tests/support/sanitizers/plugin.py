@@ -1,0 +1,31 @@
+"""The pytest plugin of `make test-asan`: it sanitizes the processes that tests start, and fails on any report."""
+
+import os
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.sanitizers.environment import sanitized_environment, take_reports
+
+
+def fail_on_reports(reports: Path) -> None:
+    if errors := take_reports(reports):
+        pytest.fail(errors, pytrace=False)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def sanitizer_reports() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory() as name:
+        reports = Path(name)
+        reports.chmod(0o1777)  # Some servers run as another user.
+        os.environ.update(sanitized_environment(reports))
+        yield reports
+        fail_on_reports(reports)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_sanitizer_report(sanitizer_reports: Path) -> Iterator[None]:
+    yield
+    fail_on_reports(sanitizer_reports)
