@@ -56,6 +56,13 @@ class Pki:
         return context
 
 
+def client_hello(context: ssl.SSLContext) -> bytes:
+    output = ssl.MemoryBIO()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), output, server_hostname="localhost").do_handshake()
+    return output.read()
+
+
 class FragmentingRelay:
     """Forwards connections from `port` to the port `to`.
 

@@ -19,6 +19,11 @@ def children(pid: int) -> set[int]:
     return found
 
 
+def descendants(pid: int) -> set[int]:
+    """Return `pid` and the process IDs of all its descendants."""
+    return {pid}.union(*map(descendants, children(pid)))
+
+
 def command_line(pid: int) -> str:
     """Return the command line of `pid`, or an empty string if it has exited."""
     try:

@@ -1,0 +1,250 @@
+"""The gateway with the features of gateway.yaml, between hostile clients and hostile upstreams."""
+
+import base64
+import gzip
+import hashlib
+import string
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import bcrypt
+
+from tests.support.fragmenting import Pki, client_hello
+from tests.support.fuzz.conversation import FIN, HOLD, RAW, REPEAT, RESET, SPLIT, STALL, Endpoint, connect, steps
+from tests.support.fuzz.encodings import (
+    CHUNKED,
+    CHUNKS,
+    PROXY_HEADERS,
+    UPGRADE,
+    encode_http1,
+    encode_http2,
+    frame,
+    message,
+    request,
+    response,
+    sign_tokens,
+)
+from tests.support.fuzz.target import Seed, Target
+from tests.support.gateway import http2_frames as h2
+from tests.support.gateway.process import HOOKS_DIRECTORY
+from tests.support.ports import free_ports
+
+SETTINGS_FRAME = h2.Client.bytes_of(h2.SETTINGS, 0, 0)
+TEXT, JSON, GRPC = "Content-Type: text/plain", "Content-Type: application/json", "content-type: application/grpc"
+DATE = "Sun, 06 Nov 1994 08:49:37 GMT"
+GZIPPED = gzip.compress(b"inflated", mtime=0).decode("latin-1")
+OK = response(TEXT)
+
+
+def exchange(sent: str, answer: str = OK, client: str = "c") -> bytes:
+    return steps(client, sent) + steps("u", answer)
+
+
+def headers(*fields: str, ends: bool = False, stream: int = 1) -> str:
+    return frame(h2.HEADERS, "\n".join(fields), h2.END_HEADERS | ends, stream)
+
+
+def request2(path: str, *fields: str, method: str = "GET", stream: int = 1) -> str:
+    pseudo = f":method: {method}", ":scheme: http", ":authority: localhost", f":path: {path}"
+    return headers(*pseudo, *fields, ends=method == "GET", stream=stream)
+
+
+class Gateway(Target):
+    identifier = rb'(?i)etag: ("[^"]*")'
+
+    def start(self) -> None:
+        self._pki = pki = Pki(self.directory)
+        (self.directory / "site/sub").mkdir(parents=True)
+        for name, text in {
+            "index.html": "index",
+            "a.txt": "text " * 40_000,
+            "a.txt.gz": GZIPPED,
+            "sub/index.html": "",
+        }.items():
+            (self.directory / "site" / name).write_text(text, "latin-1")
+        plain, proxied, secure, closed = free_ports(4)
+        (http1, accept_http1), (side, accept_side) = self.listen(), self.listen()
+        http2, accept_http2 = self.listen(SETTINGS_FRAME)
+        settings = string.Template(Path(__file__).with_suffix(".yaml").read_text()).substitute(
+            plain=plain, proxied=proxied, secure=secure, closed=closed, http1=http1, http2=http2, side=side,
+            pem=pki.pem, ca=pki.ca_file, hooks=HOOKS_DIRECTORY, key_hash=hashlib.sha256(b"key").hexdigest(),
+            password_hash=bcrypt.hashpw(b"password", bcrypt.gensalt(4)).decode(),
+        )  # fmt: skip
+        self.launch_service("gateway", settings)
+        self.endpoints = {
+            "c": Endpoint(partial(connect, plain), lambda payload: encode_http1(sign_tokens(payload))),
+            "h": Endpoint(partial(connect, plain, first=h2.PREFACE + SETTINGS_FRAME), encode_http2),
+            "t": Endpoint(partial(connect, secure, pki.client()), encode_http1),
+            "s": Endpoint(partial(connect, secure, pki.client("h2"), h2.PREFACE + SETTINGS_FRAME), encode_http2),
+            "r": Endpoint(partial(connect, secure)),
+            "p": Endpoint(partial(connect, proxied), encode_http1),
+            "u": Endpoint(accept_http1, encode_http1),
+            "v": Endpoint(accept_http2, encode_http2),
+            "x": Endpoint(accept_side, encode_http1),
+        }
+
+    def seeds(self) -> Iterator[Seed]:
+        for group in (self._http1, self._http2, self._upstreams, self._transforms, self._stored, self._policies):
+            yield from group()
+
+    def _http1(self) -> Iterator[Seed]:
+        tracing = f"traceparent: 00-{'1' * 32}-{'2' * 16}-01", "tracestate: a=b", "X-Request-Id: 1", "User-Agent: \xe9"
+        forwarding = (
+            "X-Forwarded-For: 192.0.2.1, ::1",
+            'Forwarded: for="[::1]:1";proto=https',
+            "X-Forwarded-Proto: https",
+        )
+        for client in "ct":
+            yield exchange(request("/a/../%62?c", *tracing, *forwarding), client=client) * 2, b"hello"
+            yield steps(client, request("/", CHUNKED, "Expect: 100-continue"), CHUNKS) + steps("u", OK), b"hello"
+            tunnel = exchange(request("/", *UPGRADE), response(*UPGRADE[:2], status=101, body=None), client)
+            yield tunnel + exchange("ping", "pong", client) + steps(client, action=FIN), b"pong"
+        chunked = response("Link: </a>", status=103, body=None) + response(CHUNKED, body=None) + CHUNKS
+        yield steps("c", request("/", "TE: trailers"), action=SPLIT) + steps("u", chunked, action=SPLIT), b"X-Sum"
+        yield (
+            exchange(message("GET http://localhost/ HTTP/1.0"), response(body=None)) + steps("u", "end", action=FIN),
+            b"\nend",
+        )
+        yield (
+            exchange(request("/", method="HEAD") + request("/static/"), response("Content-Length: 5", body=None)),
+            b"index",
+        )
+        large = "Content-Length: 400000"
+        yield (
+            steps("c", request("/", large, method="PUT")) + steps("c", "$FILL", action=REPEAT) + steps("u", "", OK),
+            b"hello",
+        )
+        download = steps("u", response(large, body=None)) + steps("u", "$FILL", action=REPEAT)
+        yield steps("c", request("/"), action=STALL) + download + steps("c"), b"xxxx"
+        yield steps("r", client_hello(self._pki.client("h2")), action=SPLIT), b"\x16\3\3"
+        for header in PROXY_HEADERS:
+            yield steps("p", header) + exchange(request("/"), client="p"), b"hello"
+
+    def _http2(self) -> Iterator[Seed]:
+        data, trailers = frame(h2.DATA, "\0\0\0\0\2hi"), headers("grpc-status: 0", "grpc-message: m", ends=True)
+        answer = headers(":status: 200", GRPC), frame(h2.DATA, "\0\0\0\0\5hello"), trailers
+        call = (
+            request2("/grpc/Call", GRPC, "te: trailers", "grpc-timeout: 99S", method="POST"),
+            data,
+            frame(h2.DATA, flags=1),
+        )
+        # The first call is on stream 3, after the gateway has probed whether the target speaks gRPC.
+        yield steps("h", *call) + steps("v", *answer, *(each[:2] + "\3" + each[3:] for each in answer)), b"hello"
+        for client in "hs":
+            yield exchange(request2("/", "cookie: a=1", "cookie: b=2"), client=client), b"hello"
+            yield steps(client, *call) + steps("v", *answer), b"hello"
+        yield steps("h", *call) + steps("v", headers(":status: 200", GRPC, "grpc-status: 14", ends=True)), b"PRI"
+        yield steps("h", request2("/", "content-length: 7", method="PUT"), data, trailers) + steps("u", OK), b"hello"
+        yield steps("c", request("/http2", CHUNKED) + CHUNKS) + steps("v", headers(":status: 103"), *answer), b"hello"
+        for refusal in (frame(h2.GOAWAY, "\0" * 8, stream=0), frame(h2.RST_STREAM, "\0\0\0\7")):
+            yield steps("c", request("/http2")) + steps("v", frame(h2.PING, "12345678", stream=0), refusal), b"12345678"
+        streams = (
+            request2("/static/a.txt", "accept-encoding: br"),
+            request2("/static/a.txt", stream=3),
+            request2("/cache", stream=5),
+        )
+        control = (
+            frame(h2.WINDOW_UPDATE, "\0\1\0\0", stream=3),
+            frame(h2.PRIORITY, "\0\0\0\3\1"),
+            frame(h2.RST_STREAM, "\0\0\0\10"),
+        )
+        yield (
+            steps("h", frame(h2.SETTINGS, "\0\4\0\0\0\1", stream=0), *streams, action=HOLD) + steps("h", "", *control),
+            b"text ",
+        )
+        yield (
+            steps("h", b"\0\0\3\1\1\0\0\0\1\x82\x86\x84\0\0\x0a\x09\4\0\0\0\1\x41\x08b.a.test", action=RAW),
+            b"matched",
+        )
+
+    def _upstreams(self) -> Iterator[Seed]:
+        yield (
+            exchange(request("/retry", body="a"), response("Connection: close", status=503, body="")) + steps("U", OK),
+            b"hello",
+        )
+        yield steps("c", request("/retry")) + steps("u", action=RESET) + steps("u", OK), b"hello"
+        yield exchange(request("/mirror", body="a")) + steps("x", OK), b"hello"
+        yield steps("c", request("/queue")) + steps("C", request("/queue/2")) + steps("x", OK, OK), b"/queue/2"
+        yield steps("c", request("/tls")) + steps("x", "\x15\3\3\0\2\2\x28"), b"\x16\3"
+        for path in ("/split", "/fragile"):
+            yield exchange(request(path, "Cookie: a=b; session=1")), b"hello"
+
+    def _transforms(self) -> Iterator[Seed]:
+        for coding in ("gzip", "br"):
+            accept = request("/compress", f"Accept-Encoding: {coding};q=0.9, *;q=0")
+            yield exchange(accept, response(TEXT, CHUNKED, 'ETag: "a"', body=None) + CHUNKS), f": {coding}\r".encode()
+        for coding, body in (("gzip", GZIPPED), ("br", "\x8b\3\x80inflated\3")):
+            encoded = f"Content-Encoding: {coding}"
+            yield exchange(request("/compress", encoded, body=body), response(TEXT, encoded, body=body)), b"\ninflated"
+        origin, asks = (
+            "Origin: https://b.a.test",
+            ("Access-Control-Request-Method: GET", "Access-Control-Request-Headers: x-a"),
+        )
+        yield steps("c", request("/cors", origin, *asks, method="OPTIONS")) + exchange(request("/cors", origin)), b"X-A"
+        moved = response("Location: http://localhost/edited/a", "Refresh: 1; url=/edited", "X-B: b", status=302)
+        yield exchange(request("/edit/1/a%20b?b=1&c=%41", "X-A: a", "X-B: b", "X-C: c"), moved), b"X-E: c"
+        document = '{"a":[{"b":-1.5e3,"x":null}],"c":"\\u00e9\\n","d":true}'
+        yield exchange(request("/json", JSON, body=document), response(JSON, body=document)), b"renamed"
+        yield exchange(request("/hook"), response("X-Teapot: 1")), b" 418 "
+        yield exchange(request("/hook/body", CHUNKED) + CHUNKS, response(body="secret")), b"******"
+        yield steps("c", request("/regex/12?a"), request("/match?q=ab", "X-A: aab")), b"matched"
+
+    def _stored(self) -> Iterator[Seed]:
+        validators = 'ETag: "a"', f"Last-Modified: {DATE}"
+        fresh = response(TEXT, "Cache-Control: public, max-age=9", "Vary: X-A", "Age: 1", "Cache-Tag: a", *validators)
+        for path, first in (("/cache/a", steps("u", fresh)), ("/static/a.txt", b"")):
+            conditions = (
+                "Range: bytes=1-2\r\nIf-Range: $ID",
+                "Range: bytes=-1,0-",
+                "Accept-Encoding: gzip",
+                f"If-Modified-Since: {DATE}",
+                "If-Match: *",
+                "If-None-Match: $ID",
+            )
+            yield (
+                steps("c", request(path)) + first + steps("c", *(request(path, each) for each in conditions)),
+                b" 206 ",
+            )
+        yield (
+            steps("c", request("/cache/b"))
+            + exchange(request("/cache/b"), fresh, "C")
+            + exchange(request("/cache/b", body="")),
+            b"hello",
+        )
+        for status, directive in (
+            (304, "must-revalidate"),
+            (500, "stale-if-error=9"),
+            (200, "stale-while-revalidate=9"),
+        ):
+            stale = response(f"Cache-Control: max-age=0, {directive}", f"Expires: {DATE}", *validators)
+            get = request(f"/cache/{status}")
+            yield exchange(get, stale) + exchange(get, response(*validators, status=status, body="")), b'atch: "a"'
+        yield steps("c", request("/cache/c", "Cache-Control: only-if-cached, max-stale=1, min-fresh=1")), b" 504 "
+        yield (
+            steps("c", request("/static/sub"), request("/static/.a"), request("/static/b", "Accept: text/html")),
+            b"index",
+        )
+
+    def _policies(self) -> Iterator[Seed]:
+        token = '<<{"iss":"i","aud":"a","sub":"user","exp":9999999999,"scope":"read"}>>'
+        basic = f"Authorization: Basic {base64.b64encode(b'user:password').decode()}"
+        for field in (f"Authorization: Bearer {token}", f"Cookie: a=b; token={token}", "X-Key: key", basic):
+            yield exchange(request("/auth", field)), b"hello"
+        yield exchange(request("/auth?a&key=key")), b"hello"
+        yield exchange(request("/auth"), client="t"), b"hello"
+        yield steps("c", request("/auth?token=eyJhbGciOiJIUzI1NiJ9.e30.AAAA")), b" 401 "
+        forward = steps("c", request("/forward", "Cookie: a=b", "Accept: text/html"))
+        yield forward + steps("x", response("X-User: user", "Set-Cookie: a=c", body="")) + steps("u", OK), b"hello"
+        yield forward + steps("x", response(status=401)), b"login.test"
+        active = response(JSON, body='{"active":true,"sub":"user","scope":"read","exp":9999999999}')
+        yield (
+            steps("c", request("/introspect", "Authorization: Bearer abc")) + steps("x", active) + steps("u", OK),
+            b"hello",
+        )
+        limited = request("/limit", "X-Key: a")
+        yield (
+            steps("c", limited) + exchange(limited, client="C") + steps("c", request("/limit", CHUNKED) + CHUNKS),
+            b" 429 ",
+        )
+        yield steps("c", request("/limit", "X-Forwarded-For: 192.0.2.1")), b" 403 "

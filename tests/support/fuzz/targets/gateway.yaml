@@ -1,0 +1,83 @@
+# The fuzzer plays the upstreams and the authentication server. Time limits are short where a failure would
+# otherwise affect the next input.
+workers: 1
+listen: ["127.0.0.1:$plain", {address: "127.0.0.1:$proxied", proxy_protocol: true}]
+tls:
+  listen: "127.0.0.1:$secure"
+  certificate: $pem
+  key: $pem
+  client_certificates: {ca_file: $ca, required: false}
+trusted_proxies: [127.0.0.0/8]
+forwarded: {forwarded: true}
+access_log: {path: /dev/null, subject: true}
+tracing: {export: "http://127.0.0.1:$closed/v1/traces", sample: 0.01}
+buffering: {directory: .}
+reload: {watch: false}
+cache: {memory: 8MB}
+hooks: {directory: $hooks}
+rate_limits:
+  rate: {rate: 2, period: 1h, by: [ip, route, "header:X-Key"], send_headers: always}
+  busy: {concurrent: 1, by: [route]}
+auth:
+  providers:
+    jwt:
+      jwt: {keys: [{alg: HS256, env: SECRET}], issuer: [i], audience: [a], cookie: token, query: token}
+      headers: {X-User: sub}
+    key: {api_keys: {header: X-Key, keys: [{subject: user, sha256: "$key_hash"}]}}
+    query: {api_keys: {query: key, keys: [{subject: user, sha256: "$key_hash"}]}}
+    basic: {basic: {users: {user: "$password_hash"}}}
+    certificate: {certificates: {subject: dns}}
+    forward: {forward_auth: {url: "http://127.0.0.1:$side/", response_headers: [X-User], login_url: "https://login.test/"}}
+    introspect:
+      introspection: {url: "http://127.0.0.1:$side/", allow_http: true, client_id: c, client_secret_env: SECRET}
+upstreams:
+  http1: {targets: ["127.0.0.1:$http1"]}
+  http2: {targets: ["127.0.0.1:$http2"], http2: true}
+  grpc: {targets: ["127.0.0.1:$http2"], http2: true, retries: {on: [reset, unavailable]}}
+  side: {targets: ["127.0.0.1:$side"], max_connections: 1, max_pending: 1}
+  tls: {targets: ["127.0.0.1:$side"], tls: {verify: false}}
+  retry:
+    targets: ["127.0.0.1:$http1", "0.0.0.0:$http1"]  # A retry needs another target. Both reach one loopback socket.
+    retries: {attempts: 2, on: [reset, 503], budget: {per_second: 1000}}
+  fragile:
+    targets: ["127.0.0.1:$http1", "127.0.0.1:$closed"]
+    balance: consistent_hash
+    hash_on: "cookie:session"
+    outlier: {ejection: 100ms, max_ejection: 100ms}
+    breaker: {open: 100ms}
+    adaptive: {}
+routes:
+  - {path: /, upstream: http1}
+  - {path: /http2, upstream: http2}
+  - {path: /grpc, upstream: grpc}
+  - {path: /tls, upstream: tls}
+  - {path: /queue, upstream: side}
+  - {path: /retry, upstream: retry, retry_any_method: true}
+  - {path: /fragile, upstream: fragile, ignore_client_abort: true}
+  - {path: /mirror, upstream: http1, mirror: {upstream: side}}
+  - {path: /split, split: {by: "cookie:session", shares: [{upstream: http1}, {upstream: retry}]}}
+  - {path: /cache, upstream: http1, compress: {min_bytes: 1}, cache: {stale_if_error: 1m, heuristic_max: 1s, max_ttl: 10s}}
+  - {path: /compress, upstream: http1, compress: {min_bytes: 1, decompress_requests: true}}
+  - {path: /cors, upstream: http1, security_headers: {}, cors: {origins: ["https://*.a.test"], credentials: true, expose: [X-A]}}
+  - {path: /limit, upstream: http1, rate_limits: [rate, busy], limits: {body_bytes: 8}, ip_filter: {deny: [192.0.2.0/24]}}
+  - {path: /static, static: {directory: site, precompressed: true, fallback: index.html}, compress: {}}
+  - {regex: "/regex/(?P<id>[0-9]+)", redirect: {to: "https://b.test/{param.id}"}}
+  - {exact: /match, methods: [GET], headers: {X-A: {regex: "a+b"}}, query: {q: {prefix: a}}, respond: {body: matched}}
+  - {host: "*.a.test", path: /, respond: {json: {matched: true}}}
+  - template: "/edit/{id}/{rest*}"
+    upstream: http1
+    rewrite: {path: "/edited/{rest}", location: {rules: [{from: /edited, to: /edit}]}}
+    request_headers: {set: {X-Id: "{param.id} {header.X-A}"}, default: {X-D: d}, remove: [X-B], rename: {X-C: X-E}}
+    request_query: {set: {id: "{param.id}"}, default: {d: d}, remove: [b], rename: {c: e}}
+    response_headers: {add: {X-Id: "{header.X-A}"}, remove: [X-B]}
+  - path: /json
+    upstream: http1
+    request_json: {remove: [/a/b], set: {/added: 1}}
+    response_json: {project: [/a/b, /c], rename: {/c: renamed}}
+  - {path: /hook, upstream: http1, hooks: {on_request: "hook_functions:noop", on_response: "hook_functions:sign", timeout: 1m}}
+  - path: /hook/body
+    upstream: http1
+    hooks: {on_request: "hook_functions:uppercase_body", on_response: "hook_functions:rewrite", request_body: 32KB, response_body: 32KB, timeout: 1m}
+  - {path: /auth, upstream: http1, auth: {providers: [jwt, key, query, basic, certificate]}, cache: {per_user: true}}
+  - {path: /forward, upstream: http1, auth: {providers: [forward]}}
+  - {path: /introspect, upstream: http1, auth: {providers: [introspect], scopes: [read]}}

@@ -1,0 +1,201 @@
+"""The real-time server: every transport, the server API, Yjs, and webhooks that the fuzzer answers."""
+
+import json
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+from urllib.parse import quote
+
+from pycrdt import Array, Doc, Map, Text, create_update_message
+
+from tests.support.fuzz.conversation import RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
+from tests.support.fuzz.encodings import UPGRADE, encode_http1, encode_websocket, request, response, sign_tokens
+from tests.support.fuzz.target import SECRET, Seed, Target
+from tests.support.ports import free_ports
+
+ALLOWED = ", ".join(
+    f"allow_{action}_for_{who}: true"
+    for action in ("subscribe", "publish", "history", "presence")
+    for who in ("client", "anonymous")
+)
+SETTINGS = f"""
+workers: 1
+anonymous: true
+api_key: {SECRET}
+audit_log: "off"
+tokens: {{keys: [{{alg: HS256, env: SECRET}}]}}
+origins: ["https://*.a.test"]
+compress: 64
+memory: {{ring: 1MB, history: 8MB}}
+functions: {{greet: "tests.support.realtime.functions:greet"}}
+collab: {{directory: documents, anonymous: write, clients: write, compact_after: 10, limits: {{document: 64KB}}}}
+channels: {{{ALLOWED}, presence: true, join_leave: true, history_size: 5, history_ttl: 1m, allow_recovery: true,
+  allowed_delta_types: [fossil], allow_tags_filter: true, allow_user_limited_channels: true}}
+namespaces:
+  latest: {{{ALLOWED}, history_size: 1, history_ttl: 1m, force_recovery: true, force_recovery_mode: cache, slow: latest}}
+  hook: {{subscribe_webhook: true, publish_webhook: true}}
+"""
+DEFLATE = "Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits=15; server_no_context_takeover"
+TEXT, BINARY = "\x81", "\x82"
+TOKEN = "<<{'sub':'user','exp':9999999999,'info':{},'channels':['b'],'subs':{'c':{'data':1}},'meta':{}}>>"
+compact = partial(json.dumps, separators=(",", ":"))
+
+
+def command(name: str, /, **fields: Any) -> str:
+    return TEXT + compact({"id": 1, name: fields})
+
+
+def api(name: str, /, **fields: Any) -> bytes:
+    return steps("c", request(f"/api/{name}", f"X-API-Key: {SECRET}", body=compact(fields)))
+
+
+def protobuf(number: int, content: str = "") -> str:
+    """Return a length-prefixed command with the ID 1, in which the field `number` holds `content`."""
+    return f"{len(content) + 4:c}\x08\1{number << 3 | 2:c}{len(content):c}{content}"
+
+
+def yjs_update() -> bytes:
+    document = Doc(
+        {"text": (text := Text("héllo")), "map": Map({"a": Array([1.5, None, b"b", {"c": "d"}])})}, client_id=1
+    )
+    text.format(0, 1, {"bold": True})
+    del text[4:5]
+    return document.get_update()
+
+
+class Realtime(Target):
+    identifier = rb'"session":"[^"]*","node":"[^"]*"|"node":"[^"]*","session":"[^"]*"|"epoch":"[^"]*"'
+
+    def start(self) -> None:
+        [port], (backend, accept) = free_ports(1), self.listen()
+        hooks = {
+            name: {"url": f"http://127.0.0.1:{backend}/", "timeout": "4s"} for name in ("subscribe", "publish", "rpc")
+        }
+        self.launch_service("realtime", f"listen: 127.0.0.1:{port}\nwebhooks: {hooks}{SETTINGS}")
+        self._room = 0
+
+        def websocket(path: str, *fields: str) -> Endpoint:
+            return Endpoint(
+                lambda: connect(port, first=request(path.format(self._room), *UPGRADE, *fields).encode()),
+                lambda payload: encode_websocket(sign_tokens(payload)),
+            )
+
+        self.endpoints = {
+            "w": websocket("/connection/websocket"),
+            "z": websocket("/connection/websocket", DEFLATE),
+            "p": websocket("/connection/websocket", "Sec-WebSocket-Protocol: centrifuge-protobuf"),
+            "y": websocket("/collab/room{}"),
+            "c": Endpoint(partial(connect, port), lambda payload: encode_http1(sign_tokens(payload))),
+            "x": Endpoint(accept, encode_http1),
+        }
+
+    def reset(self) -> None:
+        self._room += 1
+
+    def seeds(self) -> Iterator[Seed]:
+        login, subscribe = (
+            command("connect", token=TOKEN, name="js"),
+            command("subscribe", channel="a", join_leave=True),
+        )
+        subscribed, publish = (
+            steps("w", login, subscribe),
+            command("publish", channel="a", data={"text": "hello " * 20}),
+        )
+        yield subscribed + steps("z", login, subscribe, "\xc1" + publish[1:], action=SPLIT), b"hello"
+        yield steps("w", '\1{"id":1,', "\x89ping", '\x80"connect":{}}\n{}', "\x8a", "\x88\3\xe8bye"), b"\x8a\4ping"
+        for name in ("presence", "presence_stats", "history", "unsubscribe"):
+            yield subscribed + steps("w", command(name, channel="a")), f'"{name}"'.encode()
+        recover = TEXT + '{"id":2,"subscribe":{"channel":"a","recover":true,"recoverable":true,"offset":1,$ID}}'
+        yield (
+            steps("w", login, publish, command("history", channel="a", limit=2, reverse=True), recover),
+            b"was_recovering",
+        )
+        tagged = api("publish", channel="a", data="tagged " * 9, tags={"k": "1"}, delta=True)
+        tag_filter = {
+            "op": "and",
+            "nodes": [{"key": "k", "cmp": "gte", "val": "1"}, {"key": "k", "cmp": "in", "vals": ["1"]}],
+        }
+        for options in ({"delta": "fossil"}, {"tf": tag_filter}):
+            yield steps("w", login, command("subscribe", channel="a", **options)) + tagged * 2, b"tagged"
+        private = {"channel": "$a", "token": "<<{'sub':'user','channel':'$a','exp':9999999999}>>"}
+        yield (
+            steps(
+                "w",
+                login,
+                command("subscribe", **private),
+                command("sub_refresh", **private),
+                command("refresh", token=TOKEN),
+            ),
+            b'"refresh"',
+        )
+        yield (
+            steps("w", login, command("subscribe", channel="a#user"), command("rpc", method="greet", data=1)),
+            b"hello",
+        )
+        for channel in ("a", "latest:a"):
+            flood = steps("W", login) + steps("W", command("publish", channel=channel, data="$FILL" * 3), action=REPEAT)
+            yield steps("w", login, command("subscribe", channel=channel), action=STALL) + flood + steps("w"), b"xxxx"
+        for name, answer in (
+            ("subscribe", {"result": {"data": "hooked", "info": {}, "override": {"presence": {"value": True}}}}),
+            ("publish", {"error": {"code": 400, "message": "hooked", "temporary": True}}),
+            ("rpc", {"disconnect": {"code": 4000, "reason": "hooked"}}),
+        ):
+            call = command(name, channel="hook:a", method="m", data=1)
+            yield steps("w", login, call) + steps("x", response("Connection: close", body=compact(answer))), b"hooked"
+        binary = (
+            protobuf(4),
+            protobuf(5, "\n\1a"),
+            protobuf(7, "\n\1a\x12\3\xffpb"),
+            protobuf(8, "\n\1a"),
+            protobuf(10, "\n\1a\x38\2"),
+        )
+        yield subscribed + steps("p", *(BINARY + each for each in binary)), b"\xffpb"
+        yield from self._http_seeds(subscribe[1:], tagged)
+        yield from self._api_seeds(subscribed)
+        update, awareness = b"\x82" + create_update_message(yjs_update()), BINARY + '\1\x0b\1\1\1\7{"a":1}'
+        yield (
+            steps("Y", BINARY + "\0\0\1\0") + steps("y", update, awareness, BINARY + "\3", BINARY + "\0\0\3\1\1\2"),
+            b"bold",
+        )
+        editor = steps("C", request("/collab/room?token=<<{'sub':'user'}>>", *UPGRADE)) + steps(
+            "C", encode_websocket(update), action=RAW
+        )
+        write = api("collab_write", room="room", update="AAA=")
+        yield (
+            editor + write + api("collab_read", room="room") + api("collab_list") + api("collab_remove", room="room"),
+            b'"room"',
+        )
+
+    def _http_seeds(self, subscribe: str, publication: bytes) -> Iterator[Seed]:
+        login, origin = command("connect")[1:], "Origin: https://b.a.test"
+        emulation = steps("c", request("/emulation", origin, body=f'{{$ID,"data":{compact(subscribe)}}}'))
+        for stream in (
+            request("/connection/http_stream", origin, body=login),
+            request(f"/connection/sse?cf_connect={quote(login)}"),
+        ):
+            yield steps("C", stream) + emulation + publication, b" 204 "
+        binary = "Content-Type: application/octet-stream"
+        yield (
+            steps("C", request("/connection/http_stream", binary, body=protobuf(4)))
+            + steps("c", request("/emulation", binary, body="\n\1n\x12\1s\x1a\1\0")),
+            b" 200 ",
+        )
+        yield (
+            steps("c", request("/emulation", origin, "Access-Control-Request-Method: POST", method="OPTIONS")),
+            b"b.a.test",
+        )
+        handshake = request("/connection/websocket?cf_ws_frame_ping_pong=true", *UPGRADE, DEFLATE, origin)
+        yield steps("c", handshake, "\x89\x81abcde"), b"\x8a\1\4"
+
+    def _api_seeds(self, subscribed: bytes) -> Iterator[Seed]:
+        for call in (
+            api("broadcast", channels=["a", "b"], b64data="/w==", idempotency_key="k", version=1, version_epoch="e"),
+            api("subscribe", user="user", channel="d", info={}, expire_at=9999999999),
+            api("unsubscribe", user="user", channel="a"),
+            api("disconnect", user="user", whitelist=["c"], disconnect={"code": 4000, "reason": "r"}),
+            api("refresh", user="user", expire_at=9999999999),
+            api("history", channel="a", limit=-1) + api("history_remove", channel="a"),
+            api("channels", pattern="[a-c]*") + api("batch", commands=[{"presence": {"channel": "a"}}, {"info": {}}]),
+            steps("c", request(f"/api?api_key={SECRET}", body='{"method":"presence_stats","params":{"channel":"a"}}')),
+        ):
+            yield subscribed + call, b'"result"'
