@@ -118,7 +118,8 @@ check-c: ## run all C tests with gcc and clang (-Werror), and verify that the si
 # One build serves the sanitized tests, the server fuzzers and their coverage report.
 asan-build: dev build/asan/counters.o
 	FASTCORE_SANITIZE=address,undefined COVERAGE_FLAGS="--coverage -fsanitize-coverage=trace-pc" \
-	LDFLAGS="--coverage build/asan/counters.o" $(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
+	LDFLAGS="--coverage -Wl,--wrap=__gcov_exit build/asan/counters.o" \
+	$(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
 	cp tests/support/sanitizers/startup.pth "$$($(PY) -c 'import site; print(site.getsitepackages()[0])')/sanitizers.pth"
 
 # setup.py does not know that the modules depend on this object, so they are removed to have them linked again.

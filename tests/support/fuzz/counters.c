@@ -32,6 +32,15 @@ static int trace_python(PyObject *self, PyFrameObject *frame, int event, PyObjec
     return 0;
 }
 
+void __real___gcov_exit(void);
+
+/* Only the coverage report needs gcov's data, which is hundreds of files that every process would write at exit. */
+void __wrap___gcov_exit(void)
+{
+    if (getenv("FUZZ_LINE_COVERAGE"))
+        __real___gcov_exit();
+}
+
 /* Python holds the GIL while it loads a module. */
 __attribute__((constructor)) static void map_counters(void)
 {

@@ -1,6 +1,5 @@
 """Runs child processes on the build of `make asan-build`, and collects the reports of ASan and UBSan."""
 
-import os
 import subprocess
 import sys
 import sysconfig
@@ -31,8 +30,6 @@ def sanitized_environment(reports: Path) -> dict[str, str]:
         # Leak detection is off because CPython frees little at exit.
         "ASAN_OPTIONS": f"log_path={prefix}:detect_leaks=0:quarantine_size_mb=32:malloc_context_size=8",
         "UBSAN_OPTIONS": f"log_path={prefix}:print_stacktrace=1",
-        "GCOV_PREFIX": os.devnull,
-        "GCOV_ERROR_FILE": os.devnull,
     }
 
 
