@@ -12,9 +12,11 @@ def test_seeds_reach_their_features_and_the_corpus_causes_no_failure(tmp_path: P
     with running(name, tmp_path, {}) as target:
         for data, expected in target.seeds():
             assert expected in target.play(data, expected), data
+            target.reset()
         for data in read_inputs(CORPUS / f"{name}.xz"):
             try:
                 target.play(data)
+                target.reset()
             except AssertionError as error:
                 error.add_note(f"after the input {data!r}")
                 raise

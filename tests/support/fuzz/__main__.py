@@ -21,6 +21,8 @@ from tests.support.sanitizers.environment import sanitized_environment, take_rep
 
 OUTPUT = ROOT / "build/fuzz/servers"
 PROBE_INTERVAL = 100
+RESET_INTERVAL = 4
+"""A reset can cost more than an input, so the fuzzer lets this many inputs share their stored data."""
 KEPT_INPUTS = 500
 """The size of a corpus in git, which `make test` must replay in a few seconds."""
 BOUNDARIES = [b"%d" % (2**bits + delta) for bits in (0, 16, 31, 32, 63, 64) for delta in (-1, 0)]
@@ -30,8 +32,8 @@ BOUNDARIES += b"-1 1e308 null true [] {} \\ud800 \\u0000 %00 %2e%2e/ \xff".split
 class Run:
     """A sanitized target and the inputs that it has received most recently."""
 
-    def __init__(self, name: str):
-        self.name, self.count = name, 0
+    def __init__(self, name: str, reset_interval: int):
+        self.name, self.count, self._reset_interval = name, 0, reset_interval
         self.corpus = OUTPUT / name
         self.corpus.mkdir(parents=True, exist_ok=True)
         self._recent = collections.deque[bytes](maxlen=2 * PROBE_INTERVAL)
@@ -48,7 +50,8 @@ class Run:
                 "PYTHONHASHSEED": "0",
             }
             if measures_lines:
-                del environment["GCOV_PREFIX"], environment["FUZZ_COUNTERS"]
+                environment["FUZZ_LINE_COVERAGE"] = "1"
+                del environment["FUZZ_COUNTERS"]
             if not records_allocations:
                 environment["ASAN_OPTIONS"] += ":malloc_context_size=0"
             try:
@@ -58,7 +61,8 @@ class Run:
                 failure = f"{type(error).__name__}: {error}\n"
             if report := failure + take_reports(directory):
                 file = OUTPUT / f"{self.name}-finding-{time.time():.0f}.xz"
-                write_inputs(file, self._recent)
+                # A replay must start at an input that followed a reset.
+                write_inputs(file, list(self._recent)[(len(self._recent) - self.count) % RESET_INTERVAL :])
                 file.with_suffix(".txt").write_text(report)
                 raise AssertionError(
                     f"\n{report}\n{self.name}: FAILED at input {self.count}, which is the last one in {file}"
@@ -67,6 +71,8 @@ class Run:
     def play(self, data: bytes) -> bytes:
         if self.count % PROBE_INTERVAL == 0:
             self.target.probe()
+        if self.count % self._reset_interval == 0:
+            self.target.reset()
             self.target.wait_until_idle()
             self.counters.take()
         self.count += 1
@@ -135,7 +141,7 @@ def main() -> None:
     if options.cover:
         clear_coverage()
     for name in options.targets:
-        run, summary = Run(name), ""
+        run, summary = Run(name, RESET_INTERVAL if options.seconds or options.replay else 1), ""
         with run.started(measures_lines=options.cover, records_allocations=bool(options.replay)):
             if options.seconds:
                 summary = fuzz(run, options.seconds)

@@ -101,7 +101,6 @@ class Target:
             self.wait_until_idle()
         for server in self.servers:
             server.check()
-        self.reset()
         return bytes(conversation.received)
 
     def probe(self) -> None:

@@ -117,6 +117,8 @@ class Gateway(Target):
         )
         download = steps("u", response(large, body=None)) + steps("u", "$FILL", action=REPEAT)
         yield steps("c", request("/"), action=STALL) + download + steps("c"), b"xxxx"
+        windows = (frame(h2.WINDOW_UPDATE, "\1\0\0\0", stream=stream) for stream in (0, 1))
+        yield steps("h", request2("/")) + download + steps("h", *windows), b"xxxx"
         yield steps("r", client_hello(self._pki.client("h2")), action=SPLIT), b"\x16\3\3"
         for header in PROXY_HEADERS:
             yield steps("p", header) + exchange(request("/"), client="p"), b"hello"
@@ -170,7 +172,12 @@ class Gateway(Target):
         for path in ("/split", "/fragile"):
             yield exchange(request(path, "Cookie: a=b; session=1")), b"hello"
 
+        yield steps("c", request("/down"), action=REPEAT), b" 503 "
+
     def _transforms(self) -> Iterator[Seed]:
+        part = response(TEXT, "Content-Encoding: gzip", "Content-Range: bytes 1-1/28", status=206, body="a")
+        whole = steps("u", response(TEXT, "Content-Encoding: gzip", body=GZIPPED))
+        yield exchange(request("/compress", "Range: bytes=1-1"), part) + whole, b"\ninflated"
         for coding in ("gzip", "br"):
             accept = request("/compress", f"Accept-Encoding: {coding};q=0.9, *;q=0")
             yield exchange(accept, response(TEXT, CHUNKED, 'ETag: "a"', body=None) + CHUNKS), f": {coding}\r".encode()
@@ -193,6 +200,8 @@ class Gateway(Target):
     def _stored(self) -> Iterator[Seed]:
         validators = 'ETag: "a"', f"Last-Modified: {DATE}"
         fresh = response(TEXT, "Cache-Control: public, max-age=9", "Vary: X-A", "Age: 1", "Cache-Tag: a", *validators)
+        targeted = response('CDN-Cache-Control: max-age=9, a="b";c=?1, d=(1.5 :YQ==: e)')
+        yield exchange(request("/cache/d"), targeted) + steps("c", request("/cache/d")), b"Age: "
         for path, first in (("/cache/a", steps("u", fresh)), ("/static/a.txt", b"")):
             conditions = (
                 "Range: bytes=1-2\r\nIf-Range: $ID",
@@ -242,6 +251,7 @@ class Gateway(Target):
             steps("c", request("/introspect", "Authorization: Bearer abc")) + steps("x", active) + steps("u", OK),
             b"hello",
         )
+        yield steps("c", request("/admin?a"), request("/Admin/a")), b"/admin/?a"
         limited = request("/limit", "X-Key: a")
         yield (
             steps("c", limited) + exchange(limited, client="C") + steps("c", request("/limit", CHUNKED) + CHUNKS),

@@ -43,9 +43,8 @@ upstreams:
     targets: ["127.0.0.1:$http1", "127.0.0.1:$closed"]
     balance: consistent_hash
     hash_on: "cookie:session"
-    outlier: {ejection: 100ms, max_ejection: 100ms}
-    breaker: {open: 100ms}
     adaptive: {}
+  down: {targets: ["127.0.0.1:$closed"], breaker: {open: 1s}, outlier: {ejection: 1s, max_ejection: 1s}}
 routes:
   - {path: /, upstream: http1}
   - {path: /http2, upstream: http2}
@@ -54,6 +53,7 @@ routes:
   - {path: /queue, upstream: side}
   - {path: /retry, upstream: retry, retry_any_method: true}
   - {path: /fragile, upstream: fragile, ignore_client_abort: true}
+  - {path: /down, upstream: down}
   - {path: /mirror, upstream: http1, mirror: {upstream: side}}
   - {path: /split, split: {by: "cookie:session", shares: [{upstream: http1}, {upstream: retry}]}}
   - {path: /cache, upstream: http1, compress: {min_bytes: 1}, cache: {stale_if_error: 1m, heuristic_max: 1s, max_ttl: 10s}}
@@ -79,5 +79,6 @@ routes:
     upstream: http1
     hooks: {on_request: "hook_functions:uppercase_body", on_response: "hook_functions:rewrite", request_body: 32KB, response_body: 32KB, timeout: 1m}
   - {path: /auth, upstream: http1, auth: {providers: [jwt, key, query, basic, certificate]}, cache: {per_user: true}}
+  - {path: /admin/, upstream: http1, auth: {providers: [key]}}
   - {path: /forward, upstream: http1, auth: {providers: [forward]}}
   - {path: /introspect, upstream: http1, auth: {providers: [introspect], scopes: [read]}}
