@@ -29,6 +29,7 @@ from tests.support.realtime.raw_websocket import (
     RawConnection,
     frame,
 )
+from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = f"""{OPEN}\
@@ -216,7 +217,7 @@ def test_pipelined_large_replies_use_bounded_memory(server: RealtimeProcess, hea
     connection.send(text("".join(f'{{"id":{n},"history":{{"channel":"much","limit":-1}}}}' for n in range(2, 302))))
     for _ in range(50):  # Other clients are served while this one does not read.
         healthy_client.command("presence_stats", channel="much")
-    assert resident(worker) - before < 30
+    assert ASAN or resident(worker) - before < 30
     received = 1
     while received < 301:
         for line in connection.next()[1].split(b"\n"):

@@ -9,6 +9,7 @@ import pytest
 import redis
 
 from tests.support.kv.process import KvProcess
+from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import SECONDS, eventually
 
 LIMIT = 500_000
@@ -231,6 +232,7 @@ def resident(client: redis.Redis) -> int:
 
 
 @pytest.mark.full
+@pytest.mark.skipif(ASAN, reason="the sanitizer's own memory would be measured")
 def test_used_memory_follows_resident_memory_which_is_returned_after_deletion(tmp_path: Path) -> None:
     removals: list[Callable[[redis.Redis], Any]] = [
         lambda client: client.flushall(),
