@@ -85,10 +85,12 @@ chaos: dev ## run the fault tests of all services, and print the operations that
 	@tools/system-packages test
 	$(PY) -m pytest --verbosity=1 tests/*/chaos
 
-# The fuzz test starts a sanitized server, which does not allow another preloaded library.
+# The fuzz test starts a sanitized server, which does not allow another preloaded library. The corpus replay
+# would take a paused server for an idle one.
 test-jitter: dev ## run the integration tests (or TESTS=path) with random pauses, to expose races
 	$(CC) -O2 -shared -fPIC -o build/jitter.so tests/support/jitter.c
-	LD_PRELOAD=$(CURDIR)/build/jitter.so $(PYTEST_PARALLEL) -m 'not full' --ignore-glob '*/test_command_fuzz.py' $(or $(TESTS),tests/*/integration)
+	LD_PRELOAD=$(CURDIR)/build/jitter.so $(PYTEST_PARALLEL) -m 'not full' --ignore-glob '*/test_command_fuzz.py' \
+	    --ignore-glob '*/test_fuzz_corpus.py' $(or $(TESTS),tests/*/integration)
 
 lint: dev ## verify formatting, import layers, types (mypy --strict) and the .pyi stubs
 	$(VENV)/bin/ruff check .

@@ -228,7 +228,9 @@ class Gateway(Target):
         ):
             stale = response(f"Cache-Control: max-age=0, {directive}", f"Expires: {DATE}", *validators)
             get = request(f"/cache/{status}")
-            yield exchange(get, stale) + exchange(get, response(*validators, status=status, body="")), b'atch: "a"'
+            # A background revalidation may start too late to receive its response.
+            expected = b"; hit" if status == 200 else b'atch: "a"'
+            yield exchange(get, stale) + exchange(get, response(*validators, status=status, body="")), expected
         yield steps("c", request("/cache/c", "Cache-Control: only-if-cached, max-stale=1, min-fresh=1")), b" 504 "
         yield (
             steps("c", request("/static/sub"), request("/static/.a"), request("/static/b", "Accept: text/html")),
