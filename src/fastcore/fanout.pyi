@@ -75,8 +75,6 @@ class ConnectionOptions:
         text: A message to use as both ping and pong, because browser scripts cannot see Ping frames. It is sent with
             the framing of `encoding`.
         encoding: How published messages are sent. By default they are sent unchanged.
-        incomplete: Limit on the total bytes of the process's partly received messages over 64 KB. Beyond it, a sender
-            is closed with 1013. 0 means no limit.
         reads_to_end: After a reset or a failed write, deliver the messages already received before closing.
             `Client.closing` is true meanwhile, and also once the peer has closed its side.
         too_big_code: The close code for a client that sends a message longer than its `message_max`.
@@ -103,6 +101,9 @@ class Fanout:
         budget: Seconds of work before yielding to the reactor.
         compress: Minimum size in bytes of messages to compress, once for all clients that negotiated compression. None
             disables compression.
+        memory: Total bytes of buffered input and output. An account gets three quarters of what the others leave.
+            Beyond that, publications wait, and other messages over 4 KB close their client with 1013.
+        connections: Total number of clients, which `admits` and `Client.set_account` divide by the same rule.
 
     Attributes:
         on_gap: Optional function that is called with a channel's slot when messages are missing from that channel,
@@ -166,6 +167,7 @@ class Fanout:
             process_overruns: Times that this whole process missed messages for that reason.
             slow, ping_timeouts: Clients disconnected for reading too slowly, or for not replying to a ping.
             clients, lagging: The current numbers of connected clients and of clients that are behind.
+            buffered: The bytes that currently count towards `memory`.
             topics, subscriptions: The current numbers of subscribed channels and of subscriptions to them.
         """
 
@@ -183,6 +185,7 @@ class Client:
         rest: Input that was already read after the handshake.
         response: The handshake's HTTP response, if the caller has not sent it.
         tls: The TLS state from environ["fastcore.take_connection"]. The client takes ownership of it.
+        account: A hashable value, such as a user ID. Clients with the same one have one share of the fan-out's totals.
     """
 
     session: Any

@@ -50,6 +50,7 @@ class Reactor:
 
     Args:
         buffer_bytes: Maximum total size of the reactor's I/O buffers.
+        client_bytes: Memory for HTTP clients, of which one address gets a share. 0 selects `buffer_bytes`.
         budget: Seconds to process events before yielding to the host loop.
     """
     def __new__(cls, *, buffer_bytes: int = ..., client_bytes: int = ..., budget: float = ...) -> Self: ...

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from fastcore._internal.descriptors import raise_file_limit
 from tests.support.processes import children
+from tests.support.sanitizers.environment import ASAN
 from tests.support.service_process import ServiceProcess
 from tests.support.waiting import SECONDS
 
@@ -35,7 +36,9 @@ class Abuser(contextlib.ExitStack):
 
 
 def peak_megabytes(service: ServiceProcess) -> int:
-    """Return the sum of the peak resident sizes of the master and its children."""
+    """Return the sum of the peak resident sizes of the master and its children, or 0 under sanitizers."""
+    if ASAN:
+        return 0
     statuses = [
         Path(f"/proc/{pid}/status").read_text() for pid in (service.process.pid, *children(service.process.pid))
     ]

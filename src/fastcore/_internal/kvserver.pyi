@@ -115,6 +115,7 @@ class Node:
         master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
         password: The password of the default user.
+        alternate_password: A second password of the default user, for a rotation.
         acl_file: Path of a file in Redis's ACL format that defines users.
         notify_events: The initial flags of Redis's notify-keyspace-events, each at most once.
         id: The node's permanent ID in a cluster. 0 means standalone.

@@ -162,8 +162,7 @@ class Credential:
     Attributes:
         id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
-        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth. For the last two,
-            the credential from `Authenticator.take` starts with a line that holds the client's address.
+        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth.
         name: Name of the header or query parameter, or the realm for "basic".
         forward: Pass the credential on to the upstream.
         cookie: A cookie that may also carry the "bearer" token.
@@ -233,7 +232,7 @@ class Authenticator:
         verified: Cache of accepted credentials.
         refused: Cache of rejected credentials.
         wake: Called on the reactor, without arguments, when the queue becomes non-empty.
-        pending: Maximum number of distinct credentials that await verification. Further requests get a 503.
+        pending: Maximum number of distinct credentials that await verification. A client over its share gets a 503.
     """
 
     reactor: Reactor
@@ -249,9 +248,7 @@ class Authenticator:
         pending: int = 1024,
     ) -> None: ...
     def take(self) -> tuple[int, bytes, int] | None:
-        """Return the next credential to verify as (provider ID, auth cache key, credential), or None if none is
-        queued.
-        """
+        """Return the next credential to verify as (provider ID, auth cache key, hash of the client's address), or None."""
     def credential(self, key: bytes) -> bytes | None:
         """Return the credential for a `key` from `take`, or None if no request waits for it any more."""
     def complete(self, key: bytes, result: bytes) -> bool:

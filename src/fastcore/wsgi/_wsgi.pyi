@@ -55,6 +55,8 @@ class WSGIServer:
         already_handled: A value that the application returns if it has responded through `gunicorn.socket`.
 
     Attributes:
+        is_proxy: If set before `listen`, a public address gets only a share of the connections, unless this function
+            returns true for it.
         stream_paths: Paths whose requests get environ["fastcore.take_connection"] even without an Upgrade header, so
             that the application can stream the response from its own event handlers. None by default.
         requests: Number of requests passed to the application.
