@@ -117,8 +117,7 @@ check-c: ## run all C tests with gcc and clang (-Werror), and verify that the si
 	FASTCORE_SHORT=1 $(CEXT) check VARIANT=clang
 	$(CEXT) check VARIANT=unsafe
 
-# One build serves the sanitized tests, the server fuzzers and their coverage report.
-asan-build: dev build/asan/counters.o
+asan-build: dev build/asan/counters.o ## compile the modules for the sanitized tests, the server fuzzers and their coverage report
 	FASTCORE_SANITIZE=address,undefined COVERAGE_FLAGS="--coverage -fsanitize-coverage=trace-pc" \
 	LDFLAGS="--coverage -Wl,--wrap=__gcov_exit build/asan/counters.o" \
 	$(PY) setup.py -q build -b build/asan --build-lib build/asan/lib

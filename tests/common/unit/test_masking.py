@@ -162,7 +162,7 @@ def test_every_setting_that_names_a_file_needs_the_admin_token_to_be_changed() -
     }
     with_their_own_rules = {"path", "audit_log"}
     inside_static = {"index", "fallback"}
-    not_files = {"content_type", "directory_url", "total_memory_bytes", "users"}
+    not_files = {"content_type", "directory_url", "users"}
     assert unprotected == with_their_own_rules | inside_static | not_files
 
 

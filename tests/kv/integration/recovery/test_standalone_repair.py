@@ -90,7 +90,7 @@ def test_repair_command_printed_for_a_damaged_log_recovers_all_undamaged_writes(
     repaired = follow_advice(log)
     assert repaired.returncode == 0 and f"problem: {segment.name}, byte " in repaired.stdout, repaired.stdout
     backup = contents(node.data / "repair-backup-1")
-    assert backup == {name: crc for name, crc in before.items() if not name.endswith((".tmp", ".lock"))}
+    assert backup == {name: crc for name, crc in before.items() if not name.endswith((".tmp", ".lock", ".gitignore"))}
     assert keys_after_start(node) == KEYS - {"key15"}
 
 
