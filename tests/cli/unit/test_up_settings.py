@@ -142,7 +142,7 @@ def test_settings_of_the_user_override_the_defaults_and_determine_the_urls(monke
     monkeypatch.setenv("FASTCORE_REALTIME_API_KEY", "the-key-of-the-user")
     chosen = services(kv="{listen: [':7000'], password: 'p@ss/word', limits: {request: 32MB}}")
     variables = chosen.client_variables()
-    assert variables["FASTCORE_KV_URL"] == "redis://:p%40ss%2Fword@127.0.0.1:7000"
+    assert variables["FASTCORE_KV_URL"] == "redis://default:p%40ss%2Fword@127.0.0.1:7000"
     assert variables["FASTCORE_REALTIME_API_KEY"] == "the-key-of-the-user"
     assert (chosen.tasks.settings.data, chosen.kv.settings.limits.request) == ("jobs", 32 << 20)
     assert (

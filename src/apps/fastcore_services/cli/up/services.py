@@ -216,7 +216,7 @@ class Services:
         """Return the environment variables with which an application reaches the services."""
         variables = {
             "FASTCORE_TASKS_URL": f"tcp://{_credentials(self.tasks.settings.password)}{self.tasks.address}",
-            "FASTCORE_KV_URL": f"redis://{_credentials(self.kv.settings.password)}{self.kv.address}",
+            "FASTCORE_KV_URL": f"redis://default{_credentials(self.kv.settings.password)}{self.kv.address}",
             "FASTCORE_REALTIME_URL": url(self.realtime.address),
         }
         if (api_key := self.realtime.settings.api_key) is not None:
