@@ -98,6 +98,8 @@ GUARD = "ip_filter: {allow: [10.0.0.0/8]}"
         ("regex: '^/(internal|debug)'", "regex: '^/(internal|debug).*'"),
         ("regex: '^/internal|^/debug'", "regex: '^/internal.*|^/debug.*'"),
         (r"regex: '/\.env$'", r"regex: '.*/\.env$'"),
+        ("regex: '/admin/'", "regex: '.*/admin/.*'"),
+        (r"regex: '/\.git'", r"regex: '.*/\.git.*'"),
         ("regex: 'admin'", "regex: '.*admin.*'"),
     ],
 )

@@ -95,6 +95,8 @@ def respell_regex(pattern: str) -> str:
 
 def _respell_branch(items: list[str]) -> str:
     text = "".join(items)
+    if re.fullmatch(r"(?:[\w/-]|\\\W)+", text) and ("/\\." in text or text.endswith("/")) and text != "/":
+        return f".*{text}.*"  # The name of a directory or a hidden file.
     has_start, has_end = items[0] in ("^", r"\A"), items[-1] in ("$", r"\Z")
     first, following, *_ = *items[has_start:], "", ""
     lacks_slash = following not in ("?", "*", "{") and not re.search(r"/|(?<![\\[])\.|\[\^|\\[SWDx]|[?*|]\)", first)
