@@ -6,8 +6,9 @@
 
 #include "internal.h"
 
-#define CLOSE_WAIT_MS 2000u        /* Time to wait for the client's Close frame. */
-#define READING_MS 1000u           /* A client that has accepted output within this time is still reading. */
+#define CLOSE_WAIT_MS 2000u /* Time to wait for the client's Close frame. */
+#define READING_MS 1000u    /* A client that has accepted output within this time is still reading. */
+#define OVERDRAFT_FACTOR 4u
 #define INFLATER_BYTES (40u << 10) /* The state and the window of zlib. */
 
 static inline uint64_t now_ms(const fc_client *c) { return fc_loop_now_ms(c->conn.loop); }
@@ -29,9 +30,19 @@ static void update_charge(fc_client *c)
     fc_budget_charge(&c->fanout->memory, c->account, c->charged);
 }
 
+/* A crowd of slow readers can use up the total with one message each. An account that holds little may therefore
+ * overdraw it, up to a limit. */
+static uint64_t memory_available(const fc_client *c)
+{
+    const fc_budget *memory = &c->fanout->memory;
+    uint64_t share = fc_budget_available(memory, c->account), held = memory->held[c->account];
+    uint64_t little = memory->used / OVERDRAFT_FACTOR < memory->total ? memory->total / 32 : 0;
+    return little > held + share ? little - held : share;
+}
+
 bool fc_client_has_room(const fc_client *c, size_t n)
 {
-    return c->conn.out.bytes + n <= SMALL_BYTES || n <= fc_budget_available(&c->fanout->memory, c->account);
+    return c->conn.out.bytes + n <= SMALL_BYTES || n <= memory_available(c);
 }
 
 static void close_over_share(fc_client *c)
@@ -308,7 +319,7 @@ static void limit_input(fc_client *c, size_t size)
     if (size <= SMALL_BYTES)
         return;
     update_charge(c);
-    if (fc_budget_available(&c->fanout->memory, c->account))
+    if (memory_available(c))
         return;
     close_over_share(c);
     fc_conn_close(&c->conn); /* The client's Close frame would arrive only after the rest of its message. */
@@ -470,7 +481,7 @@ int fc_client_receive(fc_client *c, uint8_t byte0, const char *p, size_t n)
     size_t backlog = has_rest(c) ? c->input->rest_len - c->input->rest_at : 0;
     if (backlog && backlog + n > c->policy->queue_max)
         fc_client_close(c, FC_FANOUT_TOO_MANY_REQUESTS, (fc_slice){reason, sizeof reason - 1});
-    if (backlog + n > SMALL_BYTES && n > fc_budget_available(&c->fanout->memory, c->account))
+    if (backlog + n > SMALL_BYTES && n > memory_available(c))
         close_over_share(c);
     if (c->conn.dead || c->closing)
         return -EPIPE;

@@ -112,6 +112,20 @@ def test_editors_beyond_their_share_receive_the_document_once_others_have_read_i
                 pass
 
 
+@pytest.mark.full
+def test_crowd_of_slow_readers_does_not_block_another_user(start: Start) -> None:
+    server, news = start(), "x" * 1_000_000
+    server.api("publish", channel="news", data=news)
+    with Abuser() as crowd:
+        for number in range(200):
+            login = command("connect", token=jwt.encode({"sub": str(number)}, SECRET))
+            crowd.flood(server.port, 1, WEBSOCKET, login + command("history", channel="news", limit=1))
+        with server.connect(token=ANN) as other:
+            other.subscribe("news")
+            server.api("publish", channel="news", data=news)
+            assert next(other.publications("news"))["data"] == news
+
+
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     "parts", [(WEBSOCKET + LOGIN, b""), (WEBSOCKET, b""), (READER, b"")], ids=["user", "address", "editor"]
