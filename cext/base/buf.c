@@ -89,24 +89,31 @@ size_t fc_bufpool_in_use(const fc_bufpool *pool) { return pool->in_use; }
 
 fc_budget *fc_bufpool_budget(fc_bufpool *pool) { return &pool->budget; }
 
-uint64_t fc_bufpool_optional(const fc_bufpool *pool, fc_account client)
+/* Return how much the client may add while its share, less `reserve`, could still hold `growth` times its memory. */
+static uint64_t headroom(const fc_bufpool *pool, fc_account client, uint64_t reserve, unsigned growth)
 {
     uint64_t available = fc_budget_available(&pool->budget, client);
-    uint64_t reserve = pool->budget.held[client] + pool->budget.total / 8;
-    return available > reserve ? available - reserve : 0;
+    uint64_t needed = reserve + (growth - 1) * pool->budget.held[client];
+    return available > needed ? (available - needed) / growth : 0;
 }
 
-/* The added buffer lets every client make one request at a time, even if others have used up the total. */
+/* All clients together spend at most half of the total in this way, and one client a thirteenth. */
+uint64_t fc_bufpool_optional(const fc_bufpool *pool, fc_account client)
+{
+    return headroom(pool, client, pool->budget.total / 8 * 3, 5);
+}
+
+/* Every client can make one request at a time, even if others have used up the total. */
 bool fc_bufpool_admits(const fc_bufpool *pool, fc_account client)
 {
-    return fc_budget_available(&pool->budget, client) + FC_BUF_LARGE > pool->budget.held[client] / 2;
+    return pool->budget.held[client] < 2 * FC_BUF_LARGE || headroom(pool, client, 0, 3);
 }
 
 size_t fc_bufpool_read_size(const fc_bufpool *pool, fc_account client)
 {
     if (FC_LIKELY(fc_bufpool_optional(pool, client)))
         return FC_BUF_LARGE;
-    return fc_bufpool_admits(pool, client) ? FC_BUF_MEDIUM : FC_BUF_SMALL;
+    return headroom(pool, client, pool->budget.total / 8, 5) ? FC_BUF_MEDIUM : FC_BUF_SMALL;
 }
 
 fc_buf *fc_buf_charge(fc_buf *buf, fc_account client)

@@ -11,6 +11,8 @@
 /* Maximum body bytes per stream that wait to be sent as DATA frames. Further bytes stay in the output queue of the
  * stream's fc_conn, where they cause backpressure. */
 #define H2_READY_BYTES (64u * 1024u)
+/* A stream's first receive window. It grows to settings.stream_window once the reader has taken twice this much. */
+#define H2_FIRST_WINDOW 65535u
 /* Payloads up to this size are copied after the frame header, so that they form one segment instead of two. */
 #define H2_COPY_BYTES 1024u
 /* Maximum number of headers in an outgoing message. */
@@ -42,6 +44,7 @@ struct fc_h2 {
     fc_buf *framing; /* Buffer for frame headers and other copied output. */
     h2_block block;
     uint64_t received, queued;
+    size_t heap_bytes, heap_charged; /* What nghttp2 has allocated, and the part that the client is charged for. */
     uint64_t data_end; /* Offset in the session's output at which the latest DATA frame of any stream ends. */
     /* Value of `data_end` when the last PING arrived. If it is unchanged at the next PING, no DATA was sent in
      * between. */
@@ -88,6 +91,8 @@ struct fc_h2_stream {
     fc_buf *tail;     /* Buffer that coalesces small DATA payloads. */
     fc_buf *trailers; /* Received trailers, which the reader gets after the body. */
     uint64_t chunk_left;
+    uint64_t read_bytes; /* Body bytes that the owner has read. */
+    bool has_full_window;
     char frame[FC_CHUNK_HEAD_MAX]; /* Pending chunk header or terminator. */
     uint8_t frame_pos, frame_len;
     const char *error_text;                      /* Reason why the session ended. */
@@ -127,6 +132,10 @@ void h2_release(fc_h2 *h2, size_t n);
 int h2_copy_packed(fc_outq *q, fc_bufpool *pool, fc_buf **tail, const char *p, size_t n);
 /* Append a copy of p[0..n) to the connection's output queue. */
 int h2_put(fc_h2 *h2, const char *p, size_t n);
+
+/* --- heap.c */
+/* Return an allocator for the session's nghttp2 object that charges the client. */
+nghttp2_mem h2_heap(fc_h2 *h2);
 
 /* --- stream.c */
 fc_h2_stream *h2_stream_new(fc_h2 *h2, int32_t id);

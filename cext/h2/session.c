@@ -447,7 +447,8 @@ static int new_session(fc_h2 *h2)
     /* Real peers send values with surrounding whitespace, which the HTTP/1.1 parser trims. */
     nghttp2_option_set_no_rfc9113_leading_and_trailing_ws_validation(option, 1);
 #endif
-    int rc = h2->server ? nghttp2_session_server_new2(&h2->session, callbacks, h2, option)
+    nghttp2_mem heap = h2_heap(h2);
+    int rc = h2->server ? nghttp2_session_server_new3(&h2->session, callbacks, h2, option, &heap)
                         : nghttp2_session_client_new2(&h2->session, callbacks, h2, option);
     nghttp2_option_del(option);
     nghttp2_session_callbacks_del(callbacks);
@@ -458,7 +459,7 @@ static int submit_preface(fc_h2 *h2)
 {
     const fc_h2_settings *s = &h2->settings;
     nghttp2_settings_entry entries[] = {
-        {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, s->stream_window},
+        {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, s->stream_window < H2_FIRST_WINDOW ? s->stream_window : H2_FIRST_WINDOW},
         {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, s->head_bytes_max},
         {h2->server ? NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS : NGHTTP2_SETTINGS_ENABLE_PUSH,
          h2->server ? s->streams_max : 0},

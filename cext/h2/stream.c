@@ -213,9 +213,12 @@ int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
 {
     int rc = 0;
     fc_account account = s->body.account = s->conn->out.account;
-    /* A window cannot be withdrawn, so only a reset stops the data of a client that has exceeded its whole share. */
-    if (s->body.bytes && !fc_conn_admits(s->conn) && !fc_budget_available(fc_bufpool_budget(buf->pool), account))
+    const fc_budget *memory = fc_bufpool_budget(buf->pool);
+    /* A window cannot be withdrawn. Only a reset stops a client that opens thousands and lets them fill up later. */
+    if (s->body.bytes && memory->held[account] > memory->total / 3) {
+        s->rejected = true;
         return -ENOMEM;
+    }
     /* This cannot underflow, because nghttp2 rejects data beyond Content-Length. */
     s->in_left -= s->in_chunked ? 0 : n;
     /* Keep a reference to the 64 KB input buffer only for a payload of about 4 KB or more. Copy smaller payloads, so
@@ -242,6 +245,19 @@ static size_t read_text(fc_h2_stream *s, char *p, size_t n)
     return part;
 }
 
+/* Let the peer replace `n` bytes that the owner has read. */
+static void renew_window(fc_h2_stream *s, size_t n)
+{
+    nghttp2_session_consume_stream(s->h2->session, s->id, n);
+    s->read_bytes += n;
+    if (!s->has_full_window && s->read_bytes > 2 * H2_FIRST_WINDOW &&
+        fc_bufpool_optional(s->conn->loop->bufs, s->conn->out.account)) {
+        s->has_full_window = true;
+        nghttp2_session_set_local_window_size(s->h2->session, NGHTTP2_FLAG_NONE, s->id,
+                                              (int32_t)s->h2->settings.stream_window);
+    }
+}
+
 static size_t read_data(fc_h2_stream *s, char *p, size_t n)
 {
     const char *at;
@@ -256,7 +272,7 @@ static size_t read_data(fc_h2_stream *s, char *p, size_t n)
         fc_buf_clear(&s->tail);
     if (s->h2) {
         if (!s->closed)
-            nghttp2_session_consume_stream(s->h2->session, s->id, (size_t)got);
+            renew_window(s, (size_t)got);
         h2_release(s->h2, (size_t)got);
         h2_schedule(s->h2);
     }

@@ -9,7 +9,8 @@
 static void body_complete(fc_http_conn *c, const char *base, const fc_http1_head *trailers)
 {
     fc_http_req *req = c->req;
-    set_body_charge(req, 0);
+    if (!c->extra_stream)
+        set_body_charge(req, 0);
     req->body_done = true;
     c->state = FC_HTTP_RESPONSE;
     fc_http_conn_read_deadline(c, 0);

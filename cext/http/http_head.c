@@ -5,6 +5,8 @@
 
 /* What an application server holds outside the buffer pool for a waiting request, apart from the start of its body. */
 #define WAITING_BYTES (24u << 10)
+/* What an unread response takes at least. A burst of streams is admitted before any of their responses arrives. */
+#define RESPONSE_BYTES (12u << 10)
 
 static const char OVER_SHARE[] = "this client's requests in progress have used up its share of the server's memory";
 
@@ -66,6 +68,8 @@ static void begin_request(fc_http_conn *c, int head_len)
     if (!req->body_done && !server->proxies)
         set_body_charge(req, WAITING_BYTES +
                                  (req->body_left && req->body_left < FC_BUF_LARGE ? req->body_left : FC_BUF_LARGE));
+    else if (c->extra_stream)
+        set_body_charge(req, RESPONSE_BYTES);
     server->ops->request(req);
     if (c->req == req && req->body_done && !req->ended)
         server->ops->body_end(req, NULL, NULL);

@@ -68,6 +68,8 @@ void fc_http_send_continue(fc_http_req *req)
 
 static int queued(fc_http_req *req, size_t n, int rc)
 {
+    if (req->body_charge && req->bytes_out + n > FC_BUF_SMALL)
+        set_body_charge(req, 0);
     if (rc == 0) {
         req->bytes_out += n;
         req->conn->queued += n;

@@ -18,7 +18,7 @@
  * it. The limit bounds its memory use and the time taken to search its connections for one to evict. */
 #define BORROW_MAX 4096
 /* What a connection can make nghttp2 and OpenSSL allocate. Ordinary ones need much less and are not charged for it, but
- * one address gets no more connections than would fit in the memory total. */
+ * one address gets no more connections than would fit in a quarter of the memory total. */
 #define SESSION_BYTES (48u << 10)
 #define HANDSHAKE_BYTES (128u << 10)
 
@@ -158,8 +158,8 @@ bool fc_http_server_admit(fc_http_conn *c)
     fc_http_server *server = c->server;
     fc_account account = fc_account_of(&server->account_key, c->peer);
     uint64_t memory = server->connections.held[account] * (c->listener->securer ? HANDSHAKE_BYTES : SESSION_BYTES);
-    bool over =
-        !fc_budget_available(&server->connections, account) || memory >= fc_bufpool_budget(server->loop->bufs)->total;
+    bool over = !fc_budget_available(&server->connections, account) ||
+                memory >= fc_bufpool_budget(server->loop->bufs)->total / 4;
     if (over && server->trusts && !is_intermediary(server, &c->peer)) {
         fc_transport *none;
         fc_http_server_over_share(server, c->peer);

@@ -272,6 +272,8 @@ static bool begin_tunnel(fc_exchange *ex, const char *base, const fc_http1_head 
     /* Only the idle timeout applies to a tunnel. */
     fc_loop_timer_cancel(exchange_loop(ex), &ex->total);
     ex->reply_chunked = ex->request_chunked = false;
+    if (!ex->cache && !ex->invalidates)
+        fc_buf_clear(&ex->head_out);
     fc_http_tunnel(ex->req);
     exchange_set_timeout(ex, ex->route->tunnel_idle_ms);
     return relay(ex);

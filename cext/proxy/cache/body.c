@@ -53,7 +53,7 @@ cached_body *cached_body_open(fc_exchange *ex, fc_cache_item *item, uint64_t at,
     }
     /* The first copy is outside the budget, so that an entry of any size can be served. */
     fc_account client = large && !proxy->downloads ? 0 : fc_http_account(ex->req);
-    if (large ? client && 2 * n > exchange_optional_memory(ex) : !fc_conn_admits(&ex->req->conn->conn))
+    if (large ? client && n > exchange_optional_memory(ex) : !fc_conn_admits(&ex->req->conn->conn))
         return NULL;
     if (!(body = malloc(sizeof *body + (n / FC_BUF_LARGE + 1) * sizeof(fc_buf *))))
         return NULL;

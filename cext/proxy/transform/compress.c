@@ -93,7 +93,8 @@ static void encode_begin(fc_exchange *ex)
     uint64_t memory = exchange_optional_memory(ex);
     bool gzip = policy->gzip_level && memory >= encoder_bytes(policy, FC_CODING_GZIP);
     /* Brotli stops early, because the same memory compresses many more responses with gzip. */
-    bool br = policy->br_quality >= 0 && memory >= encoder_bytes(policy, FC_CODING_BR) + exchange_memory(ex)->total / 4;
+    bool br =
+        policy->br_quality >= 0 && memory >= encoder_bytes(policy, FC_CODING_BR) + exchange_memory(ex)->total / 32;
     uint32_t allowed = (gzip ? 1u << FC_CODING_GZIP : 0) | (br ? 1u << FC_CODING_BR : 0);
     fc_coding coding = ex->req->head.minor ? fc_accept_coding_best(&accepted, allowed) : FC_CODING_IDENTITY;
     if (coding == FC_CODING_IDENTITY)

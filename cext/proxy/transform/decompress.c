@@ -28,7 +28,8 @@ struct decompressor {
 static struct decompressor *decompressor_new(fc_exchange *ex, fc_coding coding, fc_timer_fn on_resume)
 {
     uint32_t memory = coding == FC_CODING_BR ? 16u << 20 : 48u << 10; /* Mostly the largest window. */
-    bool fits = memory <= fc_budget_available(exchange_memory(ex), fc_http_account(ex->req)) / 3;
+    bool fits = exchange_memory(ex)->held[fc_http_account(ex->req)] + memory <=
+                fc_budget_available(exchange_memory(ex), fc_http_account(ex->req)) / 3;
     struct decompressor *u = fits ? calloc(1, sizeof *u) : NULL;
     if (!u || !(u->decoder = fc_decoder_new(coding))) {
         free(u);

@@ -415,9 +415,9 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_records *spans
     ctypedef struct fc_spool_storage:
         const char *directory
-        uint64_t disk_bytes_max, disk_bytes, failures
+        uint64_t disk_bytes_max, failures
         int last_errno
-        fc_budget files
+        fc_budget disk, files
     ctypedef struct fc_proxy:
         fc_spool_storage spool
         fc_http_server server

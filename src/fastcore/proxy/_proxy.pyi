@@ -527,7 +527,7 @@ class SpoolLimits:
     """
 
     directory: str = ...
-    total_memory_bytes: int = 134217728
+    total_memory_bytes: int = 536870912
     total_disk_bytes: int = 4294967296
 
 @dataclass(frozen=True)

@@ -81,7 +81,7 @@ class SpoolLimits:
     """
 
     directory: str = "/var/tmp"
-    total_memory_bytes: int = 134217728
+    total_memory_bytes: int = 536870912
     total_disk_bytes: int = 4294967296
 
 
@@ -623,7 +623,7 @@ cdef class Proxy:
     def spool_stats(self):
         """Return the memory, disk space and files that clients hold, and the counts of failures and refusals."""
         cdef fc_spool_storage *s = &self.handle.spool
-        return {"memory_bytes": fc_bufpool_budget(self.reactor.loop.bufs).used, "disk_bytes": s.disk_bytes,
+        return {"memory_bytes": fc_bufpool_budget(self.reactor.loop.bufs).used, "disk_bytes": s.disk.used,
                 "files": s.files.used, "failures": s.failures, "last_errno": s.last_errno,
                 "over_share": self.handle.server.stats.over_share,
                 "over_share_client": self.handle.server.over_share_client.decode()}

@@ -56,7 +56,7 @@ SUCCESSOR_POLL = 0.02
 CLEANUP_SECONDS = 1.0
 # Open files to allow for each of `worker_connections`. A WebSocket over TLS uses four, and the application needs more.
 FILES_PER_CONNECTION = 8
-SERVICE_CLIENT_BYTES = 128 << 20  # An ordinary application gets more, because its clients share a proxy's address.
+SERVICE_CLIENT_BYTES = 256 << 20  # An ordinary application gets more, because its clients share a proxy's address.
 
 
 class Service(Protocol):

@@ -55,7 +55,7 @@ void fc_buf_recycle(fc_buf *buf); /* Return a buffer to its pool. Called by fc_b
 fc_budget *fc_bufpool_budget(fc_bufpool *pool);
 /* Return how many bytes the client may spend on what only improves speed, such as long queues and compression. */
 uint64_t fc_bufpool_optional(const fc_bufpool *pool, fc_account client);
-/* Return whether the client may start more work. Its share must have space for its current work to grow by half. */
+/* Return whether the client may start more work. Its share must have space for its current work to triple. */
 bool fc_bufpool_admits(const fc_bufpool *pool, fc_account client);
 /* Return how many bytes to read at a time for the client: FC_BUF_LARGE, or a smaller size when memory is short. */
 size_t fc_bufpool_read_size(const fc_bufpool *pool, fc_account client);

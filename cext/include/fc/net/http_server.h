@@ -175,7 +175,7 @@ struct fc_http_req {
     fc_chunked chunked;
     /* Set by the application, in bytes per second: the body times out once it lags body_timeout_ms behind this rate. */
     uint32_t body_rate_min;
-    uint32_t body_charge; /* Bytes charged to the client for what the application holds while it awaits the body. */
+    uint32_t body_charge; /* Bytes charged to the client in advance, for a request or response body to come. */
     bool body_done;
     bool continue_sent; /* A "100 Continue" response has been sent. */
     bool ended;

@@ -35,6 +35,13 @@ routes:
   - {path: /stalled/, upstream: stalled, buffering: false}
   - {path: /, upstream: u}
 """
+# nghttp2 allocates twice the announced length of a Huffman-coded value, which is 32,000 bytes here.
+UNFINISHED_BLOCK = (
+    h2.PREFACE
+    + h2.Client.bytes_of(h2.SETTINGS, 0, 0)
+    + h2.Client.bytes_of(h2.HEADERS, 0, 1, b"\0\1a\xff\x81\xf9\1" + bytes(16_000))
+    + h2.Client.bytes_of(h2.CONTINUATION, 0, 1, bytes(15_990))
+)
 Start = Callable[..., Gateway]
 
 
@@ -72,9 +79,9 @@ def leave_unread(wire: Wire, path: str, window: int = 0, *more: tuple[str, str])
 def leave_unfinished(wire: Wire, path: str) -> None:
     client = h2.Client(wire)
     client.until(lambda frame: frame.type == h2.SETTINGS)
-    for _ in range(4):
+    for _ in range(16):
         stream = client.send_request(h2.request(path, method="POST"), ends=False)
-        for _ in range(15):
+        for _ in range(4):
             client.data(stream, bytes(16_000))
 
 
@@ -90,6 +97,7 @@ ATTACKS: dict[str, tuple[int, Callable[[Wire], None]]] = {
     "uploads for a hook": (300, lambda wire: leave_unfinished(wire, "/hook/")),
     "uploads for a stalled upstream": (300, lambda wire: leave_unfinished(wire, "/stalled/")),
     "sessions": (8000, lambda wire: wire.send(h2.PREFACE + h2.Client.bytes_of(h2.SETTINGS, 0, 0))),
+    "header blocks": (2700, lambda wire: wire.send(UNFINISHED_BLOCK)),
     "headers": (6000, lambda wire: wire.send(b"GET / HTTP/1.1\r\nCookie: " + b"a" * 32_000)),
 }
 
@@ -107,23 +115,33 @@ def check_others_are_served(gateway: Gateway, *more: tuple[str, str]) -> None:
 @pytest.mark.parametrize(
     "attack", [name if name == "compressed" else pytest.param(name, marks=pytest.mark.full) for name in ATTACKS]
 )
-def test_one_address_stays_within_the_default_memory_total(
+def test_one_address_gets_a_fraction_of_the_default_memory_total(
     start: Start, stack: contextlib.ExitStack, attack: str
 ) -> None:
     """S102."""
     gateway, (connections, abuse) = start(), ATTACKS[attack]
     before = gateway.resident(gateway.worker)
     for _ in range(connections):
-        abuse(stack.enter_context(gateway.connect(ABUSER)))
+        with contextlib.suppress(ConnectionError):
+            abuse(stack.enter_context(gateway.connect(ABUSER)))
     check_others_are_served(gateway)
-    assert ASAN or gateway.resident(gateway.worker) - before < 128 * MB
+    assert ASAN or gateway.resident(gateway.worker) - before < 200 * MB
     stack.close()
     gauges = ("spool_memory_bytes", "spool_disk_bytes", "spool_files")
     eventually(lambda: not any(map(gateway.metrics().get, gauges)), "empty budgets")
 
 
+@pytest.mark.full
+def test_crowd_of_slow_readers_does_not_lock_out_others(start: Start, stack: contextlib.ExitStack) -> None:
+    gateway = start()
+    for address in range(2, 12):
+        leave_unread(stack.enter_context(gateway.connect(f"127.0.0.{address}")), "/static/", MB)
+    check_others_are_served(gateway)
+    assert gateway.metrics()["over_share_total"] == 0
+
+
 def test_client_behind_a_trusted_proxy_has_its_own_share(start: Start, stack: contextlib.ExitStack) -> None:
-    gateway = start("trusted_proxies: [127.0.0.1]\nbuffering: {total_memory_bytes: 8MB}")
+    gateway = start("trusted_proxies: [127.0.0.1]\nbuffering: {total_memory_bytes: 24MB}")
     for _ in range(3):
         leave_unread(stack.enter_context(gateway.connect()), "/static/", 0, ("x-forwarded-for", "192.0.2.1"))
     refused = gateway.request(get("/", "X-Forwarded-For: 192.0.2.1"))

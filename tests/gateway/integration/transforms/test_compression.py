@@ -305,11 +305,11 @@ def test_response_is_sent_uncompressed_at_compression_concurrency_limit(
 ) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
-        f"compress: true\nbuffering: {{total_memory_bytes: 4MB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        f"compress: true\nbuffering: {{total_memory_bytes: 10MB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /, upstream: u}]\n"
     )
     with contextlib.ExitStack() as stack:
-        for coding in ["gzip"] * 4 + [None]:
+        for coding in ["gzip"] * 2 + [None]:
             wire = stack.enter_context(gateway.connect())
             wire.send(get("/", "Accept-Encoding: gzip"))
             target = upstream.accept()
@@ -317,7 +317,7 @@ def test_response_is_sent_uncompressed_at_compression_concurrency_limit(
             target.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 5000\r\n\r\nhalf")
             assert wire.read_head()["content-encoding"] == coding
     gateway.wait_idle()
-    eventually(lambda: gateway.metrics()["compressed_responses_total"] == 4)
+    eventually(lambda: gateway.metrics()["compressed_responses_total"] == 2)
     with gateway.connect() as third:  # The memory is free again.
         third.send(get("/", "Accept-Encoding: gzip"))
         target = upstream.accept()

@@ -30,9 +30,9 @@ class Buffering(Section):
     """Store the part of a response that a slow client has not read, so that the upstream can finish."""
     directory: Annotated[str, Field(min_length=1), AfterValidator(_writable_directory)] | None = None
     """Directory for temporary files. The default is the first writable one of `$TMPDIR`, `/var/tmp` and `/tmp`."""
-    total_memory_bytes: Annotated[Size, Field(ge=4 << 20, le=768 << 20)] = 128 << 20
+    total_memory_bytes: Annotated[Size, Field(ge=4 << 20, le=768 << 20)] = 512 << 20
     """Memory for the queues, bodies, compressors and HTTP/2 streams of one worker, from 4MB to 768MB. When it runs
-    short, queues shrink and compression stops. A client over its share receives 503.
+    short, queues shrink and compression stops. A client that holds a quarter of it receives 503.
     """
     total_disk_bytes: Size = 4 << 30
     """Disk space for all bodies of one worker; 0 allows none. One client may use three quarters of it, and one response

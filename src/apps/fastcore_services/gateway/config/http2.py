@@ -19,7 +19,9 @@ class Http2(Section):
     streams: Annotated[int, Field(ge=1, le=10_000), Whole] = 128
     """Maximum concurrent streams per connection. Further streams are refused, and the client may retry them."""
     stream_window: Annotated[Size, Field(ge=65_535, le=WINDOW_MAX)] = 256 * 1024
-    """Flow-control window per stream: the request body bytes that may be buffered until the upstream reads them."""
+    """Flow-control window per stream: the request body bytes that may be buffered until the upstream reads them.
+    It starts at 64KB, and grows to this size during a longer body unless memory is short.
+    """
     connection_window: Annotated[Size, Field(ge=65_535, le=WINDOW_MAX)] = 1 << 20
     """Flow-control window shared by all streams of a connection."""
     control_burst: Annotated[int, Field(ge=10, le=1_000_000), Whole] = 1000

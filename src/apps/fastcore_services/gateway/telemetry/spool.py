@@ -18,7 +18,7 @@ HINTS = {
 }
 GAUGES = {
     "memory_bytes": "Bytes of buffering.total_memory_bytes in use",
-    "disk_bytes": "Bytes of buffered bodies in temporary files",
+    "disk_bytes": "Bytes in temporary files, or reserved for uploads",
     "files": "Open temporary files for buffered bodies",
 }
 
