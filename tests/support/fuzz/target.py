@@ -15,6 +15,7 @@ from tests.support.fuzz.conversation import RESET_ON_CLOSE, Conversation, Endpoi
 from tests.support.fuzz.server import Server
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
+from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 
 TARGETS = "gateway", "wsgi", "realtime", "broker", "kv"
@@ -66,6 +67,10 @@ class Target:
         file.write_text(f"control: 127.0.0.1:{control}\n{settings}")
         self.launch([*FASTCORE, service, "-c", str(file)], control)
         return control
+
+    def launch_redis(self) -> str:
+        """Run Redis, and return its URL."""
+        return self.resources.enter_context(contextlib.closing(RedisServer(self.directory))).url
 
     def listen(self, first: bytes = b"") -> tuple[int, Callable[[], socket.socket]]:
         """Return a port for the server to connect to, and a function that accepts a connection and sends `first`."""

@@ -5,7 +5,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
+from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import FIN, REPEAT, RESET, SPLIT, STALL, Endpoint, connect, steps
+from tests.support.fuzz.encodings import encode_http1, request
 from tests.support.fuzz.target import SECRET, Seed, Target
 from tests.support.ports import free_ports
 
@@ -40,13 +42,16 @@ class Broker(Target):
     def start(self) -> None:
         port, protected = free_ports(2)
         limits = "limits: {line_bytes: 64KB, result_bytes: 16KB, jobs: 50, crashes: 2}"
-        self.launch_service("tasks", f"listen: 127.0.0.1:{port}\ndata: open\n{limits}")
-        self.launch_service("tasks", f"listen: 127.0.0.1:{protected}\ndata: protected\npassword: {SECRET}")
+        control = self.launch_service("tasks", f"listen: 127.0.0.1:{port}\ndata: open\n{limits}")
+        pki = Pki(self.directory)
+        tls = f"tls: {{certificate: {pki.pem}, key: {pki.pem}}}"
+        self.launch_service("tasks", f"listen: 127.0.0.1:{protected}\ndata: protected\npassword: {SECRET}\n{tls}")
         self.endpoints = {
             "w": Endpoint(partial(connect, port, first=b'HELLO {"v":2,"wid":"w","fastcore":1}\r\n'), encode_line),
             "c": Endpoint(partial(connect, port, first=b'HELLO {"v":2}\r\n'), encode_line),
             "h": Endpoint(partial(connect, port), encode_line),
-            "p": Endpoint(partial(connect, protected), encode_line),
+            "p": Endpoint(partial(connect, protected, pki.client()), encode_line),
+            "m": Endpoint(partial(connect, control), encode_http1),
         }
 
     def reset(self) -> None:
@@ -61,6 +66,8 @@ class Broker(Target):
         fail, fetched = command("FAIL", error), b"fencing_token"
         hello = command("HELLO", v=2, wid="x", hostname="h", pid=1, labels=["l"], holds=["a"], epoch=1, beat_timeout=15)
         yield steps("p", command("HELLO", v=2, pwdhash="00"), action=SPLIT), b"-ERR"
+        posted = request("/jobs", "Content-Type: application/json", body=json.dumps(job(custom=OPTIONS[0])))
+        yield steps("m", posted, request("/jobs/a"), request("/history?limit=1")), b'"add"'
         yield steps("p", "INFO") + steps("P", "$FILL", action=FIN), b"-ERR"
         yield steps("h", hello, command("BEAT", wid="x", rss_kb=1, current_state="quiet"), "INFO", "BYE"), b"total_"
         yield steps("w", "FETCH q default") + steps("c", push, "END") + steps("w", action=RESET), b"+OK"

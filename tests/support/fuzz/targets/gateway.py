@@ -25,7 +25,7 @@ from tests.support.fuzz.encodings import (
     response,
     sign_tokens,
 )
-from tests.support.fuzz.target import Seed, Target
+from tests.support.fuzz.target import SECRET, Seed, Target
 from tests.support.gateway import http2_frames as h2
 from tests.support.gateway.process import HOOKS_DIRECTORY
 from tests.support.ports import free_ports
@@ -35,6 +35,30 @@ TEXT, JSON, GRPC = "Content-Type: text/plain", "Content-Type: application/json",
 DATE = "Sun, 06 Nov 1994 08:49:37 GMT"
 GZIPPED = gzip.compress(b"inflated", mtime=0).decode("latin-1")
 OK = response(TEXT)
+# A second gateway has the features that affect every route, and so little memory that one input can use up its share.
+EDGE_SETTINGS = """
+workers: 1
+listen: 127.0.0.1:%(edge)d
+control_token: %(secret)s
+tls:
+  listen: 127.0.0.1:%(tls)d
+  acme: {domains: [a.example.com], agree_to_terms: true, storage: acme, directory_url: "https://127.0.0.1:%(closed)d/"}
+https_redirect: true
+cache: {memory: 8MB, shared: true}
+redis: {url: "%(redis)s", timeout: 10s}
+buffering: {directory: ., total_memory_bytes: 4MB, total_disk_bytes: 1MB}
+rate_limits:
+  window: {rate: 1, period: 1h, by: ["query:k"], shared: true}
+  bucket: {rate: 1000, burst: 1000, by: [ip], shared: true}
+upstreams:
+  http1: {targets: ["127.0.0.1:%(http1)d"]}
+  checked: {targets: ["127.0.0.1:%(plain)d", "127.0.0.1:%(closed)d"], health_check: {path: /static/}}
+routes:
+  - {path: /limit, scheme: http, respond: ok, rate_limits: [bucket, window]}
+  - {path: /cache, scheme: http, upstream: http1, cache: {default_ttl: 5s}}
+  - {path: /static, scheme: http, upstream: checked, compress: true}
+  - {path: /files, scheme: http, static: site}
+"""
 
 
 def exchange(sent: str, answer: str = OK, client: str = "c") -> bytes:
@@ -72,6 +96,9 @@ class Gateway(Target):
             password_hash=bcrypt.hashpw(b"password", bcrypt.gensalt(4)).decode(),
         )  # fmt: skip
         self.launch_service("gateway", settings)
+        edge, edge_tls = free_ports(2)
+        values = {"edge": edge, "tls": edge_tls, "http1": http1, "closed": closed, "plain": plain, "secret": SECRET}
+        control = self.launch_service("gateway", EDGE_SETTINGS % (values | {"redis": self.launch_redis()}))
         self.endpoints = {
             "c": Endpoint(partial(connect, plain), lambda payload: encode_http1(sign_tokens(payload))),
             "h": Endpoint(partial(connect, plain, first=h2.PREFACE + SETTINGS_FRAME), encode_http2),
@@ -82,11 +109,29 @@ class Gateway(Target):
             "u": Endpoint(accept_http1, encode_http1),
             "v": Endpoint(accept_http2, encode_http2),
             "x": Endpoint(accept_side, encode_http1),
+            "e": Endpoint(partial(connect, edge), encode_http1),
+            "f": Endpoint(partial(connect, edge, first=h2.PREFACE + SETTINGS_FRAME), encode_http2),
+            "m": Endpoint(partial(connect, control), encode_http1),
         }
 
     def seeds(self) -> Iterator[Seed]:
         for group in (self._http1, self._http2, self._upstreams, self._transforms, self._stored, self._policies):
             yield from group()
+        yield from self._edge()
+
+    def _edge(self) -> Iterator[Seed]:
+        yield steps("e", request("/a?b")), b" 308 "
+        yield steps("e", message("GET /.well-known/acme-challenge/a HTTP/1.1", "Host: a.example.com")), b"HTTP/1.1 "
+        yield steps("e", request("/limit?k=1") * 2), b" 429 "
+        yield exchange(request("/cache"), client="e") + steps("e", request("/cache")), b"; hit"
+        yield steps("e", request("/static/")), b"index"
+        yield steps("e", request("/cache", "Content-Length: 900000", method="PUT")), b"buffering-failed"
+        # HPACK lets each further stream repeat a large cookie with single bytes.
+        block = b"\x82\x86\1\1a\4\x0c/files/a.txt"
+        blocks = [block + b"\x60\x7f\xe9\6" + b"a" * 1000, *[block + b"\xbe" * 17] * 40]
+        flood = b"".join(h2.Client.bytes_of(h2.HEADERS, 5, 2 * i + 1, each) for i, each in enumerate(blocks))
+        yield steps("f", flood, action=RAW) + steps("e", request("/static/a.txt")), b"its share"
+        yield steps("m", request("/config", "Authorization: Bearer wrong"), request("/"), request("/readyz")), b" 401 "
 
     def _http1(self) -> Iterator[Seed]:
         tracing = f"traceparent: 00-{'1' * 32}-{'2' * 16}-01", "tracestate: a=b", "X-Request-Id: 1", "User-Agent: \xe9"

@@ -1,4 +1,4 @@
-"""A standalone KV node with a password, and the client and peer ports of a one-node cluster."""
+"""A standalone KV node with a password, the client and peer ports of a one-node cluster, and two replicas."""
 
 import hmac
 import re
@@ -102,14 +102,31 @@ class Kv(Target):
             f"listen: 127.0.0.1:{cluster}\ndata: node\nnode: 1\npeers: ['1=127.0.0.1:{peer}']\nleaderless: [{kinds}]\n"
             f"peer_listen: 127.0.0.1:{peer}\npeer_secret: {SECRET}{SETTINGS}",
         )
+        first, second = self._launch_replicas(kinds.replace("n: 1", "n: 2"))
         self.endpoints = {
             "c": Endpoint(partial(connect, self._port, first=LOGIN), encode_commands),
             "a": Endpoint(partial(connect, self._port), encode_commands),
             "s": Endpoint(partial(connect, cluster, first=LOGIN), encode_commands),
+            "r": Endpoint(partial(connect, first, first=LOGIN), encode_commands),
+            "q": Endpoint(partial(connect, second, first=LOGIN), encode_commands),
             "h": Endpoint(partial(connect, peer)),
             "p": Endpoint(partial(connect_peer, peer, cluster_id), encode_peer_frame),
             "g": Endpoint(partial(connect_gossip, peer), partial(encode_gossip, cluster_id)),
         }
+
+    def _launch_replicas(self, kinds: str) -> list[int]:
+        """Return the client ports of two nodes of one Raft group, one of which must forward its writes."""
+        ports, peers = free_ports(2), dict(enumerate(free_ports(2), 1))
+        nodes = {self.directory / f"replica{n}": Node(n, "127.0.0.1", peer) for n, peer in peers.items()}
+        bootstrap_directories(nodes, groups=1, replicas=2)
+        addresses = [f"{n}=127.0.0.1:{peer}" for n, peer in peers.items()]
+        for n, port in enumerate(ports, 1):
+            self.launch_service(
+                "kv",
+                f"listen: 127.0.0.1:{port}\ndata: replica{n}\nnode: {n}\npeers: {addresses}\nleaderless: [{kinds}]\n"
+                f"peer_listen: 127.0.0.1:{peers[n]}\npeer_secret: {SECRET}{SETTINGS}",
+            )
+        return ports
 
     @cached_property
     def _admin(self) -> Session:
@@ -132,6 +149,14 @@ class Kv(Target):
         yield steps("s", "MSET\ta\t1\tb\t2\rGET\ta\rSCAN\t0\rCLUSTER\tSHARDS\rCLUSTER\tNODES"), b"myself"
         yield steps("s", "SET\tregister:a\t1\rSET\tsiblings:a\t1\rSIBLINGS\tsiblings:a\rDEL\tregister:a"), b":1"
         yield steps("s", "INCRBY\tcounter:a\t2\rSADD\tset:a\tone\ttwo\rSREM\tset:a\tone\rSMEMBERS\tset:a"), b"two"
+        for node, other in ("rq", "qr"):  # An election may fail these commands, so only the last reply is certain.
+            for text in (
+                "WATCH\ta\rMULTI\rINCR\ta\rEXEC\rGET\ta\rONCE\tt\t99\tINCR\ta\rEVAL\treturn 1\t1\ta\rPUBLISH\ta\tb",
+                "SET\tsiblings:a\t1\rSADD\tset:a\tb\rINCR\tcounter:a\rGET\tcounter:a\rSCAN\t0",
+            ):
+                waiting = steps(other, "BLPOP\tl\t0") + steps(other.upper(), "SUBSCRIBE\ta")
+                yield waiting + steps(node, f"{text}\rRPUSH\tl\t1\rPING"), b"PONG"
+        yield steps("c", "XADD\ts\t1\tf\tv\rXGROUP\tCREATE\ts\tg\t0\rDUMP\ts"), b"1-0"
         for script in SCRIPTS:
             yield steps("c", f"EVAL\t{script}\t1\ta"), b"\r\n$"
         yield from self._command_seeds()

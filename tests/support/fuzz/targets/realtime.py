@@ -1,6 +1,8 @@
 """The real-time server: every transport, the server API, Yjs, and webhooks that the fuzzer answers."""
 
 import json
+import re
+import ssl
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -8,6 +10,7 @@ from urllib.parse import quote
 
 from pycrdt import Array, Doc, Map, Text, create_update_message
 
+from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
 from tests.support.fuzz.encodings import UPGRADE, encode_http1, encode_websocket, request, response, sign_tokens
 from tests.support.fuzz.target import SECRET, Seed, Target
@@ -72,11 +75,24 @@ class Realtime(Target):
             name: {"url": f"http://127.0.0.1:{backend}/", "timeout": "4s"} for name in ("subscribe", "publish", "rpc")
         }
         self.launch_service("realtime", f"listen: 127.0.0.1:{port}\nwebhooks: {hooks}{SETTINGS}")
+        # These servers have the settings that exclude those of the first: Redis, TLS, and logins by webhook.
+        (secure, guarded), pki = free_ports(2), Pki(self.directory)
+        self.launch_service(
+            "realtime",
+            f"listen: 127.0.0.1:{secure}\ntls: {{certificate: {pki.pem}, key: {pki.pem}}}\n"
+            f"redis: {{url: '{self.launch_redis()}'}}\nwebhooks: {hooks | {'connect': hooks['rpc']}}"
+            + re.sub("(?m)^(functions|anonymous|collab):.*", "", SETTINGS),
+        )
+        self.launch_service(
+            "realtime",
+            f"listen: 127.0.0.1:{guarded}\nworkers: 1\nanonymous: true\ncollab: guarded\n"
+            f"webhooks: {{collab: {hooks['rpc']}}}",
+        )
         self._room = 0
 
-        def websocket(path: str, *fields: str) -> Endpoint:
+        def websocket(path: str, *fields: str, port: int = port, tls: ssl.SSLContext | None = None) -> Endpoint:
             return Endpoint(
-                lambda: connect(port, first=request(path.format(self._room), *UPGRADE, *fields).encode()),
+                lambda: connect(port, tls, first=request(path.format(self._room), *UPGRADE, *fields).encode()),
                 lambda payload: encode_websocket(sign_tokens(payload)),
             )
 
@@ -85,6 +101,8 @@ class Realtime(Target):
             "z": websocket("/connection/websocket", DEFLATE),
             "p": websocket("/connection/websocket", "Sec-WebSocket-Protocol: centrifuge-protobuf"),
             "y": websocket("/collab/room{}"),
+            "s": websocket("/connection/websocket", port=secure, tls=pki.client()),
+            "t": websocket("/collab/room{}", port=guarded),
             "c": Endpoint(partial(connect, port), lambda payload: encode_http1(sign_tokens(payload))),
             "x": Endpoint(accept, encode_http1),
         }
@@ -157,6 +175,11 @@ class Realtime(Target):
             steps("Y", BINARY + "\0\0\1\0") + steps("y", update, awareness, BINARY + "\3", BINARY + "\0\0\3\1\1\2"),
             b"bold",
         )
+        result = {"user": "u", "expire_at": 9999999999, "channels": ["b"], "access": "write"}
+        granted = steps("x", response("Connection: close", body=compact({"result": result})))
+        queries = command("history", channel="a", limit=2), command("presence", channel="a")
+        yield steps("s", command("connect", data=1)) + granted + steps("s", subscribe, publish, *queries), b'"presence"'
+        yield steps("t") + granted + steps("t", update, BINARY + "\0\0\1\0"), b"bold"
         editor = steps("C", request("/collab/room?token=<<{'sub':'user'}>>", *UPGRADE)) + steps(
             "C", encode_websocket(update), action=RAW
         )
