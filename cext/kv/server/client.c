@@ -180,6 +180,14 @@ static client *new_client(server *s)
     return c;
 }
 
+bool kvs_client_admits(server *s, fc_addr peer)
+{
+    if (s->stats.clients >= s->settings.clients_max)
+        return false;
+    s->logins.total = s->logins.used + s->settings.clients_max - s->stats.clients;
+    return fc_budget_available(&s->logins, fc_account_of(&s->hash_key, peer)) > 0;
+}
+
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 {
     client *c = new_client(s);

@@ -294,16 +294,6 @@ static void on_retry(fc_timer *timer, void *ctx)
     fc_loop_rewatch(ctx, &FC_CONTAINER_OF(timer, listener, retry)->io, EPOLLIN);
 }
 
-/* Return whether a client may connect. Those that have not authenticated share the connections that the others leave.
- */
-static bool admits(server *s, fc_addr peer)
-{
-    if (s->stats.clients >= s->settings.clients_max)
-        return false;
-    s->logins.total = s->logins.used + s->settings.clients_max - s->stats.clients;
-    return fc_budget_available(&s->logins, fc_account_of(&s->hash_key, peer)) > 0;
-}
-
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
     (void)events;
@@ -324,7 +314,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
             break;
         }
         s->stats.connections++;
-        if (!admits(s, peer) || kvs_client_open(s, fd, &peer, l->securer) < 0)
+        if (!kvs_client_admits(s, peer) || kvs_client_open(s, fd, &peer, l->securer) < 0)
             fc_reject(loop, fd, rejection);
     }
     s->stats.refused += loop->stats.rejected - rejected;
