@@ -297,7 +297,7 @@ def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextli
 
     # Queued calls of disconnected clients do not run.
     cancelled = open_streams(stack, gateway.port, "/hook")
-    running = [backend.accept() for _ in range(256 // 8)]
+    running = [backend.accept() for _ in range(256 // 8 * 3 // 4)]  # one client's share
     for client, _ in (streams + cancelled)[::100]:
         client.wire.close()
     eventually(lambda: gateway.get("/status")["workers"][0]["connections"] <= 1)
