@@ -12,6 +12,8 @@ from tests.support.gateway import http2_frames as h2
 UPGRADE = "Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {'A' * 22}=="
 CHUNKED = "Transfer-Encoding: chunked"
 CHUNKS = '3;a="b"\r\none\r\nA\r\n\ntwo\nthree\r\n0\r\nX-Sum: 1\r\n\r\n'
+JSON, GRPC = "Content-Type: application/json", "content-type: application/grpc"
+SETTINGS_FRAME = h2.Client.bytes_of(h2.SETTINGS, 0, 0)
 PROXY_HEADERS = [
     b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 80\r\n",
     b"PROXY TCP6 2001:db8::1 ::1 1000 80\r\n",
@@ -49,6 +51,22 @@ def encode_http2(payload: bytes) -> bytes:
         fields = [(*line.partition(b": ")[::2], True) for line in content.splitlines()]
         content = hpack.Encoder().encode(fields, huffman=False)
     return h2.Client.bytes_of(kind, flags, stream, content)
+
+
+def headers(*fields: str, ends: bool = False, stream: int = 1) -> str:
+    return frame(h2.HEADERS, "\n".join(fields), h2.END_HEADERS | ends, stream)
+
+
+def request2(path: str, *fields: str, method: str = "GET", stream: int = 1) -> str:
+    pseudo = f":method: {method}", ":scheme: http", ":authority: localhost", f":path: {path}"
+    return headers(*pseudo, *fields, ends=method == "GET", stream=stream)
+
+
+def encode_grpc(payload: bytes) -> bytes:
+    """Encode the result of `frame`. The content of a DATA frame is one gRPC message."""
+    if payload[0] == h2.DATA:
+        payload = payload[:3] + len(payload[3:]).to_bytes(5) + payload[3:]
+    return encode_http2(payload)
 
 
 def encode_websocket(payload: bytes) -> bytes:

@@ -5,8 +5,10 @@ import http.client
 import os
 import re
 import signal
+import ssl
 import subprocess
 import time
+from functools import partial
 from pathlib import Path
 
 from tests.support.processes import children, descendants
@@ -54,8 +56,17 @@ class Activity:
 class Server:
     """Runs `command`, which must answer /readyz and /livez on `http_port`. Every failure is an AssertionError."""
 
-    def __init__(self, command: list[str], http_port: int, directory: Path, environment: dict[str, str]):
-        self._http_port = http_port
+    def __init__(
+        self,
+        command: list[str],
+        http_port: int,
+        directory: Path,
+        environment: dict[str, str],
+        tls: ssl.SSLContext | None,
+    ):
+        self._http_port, self._tls = http_port, tls
+        self.databases: list[int] = []
+        """The process IDs of other servers, whose work counts as that of this one."""
         log = directory / f"{http_port}.log"
         with log.open("ab") as output:
             # The server stays in our session, and thereby keeps our scheduling priority.
@@ -81,7 +92,8 @@ class Server:
         self.probe()
 
     def _responds(self, path: str) -> bool:
-        client = http.client.HTTPConnection("127.0.0.1", self._http_port, timeout=WAIT_SECONDS)
+        connect = partial(http.client.HTTPSConnection, context=self._tls) if self._tls else http.client.HTTPConnection
+        client = connect("127.0.0.1", self._http_port, timeout=WAIT_SECONDS)
         with contextlib.closing(client), contextlib.suppress(OSError):
             client.request("GET", path)
             return client.getresponse().status == 200
@@ -91,9 +103,12 @@ class Server:
         """Verify that the server responds, and start to watch any threads that it has created."""
         assert self._responds("/livez"), f"the server does not respond:\n{self._log.read()}"
         self._forget_processes()
-        for pid in descendants(self._process.pid) - {self._process.pid}:
+        for pid in self._processes() - {self._process.pid, *self.databases}:
             with contextlib.suppress(OSError):
                 self._activities.append(Activity(pid))
+
+    def _processes(self) -> set[int]:
+        return descendants(self._process.pid).union(*map(descendants, self.databases))
 
     def _forget_processes(self) -> None:
         while self._activities:

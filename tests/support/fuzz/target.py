@@ -7,6 +7,7 @@ import lzma
 import os
 import select
 import socket
+import ssl
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from tests.support.fork_server import FASTCORE
 from tests.support.fuzz.conversation import RESET_ON_CLOSE, Conversation, Endpoint
 from tests.support.fuzz.server import Server
 from tests.support.ports import free_ports
+from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
@@ -56,8 +58,8 @@ class Target:
     def reset(self) -> None:
         """Remove the data that a conversation has stored."""
 
-    def launch(self, command: list[str], http_port: int) -> None:
-        server = Server(command, http_port, self.directory, self._environment)
+    def launch(self, command: list[str], http_port: int, tls: ssl.SSLContext | None = None) -> None:
+        server = Server(command, http_port, self.directory, self._environment, tls)
         self.servers.append(self.resources.enter_context(contextlib.closing(server)))
 
     def launch_service(self, service: str, settings: str) -> int:
@@ -67,6 +69,14 @@ class Target:
         file.write_text(f"control: 127.0.0.1:{control}\n{settings}")
         self.launch([*FASTCORE, service, "-c", str(file)], control)
         return control
+
+    def launch_with_postgres(self, service: str, settings: str) -> None:
+        """Run PostgreSQL and `fastcore SERVICE`. The database's URL replaces $STORE in `settings`."""
+        database = self.resources.enter_context(contextlib.closing(PostgresServer(autovacuum="off", jit="off")))
+        self.launch_service(
+            service, settings.replace("$STORE", f"'postgresql://tester@127.0.0.1:{database.port}/postgres'")
+        )
+        self.servers[-1].databases.append(database.process.pid)
 
     def launch_redis(self) -> str:
         """Run Redis, and return its URL."""

@@ -15,13 +15,18 @@ from tests.support.fuzz.conversation import FIN, HOLD, RAW, REPEAT, RESET, SPLIT
 from tests.support.fuzz.encodings import (
     CHUNKED,
     CHUNKS,
+    GRPC,
+    JSON,
     PROXY_HEADERS,
+    SETTINGS_FRAME,
     UPGRADE,
     encode_http1,
     encode_http2,
     frame,
+    headers,
     message,
     request,
+    request2,
     response,
     sign_tokens,
 )
@@ -30,8 +35,7 @@ from tests.support.gateway import http2_frames as h2
 from tests.support.gateway.process import HOOKS_DIRECTORY
 from tests.support.ports import free_ports
 
-SETTINGS_FRAME = h2.Client.bytes_of(h2.SETTINGS, 0, 0)
-TEXT, JSON, GRPC = "Content-Type: text/plain", "Content-Type: application/json", "content-type: application/grpc"
+TEXT = "Content-Type: text/plain"
 DATE = "Sun, 06 Nov 1994 08:49:37 GMT"
 GZIPPED = gzip.compress(b"inflated", mtime=0).decode("latin-1")
 OK = response(TEXT)
@@ -63,15 +67,6 @@ routes:
 
 def exchange(sent: str, answer: str = OK, client: str = "c") -> bytes:
     return steps(client, sent) + steps("u", answer)
-
-
-def headers(*fields: str, ends: bool = False, stream: int = 1) -> str:
-    return frame(h2.HEADERS, "\n".join(fields), h2.END_HEADERS | ends, stream)
-
-
-def request2(path: str, *fields: str, method: str = "GET", stream: int = 1) -> str:
-    pseudo = f":method: {method}", ":scheme: http", ":authority: localhost", f":path: {path}"
-    return headers(*pseudo, *fields, ends=method == "GET", stream=stream)
 
 
 class Gateway(Target):

@@ -1,6 +1,7 @@
-"""A standalone KV node with a password, the client and peer ports of a one-node cluster, and two replicas."""
+"""A standalone KV node with a password, the client and peer ports of a one-node cluster, and two replicas with TLS."""
 
 import hmac
+import json
 import re
 import socket
 import struct
@@ -15,7 +16,9 @@ from fastcore.resp import pack_many
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.gossip.authentication import mac
 from fastcore_services.kv.cluster.metadata.state import Node
+from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import FIN, RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
+from tests.support.fuzz.encodings import JSON, encode_http1, request
 from tests.support.fuzz.server import WAIT_SECONDS
 from tests.support.fuzz.target import SECRET, Seed, Target
 from tests.support.kv.command_cases import CaseGenerator, is_data_command
@@ -92,7 +95,7 @@ class Kv(Target):
     def start(self) -> None:
         self._port, cluster, peer = free_ports(3)
         (self.directory / "users.acl").write_text(USERS)
-        self.launch_service("kv", f"listen: 127.0.0.1:{self._port}\ndata: standalone{SETTINGS}")
+        control = self.launch_service("kv", f"listen: 127.0.0.1:{self._port}\ndata: standalone{SETTINGS}")
         cluster_id = bootstrap_directories({self.directory / "node": Node(1, "127.0.0.1", peer)}, groups=2, replicas=1)
         kinds = ", ".join(
             f"{{prefix: '{kind}:', kind: {kind}, n: 1}}" for kind in ("register", "siblings", "set", "counter")
@@ -102,29 +105,35 @@ class Kv(Target):
             f"listen: 127.0.0.1:{cluster}\ndata: node\nnode: 1\npeers: ['1=127.0.0.1:{peer}']\nleaderless: [{kinds}]\n"
             f"peer_listen: 127.0.0.1:{peer}\npeer_secret: {SECRET}{SETTINGS}",
         )
-        first, second = self._launch_replicas(kinds.replace("n: 1", "n: 2"))
+        pki = Pki(self.directory)
+        first, second = self._launch_replicas(kinds.replace("n: 1", "n: 2"), pki)
         self.endpoints = {
             "c": Endpoint(partial(connect, self._port, first=LOGIN), encode_commands),
             "a": Endpoint(partial(connect, self._port), encode_commands),
             "s": Endpoint(partial(connect, cluster, first=LOGIN), encode_commands),
             "r": Endpoint(partial(connect, first, first=LOGIN), encode_commands),
-            "q": Endpoint(partial(connect, second, first=LOGIN), encode_commands),
+            "q": Endpoint(partial(connect, second, pki.client(), LOGIN), encode_commands),
+            "m": Endpoint(partial(connect, control), encode_http1),
             "h": Endpoint(partial(connect, peer)),
             "p": Endpoint(partial(connect_peer, peer, cluster_id), encode_peer_frame),
             "g": Endpoint(partial(connect_gossip, peer), partial(encode_gossip, cluster_id)),
         }
 
-    def _launch_replicas(self, kinds: str) -> list[int]:
-        """Return the client ports of two nodes of one Raft group, one of which must forward its writes."""
+    def _launch_replicas(self, kinds: str, pki: Pki) -> list[int]:
+        """Return the client ports of two nodes of one Raft group, one of which must forward its writes.
+
+        They use TLS between them, and the second also uses it for its clients.
+        """
         ports, peers = free_ports(2), dict(enumerate(free_ports(2), 1))
         nodes = {self.directory / f"replica{n}": Node(n, "127.0.0.1", peer) for n, peer in peers.items()}
         bootstrap_directories(nodes, groups=1, replicas=2)
         addresses = [f"{n}=127.0.0.1:{peer}" for n, peer in peers.items()]
-        for n, port in enumerate(ports, 1):
+        peer_tls = f"peer_tls: {pki.block(f'ca_file: {pki.ca_file}')}\n"
+        for n, port, tls in zip(peers, ports, (peer_tls, f"{peer_tls}tls: {pki.block()}\n"), strict=True):
             self.launch_service(
                 "kv",
                 f"listen: 127.0.0.1:{port}\ndata: replica{n}\nnode: {n}\npeers: {addresses}\nleaderless: [{kinds}]\n"
-                f"peer_listen: 127.0.0.1:{peers[n]}\npeer_secret: {SECRET}{SETTINGS}",
+                f"{tls}peer_listen: 127.0.0.1:{peers[n]}\npeer_secret: {SECRET}{SETTINGS}",
             )
         return ports
 
@@ -159,6 +168,16 @@ class Kv(Target):
         yield steps("c", "XADD\ts\t1\tf\tv\rXGROUP\tCREATE\ts\tg\t0\rDUMP\ts"), b"1-0"
         for script in SCRIPTS:
             yield steps("c", f"EVAL\t{script}\t1\ta"), b"\r\n$"
+        token = f"Authorization: Bearer {SECRET}"
+        pages = (request(path, token) for path in ("/diagnostics", "/slowlog", "/clients", "/status", "/metrics"))
+        yield steps("c", "PING") + steps("m", *pages), b"fastcore_kv"
+        for path, fields in (
+            ("/keys/scan", {"pattern": "a*"}),
+            ("/keys/value", {"key": "a"}),
+            ("/commands", {"command": "HGETALL 'a'"}),
+        ):
+            body = json.dumps({"login": {"username": "app", "password": "secret"}, **fields})
+            yield steps("c", "HSET\ta\tb\t\xff") + steps("m", request(path, token, JSON, body=body)), b" 200 "
         yield from self._command_seeds()
         yield from self._peer_seeds()
 
@@ -167,7 +186,7 @@ class Kv(Target):
         cases, sessions = CaseGenerator(0, table, []), SessionGenerator(0, [s for s in table if not is_data_command(s)])
         for spec in table:
             if is_data_command(spec):
-                requests = [request for _ in range(3) for case in cases.generate(spec) for request in case.requests]
+                requests = [each for _ in range(3) for case in cases.generate(spec) for each in case.requests]
             else:
                 requests = sessions.session(spec)
             letter = "s" if spec.group == "cluster" else "c"

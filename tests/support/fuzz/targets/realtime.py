@@ -12,7 +12,7 @@ from pycrdt import Array, Doc, Map, Text, create_update_message
 
 from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
-from tests.support.fuzz.encodings import UPGRADE, encode_http1, encode_websocket, request, response, sign_tokens
+from tests.support.fuzz.encodings import JSON, UPGRADE, encode_http1, encode_websocket, request, response, sign_tokens
 from tests.support.fuzz.target import SECRET, Seed, Target
 from tests.support.ports import free_ports
 
@@ -74,8 +74,8 @@ class Realtime(Target):
         hooks = {
             name: {"url": f"http://127.0.0.1:{backend}/", "timeout": "4s"} for name in ("subscribe", "publish", "rpc")
         }
-        self.launch_service("realtime", f"listen: 127.0.0.1:{port}\nwebhooks: {hooks}{SETTINGS}")
-        # These servers have the settings that exclude those of the first: Redis, TLS, and logins by webhook.
+        control = self.launch_service("realtime", f"listen: 127.0.0.1:{port}\nwebhooks: {hooks}{SETTINGS}")
+        # These servers have the settings that exclude those of the first: Redis, PostgreSQL, TLS, and logins by webhook.
         (secure, guarded), pki = free_ports(2), Pki(self.directory)
         self.launch_service(
             "realtime",
@@ -83,9 +83,9 @@ class Realtime(Target):
             f"redis: {{url: '{self.launch_redis()}'}}\nwebhooks: {hooks | {'connect': hooks['rpc']}}"
             + re.sub("(?m)^(functions|anonymous|collab):.*", "", SETTINGS),
         )
-        self.launch_service(
+        self.launch_with_postgres(
             "realtime",
-            f"listen: 127.0.0.1:{guarded}\nworkers: 1\nanonymous: true\ncollab: guarded\n"
+            f"listen: 127.0.0.1:{guarded}\nworkers: 1\nanonymous: true\ncollab: {{store: $STORE, compact_after: 10}}\n"
             f"webhooks: {{collab: {hooks['rpc']}}}",
         )
         self._room = 0
@@ -104,6 +104,7 @@ class Realtime(Target):
             "s": websocket("/connection/websocket", port=secure, tls=pki.client()),
             "t": websocket("/collab/room{}", port=guarded),
             "c": Endpoint(partial(connect, port), lambda payload: encode_http1(sign_tokens(payload))),
+            "m": Endpoint(partial(connect, control), encode_http1),
             "x": Endpoint(accept, encode_http1),
         }
 
@@ -222,3 +223,10 @@ class Realtime(Target):
             steps("c", request(f"/api?api_key={SECRET}", body='{"method":"presence_stats","params":{"channel":"a"}}')),
         ):
             yield subscribed + call, b'"result"'
+        key = f"Authorization: Bearer {SECRET}"
+        pages = (request(path, key) for path in ("/channels?pattern=a*", "/channels/a", "/connections?user=user"))
+        publish = request("/channels/a/publish", key, JSON, body='{"data":"published"}')
+        yield (
+            subscribed + steps("m", *pages, publish, request("/users/user/connections", key, JSON, method="DELETE")),
+            b"published",
+        )

@@ -4,22 +4,31 @@ import sys
 from collections.abc import Iterator
 from functools import partial
 
+from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import FIN, RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
 from tests.support.fuzz.encodings import CHUNKED, CHUNKS, PROXY_HEADERS, UPGRADE, encode_http1, message, request
 from tests.support.fuzz.target import Seed, Target
 from tests.support.fuzz.targets.wsgi_app import PATHS
 from tests.support.ports import free_ports
 
+OPTIONS = "-k fastcore.worker.FastcoreWorker --no-control-socket --timeout 0 --access-logfile /dev/null"
+
 
 class Wsgi(Target):
     def start(self) -> None:
-        [port] = free_ports(1)
-        options = f"-k fastcore.worker.FastcoreWorker -b 127.0.0.1:{port} --no-control-socket --timeout 0"
-        options += " --proxy-protocol auto --access-logfile /dev/null tests.support.fuzz.targets.wsgi_app:app"
-        self.launch([sys.executable, "-m", "gunicorn", *options.split()], port)
-        self.endpoints = {"c": Endpoint(partial(connect, port), encode_http1)}
+        (port, secure), pki = free_ports(2), Pki(self.directory)
+        gunicorn = [sys.executable, "-m", "gunicorn", *OPTIONS.split(), "tests.support.fuzz.targets.wsgi_app:app"]
+        self.launch([*gunicorn, "-b", f"127.0.0.1:{port}", "--proxy-protocol", "auto"], port)
+        self.launch([*gunicorn, "-b", f"127.0.0.1:{secure}", "--certfile", str(pki.pem)], secure, pki.client())
+        self.endpoints = {
+            "c": Endpoint(partial(connect, port), encode_http1),
+            "t": Endpoint(partial(connect, secure, pki.client()), encode_http1),
+        }
 
     def seeds(self) -> Iterator[Seed]:
+        yield steps("t", request("/echo", CHUNKED) + CHUNKS, request("/"), action=SPLIT), b"'https'"
+        yield steps("t", request("/file?length"), action=STALL) + steps("T", request("/hello")), b"hello"
+        yield steps("t", request("/take_over", *UPGRADE), "ping"), b"HTTP/1.1 "
         for path in PATHS:
             yield steps("c", request(path, body="a\nb"), request(path, method="HEAD")), b"HTTP/1.1 "
         for path in ("/echo", "/lines"):
