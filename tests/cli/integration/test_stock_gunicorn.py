@@ -125,8 +125,10 @@ def test_gateway_workers_share_one_rate_limit_across_a_reload(
     assert statuses == [200] * BURST + [429] * (BURST - 6)
 
     gateway.file.write_text(settings + "server_name: renamed\n")  # Only new workers can apply this setting.
-    eventually(lambda: gateway.get("/config")["server_name"]["value"] == "renamed", "the new workers serve")
+    # Polling /config this early would delay the reload, because each worker starts a helper process to answer it.
+    gateway.wait_log("starting new workers to apply server_name")
     gateway.wait_log("Worker exiting", 2)
+    eventually(lambda: gateway.get("/config")["server_name"]["value"] == "renamed", "the new workers serve")
     for worker in gateway.wait_for_workers(2):
         with gateway.only(worker):
             assert request(port, "GET", "/api", **bearer("ann"))[0] == 429
