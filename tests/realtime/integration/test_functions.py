@@ -122,10 +122,11 @@ def test_forked_process_ends_when_it_leaves_the_function(server: RealtimeProcess
         assert client.command("rpc", method=method) == {"id": 2, "rpc": {"data": 3}}
 
 
-def test_forked_process_does_not_respond_to_other_calls(server: RealtimeProcess) -> None:
+@pytest.mark.parametrize("seconds", [0, pytest.param(1.1, marks=pytest.mark.full)])
+def test_forked_process_does_not_respond_to_other_calls(server: RealtimeProcess, seconds: float) -> None:
     with server.connect() as client:
         expected = client.command("rpc", method="process_id")["rpc"]
-        replies = client.pipeline(2, "rpc", method="fork_until_called_again")
+        replies = client.pipeline(2, "rpc", method="fork_until_called_again", data=seconds)
     assert [reply.get("rpc") for reply in replies] == [expected, expected]
 
 

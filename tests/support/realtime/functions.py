@@ -110,10 +110,15 @@ _callers: list[str] = []
 
 
 async def fork_until_called_again(data: Any, caller: Caller) -> int:
-    """Fork processes that return to the event loop until the client has made a second call. Return the process ID."""
+    """Fork processes that return to the event loop until the client has made a second call. Return the process ID.
+
+    Each of them first blocks for `data` seconds, so that the timers of the parent become due in it.
+    """
     _callers.append(caller.client)
     while _callers.count(caller.client) < 2:
         if not (pid := os.fork()):
+            time.sleep(data)
+            await asyncio.sleep(0)
             await asyncio.sleep(0)
             break
         os.waitpid(pid, 0)

@@ -226,10 +226,11 @@ def _read_requests(requests: BinaryIO, on_request: Callable[[Request], object]) 
         _exit()
 
 
-def _arm_watchdog(loop: asyncio.AbstractEventLoop, seconds: float) -> None:
+def _arm_watchdog(loop: asyncio.AbstractEventLoop, seconds: float, pid: int) -> None:
     """Print all stacks and exit if `loop` is blocked for `seconds`, even by C code that holds the GIL."""
-    faulthandler.dump_traceback_later(seconds, exit=True, file=2)
-    loop.call_later(1, _arm_watchdog, loop, seconds)
+    if os.getpid() == pid:  # A forked child would wait forever for the watchdog's thread, which it has not inherited.
+        faulthandler.dump_traceback_later(seconds, exit=True, file=2)
+        loop.call_later(1, _arm_watchdog, loop, seconds, pid)
 
 
 def _ignore_stop_signals() -> None:
@@ -268,7 +269,7 @@ def main() -> None:
         _send(responses, f"{type(error).__name__}: {error}")
         _exit()
     _send(responses, "")
-    _arm_watchdog(loop, setup.blocked_seconds)
+    _arm_watchdog(loop, setup.blocked_seconds, os.getpid())
     run_until(loop, lambda: False)
 
 
