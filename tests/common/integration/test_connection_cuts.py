@@ -62,6 +62,7 @@ GRPC = (
 PRE_VOTE = encode_peer_frame(bytes([1, 1, 10, 1, 1, 2, 1, 1, 1, 0, 0, 0, 0]))
 RESP = b"MULTI\r\n*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\nEXEC\r\nBLPOP list 5\r\n"
 FAKTORY = b'HELLO {"v":2}\r\nPUSH {"jid":"12345678","jobtype":"add","args":[1]}\r\nFETCH empty\r\n'
+FAKTORY_WORKER = b'HELLO {"v":2,"wid":"worker"}\r\nFETCH default\r\nACK {"jid":"12345678"}\r\n'
 # These leave network data in recycled buffers of each size, where uninitialized state would otherwise be zero.
 LONG_HEADS = [b"GET / HTTP/1.1\r\nCookie: " + b"c" * size for size in (3900, 7000, 20_000)]
 
@@ -69,7 +70,7 @@ LONG_HEADS = [b"GET / HTTP/1.1\r\nCookie: " + b"c" * size for size in (3900, 700
 class Conversation(NamedTuple):
     open: Callable[[], socket.socket]
     data: bytes
-    times_out: bool = True
+    stays_open: bool = False
 
     def prefixes(self) -> list[bytes]:
         return [self.data[:size] for size in range(len(self.data) + 1)]
@@ -116,9 +117,10 @@ def service(name: str, directory: Path, settings: str, timeouts: str) -> Iterato
 def tasks(directory: Path, short_timeouts: bool) -> Iterator[Server]:
     [grpc] = free_ports(1)
     settings = f"data: {directory}/data\ngrpc: 127.0.0.1:{grpc}"
-    with service("tasks", directory, settings, "hello" * short_timeouts) as (port, server):
-        # A producer may stay idle for any time after its HELLO.
-        server.conversations.append(Conversation(partial(connect, port), FAKTORY, times_out=False))
+    with service("tasks", directory, settings, "hello worker" * short_timeouts) as (port, server):
+        # A client may stay idle for any time after its HELLO. A worker that times out loses only its leases.
+        for data in (FAKTORY, FAKTORY_WORKER):
+            server.conversations.append(Conversation(partial(connect, port), data, stays_open=True))
         server.conversations.extend(on_port(port, FAKTORY.partition(b"\n")[0]) + on_port(grpc, GRPC))
         yield server
 
@@ -221,8 +223,8 @@ def test_server_closes_clients_that_stall_at_any_byte(
         stalled = [
             pair
             for each in server.conversations
-            if each.times_out
             for pair in zip(each.prefixes(), each.send(each.prefixes(), clients), strict=True)
+            if not each.stays_open
         ]
         for prefix, sock in stalled:
             sock.settimeout(120)  # Some timeouts are not configurable, and the longest is 75 s.
