@@ -27,6 +27,7 @@
 #define KEEPALIVE_PROBES 3
 #define UNAUTHENTICATED_ARGS_MAX 10u /* The request limits that Redis applies before AUTH (CVE-2021-32675). */
 #define UNAUTHENTICATED_BULK_MAX 16384u
+#define TLS_LOGINS_MAX 1024u /* Per address, because a handshake can make OpenSSL allocate 190 KB. */
 #define INLINE_MAX 65536u
 #define SLICE_NS (5 * FC_NS_PER_MS) /* Time for which one client's pipeline may run before it yields to others. */
 
@@ -180,12 +181,13 @@ static client *new_client(server *s)
     return c;
 }
 
-bool kvs_client_admits(server *s, fc_addr peer)
+bool kvs_client_admits(server *s, fc_addr peer, bool tls)
 {
-    if (s->stats.clients >= s->settings.clients_max)
+    fc_account account = fc_account_of(&s->hash_key, peer);
+    if (s->stats.clients >= s->settings.clients_max || (tls && s->logins.held[account] >= TLS_LOGINS_MAX))
         return false;
     s->logins.total = s->logins.used + s->settings.clients_max - s->stats.clients;
-    return fc_budget_available(&s->logins, fc_account_of(&s->hash_key, peer)) > 0;
+    return fc_budget_available(&s->logins, account) > 0;
 }
 
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)

@@ -314,7 +314,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
             break;
         }
         s->stats.connections++;
-        if (!kvs_client_admits(s, peer) || kvs_client_open(s, fd, &peer, l->securer) < 0)
+        if (!kvs_client_admits(s, peer, l->securer != NULL) || kvs_client_open(s, fd, &peer, l->securer) < 0)
             fc_reject(loop, fd, rejection);
     }
     s->stats.refused += loop->stats.rejected - rejected;

@@ -3,14 +3,16 @@
 import contextlib
 import json
 import socket
+import ssl
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import redis
 
 from fastcore_services.tasks.data.protocol import password_hash
 from tests.support.abuse import Abuser, peak_megabytes, shipped_megabytes
+from tests.support.fragmenting import Pki, client_hello
+from tests.support.fuzz.conversation import connect
 from tests.support.http1 import Wire, get
 from tests.support.kv.cluster import single_node_cluster
 from tests.support.limited_service import LimitedService, file_limit
@@ -29,6 +31,9 @@ ATTACKS = {
     "unread responses": get("/", "Host: 127.0.0.1") * 20,
 }
 
+# OpenSSL allocates the announced length of a ClientHello, which may be 128 KB.
+UNFINISHED_HELLO = b"\x16\3\1\x40\0\1\2\0\0" + bytes(16_380) + (b"\x16\3\1\x40\0" + bytes(16_384)) * 6
+
 
 @contextlib.contextmanager
 def serving(name: str, directory: Path, files: int, more: str = "") -> Iterator[LimitedService]:
@@ -43,12 +48,12 @@ def serving(name: str, directory: Path, files: int, more: str = "") -> Iterator[
         service.stop()
 
 
-def assert_serves_others(name: str, service: LimitedService) -> None:
-    if name == "kv":
-        with redis.Redis("127.0.0.1", service.port, password=SECRET, retry=None) as client:
-            assert client.set("a", 1)
-    else:
-        with Wire(socket.create_connection(("127.0.0.1", service.port), SECONDS)) as wire:
+def assert_serves_others(name: str, service: LimitedService, tls: ssl.SSLContext | None = None) -> None:
+    with Wire(connect(service.port, tls)) as wire:
+        if name == "kv":
+            wire.send(f"AUTH {SECRET}\r\nSET a 1\r\n".encode())
+            assert wire.read(10) == b"+OK\r\n+OK\r\n"
+        else:
             greeting = json.loads(wire.read_until(b"\r\n").removeprefix(b"+HI "))
             wire.send(
                 b'HELLO {"v":2,"pwdhash":"%s"}\r\n' % password_hash(SECRET, greeting["s"], greeting["i"]).encode()
@@ -73,6 +78,18 @@ def test_flood_stays_within_the_shipped_memory_limit(tmp_path: Path, name: str, 
         for _ in range(10):
             abuser.flood(port, count, ATTACKS[attack])
             assert_serves_others(name, service)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("attack", ["abandoned handshake", "unfinished hello"])
+@pytest.mark.parametrize("name", ["kv", "tasks"])
+def test_flood_of_tls_handshakes_stays_within_the_shipped_memory_limit(tmp_path: Path, name: str, attack: str) -> None:
+    pki = Pki(tmp_path)
+    data = client_hello(pki.client()) if attack == "abandoned handshake" else UNFINISHED_HELLO
+    with serving(name, tmp_path, 16_384, f"tls: {pki.block()}") as service, Abuser() as abuser:
+        for _ in range(10):
+            abuser.flood(service.port, 1100, data)
+            assert_serves_others(name, service, pki.client())
 
 
 @pytest.mark.parametrize("count", [200, pytest.param(10_000, marks=pytest.mark.full)])

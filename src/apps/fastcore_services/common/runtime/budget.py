@@ -19,17 +19,17 @@ def account_of(address: str) -> str:
 
 
 class Budget:
-    """Counts what each client holds. `total` may change at any time."""
+    """Counts what each client holds. `total` may change at any time, and no share exceeds `share_max`."""
 
-    def __init__(self, total: int):
-        self.total, self.used = total, 0
+    def __init__(self, total: int, share_max: int = sys.maxsize):
+        self.total, self.used, self._share_max = total, 0, share_max
         self._held: Counter[Hashable] = Counter()
 
     def available(self, client: Hashable) -> int:
         """Return how much the client may add to what it holds."""
         held = self._held[client]
         left = self.total - self.used + held
-        return max(0, left - left // 4 - held)
+        return max(0, min(left - left // 4, self._share_max) - held)
 
     def acquire(self, client: Hashable, amount: int = 1) -> bool:
         """Charge `amount` and return True, unless it exceeds the client's share."""

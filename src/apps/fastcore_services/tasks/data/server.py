@@ -17,6 +17,7 @@ from fastcore_services.tasks.data.inline_executor import InlineExecutor
 from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
 LOGIN_BYTES = 64 << 20
+TLS_LOGINS_MAX = 1024  # Per address, because a handshake can make OpenSSL allocate 190 KB.
 
 
 class TaskServer:
@@ -38,7 +39,8 @@ class TaskServer:
         self.line_bytes, self.hello_seconds, self._connections = line_bytes, hello_seconds, connections
         self.result_bytes = result_bytes
         self.clients: set[ClientConnection] = set()
-        self.logins, self.login_bytes = Budget(connections), Budget(LOGIN_BYTES)
+        self.logins = Budget(connections, TLS_LOGINS_MAX) if tls else Budget(connections)
+        self.login_bytes = Budget(LOGIN_BYTES)
         """The connections that have not sent the password yet, and their input, by address."""
         self.hashing = Permits(1)
         """Limits password hashing to one connection per iteration of the event loop."""
