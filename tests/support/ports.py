@@ -46,3 +46,11 @@ def free_ports(count: int) -> list[int]:
             if len(found) == count:
                 return found
     raise OSError(f"fewer than {count} of this process's {BLOCK_SIZE} test ports are free")
+
+
+def peer_uses_keepalive(sock: socket.socket) -> bool:
+    """Return whether the TCP keepalive timer is running at the other end of a connection on 127.0.0.1."""
+    ends = f":{sock.getpeername()[1]:04X} 0100007F:{sock.getsockname()[1]:04X} "
+    return any(
+        ends in row and row.split()[5].startswith("02:") for row in Path("/proc/net/tcp").read_text().splitlines()
+    )

@@ -17,6 +17,7 @@ import trustme
 from fastcore.tasks.client import Client
 from fastcore_services.tasks.core.timestamps import format_time
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
+from tests.support.ports import peer_uses_keepalive
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually
@@ -397,6 +398,11 @@ def test_tls_listener_accepts_tls_and_rejects_plaintext(start: Callable[..., Bro
     assert broker.counts() == {"ready": 1}
     with pytest.raises((EOFError, OSError)):
         Peer(broker.port)
+
+
+def test_client_sockets_use_tcp_keepalive(start: Callable[..., BrokerProcess]) -> None:
+    with start().connect("w") as peer:
+        eventually(lambda: peer_uses_keepalive(peer.sock), "the keepalive timer")
 
 
 def test_jobs_survive_sighup_reload(start: Callable[..., BrokerProcess]) -> None:

@@ -2,12 +2,12 @@
 
 import socket
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from fastcore.resp import pack_many
 from tests.support.kv.process import KvProcess
+from tests.support.ports import peer_uses_keepalive
 from tests.support.waiting import SECONDS, eventually
 
 REPETITIONS = 30
@@ -83,10 +83,4 @@ def test_client_sockets_use_tcp_keepalive(kv: KvProcess) -> None:
     with connect(kv) as worker:
         worker.sendall(b"PING\r\n")
         worker.recv(100)
-        ends = f":{kv.port:04X} 0100007F:{worker.getsockname()[1]:04X} "
-
-        def timer() -> str:
-            rows = [row for row in Path("/proc/net/tcp").read_text().splitlines() if ends in row]
-            return rows[0].split()[5] if rows else ""
-
-        eventually(lambda: timer().startswith("02:"), "the keepalive timer")
+        eventually(lambda: peer_uses_keepalive(worker), "the keepalive timer")

@@ -18,6 +18,14 @@ from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
 LOGIN_BYTES = 64 << 20
 TLS_LOGINS_MAX = 1024  # Per address, because a handshake can make OpenSSL allocate 190 KB.
+KEEPALIVE = (socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6)
+
+
+def _enable_keepalive(listener: socket.socket) -> None:
+    """Make the kernel close the accepted connections of a machine that has vanished. No timeout applies to them."""
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in KEEPALIVE:
+        listener.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 class TaskServer:
@@ -58,13 +66,15 @@ class TaskServer:
     def start(self, reactor: Reactor, listeners: list[socket.socket]) -> None:
         """Start accepting connections on `listeners` and executing their requests."""
         for sock in listeners:
-            tls = None if sock.family == socket.AF_UNIX else self._tls
+            is_tcp = sock.family != socket.AF_UNIX
+            if is_tcp:
+                _enable_keepalive(sock)
             server = Server(
                 reactor,
                 sock,
                 partial(self._new_client, self._clients_by_listener.setdefault(sock, set())),
                 connections_max=self._connections,
-                tls=tls,
+                tls=self._tls if is_tcp else None,
                 rejection=REJECTION,
             )
             self._servers.append(server)
