@@ -26,6 +26,8 @@ from pathlib import Path
 MAIN = "fastcore_services.cli.main"
 FASTCORE = (sys.executable, "-m", MAIN)
 MAX_REQUEST_BYTES = 128 * 1024
+READ_AFTER_IMPORTS = "FASTCORE_", "PYTEST_", "STATE_DIRECTORY"
+"""Any other variable might affect the interpreter or a library, so each of its values costs another fork server."""
 LIMITS = [getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")]
 
 
@@ -81,8 +83,7 @@ class ForkServers:
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> ForkedProcess:
         """Run `command` in a new session. Its standard output and standard error go to the result's `stdout`."""
         arguments = command[len(FASTCORE) :]
-        # Settings are read after the imports. Any other variable might affect the interpreter or a library.
-        fixed = {name: value for name, value in environment.items() if not name.startswith(("FASTCORE_", "PYTEST_"))}
+        fixed = {name: value for name, value in environment.items() if not name.startswith(READ_AFTER_IMPORTS)}
         (output, their_output), (status, their_status) = os.pipe(), _socket_pair()
         with self._lock, their_status:
             key = (arguments[0], frozenset(fixed.items()), _inherited_state())
