@@ -230,6 +230,7 @@ def test_edit_replaces_workers_only_if_they_cannot_apply_it(home: Path) -> None:
                 assert edit(body, body.encode()) == {worker}
                 client.send(get())
                 assert client.read_response().body == body.encode()
+        gateway.wait_log("is active (file)", 2)  # The worker serves a change before it has stored it.
         os.kill(worker, signal.SIGKILL)
         eventually(lambda: worker not in children(gateway.process.pid))
         assert gateway.request(get()).body == b"two"
