@@ -123,6 +123,15 @@ class Broker(Target):
         failed = {"id": "a", "error_type": "E", "backtrace": ["b"], "retry_in": "0s"}
         for report in ({"done": [{"id": "a", "result": "MQ=="}]}, {"failed": [failed]}, {"released": [{"id": "a"}]}):
             yield enqueue + call("Work", worker, {"progress": [{"id": "a", "percent": 5}]}, report, stream=3), b"add"
+        for path, valid, expected in (
+            ("fastcore.tasks.v1.Queue/Enqueue", "\n\0", b"jobtype"),
+            ("fastcore.tasks.v1.Queue/Work", "\x10\1", b"worker"),
+            ("grpc.health.v1.Health/Check", "", b"\0\2\x08"),
+            ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", "\x3a\0", b"v1.Queue"),
+        ):
+            head = request2(f"/{path}", GRPC, "te: trailers", method="POST")
+            yield steps("g", head, frame(h2.DATA, valid, h2.END_STREAM)), expected
+            yield steps("g", head, frame(h2.DATA, "\xff", h2.END_STREAM)), b"parsing"
         many = call("EnqueueMany", {"jobs": [GRPC_JOB, GRPC_JOB, step]})
         yield many + call("GetJob", {"id": "a"}, stream=3) + call("Cancel", {"ids": ["a", "none"]}, stream=5), b"none"
         yield call("CreateBatch", {"complete": step}) + call("GetBatch", {"id": "none"}, stream=3), b"none"

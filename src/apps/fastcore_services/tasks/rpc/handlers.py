@@ -7,9 +7,11 @@ from contextvars import ContextVar
 from typing import Any
 
 import grpc
+from google.protobuf.message import DecodeError
 
 from fastcore_services.tasks.core.trace_context import read_trace_context
 from fastcore_services.tasks.rpc.errors import CallError, abort
+from fastcore_services.tasks.rpc.messages import pb
 
 log = logging.getLogger("fastcore.tasks.grpc")
 
@@ -44,6 +46,8 @@ def _with_error_handling(call: Callable[..., Awaitable[Any]], is_stream: bool) -
             return await (call(request, context) if is_stream else call(request))
         except CallError as error:
             await abort(context, error)
+        except DecodeError as error:
+            await abort(context, CallError(pb.REASON_INVALID, str(error)))
         except Exception:
             if not context.cancelled():
                 log.exception("unexpected error while handling a gRPC call")

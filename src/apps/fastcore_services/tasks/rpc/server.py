@@ -7,6 +7,7 @@ from typing import Any
 
 import grpc
 import grpc.aio
+from google.protobuf.message import DecodeError
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
@@ -51,10 +52,16 @@ OPTIONS = {
 }
 
 
+def _is_server_fault(record: logging.LogRecord) -> bool:
+    """Return False for the traceback of a malformed message, with which anyone could fill the log by a health check."""
+    return not (record.exc_info and isinstance(record.exc_info[1], DecodeError))
+
+
 class Server:
     """Serves the Queue and Admin services. The constructor raises OSError if an address cannot be bound."""
 
     def __init__(self, settings: ServerSettings, report: Reporter = failed_logins.record):
+        logging.getLogger("grpc._cython.cygrpc").addFilter(_is_server_fault)
         self._settings = settings
         address = read_address(settings.broker_url)
         self._broker = BrokerClient(BrokerEndpoint(address, settings.line_bytes))
