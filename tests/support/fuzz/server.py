@@ -18,7 +18,9 @@ HANG_CPU_SECONDS = 20
 WAIT_SECONDS = 900
 """A fuzzer at a low priority may get almost no CPU time. Under pytest, the test's own timeout applies first."""
 FAILURES = re.compile(
-    r"Traceback \(most recent|Exception ignored|Fatal Python error|was sent SIG|exited with code|WORKER TIMEOUT"
+    # grpcio logs tracebacks for some faults of its clients. Those count only if they pass through our code.
+    r'Traceback \(most recent(?!.*\n.*"src/python/grpcio/)|File ".*/fastcore'
+    r"|Exception ignored|Fatal Python error|was sent SIG|exited with code|WORKER TIMEOUT"
 )
 
 
