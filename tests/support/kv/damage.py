@@ -21,6 +21,7 @@ from fastcore_services.kv.repair.procedures import Options, repair
 from tests.support.fork_server import FASTCORE
 from tests.support.kv.process import KvProcess
 from tests.support.logged_process import LoggedProcess
+from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import SECONDS, eventually
 
 SNAPSHOT_HEADER = 368
@@ -29,6 +30,8 @@ POISON = "p" * 77_777
 
 
 def preload_poison(directory: Path, monkeypatch: pytest.MonkeyPatch, mode: str = "crash") -> None:
+    if ASAN:
+        pytest.skip("the library must replace realloc, which ASan has replaced first")
     library = directory / "poison.so"
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("poison.c")], check=True)
     monkeypatch.setenv("LD_PRELOAD", str(library))

@@ -27,8 +27,10 @@ def sanitized_environment(reports: Path) -> dict[str, str]:
         "SANITIZER_RUNTIME": " ".join(runtime),
         "SANITIZER_MODULES": str(BUILD / "lib"),
         "SANITIZER_REPORTS": str(prefix),
-        # Leak detection is off because CPython frees little at exit.
-        "ASAN_OPTIONS": f"log_path={prefix}:detect_leaks=0:quarantine_size_mb=32:malloc_context_size=8",
+        # Leak detection is off because CPython frees little at exit. To release memory, the allocator would read the
+        # clock, which deadlocks under libfaketime.
+        "ASAN_OPTIONS": f"log_path={prefix}:detect_leaks=0:quarantine_size_mb=32:malloc_context_size=8"
+        ":allocator_release_to_os_interval_ms=-1",
         "UBSAN_OPTIONS": f"log_path={prefix}:print_stacktrace=1",
     }
 

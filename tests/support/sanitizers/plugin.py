@@ -9,6 +9,15 @@ import pytest
 
 from tests.support.sanitizers.environment import sanitized_environment, take_reports
 
+SLOWDOWN = 5
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Extend the timeouts that long tests set for themselves, and that take precedence over `--timeout`."""
+    for item in items:
+        if marker := item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(SLOWDOWN * marker.args[0]), append=False)
+
 
 def fail_on_reports(reports: Path) -> None:
     if errors := take_reports(reports):

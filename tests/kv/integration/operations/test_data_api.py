@@ -16,6 +16,7 @@ from fastcore_services.kv.config import load_settings
 from tests.support.kv.cluster import SMALL_LOG, KvCluster
 from tests.support.kv.data_api import call, read_pages, read_rows, run, scan
 from tests.support.kv.process import KvProcess
+from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import SECONDS, eventually
 
 LEADERLESS = (
@@ -88,6 +89,7 @@ def test_patterns_match_leaderless_keys_like_other_keys(node: KvProcess, client:
         assert call(node, "/keys/delete", key=key)[0] == 200
 
 
+@pytest.mark.skipif(ASAN, reason="str.translate calls realloc for each byte, and under ASan each call copies")
 def test_pages_of_binary_data_are_small_enough_to_be_forwarded(node: KvProcess, client: redis.Redis) -> None:
     for number in range(20):
         client.set(b"%02d" % number + b"\xff" * 60_000, 1)

@@ -6,7 +6,6 @@ import sys
 
 import pytest
 
-from fastcore._internal import kvserver
 from tests.support.waiting import SECONDS
 
 PROGRAM = """
@@ -27,7 +26,8 @@ assert metrics.counter("fastcore_log_lines_dropped").value == 5000 - kept > 0
 
 def test_log_events_dropped_by_the_c_extension_are_counted_as_dropped_log_lines() -> None:
     # No operation of a node produces thousands of events quickly, so this calls the unexported C function.
-    table = subprocess.check_output(["nm", kvserver.__file__], text=True)
+    locate = "from fastcore._internal import kvserver; print(end=kvserver.__file__)"  # A child may be sanitized.
+    table = subprocess.check_output(["nm", subprocess.check_output([sys.executable, "-c", locate])], text=True)
     symbols = {name: int(address, 16) for address, name in re.findall(r"(?m)^(\w+) [tT] (\w+)$", table)}
     if "fc_event_log" not in symbols:
         pytest.skip("the extension module has no symbol table")
