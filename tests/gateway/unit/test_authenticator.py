@@ -310,7 +310,7 @@ def test_existing_revocations_are_saved_without_duplicates_to_a_newly_configured
 
 def test_full_revocation_table_is_saved_completely_to_a_newly_configured_file(tmp_path: Path) -> None:
     region, count = Region(), 0
-    first, _ = service(region)
+    first, _ = service(region, text=TEXT + "redis: redis://127.0.0.1:1")  # This has no file to sync 8,000 times.
     with pytest.raises(TableFullError):
         while True:
             first.revoke(jti=str(count))
