@@ -192,7 +192,7 @@ def test_repair_can_be_interrupted_at_any_step(
     [segment] = node.data.glob("*.wal")
     os.truncate(segment, 8192)
     before, pending = contents(node.data), 0
-    del before["wal.lock"]
+    del before["wal.lock"], before[".gitignore"]
     for step in itertools.count():
         path, calls = shutil.copytree(node.data, tmp_path / str(step)), itertools.count()
 
