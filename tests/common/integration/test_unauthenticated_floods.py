@@ -104,3 +104,18 @@ def test_flood_of_the_peer_port_does_not_end_the_handshake_of_another_address(tm
             with pytest.raises(BlockingIOError):
                 peer.recv(1)
         assert_serves_others("kv", service)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("size", [20, 65_000])
+def test_flood_of_forged_gossip_neither_stops_clients_nor_fills_the_log(tmp_path: Path, size: int) -> None:
+    [port] = free_ports(1)
+    cluster = single_node_cluster(tmp_path / "data", port) + f"peer_secret: {SECRET}"
+    with serving("kv", tmp_path, 1024, cluster) as service, socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind(("127.0.0.2", 0))
+        for _ in range(20):
+            for _ in range(5000):
+                sock.sendto(bytes(size), ("127.0.0.1", port))
+            assert_serves_others("kv", service)
+        service.wait_log("failed login from 127.0.0.2: wrong peer_secret in gossip")
+        assert len(service.log) < 100

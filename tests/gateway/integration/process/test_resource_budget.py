@@ -131,6 +131,30 @@ def test_one_address_gets_a_fraction_of_the_default_memory_total(
     eventually(lambda: not any(map(gateway.metrics().get, gauges)), "empty budgets")
 
 
+def synchronize(client: h2.Client) -> None:
+    client.send(h2.PING, payload=bytes(8))
+    client.until(lambda frame: frame.type == h2.PING)
+
+
+@pytest.mark.full
+def test_uploads_that_were_admitted_while_empty_cannot_outgrow_the_share(
+    start: Start, stack: contextlib.ExitStack
+) -> None:
+    gateway = start()
+    before = gateway.resident(gateway.worker)
+    clients = [h2.Client(stack.enter_context(gateway.connect(ABUSER))) for _ in range(300)]
+    head = h2.request("/stalled/", method="POST")
+    streams = {client: [client.send_request(head, ends=False) for _ in range(16)] for client in clients}
+    for client in clients:
+        synchronize(client)
+    for client in clients:
+        for stream in streams[client] * 4:
+            client.data(stream, bytes(16_000))
+        synchronize(client)
+    check_others_are_served(gateway)
+    assert ASAN or gateway.resident(gateway.worker) - before < 250 * MB
+
+
 @pytest.mark.full
 def test_crowd_of_slow_readers_does_not_lock_out_others(start: Start, stack: contextlib.ExitStack) -> None:
     gateway = start()
