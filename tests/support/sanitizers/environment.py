@@ -5,6 +5,8 @@ import sys
 import sysconfig
 from pathlib import Path
 
+import pytest
+
 from tests.support.processes import ROOT
 
 BUILD = ROOT / "build/asan"
@@ -33,6 +35,11 @@ def sanitized_environment(reports: Path) -> dict[str, str]:
         ":allocator_release_to_os_interval_ms=-1",
         "UBSAN_OPTIONS": f"log_path={prefix}:print_stacktrace=1",
     }
+
+
+def expect_segfaults(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let SIGSEGV kill the processes that this test starts from now on. ASan would report it, and exit with status 1."""
+    monkeypatch.setenv("ASAN_OPTIONS", "handle_segv=0", prepend=":")
 
 
 def take_reports(reports: Path) -> str:

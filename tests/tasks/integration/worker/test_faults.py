@@ -16,6 +16,7 @@ from fastcore.tasks._worker.prefetch import Prefetch
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import UnavailableError
 from tests.support.ports import free_ports
+from tests.support.sanitizers.environment import expect_segfaults
 from tests.support.tasks import worker_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import (
@@ -56,7 +57,10 @@ class TestKilled:
         worker.wait_for_log(f"running jobs: {jobs.until.name} {job.id}")
 
     @pytest.mark.full
-    def test_segfaulting_job_is_dead_after_five_crashes(self, broker: BrokerProcess, start: Start) -> None:
+    def test_segfaulting_job_is_dead_after_five_crashes(
+        self, broker: BrokerProcess, start: Start, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        expect_segfaults(monkeypatch)
         job = jobs.crash.enqueue()
         start(*SINGLE_PROCESS)
         details = wait_for_failure(broker, job.id, "dead")

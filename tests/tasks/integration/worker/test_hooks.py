@@ -13,6 +13,7 @@ import pytest
 
 from fastcore.tasks.client import Client
 from fastcore.tasks.job import DEAD_LETTER_SUFFIX
+from tests.support.sanitizers.environment import expect_segfaults
 from tests.support.tasks import hooked_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, wait_for_failure, worker_factory
@@ -110,8 +111,9 @@ def test_stop_hook_gets_its_time_after_a_long_broker_outage(start: Start, tmp_pa
     "pool", ["threads", *(pytest.param(p, marks=pytest.mark.full) for p in ("greenlets", "asyncio"))]
 )
 def test_crashing_job_dies_alone_and_is_passed_to_the_dead_letter_hook(
-    pool: str, broker: BrokerProcess, start: Start, tmp_path: Path
+    pool: str, broker: BrokerProcess, start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    expect_segfaults(monkeypatch)
     gate = tmp_path / "gate"
     healthy = [jobs.healthy.enqueue(str(gate)) for _ in range(2)]
     worker = start("--pool", pool, "--concurrency", "4", app=APP)
