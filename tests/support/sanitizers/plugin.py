@@ -30,6 +30,7 @@ def sanitizer_reports() -> Iterator[Path]:
         reports = Path(name)
         reports.chmod(0o1777)  # Some servers run as another user.
         os.environ.update(sanitized_environment(reports))
+        os.environ["ASAN_OPTIONS"] += ":allocator_may_return_null=1"  # Some tests exhaust the address space on purpose.
         yield reports
         fail_on_reports(reports)
 

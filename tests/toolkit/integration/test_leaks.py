@@ -12,6 +12,7 @@ import pytest
 from tests.support.leaks import __main__ as leaks
 from tests.support.leaks.registry import Operation
 from tests.support.processes import ROOT
+from tests.support.sanitizers.environment import ASAN
 
 pytestmark = pytest.mark.full
 
@@ -20,6 +21,7 @@ MODULES = sorted(
 )
 
 
+@pytest.mark.skipif(ASAN, reason="ASan keeps freed memory in quarantine")
 @pytest.mark.timeout(3600)  # FASTCORE_LEAK_OPERATIONS can request millions of operations.
 @pytest.mark.parametrize("module", MODULES)
 def test_repeated_operations_do_not_leak_memory(module: str) -> None:

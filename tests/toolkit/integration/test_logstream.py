@@ -18,6 +18,7 @@ import pytest
 from fastcore.logstream import BUFFER_BYTES
 from tests.support.log_outputs import KINDS, StalledOutput
 from tests.support.power import PowerDisk
+from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import SECONDS, eventually
 
 PRELUDE = """\
@@ -275,6 +276,7 @@ def test_logging_to_a_closed_pipe_counts_dropped_lines_and_does_not_raise(start:
     assert process.wait(SECONDS) == 100
 
 
+@pytest.mark.skipif(ASAN, reason="ASan keeps freed memory in quarantine")
 def test_huge_line_is_dropped_without_being_buffered(start: Start, output: StalledOutput) -> None:
     code = """
         resident = lambda: int(open("/proc/self/statm").read().split()[1]) * resource.getpagesize()

@@ -14,6 +14,7 @@ import pytest
 
 from tests.support.ports import free_ports
 from tests.support.processes import children
+from tests.support.sanitizers.environment import ASAN
 from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, chunks, request, without_date
 from tests.support.toolkit.wsgi_apps import FILE_BYTES
 from tests.support.waiting import eventually
@@ -377,7 +378,7 @@ def test_output_buffer_is_bounded_for_slow_reader(fastcore_server: Gunicorn) -> 
         before = rss()
         for _ in range(20):
             client.take(2_000_000)
-        assert rss() - before < 4_000_000, "the output queue is unbounded"
+        assert ASAN or rss() - before < 4_000_000, "the output queue is unbounded"
     # After the client disconnects, the server must close the iterable.
     end = time.monotonic() + 10
     while True:
