@@ -33,9 +33,9 @@ def test_standalone_node_keeps_acknowledged_writes_after_a_power_cut(tmp_path: P
     with contextlib.closing(PowerNode(tmp_path / "node", file_system)) as node:
         writers = [Writer(f"w{number}", lambda: [node], SEED + number) for number in range(WRITERS)]
         node.start()
-        for cut, seed in enumerate(seeds(3)):
+        for replies in (1, *(Random(seed).randrange(100, 300) for seed in seeds(2))):
             load = Load(writer.write for writer in writers)
-            load.cut_after(Random(seed).randrange(100, 300) if cut else 1, [node.disk], node.kill)
+            load.cut_after(replies, [node.disk], node.kill)
             node.start()
             for writer in writers:
                 writer.verify()
