@@ -10,6 +10,7 @@ import redis
 
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
+from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import eventually
 
 MB = 1_000_000
@@ -122,6 +123,8 @@ def test_requests_that_only_read_or_delete_work_at_the_memory_limit(node: KvProc
 
 class SmallProcess(KvProcess):
     def command_line(self) -> list[str]:
+        if ASAN:
+            pytest.skip("ASan needs terabytes of address space")
         return ["prlimit", f"--as={1200 * MB}", "--core=0", *super().command_line()]
 
 
