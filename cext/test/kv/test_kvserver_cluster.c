@@ -179,14 +179,31 @@ static bool eventually_replies(const char *text, const char *expected)
     return false;
 }
 
+static fc_raft_status status_of(uint64_t id, uint32_t group)
+{
+    return fc_raft_group_status_of(nodes[id].s->shards[group]->replica.group).raft;
+}
+
+/* Stops node 3, and writes until the others have discarded entries that it lacks. No fixed number of writes ensures
+ * that, because they compact their logs only when their snapshot threads get to run. */
+static void leave_node_3_behind(void)
+{
+    uint64_t last[GROUPS + 1];
+    for (uint32_t group = 1; group <= GROUPS; group++)
+        last[group] = status_of(3, group).last_log_index;
+    stop(3, false);
+    for (uint32_t group = 1; group <= GROUPS; group++)
+        for (uint64_t id = 1; id <= 2; id++)
+            while (status_of(id, group).snapshot_index <= last[group])
+                write_one();
+}
+
 /* A local snapshot deletes the group's other snapshot files when it is complete. Slow syncs make it overlap with the
  * installation of the leader's snapshot, which can begin before or after it. */
 static void test_local_snapshot_does_not_delete_a_received_snapshot(bool local_first)
 {
     node *n = &nodes[3];
-    stop(3, false);
-    for (int i = 0; i < 200; i++)
-        write_one();
+    leave_node_3_behind();
     start(3);
     fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 50});
     shard *sh = n->s->shards[1];
