@@ -12,6 +12,8 @@ import struct
 from collections.abc import Callable
 from typing import NamedTuple
 
+from tests.support.waiting import eventually
+
 SEPARATOR = b"\n@@"
 SEND = " "
 """Sends the payload in the endpoint's encoding, which fills in lengths and checksums. This is the default action."""
@@ -73,8 +75,11 @@ class Conversation:
         self._stalled: set[str] = set()
         self.received = bytearray()
 
-    def play(self, data: bytes) -> None:
+    def play(self, data: bytes, is_seed: bool) -> None:
+        """Play all steps. A seed's step waits for the identifier that it needs, because a database may delay that."""
         for step in data.replace(FILLER, b"x" * 20_000, 16).split(SEPARATOR)[: MAX_STEPS + 1]:
+            if is_seed and IDENTIFIER in step:
+                eventually(lambda: re.search(self._identifier, self.receive()), "an identifier")
             if len(step) >= 2:
                 letter = chr(step[0]) if chr(step[0]).lower() in self._endpoints else next(iter(self._endpoints))
                 with contextlib.suppress(OSError):

@@ -106,7 +106,7 @@ class Target:
         """Play a conversation, wait for `expected`, and return the server's output. A finding is an AssertionError."""
         self._accept_seconds = SECONDS if expected else 0
         with contextlib.closing(Conversation(self.endpoints, self.wait_until_idle, self.identifier)) as conversation:
-            conversation.play(data)
+            conversation.play(data, is_seed=bool(expected))
             if expected:
                 with contextlib.suppress(AssertionError):
                     eventually(lambda: expected in conversation.receive())
