@@ -33,17 +33,12 @@ plugins:
 extra:
   api_modules:
     - fastcore.cache
-    - fastcore.channels
-    - fastcore.durable
-    - fastcore.fanout
     - fastcore.hashing
     - fastcore.hooks
     - fastcore.http
     - fastcore.jobindex
-    - fastcore.keyspace
     - fastcore.limiter
     - fastcore.limiter.redis
-    - fastcore.logformat
     - fastcore.lsm
     - fastcore.metrics
     - fastcore.raft
@@ -58,7 +53,6 @@ extra:
     - fastcore.wal
     - fastcore.websocket
     - fastcore.worker
-    - fastcore.wsgi
 nav:
   - Overview:
       - index.md
@@ -193,24 +187,20 @@ nav:
           - toolkit/skiplist.md
           - toolkit/jobindex.md
           - toolkit/timers.md
-          - toolkit/keyspace.md
       - Shared memory:
           - toolkit/shm.md
           - toolkit/sharedcache.md
           - toolkit/limiter.md
           - toolkit/metrics.md
-          - toolkit/channels.md
       - Networking:
           - toolkit/worker.md
           - toolkit/http.md
           - toolkit/websocket.md
           - toolkit/resp.md
           - toolkit/reactor.md
-          - toolkit/fanout.md
       - Persistence and replication:
           - toolkit/lsm.md
           - toolkit/wal.md
-          - toolkit/durable.md
           - toolkit/raft.md
       - Storage engine:
           - storage/index.md

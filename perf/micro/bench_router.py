@@ -10,7 +10,7 @@ result includes about 2 ns of loop overhead. For scale, a whole proxied request 
 import random
 from collections.abc import Callable
 
-from fastcore.proxy.router import Router, RouterBuilder
+from fastcore._internal.proxy.router import Router, RouterBuilder
 from perf.support import loadlib
 
 Shape = Callable[[int], tuple[dict, tuple]]

@@ -22,7 +22,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import unquote
 
-from fastcore.proxy.path import normalise
+from fastcore._internal.proxy.path import normalise
 
 __all__ = ["DirectResponse", "Headers", "Request", "Response", "fold_header_name"]
 

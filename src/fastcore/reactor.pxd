@@ -2,7 +2,7 @@
 from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore._internal.cnet cimport fc_conn, fc_io, fc_loop, fc_timer, fc_transport
-from fastcore.tls cimport Context
+from fastcore._internal.tls cimport Context
 
 
 # Each struct below pairs a C object with the Python object that owns it. The C object must be the first field, so that

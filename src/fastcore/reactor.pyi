@@ -20,7 +20,7 @@ from typing import Any, Self
 
 from typing_extensions import Buffer, disjoint_base
 
-from fastcore.tls import ServerContext
+from fastcore._internal.tls import ServerContext
 
 __all__ = [
     "Connection",
@@ -171,7 +171,7 @@ class Server:
         connections_max: Connection limit. Further clients wait in the listen backlog.
         high: High watermark of each Connection, in bytes.
         low: Low watermark of each Connection, in bytes.
-        tls: A `fastcore.tls.ServerContext`. Protocols see plaintext; a failed handshake calls `connection_lost`.
+        tls: A `tls.ServerContext`. Protocols see plaintext; a failed handshake calls `connection_lost`.
         rejection: If set, clients beyond `connections_max` are closed instead of waiting. Plaintext clients receive
             these bytes first.
     """

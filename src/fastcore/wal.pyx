@@ -18,7 +18,7 @@ import sys
 import weakref
 from collections import namedtuple
 
-from fastcore import directories
+from fastcore._internal import directories
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_CheckBuffer, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize

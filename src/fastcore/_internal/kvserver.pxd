@@ -4,7 +4,7 @@ from libc.stdint cimport int8_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from fastcore._internal.cnet cimport fc_addr, fc_addr_parse, fc_loop, fc_securer
 from fastcore.disk cimport Disk, fc_disk
 from fastcore.reactor cimport Reactor
-from fastcore.tls cimport Context
+from fastcore._internal.tls cimport Context
 from fastcore.wal cimport fc_wal_report
 from fastcore._internal.cbase cimport fc_slice
 

@@ -25,8 +25,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from os import PathLike
 from typing import Literal, TypedDict, final, type_check_only
 
+from fastcore._internal.tls import ClientContext, ServerContext
 from fastcore.reactor import Reactor
-from fastcore.tls import ClientContext, ServerContext
 
 __all__ = [
     "LogScan",
@@ -121,8 +121,8 @@ class Node:
         id: The node's permanent ID in a cluster. 0 means standalone.
         secret: The shared secret that authenticates nodes.
         alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
-        outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
-        incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
+        outgoing: A `fastcore._internal.tls.ClientContext` for connections to other nodes. None means plaintext.
+        incoming: A `tls.ServerContext` for connections from other nodes. None means plaintext.
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
         cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode needs it for its hash seed.
         election: The Raft election timeout in seconds.
@@ -189,7 +189,7 @@ class Node:
     def start(self, reactor: Reactor) -> None:
         """Attach the node to `reactor`, which runs it from now on."""
     def listen(self, socket: _socket.socket, tls: ServerContext | None = None) -> None:
-        """Accept clients on a listening socket until `drain`. `tls` is an optional `fastcore.tls.ServerContext`."""
+        """Accept clients on a listening socket until `drain`. `tls` is an optional `tls.ServerContext`."""
     def add_client(self, socket: _socket.socket) -> None:
         """Take over a connected Unix socket, and serve it as a client without TLS and with all permissions."""
     def listen_peers(self, socket: _socket.socket) -> None:

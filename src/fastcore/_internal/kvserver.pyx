@@ -29,14 +29,14 @@ from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
-from fastcore import directories
+from fastcore._internal import directories
 from fastcore.disk import Disk as open_disk
 
 cimport cython
 from fastcore.disk cimport Disk
-from fastcore.logstream cimport count_drops, write_record
+from fastcore._internal.logstream cimport count_drops, write_record
 from fastcore.reactor cimport Reactor
-from fastcore.tls cimport Context
+from fastcore._internal.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
 
 cdef extern from "fc/storage/store.h":
@@ -199,8 +199,8 @@ cdef class Node:
         id: The node's permanent ID in a cluster. 0 means standalone.
         secret: The shared secret that authenticates nodes.
         alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
-        outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
-        incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
+        outgoing: A `fastcore._internal.tls.ClientContext` for connections to other nodes. None means plaintext.
+        incoming: A `tls.ServerContext` for connections from other nodes. None means plaintext.
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
         cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode needs it for its hash seed.
         election: The Raft election timeout in seconds.
@@ -332,7 +332,7 @@ cdef class Node:
         self.reactor = reactor
 
     def listen(self, socket, Context tls=None):
-        """Accept clients on a listening socket until `drain`. `tls` is an optional `fastcore.tls.ServerContext`."""
+        """Accept clients on a listening socket until `drain`. `tls` is an optional `tls.ServerContext`."""
         self.started()
         socket.setblocking(False)
         check(fc_kvserver_listen(self.s, socket.fileno(), &tls.slot.securer if tls is not None else NULL))

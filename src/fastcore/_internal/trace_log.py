@@ -6,7 +6,7 @@ import re
 import time
 from typing import NamedTuple
 
-from fastcore import logformat
+from fastcore._internal import logformat
 
 log = logging.getLogger("fastcore.trace")
 

@@ -14,7 +14,7 @@ from types import GenericAlias
 
 from greenlet import getcurrent
 
-from fastcore import directories, durable
+from fastcore._internal import directories, durable
 from fastcore.wal import LogError
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE

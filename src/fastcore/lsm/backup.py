@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from fastcore import directories, durable
+from fastcore._internal import directories, durable
 from fastcore.disk import Disk, File
 from fastcore.lsm import CorruptionError, ExistsError, FormatError, LockedError, MissingError, Store, StoreError
 from fastcore.lsm.integrity import verify as verify_store

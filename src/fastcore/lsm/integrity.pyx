@@ -13,7 +13,8 @@ import errno
 import os
 from collections import namedtuple
 
-from fastcore import directories, lsm
+from fastcore._internal import directories
+from fastcore import lsm
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.exc cimport PyErr_CheckSignals

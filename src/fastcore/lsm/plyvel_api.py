@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from fastcore import directories
+from fastcore._internal import directories
 from fastcore.disk import Disk
 from fastcore.lsm._lsm import ClosedError, FormatError, Iterator, IteratorInvalidError, LockedError, StoreStats, repair
 

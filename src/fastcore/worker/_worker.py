@@ -24,18 +24,17 @@ from gunicorn.arbiter import Arbiter
 from gunicorn.config import Config
 from gunicorn.workers.ggevent import GeventWorker
 
-from fastcore import logstream
-from fastcore._internal import stackchunks
+from fastcore._internal import logstream, stackchunks
 from fastcore._internal.descriptors import RejectionReporter, grow_file_table, raise_file_limit
+from fastcore._internal.tls import ServerContext, TlsError
+from fastcore._internal.wsgi import WSGIServer
 from fastcore.metrics import SERIES_MAX, SLOTS_MAX, Metrics
 from fastcore.reactor import Reactor
 from fastcore.shm import DEFAULT_SIZE, Region, RegionError
-from fastcore.tls import ServerContext, TlsError
 from fastcore.worker.handoff import Handoff
 from fastcore.worker.proxy_protocol import parse_proxy_header
 from fastcore.worker.server import wsgi_server
 from fastcore.worker.settings import fallback_settings, is_set, rejected_settings, service_conflicts, tls_context
-from fastcore.wsgi import WSGIServer
 
 __all__ = ["FastcoreWorker", "Service"]
 

@@ -1,11 +1,11 @@
-"""Makes gunicorn log in the format of `fastcore.logformat`: `gunicorn --logger-class fastcore.worker.Logger`."""
+"""Makes gunicorn log in the format of the services: `gunicorn --logger-class fastcore.worker.Logger`."""
 
 import logging
 
 from gunicorn import glogging
 from gunicorn.config import Config
 
-from fastcore import logformat
+from fastcore._internal import logformat
 
 
 class Logger(glogging.Logger):  # type: ignore[misc]

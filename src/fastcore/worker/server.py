@@ -14,10 +14,10 @@ from gunicorn.config import Config
 from gunicorn.http import message, wsgi
 from gunicorn.workers.base_async import ALREADY_HANDLED
 
+from fastcore._internal.wsgi import FileWrapper, WSGIServer
 from fastcore.reactor import Reactor
 from fastcore.worker.request_hooks import RequestObserver, needs_observer
 from fastcore.worker.settings import is_allowed
-from fastcore.wsgi import FileWrapper, WSGIServer
 
 if TYPE_CHECKING:
     from fastcore.worker import FastcoreWorker

@@ -10,7 +10,7 @@ from typing import Any
 from gunicorn.config import Config
 from gunicorn.sock import ssl_context
 
-from fastcore.tls import ServerContext
+from fastcore._internal.tls import ServerContext
 
 # The settings that gunicorn's gevent worker ignores, with the reason for the error message.
 REJECTED = {

@@ -11,7 +11,8 @@ import plyvel
 import pytest
 import redis
 
-from fastcore import directories, lsm, wal
+from fastcore import lsm, wal
+from fastcore._internal import directories
 from fastcore._internal.kvserver import Node
 from fastcore_services.cli.main import main
 from fastcore_services.common.runtime.exits import CONFIG, UNAVAILABLE, USAGE

@@ -186,7 +186,7 @@ def crash():
 
 
 def test_warning_about_dropped_log_lines_is_formatted_as_json(service: Service) -> None:
-    program = "from fastcore import logformat, logstream\nlogstream.install()\nlogformat.configure()\nprint('x' * 2 * logstream.BUFFER_BYTES)"
+    program = "from fastcore._internal import logformat, logstream\nlogstream.install()\nlogformat.configure()\nprint('x' * 2 * logstream.BUFFER_BYTES)"
     service.spawn([sys.executable, "-c", program])
     record = service.wait_for_record("dropped 1 log lines")
     assert (record["level"], record["pid"]) == ("WARNING", service.processes[0].pid)

@@ -9,7 +9,7 @@ import falcon.testing
 import gevent
 import pytest
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.control import audit
 from fastcore_services.common.runtime.threads import in_thread
 from tests.support.waiting import SECONDS

@@ -1,4 +1,4 @@
-"""Code that writes files uses fastcore.durable, or says why the write need not survive a power cut."""
+"""Code that writes files uses fastcore._internal.durable, or says why the write need not survive a power cut."""
 
 import ast
 import re
@@ -25,7 +25,7 @@ EXEMPT = {"durable.py", "disk.pyx"}  # The implementations.
 
 
 def unjustified_writes(source: str, is_python: bool = True) -> Iterator[int]:
-    """Yield the line numbers of raw writes whose function neither calls fastcore.durable nor has a reason."""
+    """Yield the line numbers of raw writes whose function neither calls fastcore._internal.durable nor has a reason."""
     lines = source.splitlines()
     for number, line in enumerate(lines, 1):
         if (
@@ -58,4 +58,4 @@ def test_every_direct_file_write_is_synced_or_has_a_documented_exemption() -> No
         if file.name not in EXEMPT
         for number in unjustified_writes(file.read_text(), file.suffix == ".py")
     ]
-    assert not found, "use fastcore.durable, or add a comment `# Not durable: <reason>`"
+    assert not found, "use fastcore._internal.durable, or add a comment `# Not durable: <reason>`"

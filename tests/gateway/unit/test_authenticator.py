@@ -13,8 +13,8 @@ from typing import Any
 import gevent
 import pytest
 
+from fastcore._internal.proxy import REASONS
 from fastcore.metrics import Metrics
-from fastcore.proxy import REASONS
 from fastcore.shm import Region
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth import authenticator

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fastcore.proxy.resilience import Breaker, Health, Outlier, Retry, RetryBudget
+from fastcore._internal.proxy.resilience import Breaker, Health, Outlier, Retry, RetryBudget
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.health import status_codes
 from fastcore_services.gateway.config.model import Gateway

@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import parser as classic
 from prometheus_client.openmetrics import parser as openmetrics
 
-from fastcore.wsgi import ClientDisconnectedError
+from fastcore._internal.wsgi import ClientDisconnectedError
 from fastcore_services.common.config.loader import Loaded
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway

@@ -5,10 +5,10 @@ from unittest.mock import Mock
 import falcon.testing
 import pytest
 
+from fastcore._internal.proxy.limits import CAPACITY_MAX, CONCURRENT_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
 from fastcore.limiter import Quota
 from fastcore.limiter.headers import Policy, ratelimit_policy
 from fastcore.metrics import Metrics
-from fastcore.proxy.limits import CAPACITY_MAX, CONCURRENT_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
 from fastcore.shm import Region
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.control.app import create_app

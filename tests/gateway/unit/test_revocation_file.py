@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 
 import pytest
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.gateway.auth import revocation_file
 from fastcore_services.gateway.auth.revocation_file import RevocationFile, RevocationRecord

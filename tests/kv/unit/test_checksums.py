@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fastcore.keyspace import Keyspace
+from fastcore._internal.keyspace import Keyspace
 from fastcore_services.kv.cluster.checksums import Checksums
 from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus, ReplicaStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fastcore.keyspace import Keyspace
+from fastcore._internal.keyspace import Keyspace
 
 INT64_MAX = 2**63 - 1
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from fastcore.keyspace import Keyspace
+from fastcore._internal.keyspace import Keyspace
 from tests.support.seeds import SEED
 
 NOW = 1000

@@ -4,7 +4,7 @@ this.
 
 import random
 
-from fastcore.keyspace import Keyspace
+from fastcore._internal.keyspace import Keyspace
 from tests.support.kv.collection_commands import CollectionCommands
 from tests.support.kv.key_commands import KeyCommands
 from tests.support.seeds import SEED

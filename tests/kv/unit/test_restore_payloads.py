@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from fastcore._internal.keyspace import Keyspace
 from fastcore._internal.kvrdb import Key, Library, ModuleData, RdbError, RdbReader
-from fastcore.keyspace import Keyspace
 from fastcore.resp import Reader, ReplyError
 from tests.support.kv.rdb import length, listpack, payload, rdb_file, repeated, string, strings, ziplist
 

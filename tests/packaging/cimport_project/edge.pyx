@@ -2,7 +2,7 @@
 
 from libc.stdint cimport uint32_t
 
-from fastcore.proxy.balance cimport Balancer
+from fastcore._internal.proxy.balance cimport Balancer
 from fastcore.hashing cimport Maglev, Placement, crc, fc_hash_key, key_of, keyed
 from fastcore.http cimport FC_BODY_LENGTH, Request
 from fastcore.metrics cimport Counter, Metrics

@@ -4,8 +4,8 @@ import sys
 
 import edge
 
+from fastcore._internal.proxy.balance import Balancer
 from fastcore.hashing import Maglev, crc32c, siphash13
-from fastcore.proxy.balance import Balancer
 from fastcore.reactor import Reactor
 
 HEAD = b"POST /files/7?x=1 HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\n"

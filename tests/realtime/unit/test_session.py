@@ -17,7 +17,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fastcore import fanout
+from fastcore._internal import fanout
 from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.config.settings import load_settings
 from fastcore_services.realtime.core import codes

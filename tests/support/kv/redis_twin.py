@@ -3,7 +3,7 @@
 import socket
 from typing import Any, Self
 
-from fastcore.keyspace import Keyspace
+from fastcore._internal.keyspace import Keyspace
 
 Word = bytes | str | int | float
 Reply = tuple[str, Any]

@@ -1,6 +1,6 @@
 from contextlib import suppress
 
-from fastcore.proxy.balance import POLICIES, Balancer
+from fastcore._internal.proxy.balance import POLICIES, Balancer
 from tests.support.leaks.registry import operation
 
 TARGETS = {f"10.0.0.{i}:80": 1 + i % 3 for i in range(8)}

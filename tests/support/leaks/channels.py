@@ -1,6 +1,6 @@
 from contextlib import suppress
 
-from fastcore.channels import Channels
+from fastcore._internal.channels import Channels
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
 from tests.support.leaks.registry import operation

@@ -1,7 +1,7 @@
 import socket
 
-from fastcore.channels import Channels
-from fastcore.fanout import Client, ConnectionOptions, Fanout
+from fastcore._internal.channels import Channels
+from fastcore._internal.fanout import Client, ConnectionOptions, Fanout
 from fastcore.reactor import Reactor
 from fastcore.websocket import Encoder
 from tests.support.leaks.registry import operation

@@ -1,6 +1,6 @@
 from contextlib import suppress
 
-from fastcore.proxy.limits import Limit, Limits
+from fastcore._internal.proxy.limits import Limit, Limits
 from fastcore.shm import Region
 from tests.support.leaks.registry import operation
 

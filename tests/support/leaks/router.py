@@ -1,8 +1,8 @@
 from contextlib import suppress
 
 from fastcore._internal import regex
-from fastcore.proxy import path
-from fastcore.proxy.router import RouterBuilder
+from fastcore._internal.proxy import path
+from fastcore._internal.proxy.router import RouterBuilder
 from tests.support.leaks.registry import operation
 
 

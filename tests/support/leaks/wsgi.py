@@ -5,8 +5,8 @@ import socket
 
 import gevent
 
+from fastcore._internal.wsgi import WSGIServer
 from fastcore.reactor import Reactor
-from fastcore.wsgi import WSGIServer
 from tests.support.leaks.registry import operation
 
 REACTOR = Reactor()

@@ -12,8 +12,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from fastcore._internal.cpus import available_cpus
 from fastcore._internal.file_watcher import FileWatcher
-from fastcore.cpus import available_cpus
 from fastcore.tasks import App
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks._worker import guardian, messages, process_tree

@@ -1,4 +1,4 @@
-"""fastcore.logstream in a process of its own, because it changes the standard streams."""
+"""fastcore._internal.logstream in a process of its own, because it changes the standard streams."""
 
 import contextlib
 import fcntl
@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.logstream import BUFFER_BYTES
+from fastcore._internal.logstream import BUFFER_BYTES
 from tests.support.log_outputs import KINDS, StalledOutput
 from tests.support.power import PowerDisk
 from tests.support.sanitizers.environment import ASAN
@@ -25,7 +25,7 @@ PRELUDE = """\
 import logging, os, resource, signal, sys
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 logging.basicConfig(format="%(message)s")
-from fastcore import logstream
+from fastcore._internal import logstream
 logstream.install()
 
 def lines(count, first=0):
@@ -44,7 +44,7 @@ def dropped():
 NOTICE = re.compile(r"\S+Z \[\d+\] WARNING dropped (\d+) log lines of process \d+: the output did not accept them")
 SUPERVISED = """\
 import os
-from fastcore import logstream
+from fastcore._internal import logstream
 supervisor, pipe = os.pipe()
 os.dup2(pipe, 2)
 logstream.install(supervised=True)
@@ -110,7 +110,7 @@ def test_logging_to_a_full_pipe_does_not_block_even_if_the_pipe_cannot_be_reopen
     start: Start, output: StalledOutput
 ) -> None:
     os.fchmod(output.fd, 0)
-    before = "import os; from fastcore import logstream; user = os.getuid()\n"
+    before = "import os; from fastcore._internal import logstream; user = os.getuid()\n"
     before += "os.seteuid(user or 65534); logstream.install(); os.seteuid(user)"  # Root would ignore the mode.
     check_drops_are_whole_lines_and_reported(start, output, before)
 
@@ -357,7 +357,7 @@ def test_log_lines_reach_the_right_file_after_dup2_and_log_rotation(start: Start
 
 @pytest.mark.full
 def test_importing_logstream_does_not_replace_standard_streams() -> None:
-    code = "import sys; before = sys.stdout; import fastcore.logstream, fastcore.worker; assert sys.stdout is before"
+    code = "import sys; before = sys.stdout; import fastcore._internal.logstream, fastcore.worker; assert sys.stdout is before"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
@@ -472,7 +472,7 @@ def test_line_lost_to_a_broken_pipe_does_not_reappear_after_stdout_is_redirected
 def test_socket_that_reuses_the_descriptor_of_a_closed_stream_receives_no_log_output(fd: int) -> None:
     code = f"""
         import socket
-        from fastcore import logstream
+        from fastcore._internal import logstream
         ours, peer = socket.socketpair()
         assert ours.fileno() == {fd}
         logstream.install()

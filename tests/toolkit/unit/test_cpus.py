@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.cpus import available_cpus
+from fastcore._internal.cpus import available_cpus
 
 AFFINITY = len(os.sched_getaffinity(0))
 V2 = "30 20 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw\n"

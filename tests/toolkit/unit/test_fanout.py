@@ -1,4 +1,4 @@
-"""Tests of fastcore.fanout, with WebSocket clients on socket pairs."""
+"""Tests of fastcore._internal.fanout, with WebSocket clients on socket pairs."""
 
 import os
 import socket
@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fastcore.channels import Channels
-from fastcore.fanout import NO_PONG, SLOW, Client, ConnectionOptions, Encoding, Fanout, Reservation
+from fastcore._internal.channels import Channels
+from fastcore._internal.fanout import NO_PONG, SLOW, Client, ConnectionOptions, Encoding, Fanout, Reservation
 from fastcore.reactor import Reactor
 from fastcore.websocket import Binary, Close, Deflate, Encoder, FrameParser, Ping, Pong, Text
 from fastcore.websocket.handshake import server_handshake

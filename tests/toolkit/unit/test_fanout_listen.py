@@ -3,8 +3,8 @@
 import gevent
 import gevent.event
 
-from fastcore.channels import Channels
-from fastcore.fanout import Fanout
+from fastcore._internal.channels import Channels
+from fastcore._internal.fanout import Fanout
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
 

@@ -40,8 +40,6 @@ NO_VALUE = {
     "fastcore.hashing": "Placement",
     "fastcore.http": "Message",
     "fastcore.websocket._websocket": "Message",
-    "fastcore.logformat": "LogFormatter",
-    "fastcore.logstream": "LineWriter",
     "fastcore.lsm._lsm": "Reader Writer",
     "fastcore.metrics.statsd": "Flusher",
     "fastcore.resp.redis": "Connection Packer Parser",

@@ -16,8 +16,8 @@ import greenlet
 import pytest
 import trustme
 
+from fastcore._internal.tls import ServerContext
 from fastcore.reactor import Connection, Protocol, Reactor, Server, WriteState
-from fastcore.tls import ServerContext
 from tests.support.endurance import NOT_SANITIZED
 
 TIMEOUT = 10.0

@@ -6,8 +6,7 @@ from types import SimpleNamespace
 import pytest
 from opentelemetry import trace
 
-from fastcore import logformat
-from fastcore._internal import trace_log
+from fastcore._internal import logformat, trace_log
 
 TRACE, SPAN = "a" * 32, "b" * 16
 

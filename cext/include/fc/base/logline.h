@@ -1,4 +1,4 @@
-/* Formats the few log lines that C code writes without Python, in the same way as fastcore.logformat. */
+/* Formats the few log lines that C code writes without Python, in the same way as fastcore._internal.logformat. */
 #ifndef FC_BASE_LOGLINE_H
 #define FC_BASE_LOGLINE_H
 

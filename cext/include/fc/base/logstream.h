@@ -4,7 +4,7 @@
  * error on one pipe therefore keep their order, and a descriptor may be redirected or reopened at any time. Descriptors
  * of a regular file share a writer only if they all append or share a file offset.
  *
- * The state is global. Only the module fastcore.logstream links this file; other modules call it through that module.
+ * The state is global. Only the logstream module links this file; other modules call it through that module.
  *
  * Thread safety: all functions may be called from any thread. A forked child starts with empty buffers. */
 #ifndef FC_BASE_LOGSTREAM_H

@@ -12,7 +12,7 @@ from typing import IO, TextIO
 
 import msgspec
 
-from fastcore import logformat
+from fastcore._internal import logformat
 
 LINE_BYTES_MAX = 64 * 1024  # Longer lines are split.
 NAME_WIDTH = len("realtime")

@@ -99,7 +99,7 @@ def _open_missing_standard_streams() -> None:
 
 def _configure_logging() -> None:
     # Imported late, because `--help` must also work in a build that lacks the C extension that logformat needs.
-    from fastcore import logformat
+    from fastcore._internal import logformat
 
     try:
         logformat.configure()

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.runtime.container_init import run_under_init
 from fastcore_services.common.runtime.exits import FAILED, OK
 from fastcore_services.demo import modules

@@ -7,8 +7,8 @@ import time
 from typing import Any
 
 from fastcore import __version__
+from fastcore._internal.proxy import Proxy, Upstream
 from fastcore.metrics import Counter, Gauge, Metrics
-from fastcore.proxy import Proxy, Upstream
 from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.statistics.workers import WorkerReport

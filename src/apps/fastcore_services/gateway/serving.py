@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path as FilePath
 
-from fastcore.cpus import available_cpus
-from fastcore.proxy.limits import window_table_size
+from fastcore._internal.cpus import available_cpus
+from fastcore._internal.proxy.limits import window_table_size
 from fastcore.reactor import connection_limit
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error, file_version

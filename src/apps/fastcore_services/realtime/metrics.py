@@ -3,8 +3,8 @@
 import time
 from collections.abc import Callable
 
-from fastcore.channels import Channels
-from fastcore.fanout import Fanout
+from fastcore._internal.channels import Channels
+from fastcore._internal.fanout import Fanout
 from fastcore.metrics import Counter, Histogram, Layout, Metrics
 from fastcore_services.common.control.history import Columns
 from fastcore_services.realtime.config import webhooks

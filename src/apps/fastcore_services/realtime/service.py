@@ -11,8 +11,8 @@ import gevent
 import gevent.event
 from gunicorn.arbiter import Arbiter
 
-from fastcore.channels import Channels
-from fastcore.fanout import Fanout
+from fastcore._internal.channels import Channels
+from fastcore._internal.fanout import Fanout
 from fastcore.reactor import Reactor, descriptor_share
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services.common.control.history import History

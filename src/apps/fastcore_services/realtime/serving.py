@@ -2,9 +2,9 @@
 
 import functools
 
-from fastcore import channels
+from fastcore._internal import channels
+from fastcore._internal.cpus import available_cpus
 from fastcore._internal.descriptors import raise_file_limit
-from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit, descriptor_share
 from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of

@@ -2,7 +2,7 @@
 
 import functools
 
-from fastcore.cpus import available_cpus
+from fastcore._internal.cpus import available_cpus
 from fastcore.reactor import connection_limit
 from fastcore_services.common.runtime.gunicorn_app import service_options
 from fastcore_services.common.runtime.plan import LogSettings, Plan

@@ -2,7 +2,7 @@
 
 import logging
 
-from fastcore import logformat
+from fastcore._internal import logformat
 from fastcore.tasks._internal import sentry
 from fastcore.tasks.context import Context, Retry
 from fastcore.tasks.outcome import Failed

@@ -9,8 +9,7 @@ import sys
 
 import msgspec
 
-from fastcore import logformat, logstream
-from fastcore._internal import trace_log
+from fastcore._internal import logformat, logstream, trace_log
 from fastcore._internal.auto_instrumentation import instrument_if_requested
 from fastcore.tasks._internal import sentry
 from fastcore.tasks._internal.django_project import is_django_project

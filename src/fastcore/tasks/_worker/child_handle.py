@@ -15,8 +15,8 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import Struct
 
-from fastcore import logformat
-from fastcore.logstream import LineWriter
+from fastcore._internal import logformat
+from fastcore._internal.logstream import LineWriter
 from fastcore.tasks._internal.address import Brokers
 from fastcore.tasks._internal.masking import mask_secrets
 from fastcore.tasks._worker import crash_report, messages, process_tree

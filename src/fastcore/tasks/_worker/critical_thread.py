@@ -6,7 +6,7 @@ import signal
 import threading
 from collections.abc import Callable
 
-from fastcore import logstream
+from fastcore._internal import logstream
 from fastcore.tasks._internal import sentry
 
 log = logging.getLogger("fastcore.tasks.worker")

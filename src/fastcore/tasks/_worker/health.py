@@ -10,14 +10,14 @@ from typing import Any
 
 import gevent
 
-from fastcore import logstream
+from fastcore._internal import logstream
+from fastcore._internal.tls import ServerContext
+from fastcore._internal.wsgi import WSGIServer
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
 from fastcore.tasks._worker import crash_report
 from fastcore.tasks._worker.job_table import RUNNING
 from fastcore.tasks._worker.supervisor import Supervisor
-from fastcore.tls import ServerContext
-from fastcore.wsgi import WSGIServer
 
 STALL_SECONDS = 30.0  # The supervisor counts as hung after this long without a loop iteration.
 CONNECTIONS_MAX = 256

@@ -8,7 +8,7 @@ import socket
 import msgspec
 from msgspec import Struct
 
-from fastcore.logformat import LogFormat, LogLevel
+from fastcore._internal.logformat import LogFormat, LogLevel
 
 PACKET_MAX = 1 << 16
 PART_CHARACTERS = PACKET_MAX // 8  # In JSON, a character takes at most six bytes.

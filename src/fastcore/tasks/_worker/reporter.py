@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from fastcore import logformat
+from fastcore._internal import logformat
 from fastcore.tasks._internal.failures import log_final_failure
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks._worker.critical_thread import critical_thread

@@ -6,16 +6,16 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from fastcore import logformat, logstream
+from fastcore._internal import logformat, logstream
+from fastcore._internal.cpus import available_cpus
 from fastcore._internal.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
-from fastcore.cpus import available_cpus
 from fastcore.tasks._worker import messages, process_tree
 from fastcore.tasks._worker.autoscaler import Autoscaler
 from fastcore.tasks._worker.settings import Settings
 from fastcore.tasks._worker.supervisor import Supervisor
 
 if TYPE_CHECKING:
-    from fastcore.tls import ServerContext
+    from fastcore._internal.tls import ServerContext
 
 # File descriptors reserved for the supervisor, including those for one extra child while a child is being replaced.
 SUPERVISOR_FILES = 32

@@ -4,7 +4,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from fastcore.logformat import LogFormat, LogLevel
+from fastcore._internal.logformat import LogFormat, LogLevel
 
 Pool = Literal["processes", "threads", "greenlets", "asyncio"]
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from fastcore import proxy
-from fastcore.proxy.router import RouterBuilder
+from fastcore._internal import proxy
+from fastcore._internal.proxy.router import RouterBuilder
 from fastcore.reactor import Reactor
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.process import Gateway

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.proxy import Endpoint
+from fastcore._internal.proxy import Endpoint
 from fastcore_services.gateway.config.health import HealthCheck
 from fastcore_services.gateway.upstreams.probe import probe_target
 from fastcore_services.gateway.upstreams.probe_common import CheckFailedError

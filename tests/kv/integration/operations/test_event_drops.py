@@ -11,7 +11,7 @@ from tests.support.waiting import SECONDS
 PROGRAM = """
 import ctypes, logging, sys
 from fastcore._internal import kvserver
-from fastcore import logstream
+from fastcore._internal import logstream
 from fastcore.metrics import Metrics
 logstream.install()
 address = ctypes.cast(ctypes.CDLL(kvserver.__file__).PyInit_kvserver, ctypes.c_void_p).value + int(sys.argv[1])

@@ -9,7 +9,7 @@ import gevent
 import pytest
 import redis
 
-from fastcore.channels import ChannelsError
+from fastcore._internal.channels import ChannelsError
 from fastcore.metrics import Metrics
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError

@@ -2,7 +2,7 @@ from collections import Counter
 
 import pytest
 
-from fastcore.proxy.balance import TARGETS_MAX, Balancer
+from fastcore._internal.proxy.balance import TARGETS_MAX, Balancer
 
 MS = 1_000_000
 S = 1_000_000_000

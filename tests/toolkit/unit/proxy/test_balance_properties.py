@@ -5,8 +5,8 @@ from collections import Counter
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
+from fastcore._internal.proxy.balance import Balancer
 from fastcore.hashing import hash64
-from fastcore.proxy.balance import Balancer
 from tests.support.short_runs import runs
 
 KEYS = [hash64(b"key %d" % i) for i in range(20_000)]

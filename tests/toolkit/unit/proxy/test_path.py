@@ -1,6 +1,6 @@
 import pytest
 
-from fastcore.proxy.path import normalise
+from fastcore._internal.proxy.path import normalise
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from urllib.parse import unquote_to_bytes
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fastcore.proxy.path import normalise
+from fastcore._internal.proxy.path import normalise
 from tests.support.short_runs import runs
 
 UNRESERVED = re.compile(rb"[A-Za-z0-9._~-]")

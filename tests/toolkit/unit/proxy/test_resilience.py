@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from fastcore.proxy import HEALTH_SECTION, Endpoint, Proxy
-from fastcore.proxy.resilience import Breaker, Health, Outlier, RetryBudget
+from fastcore._internal.proxy import HEALTH_SECTION, Endpoint, Proxy
+from fastcore._internal.proxy.resilience import Breaker, Health, Outlier, RetryBudget
 from fastcore.reactor import Reactor
 from fastcore.shm import Region, RegionError
 

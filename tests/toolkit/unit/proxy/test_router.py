@@ -3,7 +3,7 @@ import gc
 import pytest
 
 from fastcore._internal import regex
-from fastcore.proxy.router import Router, RouterBuilder
+from fastcore._internal.proxy.router import Router, RouterBuilder
 
 
 def table(*rules, **limits):

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore._internal import regex
-from fastcore.proxy.router import RouterBuilder
+from fastcore._internal.proxy.router import RouterBuilder
 from tests.support.short_runs import runs
 
 KINDS = ["path", "template", "regex", "prefix"]  # in order of precedence

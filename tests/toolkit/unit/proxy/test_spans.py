@@ -7,7 +7,7 @@ import pytest
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.trace import SpanKind, StatusCode
 
-from fastcore.proxy.spans import Span, SpanQueue
+from fastcore._internal.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region, RegionError
 from fastcore_services.gateway.telemetry.span_exporter import to_otel_spans
 

@@ -1,4 +1,4 @@
-"""Tests for fastcore.channels in one process and its forked children."""
+"""Tests for fastcore._internal.channels in one process and its forked children."""
 
 import os
 import signal
@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore.channels import CHANNELS, RING, Channels, ChannelsError, Position, section_size
+from fastcore._internal.channels import CHANNELS, RING, Channels, ChannelsError, Position, section_size
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 
@@ -149,7 +149,7 @@ def test_invalid_arguments_are_rejected() -> None:
 
 
 def test_subscribe_raises_when_channel_table_is_full() -> None:
-    from fastcore.fanout import Fanout
+    from fastcore._internal.fanout import Fanout
     from fastcore.reactor import Reactor
 
     channels = make_channels()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fastcore.channels import Channels
+from fastcore._internal.channels import Channels
 from fastcore.sharedcache import SharedCache
 from tests.support.waiting import eventually
 

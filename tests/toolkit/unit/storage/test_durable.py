@@ -1,4 +1,4 @@
-"""fastcore.durable: what is synced and in which order, access rights, and failures."""
+"""fastcore._internal.durable: what is synced and in which order, access rights, and failures."""
 
 import errno
 import os
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore import directories, durable
+from fastcore._internal import directories, durable
 from tests.support.forks import run_in_child
 from tests.support.namespaces import UNSHARE, require_namespaces
 
@@ -187,7 +187,9 @@ def test_failed_fsync_raises_os_error_with_the_path_and_leaves_no_temporary_file
 def test_replacing_a_bind_mounted_file_fails_with_a_helpful_error(tmp_path: Path) -> None:
     require_namespaces()
     (tmp_path / "file").write_bytes(b"old")
-    script = """mount --bind file file && "$0" -c 'from fastcore import durable; durable.write("file", b"new")'"""
+    script = (
+        """mount --bind file file && "$0" -c 'from fastcore._internal import durable; durable.write("file", b"new")'"""
+    )
     result = subprocess.run(
         [*UNSHARE, "sh", "-c", script, sys.executable], cwd=tmp_path, capture_output=True, text=True
     )
@@ -214,7 +216,7 @@ def test_write_that_cannot_keep_the_file_owner_in_a_user_namespace_fails_if_a_us
     file.write_bytes(b"old")
     os.chown(file, *owner)
     file.chmod(mode)
-    script = "from fastcore import durable; durable.write('file', b'new')"
+    script = "from fastcore._internal import durable; durable.write('file', b'new')"
     result = subprocess.run([*unshare, sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True)
     assert [each.read_bytes() for each in tmp_path.iterdir()] == [b"new" if is_replaced else b"old"], result.stderr
     assert is_replaced or "cannot preserve the owner and group" in result.stderr

@@ -4,7 +4,7 @@ import multiprocessing
 import resource
 from pathlib import Path
 
-from fastcore.durable import append_line
+from fastcore._internal.durable import append_line
 
 
 def _append_with_size_limit(size: int, path: str) -> None:

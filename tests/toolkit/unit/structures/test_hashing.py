@@ -10,6 +10,7 @@ import zlib
 import pytest
 
 from fastcore import hashing
+from fastcore._internal.proxy.balance import Balancer
 from fastcore.hashing import (
     BoundedLoad,
     Jump,
@@ -27,7 +28,6 @@ from fastcore.hashing import (
     random_key,
     siphash13,
 )
-from fastcore.proxy.balance import Balancer
 from tests.support.endurance import NOT_SANITIZED, resident_bytes
 from tests.support.models import hashing as model
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from os import PathLike
 from typing import TYPE_CHECKING, TypeVar
 
-from fastcore import directories
+from fastcore._internal import directories
 from fastcore_services.common.runtime.exits import CONFIG, EXIT_STATUSES, CommandError
 
 if TYPE_CHECKING:

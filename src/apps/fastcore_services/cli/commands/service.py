@@ -7,7 +7,7 @@ import os
 from dataclasses import replace
 from typing import Any
 
-from fastcore import logformat, logstream
+from fastcore._internal import logformat, logstream
 from fastcore_services.cli.commands.process_flags import process_flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.loader import InvalidSettingsError

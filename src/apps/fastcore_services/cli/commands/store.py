@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from fastcore import directories
+from fastcore._internal import directories
 from fastcore_services.cli.commands.common import command, format_table, parse_argument, positive
 from fastcore_services.cli.directory_owner import become_owner, find_other_owner
 from fastcore_services.cli.dump_format import json_line, text_line, unescaped

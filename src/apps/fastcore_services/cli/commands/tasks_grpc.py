@@ -4,7 +4,7 @@ import argparse
 import os
 import sys
 
-from fastcore import logstream
+from fastcore._internal import logstream
 from fastcore_services.cli.commands.common import command, flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.runtime import listeners, process_log

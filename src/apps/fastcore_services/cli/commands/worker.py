@@ -9,14 +9,14 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
-from fastcore.logformat import LogFormat, LogLevel
+from fastcore._internal.logformat import LogFormat, LogLevel
 from fastcore_services.cli.commands.common import command, parse_argument, positive
 from fastcore_services.common.config.units import parse_address, parse_duration, parse_size
 from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
+    from fastcore._internal.tls import ServerContext
     from fastcore.tasks._worker.settings import GroupConfig, Pool, Settings
-    from fastcore.tls import ServerContext
 
 
 ENV_PREFIX = "FASTCORE_WORKER_"
@@ -311,7 +311,7 @@ def _group(
 
     `jobs`, `workers` and `scale` are the values of --concurrency, --workers and --autoscale.
     """
-    from fastcore.cpus import available_cpus
+    from fastcore._internal.cpus import available_cpus
     from fastcore.tasks._worker.job_table import SLOTS_MAX
     from fastcore.tasks._worker.settings import GroupConfig
 

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.cli.commands.common import refuse_database_directory
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.damage import with_end_marker

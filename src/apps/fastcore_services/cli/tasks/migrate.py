@@ -3,7 +3,8 @@
 import argparse
 from contextlib import closing
 
-from fastcore import directories, lsm
+from fastcore import lsm
+from fastcore._internal import directories
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.tasks.backup import add_data_flags, read_settings

@@ -15,7 +15,7 @@ from typing import Any
 
 from gunicorn.errors import AppImportError
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore._internal.auto_instrumentation import SDK_MODULE
 from fastcore_services.cli.up.app_server import AppServer, django_settings
 from fastcore_services.cli.up.app_tasks import find_task_apps

@@ -3,8 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from fastcore import logformat
-from fastcore._internal import trace_log
+from fastcore._internal import logformat, trace_log
 
 PATH_MAX = 255
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import BinaryIO
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.config.damage import is_blank, with_end_marker
 from fastcore_services.common.runtime.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.common.runtime.gitignore import ignore_file, make_ignored_directory

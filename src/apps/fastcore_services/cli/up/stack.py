@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from fastcore import logformat, logstream
+from fastcore._internal import logformat, logstream
 from fastcore._internal.file_watcher import FileWatcher
 from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.cli.commands.common import flags

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from pathlib import Path
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.config.damage import EMPTY_FILE, is_blank
 
 BYTES_MAX = 1 << 20

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Generic, TypeVar
 
 from pydantic import Field, SecretStr
 
-from fastcore.logformat import LogFormat, LogLevel
+from fastcore._internal.logformat import LogFormat, LogLevel
 from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, Section, short_for
 from fastcore_services.common.config.console import INSTANCES_MAX, Instance, check_console
 from fastcore_services.common.config.credentials import WEAK, is_weak

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field
 
-from fastcore.tls import ServerContext
+from fastcore._internal.tls import ServerContext
 from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.units import Address, Timeout, Whole, is_host_name
@@ -94,7 +94,7 @@ class Tls(Section):
         return [*named, clients.ca_file] if (clients := self.client_auth()) else named
 
     def context_settings(self) -> dict[str, Any]:
-        """Read the certificate, key and CA files, and return keyword arguments for `fastcore.tls.ServerContext`.
+        """Read the certificate, key and CA files, and return keyword arguments for `tls.ServerContext`.
 
         Raises OSError if a file is unreadable, and ValueError if it is blank or too large.
         """

@@ -21,7 +21,7 @@ import gevent
 import gevent.lock
 import gevent.pool
 
-from fastcore import durable, logformat
+from fastcore._internal import durable, logformat
 from fastcore_services.common.control.guard import CLIENT_HEADER
 from fastcore_services.common.runtime.threads import in_thread
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import falcon
 
-from fastcore.wsgi import ClientDisconnectedError
+from fastcore._internal.wsgi import ClientDisconnectedError
 from fastcore_services.common.runtime.process_log import RequestLogContext
 
 log = logging.getLogger("fastcore.control")

@@ -17,7 +17,7 @@ KID_MAX = 256
 class CredentialError(Exception):
     """A token, API key or certificate was rejected.
 
-    `reason` is a short code from `fastcore.proxy.REASONS`, such as "malformed" or "unknown_key".
+    `reason` is a short code from `fastcore._internal.proxy.REASONS`, such as "malformed" or "unknown_key".
     """
 
     def __init__(self, reason: str, detail: str = ""):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.config.referenced_files import read_prefix, recorded_files, restored_files
 
 VARIABLE = "FASTCORE_UP_ACCEPTED_FILES"

@@ -18,7 +18,7 @@ from gunicorn.errors import HaltServer
 from gunicorn.pidfile import Pidfile
 from gunicorn.sock import close_sockets
 
-from fastcore import logformat
+from fastcore._internal import logformat
 from fastcore.worker.logger import use_formatter
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.runtime import unsaved_data

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import gevent
 from cachetools import TLRUCache
 
-from fastcore import logstream
+from fastcore._internal import logstream
 from fastcore_services.common.runtime.exits import FAILED
 
 if TYPE_CHECKING:

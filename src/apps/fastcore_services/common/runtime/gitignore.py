@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from fastcore import durable
+from fastcore._internal import durable
 
 GITIGNORE = ".gitignore"
 

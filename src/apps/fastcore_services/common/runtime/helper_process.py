@@ -10,7 +10,7 @@ from typing import Any
 
 from gevent import subprocess
 
-from fastcore import logformat, logstream
+from fastcore._internal import logformat, logstream
 from fastcore_services import INITIAL_SYS_PATH
 from fastcore_services.common.runtime import process_log
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from fastcore.logformat import LogFormat, LogLevel
+from fastcore._internal.logformat import LogFormat, LogLevel
 from fastcore_services.common.config.addresses import collide
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.service_settings import ProcessSettings

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.config.referenced_files import file_version, root_reader
 from fastcore_services.common.runtime.gitignore import GITIGNORE, make_ignored_directory
 

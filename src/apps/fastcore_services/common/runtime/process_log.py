@@ -1,4 +1,4 @@
-"""The logging set-up of every process of a service. `fastcore.logformat` defines the format."""
+"""The logging set-up of every process of a service. `fastcore._internal.logformat` defines the format."""
 
 import logging
 import sys
@@ -8,7 +8,7 @@ from typing import Any
 
 from gevent.hub import Hub
 
-from fastcore import logformat
+from fastcore._internal import logformat
 from fastcore_services.common.config import masking
 
 REQUEST_ID_LENGTH_MAX = 128

@@ -7,9 +7,9 @@ from typing import Any
 
 import gevent
 
+from fastcore._internal.tls import ServerContext
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore.tls import ServerContext
 from fastcore_services.common.config.referenced_files import describe_error, file_version, syncing_reads
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.runtime import background

@@ -17,7 +17,7 @@ from gunicorn.app.base import BaseApplication
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
-from fastcore import logstream
+from fastcore._internal import logstream
 from fastcore_services.common.runtime.container_init import remove_stale_pid_file
 from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
 from fastcore_services.common.stock_gunicorn.master import reload_master, watch_single_worker

@@ -16,8 +16,7 @@ import gevent
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
-from fastcore import logformat
-from fastcore._internal import stackchunks
+from fastcore._internal import logformat, stackchunks
 from fastcore._internal.descriptors import RejectionReporter
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker

@@ -21,7 +21,7 @@ from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, Trace
 
 from fastcore import __version__
 from fastcore._internal.auto_instrumentation import hide_exporter_credentials
-from fastcore.proxy.spans import Span, SpanQueue
+from fastcore._internal.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region
 from fastcore_services.common.runtime.helper_process import configure_helper_logging
 

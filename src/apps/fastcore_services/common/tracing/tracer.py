@@ -8,8 +8,8 @@ from typing import Any
 import gevent
 from gevent import subprocess
 
+from fastcore._internal.proxy.spans import SpanQueue
 from fastcore.metrics import Metrics
-from fastcore.proxy.spans import SpanQueue
 from fastcore.shm import Region, RegionError
 from fastcore_services.common.config.tracing import SpanExport
 from fastcore_services.common.runtime import background

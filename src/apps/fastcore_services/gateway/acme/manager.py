@@ -11,8 +11,8 @@ import gevent.lock
 from gevent import subprocess
 from josepy.json_util import encode_b64jose
 
+from fastcore._internal.proxy import Proxy
 from fastcore.metrics import Metrics
-from fastcore.proxy import Proxy
 from fastcore_services.common.config.referenced_files import describe_error
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.helper_process import HelperProcess

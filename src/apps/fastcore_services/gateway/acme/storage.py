@@ -23,8 +23,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from josepy.jwk import JWK, JWKEC
 
-from fastcore import durable
-from fastcore.tls import ServerContext
+from fastcore._internal import durable
+from fastcore._internal.tls import ServerContext
 from fastcore_services.common.config.referenced_files import read
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.gateway.acme.keys import generate_key

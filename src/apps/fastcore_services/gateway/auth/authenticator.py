@@ -17,9 +17,9 @@ from typing import Any
 import gevent
 import gevent.event
 
-from fastcore import proxy as engine
+from fastcore._internal import proxy as engine
+from fastcore._internal.proxy import Authenticator, Credential, Proxy
 from fastcore.metrics import Counter, Metrics
-from fastcore.proxy import Authenticator, Credential, Proxy
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from http.client import responses
 from urllib.parse import quote
 
+from fastcore._internal.proxy import pack_auth_result
 from fastcore.hooks import FRAMING, fold_header_name
-from fastcore.proxy import pack_auth_result
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.request_variants import request_variants
 from fastcore_services.gateway.auth.service_response import HeaderList, Response

@@ -8,8 +8,8 @@ import itertools
 import re
 from urllib.parse import quote, unquote_to_bytes
 
+from fastcore._internal.proxy.path import normalise
 from fastcore.hooks import fold_header_name
-from fastcore.proxy.path import normalise
 from fastcore_services.gateway.auth.service_response import HeaderList
 
 VARIANTS_MAX = 8

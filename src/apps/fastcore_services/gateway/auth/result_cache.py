@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from fastcore import proxy as engine
+from fastcore._internal import proxy as engine
 from fastcore.sharedcache import SharedCache
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, Revocations, tag, token_tag

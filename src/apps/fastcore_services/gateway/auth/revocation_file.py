@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.config.referenced_files import describe_error, read_prefix
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
 

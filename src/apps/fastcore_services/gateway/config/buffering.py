@@ -5,7 +5,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from fastcore.proxy import SpoolLimits
+from fastcore._internal.proxy import SpoolLimits
 from fastcore_services.common.config.base import Section
 from fastcore_services.common.config.units import Size
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from fastcore.proxy import CachePolicy
+from fastcore._internal.proxy import CachePolicy
 from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Duration, Size
 from fastcore_services.common.config.yaml_source import Path

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from fastcore.proxy import Compression
+from fastcore._internal.proxy import Compression
 from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed, Section
 from fastcore_services.common.config.units import Size, Whole
 from fastcore_services.common.config.yaml_source import Path

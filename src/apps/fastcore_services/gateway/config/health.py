@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from fastcore.proxy import Adaptive as EngineAdaptive
+from fastcore._internal.proxy import Adaptive as EngineAdaptive
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Finding, Listed, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Duration, Timeout, Whole

@@ -4,7 +4,7 @@ from typing import Annotated, Self
 
 from pydantic import AfterValidator, Field, PrivateAttr, model_validator
 
-from fastcore.proxy.ip_filter import address_range, compile_ip_filter
+from fastcore._internal.proxy.ip_filter import address_range, compile_ip_filter
 from fastcore_services.common.config.base import Listed, Section
 
 

@@ -5,8 +5,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field
 
-from fastcore.limiter.quota import Quota
-from fastcore.proxy.limits import (
+from fastcore._internal.proxy.limits import (
     CAPACITY,
     CAPACITY_MAX,
     CONCURRENT_MAX,
@@ -16,6 +15,7 @@ from fastcore.proxy.limits import (
     SOURCES,
     Limit,
 )
+from fastcore.limiter.quota import Quota
 from fastcore_services.common.config.base import Finding, Listed, Section, did_you_mean, field_token
 from fastcore_services.common.config.units import Duration, Whole
 from fastcore_services.common.config.yaml_source import Path

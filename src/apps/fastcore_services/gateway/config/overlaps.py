@@ -9,7 +9,7 @@ from itertools import product, zip_longest
 from urllib.parse import quote, unquote, urlencode
 
 from fastcore._internal import regex
-from fastcore.proxy.router import Router
+from fastcore._internal.proxy.router import Router
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.reachability import hosts_of, sample_values
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
 from fastcore._internal import regex
-from fastcore.proxy.router import VISIBLE, Router
+from fastcore._internal.proxy.router import VISIBLE, Router
 from fastcore_services.gateway.config.listeners import https_redirect_of, schemes_by_listener
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 

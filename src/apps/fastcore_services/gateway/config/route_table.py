@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Hashable, Iterator, Mapping
 
 from fastcore._internal import regex
-from fastcore.proxy.router import RouterBuilder
+from fastcore._internal.proxy.router import RouterBuilder
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.model import Condition, Gateway, Route

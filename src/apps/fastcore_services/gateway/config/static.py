@@ -11,7 +11,7 @@ from urllib.parse import unquote_to_bytes
 
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationInfo
 
-from fastcore.proxy import StaticFiles
+from fastcore._internal.proxy import StaticFiles
 from fastcore_services.common.config.base import Finding, Section
 from fastcore_services.common.config.yaml_source import Path
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Annotated, Literal
 
-from fastcore.tls import ClientContext
+from fastcore._internal.tls import ClientContext
 from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.tls import ClientTls, Tls, check_client_tls, check_tls

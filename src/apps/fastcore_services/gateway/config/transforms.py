@@ -7,9 +7,9 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
-from fastcore import proxy as engine
+from fastcore._internal import proxy as engine
+from fastcore._internal.proxy import VALUE_PARTS, Edit, FixedResponse, Part
 from fastcore.hooks import fold_header_name
-from fastcore.proxy import VALUE_PARTS, Edit, FixedResponse, Part
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, TrueAsDefaults, short_for
 from fastcore_services.common.config.referenced_files import describe_error, read

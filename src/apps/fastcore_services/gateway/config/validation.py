@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from fastcore.proxy import Part
+from fastcore._internal.proxy import Part
 from fastcore_services.common.config.base import Finding, did_you_mean
 from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.units import Address

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from pydantic import BaseModel, SecretStr
 
-from fastcore.proxy import Proxy
+from fastcore._internal.proxy import Proxy
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from fastcore.proxy import Http2, Proxy
+from fastcore._internal.proxy import Http2, Proxy
 from fastcore.reactor import Reactor
 from fastcore_services.common.config import masking
 from fastcore_services.gateway.config.ip_filter import filter_table

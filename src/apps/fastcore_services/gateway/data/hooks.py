@@ -10,11 +10,11 @@ from typing import Any
 import gevent
 import gevent.event
 
-from fastcore import proxy as engine
+from fastcore._internal import proxy as engine
 from fastcore._internal.descriptors import raise_file_limit
+from fastcore._internal.proxy import HookCall, Proxy, RouteHooks
 from fastcore.hooks import DirectResponse, Request, Response
 from fastcore.metrics import Metrics
-from fastcore.proxy import HookCall, Proxy, RouteHooks
 from fastcore.reactor import Reactor
 from fastcore_services.common.runtime import background, process_log
 from fastcore_services.common.runtime.budget import Permits, account_of

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import gevent
 
+from fastcore._internal.proxy import CachePeers
 from fastcore.metrics import Metrics
-from fastcore.proxy import CachePeers
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError

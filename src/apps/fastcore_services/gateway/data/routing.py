@@ -5,11 +5,22 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from fastcore.proxy import Edit, GrpcPolicy, Literal, LocationRewrite, Mirror, Parameter, Part, Split, Tail, Upstream
-from fastcore.proxy import Route as EngineRoute
-from fastcore.proxy import RouteAuth as EngineAuth
-from fastcore.proxy import RouteHooks as EngineHooks
-from fastcore.proxy.resilience import Retry
+from fastcore._internal.proxy import (
+    Edit,
+    GrpcPolicy,
+    Literal,
+    LocationRewrite,
+    Mirror,
+    Parameter,
+    Part,
+    Split,
+    Tail,
+    Upstream,
+)
+from fastcore._internal.proxy import Route as EngineRoute
+from fastcore._internal.proxy import RouteAuth as EngineAuth
+from fastcore._internal.proxy import RouteHooks as EngineHooks
+from fastcore._internal.proxy.resilience import Retry
 from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.auth import RouteAuth

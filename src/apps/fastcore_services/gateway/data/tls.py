@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, Any
 
+from fastcore._internal.tls import certificate_expiry
 from fastcore.metrics import Gauge, Metrics
 from fastcore.shm import Region
-from fastcore.tls import certificate_expiry
 from fastcore_services.common.config.tls import ClientTls, Tls
 from fastcore_services.common.runtime.tls import TlsWatcher
 

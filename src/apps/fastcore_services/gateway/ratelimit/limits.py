@@ -9,8 +9,8 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from fastcore._internal.proxy.limits import OUTCOMES, Limits
 from fastcore.metrics import Metrics
-from fastcore.proxy.limits import OUTCOMES, Limits
 from fastcore.shm import Region
 from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.time_slice import checkpoint

@@ -16,10 +16,10 @@ from typing import Any
 import gevent
 import gevent.event
 
+from fastcore._internal.proxy import Proxy
+from fastcore._internal.proxy.limits import QuotaQueue, QuotaRequest
 from fastcore.cache import LRUCache
 from fastcore.metrics import Metrics
-from fastcore.proxy import Proxy
-from fastcore.proxy.limits import QuotaQueue, QuotaRequest
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
 from fastcore_services.common.runtime import background

@@ -28,7 +28,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.common.runtime.process_directory import (
     create_process_directory,

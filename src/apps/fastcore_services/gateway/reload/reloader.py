@@ -20,7 +20,7 @@ import gevent
 import gevent.lock
 from gevent.socket import wait_read
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore._internal.filewatch import DirectoryWatch
 from fastcore.metrics import Metrics
 from fastcore.shm import RegionError

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import gevent
 
+from fastcore._internal.proxy import CachePeers, Proxy
 from fastcore.metrics import Metrics
-from fastcore.proxy import CachePeers, Proxy
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.redis_connection import Client, Deployment, RedisUnavailableError
 from fastcore_services.gateway.auth.authenticator import AuthService

@@ -17,8 +17,8 @@ from typing import NamedTuple
 import gevent
 import msgpack
 
+from fastcore._internal.proxy import CachePeers
 from fastcore.metrics import Counter
-from fastcore.proxy import CachePeers
 from fastcore.sharedcache import SharedCache
 from fastcore_services.common.runtime.redis_connection import RedisUnavailableError
 from fastcore_services.gateway.sharing.change_log import PAGE, ChangeLog, Cursor

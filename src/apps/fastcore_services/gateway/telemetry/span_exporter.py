@@ -9,7 +9,7 @@ from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanKind, Status, StatusCode
 
 from fastcore import __version__
-from fastcore.proxy.spans import Span
+from fastcore._internal.proxy.spans import Span
 from fastcore_services.common.tracing.exporter import export_spans, server_span, span_context, without_empty
 
 SCOPE = InstrumentationScope("fastcore.gateway", __version__)

@@ -5,8 +5,8 @@ import logging
 import os
 import time
 
+from fastcore._internal.proxy import Proxy
 from fastcore.metrics import Metrics
-from fastcore.proxy import Proxy
 from fastcore_services.gateway.config.buffering import is_writable_directory
 
 log = logging.getLogger("fastcore.gateway")

@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 import gevent
 
-from fastcore.proxy import Endpoint, Upstream
-from fastcore.proxy.resilience import Breaker, Health, Outlier, RetryBudget
+from fastcore._internal.proxy import Endpoint, Upstream
+from fastcore._internal.proxy.resilience import Breaker, Health, Outlier, RetryBudget
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config import health as model
 from fastcore_services.gateway.config.model import Upstream as UpstreamModel

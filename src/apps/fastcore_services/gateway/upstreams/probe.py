@@ -6,7 +6,7 @@ from typing import Any
 import gevent
 from gevent import socket
 
-from fastcore.proxy import Endpoint
+from fastcore._internal.proxy import Endpoint
 from fastcore_services.gateway.config import health as model
 from fastcore_services.gateway.data.tls import HealthCheckTls
 from fastcore_services.gateway.upstreams.probe_common import USER_AGENT, CheckFailedError, check_status

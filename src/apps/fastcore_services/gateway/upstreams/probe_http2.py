@@ -7,7 +7,7 @@ import h2.connection
 import h2.events
 import h2.exceptions
 
-from fastcore.proxy import Endpoint
+from fastcore._internal.proxy import Endpoint
 from fastcore_services.gateway.config import health as model
 from fastcore_services.gateway.upstreams.probe_common import USER_AGENT, CheckFailedError, check_status
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 import gevent
 import gevent.event
 
-from fastcore.proxy import Endpoint
+from fastcore._internal.proxy import Endpoint
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config.model import Upstream

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 
 import gevent
 
+from fastcore._internal.proxy import Endpoint, Proxy, Upstream
 from fastcore.metrics import Metrics
-from fastcore.proxy import Endpoint, Proxy, Upstream
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.model import Upstream as UpstreamModel
 from fastcore_services.gateway.config.tls import upstream_context

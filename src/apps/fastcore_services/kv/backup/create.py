@@ -4,7 +4,7 @@ import errno
 import time
 from pathlib import Path
 
-from fastcore import directories, durable
+from fastcore._internal import directories, durable
 from fastcore_services.kv.backup import leaderless
 from fastcore_services.kv.backup.client import SLOTS, Connection, StoreClient
 from fastcore_services.kv.backup.manifest import Backup, Progress, SnapshotFile, verify, write_manifest

@@ -4,8 +4,8 @@ import hashlib
 import itertools
 from collections.abc import Iterator
 
+from fastcore._internal.keyspace import Keyspace
 from fastcore.hashing import crc16_slot
-from fastcore.keyspace import Keyspace
 from fastcore.resp import RequestReader, pack
 
 PARTS_PREFIX = b"fastcore:parts:"

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore.resp import ReplyError, RequestReader, pack
 from fastcore_services.kv.backup.client import PROBE_SECONDS, Address, Connection, StoreClient
 from fastcore_services.kv.backup.manifest import LeaderlessFile, digest

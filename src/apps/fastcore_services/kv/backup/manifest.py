@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore._internal.kvsnapshot import SnapshotReader
 
 FORMAT = 1

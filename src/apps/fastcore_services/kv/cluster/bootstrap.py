@@ -18,7 +18,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from fastcore import directories
+from fastcore._internal import directories
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.messages import NodeStatus

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from fastcore import directories, durable
+from fastcore._internal import directories, durable
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.kv.cluster.metadata.state import Cluster, EntryId, NodeId
 

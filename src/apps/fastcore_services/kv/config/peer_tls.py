@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import Any
 
+from fastcore._internal.tls import ClientContext
 from fastcore.shm import Region
-from fastcore.tls import ClientContext
 from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.tls import Tls, check_tls
 from fastcore_services.common.runtime.tls import TlsWatcher

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore._internal.kvserver import Replay, create_log
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.bootstrap import new_cluster_id

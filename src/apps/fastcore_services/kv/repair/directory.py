@@ -14,7 +14,7 @@ import shutil
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from fastcore import directories, durable
+from fastcore._internal import directories, durable
 from fastcore.disk import Disk
 from fastcore_services.kv.cluster import node_record
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore._internal.kvserver import Replay, create_log
 from fastcore_services.common.runtime.progress import readable_bytes
 from fastcore_services.kv.cluster import node_record

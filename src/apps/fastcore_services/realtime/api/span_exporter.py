@@ -7,7 +7,7 @@ from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 
 from fastcore import __version__
-from fastcore.proxy.spans import Span
+from fastcore._internal.proxy.spans import Span
 from fastcore_services.common.tracing.exporter import export_spans, server_span, without_empty
 
 SCOPE = InstrumentationScope("fastcore.realtime", __version__)

@@ -77,7 +77,7 @@ class ApiTracer:
         log_step(parent.trace_id, f"handled {route}", channel=channel or None, status=status, error=error or None)
         if self._tracer is None or self._tracer.queue is None:
             return
-        from fastcore.proxy.spans import Span
+        from fastcore._internal.proxy.spans import Span
 
         span = Span(
             trace=int(parent.trace_id, 16),

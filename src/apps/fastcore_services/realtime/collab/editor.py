@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import gevent
 
-from fastcore.fanout import Client, Reservation
+from fastcore._internal.fanout import Client, Reservation
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.collab import awareness

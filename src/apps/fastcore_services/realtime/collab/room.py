@@ -9,8 +9,8 @@ import time
 
 import gevent
 
-from fastcore.channels import ChannelsError
-from fastcore.fanout import Fanout
+from fastcore._internal.channels import ChannelsError
+from fastcore._internal.fanout import Fanout
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.collab import awareness

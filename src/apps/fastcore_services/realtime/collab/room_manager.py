@@ -9,8 +9,8 @@ from typing import Any
 
 import gevent
 
-from fastcore.channels import ChannelsError
-from fastcore.fanout import ConnectionOptions
+from fastcore._internal.channels import ChannelsError
+from fastcore._internal.fanout import ConnectionOptions
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.authorizer import EXPIRED_REASON, AccessDeniedError, Authorizer

@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from fastcore.fanout import Fanout
+from fastcore._internal.fanout import Fanout
 from fastcore.metrics import Metrics
 from fastcore_services.common.control.history import History
 from fastcore_services.realtime.collab.room_manager import RoomManager

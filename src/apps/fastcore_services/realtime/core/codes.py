@@ -68,7 +68,7 @@ INAPPROPRIATE_PROTOCOL = CloseReason(3506, "inappropriate protocol")
 FORBIDDEN_ORIGIN = CloseReason(3507, "origin not allowed")
 UNSUPPORTED = CloseReason(3508, "not available")
 
-# Why `fastcore.fanout.Client` closes a connection by itself, by close code.
+# Why `fastcore._internal.fanout.Client` closes a connection by itself, by close code.
 TRANSPORT_FAILURES = {
     1002: "the client violated the WebSocket protocol",
     1007: "a message has invalid UTF-8 or invalid compressed data",

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Literal
 
+from fastcore._internal.fanout import ConnectionOptions, Encoding, Fanout
 from fastcore.cache import LRUCache
-from fastcore.fanout import ConnectionOptions, Encoding, Fanout
 from fastcore_services.realtime.core import delta
 from fastcore_services.realtime.core.channel_rules import Rules
 from fastcore_services.realtime.core.tag_filter import message_tags

@@ -17,7 +17,7 @@ import gevent.event
 import gevent.pool
 import msgspec
 
-from fastcore.fanout import Fanout
+from fastcore._internal.fanout import Fanout
 from fastcore.limiter import RateLimiter
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.time_slice import TimeSlice

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from fastcore.fanout import Reservation
+from fastcore._internal.fanout import Reservation
 from fastcore_services.realtime.core.codes import PERMISSION_DENIED, CommandError
 from fastcore_services.realtime.core.messages import Command
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import gevent
 
-from fastcore.fanout import Client, Reservation
+from fastcore._internal.fanout import Client, Reservation
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import CloseReason, CommandError, DisconnectError
@@ -58,7 +58,7 @@ HANDLERS: Mapping[str, Handler] = {
 
 
 class Session:
-    """The protocol state of one connection. `fastcore.fanout.Client` calls it for connection events.
+    """The protocol state of one connection. `fastcore._internal.fanout.Client` calls it for connection events.
 
     Every operation on a session goes through `submit`, which runs them one at a time. An operation therefore never sees
     a half-finished subscription or disconnect. Commands wait for the application outside of operations, in `pending`.
@@ -317,7 +317,7 @@ class Session:
     def _handle_pong(self, command: Command, kind: str | None) -> None:
         """Accept a message that lacks an ID or a supported command if it is a pong. Otherwise raise DisconnectError.
 
-        Most pongs are identical to the ping, and `fastcore.fanout.Client` consumes them itself.
+        Most pongs are identical to the ping, and `fastcore._internal.fanout.Client` consumes them itself.
         """
         if command.send is not None:  # It has no reply, so only a disconnect can tell the client that it was lost.
             raise DisconnectError(codes.UNSUPPORTED, "the send command is not supported; use rpc or publish")

@@ -6,7 +6,7 @@ This validates the handshake, and enforces the connection and accept-rate limits
 from collections.abc import Sequence
 from typing import Any
 
-from fastcore.fanout import Client, ConnectionOptions, Fanout
+from fastcore._internal.fanout import Client, ConnectionOptions, Fanout
 from fastcore.limiter import RateLimiter
 from fastcore.websocket.handshake import Deflate, Handshake, HandshakeError, server_handshake
 from fastcore_services.realtime.config.settings import Realtime

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Literal, NamedTuple, Protocol
 
-from fastcore.fanout import Client
+from fastcore._internal.fanout import Client
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position
 

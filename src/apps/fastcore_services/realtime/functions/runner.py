@@ -19,7 +19,7 @@ from typing import Any, BinaryIO, NoReturn
 
 import msgspec
 
-from fastcore import logstream
+from fastcore._internal import logstream
 from fastcore.tasks._internal.django_project import is_django_project, set_up_django
 from fastcore.tasks._internal.eventloop import run_until
 from fastcore.tasks._internal.forks import ForkBoundary

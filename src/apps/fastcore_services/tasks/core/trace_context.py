@@ -5,7 +5,7 @@ from collections.abc import Callable
 import msgspec
 from msgspec import Raw
 
-from fastcore.logformat import parse_trace_id
+from fastcore._internal.logformat import parse_trace_id
 from fastcore.tasks.job import TRACE_FIELDS, WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.job import to_json
 

@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import cast
 
+from fastcore._internal.tls import ServerContext
 from fastcore.reactor import Reactor, Server
-from fastcore.tls import ServerContext
 from fastcore_services.common.runtime.budget import Budget, Permits
 from fastcore_services.tasks.autoscaling import DemandEstimator
 from fastcore_services.tasks.core.timestamps import now_ms

@@ -15,8 +15,8 @@ from urllib.parse import quote
 import gevent
 from gevent import subprocess
 
+from fastcore._internal.wsgi import WSGIServer
 from fastcore.metrics import Metrics
-from fastcore.wsgi import WSGIServer
 from fastcore_services.common.config.referenced_files import root_only_files
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.failed_logins import failed_logins

@@ -4,7 +4,7 @@ import logging
 
 import grpc
 
-from fastcore.tls import ServerContext
+from fastcore._internal.tls import ServerContext
 from fastcore_services.common.config.referenced_files import describe_error, file_version, syncing_reads
 from fastcore_services.common.config.tls import Tls
 

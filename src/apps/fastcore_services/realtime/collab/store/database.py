@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from fastcore import directories, durable
+from fastcore._internal import directories, durable
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.realtime.collab.store import room_locks
 from fastcore_services.realtime.collab.store.base import Log, Notification, Position, StorageLimitError, Version

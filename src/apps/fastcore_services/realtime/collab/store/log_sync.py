@@ -14,7 +14,7 @@ import gevent
 from gevent.lock import Semaphore
 from gevent.threadpool import ThreadPool
 
-from fastcore import durable
+from fastcore._internal import durable
 from fastcore_services.common.runtime.threads import in_thread_of
 
 log = logging.getLogger("fastcore.realtime")

@@ -4,8 +4,8 @@ from bisect import bisect_left
 from collections.abc import Callable
 from functools import partial
 
-from fastcore.channels import Channels, ChannelsError
-from fastcore.fanout import Client, Fanout
+from fastcore._internal.channels import Channels, ChannelsError
+from fastcore._internal.fanout import Client, Fanout
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
 from fastcore.skiplist import SkipListFullError

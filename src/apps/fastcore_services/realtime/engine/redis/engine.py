@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Iterable
 
-from fastcore.channels import ChannelsError
-from fastcore.fanout import Client, Fanout
+from fastcore._internal.channels import ChannelsError
+from fastcore._internal.fanout import Client, Fanout
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts

@@ -19,8 +19,8 @@ import gevent
 import gevent.event
 import redis
 
-from fastcore.channels import ChannelsError
-from fastcore.fanout import Fanout
+from fastcore._internal.channels import ChannelsError
+from fastcore._internal.fanout import Fanout
 from fastcore_services.common.runtime import background
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.core.messages import push

@@ -4,7 +4,7 @@
     position = channels.publish("news", b'{"data":1,"offset":', b"}", history=100, ttl=60)
     channels.entries("news", position.epoch, 1, position.offset)
 
-`fastcore.fanout` delivers the messages to WebSocket subscribers in all processes. See fc/shm/channels.h for the design.
+`fanout` delivers the messages to WebSocket subscribers in all processes. See fc/shm/channels.h for the design.
 """
 
 from typing import Final, NamedTuple, final
@@ -76,7 +76,7 @@ class Channels:
     def reader_id(self) -> int | None:
         """This process's index (0 to 63) among the processes that read published messages from shared memory.
 
-        The value is None unless this process has an open `fastcore.fanout.Fanout` for these channels.
+        The value is None unless this process has an open `fastcore._internal.fanout.Fanout` for these channels.
         """
     @property
     def reader_count(self) -> int:

@@ -14,7 +14,7 @@ cdef class ClientSocket:
         cdef Request r = self.request
         cdef RawConnection connection
         if r.socket is None:
-            from fastcore.wsgi._socket import PlainSocket, TlsSocket
+            from fastcore._internal.wsgi._socket import PlainSocket, TlsSocket
 
             if r.req is NULL:   # Behave like a closed socket.
                 with socket.socket() as closed:

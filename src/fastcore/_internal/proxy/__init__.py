@@ -1,6 +1,6 @@
 """Reverse proxy engine for HTTP/1.1 and HTTP/2, running on a reactor.
 
-Python code defines the upstreams, their endpoints and the routes (matched by a `fastcore.proxy.router.Router`).
+Python code defines the upstreams, their endpoints and the routes (matched by a `proxy.router.Router`).
 Requests are forwarded entirely in C (cext/proxy). The gateway is this engine plus a configuration file.
 
     proxy = Proxy(reactor)
@@ -10,7 +10,7 @@ Requests are forwarded entirely in C (cext/proxy). The gateway is this engine pl
     proxy.listen(sock)
 """
 
-from fastcore.proxy._proxy import (
+from fastcore._internal.proxy._proxy import (
     BALANCE,
     CELLS,
     HEALTH_SECTION,

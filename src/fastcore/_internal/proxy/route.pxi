@@ -141,7 +141,7 @@ class Route:
         limits: Names of the rate and concurrency limits that apply.
         limit_key: Identifies the route in limits that are keyed by route. The default is `name`.
         auth: Authentication requirements. None allows all clients.
-        ip_filter: A result of `fastcore.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
+        ip_filter: A result of `fastcore._internal.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
         request_edits: Transforms of the request headers.
         query_edits: Transforms of the query parameters.
         reply_edits: Transforms of the response headers.

@@ -1,4 +1,4 @@
-"""The implementation of `fastcore.wsgi`. Import these names from that package."""
+"""The implementation of `fastcore._internal.wsgi`. Import these names from that package."""
 
 import errno
 import inspect
@@ -26,7 +26,7 @@ from libc.string cimport memchr, memcmp, memcpy
 
 from fastcore._internal.cnet cimport *
 from fastcore.reactor cimport Reactor, Transport
-from fastcore.tls cimport Context, negotiated_cipher
+from fastcore._internal.tls cimport Context, negotiated_cipher
 
 log = logging.getLogger("fastcore.wsgi")
 
@@ -214,7 +214,7 @@ cdef class WSGIServer:
         """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
 
         Args:
-            tls: A fastcore.tls.ServerContext, if clients must use TLS.
+            tls: A fastcore._internal.tls.ServerContext, if clients must use TLS.
             admin: Use file descriptors that are reserved for admin ports, so that health checks still connect when
                 ordinary clients have used up theirs.
             borrow: With `admin`, also allow admin connections to use spare descriptors that are meant for ordinary

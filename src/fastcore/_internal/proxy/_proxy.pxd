@@ -3,15 +3,15 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.hashing cimport fc_hash_key
 from fastcore._internal.pikevm cimport fc_slice
-from fastcore.proxy.balance cimport fc_balance_policy
-from fastcore.proxy.limits cimport fc_quota_queue, fc_route_limits
+from fastcore._internal.proxy.balance cimport fc_balance_policy
+from fastcore._internal.proxy.limits cimport fc_quota_queue, fc_route_limits
 from fastcore.reactor cimport fc_loop
-from fastcore.proxy.resilience cimport (
+from fastcore._internal.proxy.resilience cimport (
     fc_health_cell, fc_health_settings, fc_health_table, fc_status_set, fc_upstream_health,
 )
-from fastcore.proxy.router cimport fc_router, fc_router_scratch
+from fastcore._internal.proxy.router cimport fc_router, fc_router_scratch
 from fastcore.sharedcache cimport fc_cache, fc_cache_stamp, fc_cache_stamp_now
-from fastcore.proxy.spans cimport fc_records
+from fastcore._internal.proxy.spans cimport fc_records
 from fastcore._internal.cnet cimport (
     fc_h2_settings, fc_http1_limits, fc_http_server, fc_http_server_drain, fc_http_server_listen, fc_http_settings,
     fc_http_listener_settings, fc_http_settings_default, fc_http_stats, fc_securer, fc_budget, fc_bufpool_budget,

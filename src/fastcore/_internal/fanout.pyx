@@ -26,7 +26,7 @@ from libc.errno cimport EPIPE
 from posix.unistd cimport getpid
 
 from fastcore._internal.cbase cimport fc_grow_add, slice_of
-from fastcore.channels cimport (
+from fastcore._internal.channels cimport (
     check, encode_name, fail, fc_channels_join, fc_channels_leave, fc_channels_written, position_from,
 )
 from fastcore.metrics cimport Histogram

@@ -1,4 +1,4 @@
-# Upstream and endpoint health state that workers share. Used by fastcore.proxy.
+# Upstream and endpoint health state that workers share. Used by fastcore._internal.proxy.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 

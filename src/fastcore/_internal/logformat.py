@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Literal, get_args
 
-from fastcore import logstream
+from fastcore._internal import logstream
 
 LogLevel = Literal["debug", "info", "warning", "error", "critical"]
 LogFormat = Literal["auto", "json", "console"]

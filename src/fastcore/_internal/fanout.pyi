@@ -22,7 +22,7 @@ from typing import Any, Final, Literal, Protocol, Self, final
 
 from typing_extensions import Buffer
 
-from fastcore.channels import Channels, Position
+from fastcore._internal.channels import Channels, Position
 from fastcore.metrics import Histogram
 from fastcore.reactor import Reactor, Transport
 from fastcore.websocket.handshake import Deflate

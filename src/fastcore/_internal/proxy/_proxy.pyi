@@ -1,19 +1,19 @@
-"""The implementation of `fastcore.proxy`. Import these names from that package."""
+"""The implementation of `fastcore._internal.proxy`. Import these names from that package."""
 
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, final
 
+from fastcore._internal.proxy.limits import Limits, QuotaQueue
+from fastcore._internal.proxy.resilience import Health, Retry
+from fastcore._internal.proxy.router import Router
+from fastcore._internal.proxy.spans import SpanQueue
+from fastcore._internal.tls import Context
 from fastcore.metrics import Metrics
-from fastcore.proxy.limits import Limits, QuotaQueue
-from fastcore.proxy.resilience import Health, Retry
-from fastcore.proxy.router import Router
-from fastcore.proxy.spans import SpanQueue
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore.tls import Context
 
 BALANCE: Final[dict[str, int]]
 RETRY_ON: Final[dict[str, int]]
@@ -389,7 +389,7 @@ class Route:
         limits: Names of the rate and concurrency limits that apply.
         limit_key: Identifies the route in limits that are keyed by route. The default is `name`.
         auth: Authentication requirements. None allows all clients.
-        ip_filter: A result of `fastcore.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
+        ip_filter: A result of `fastcore._internal.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
         request_edits: Transforms of the request headers.
         query_edits: Transforms of the query parameters.
         reply_edits: Transforms of the response headers.
@@ -688,7 +688,7 @@ class Proxy:
             balance: Load-balancing policy, a key of BALANCE.
             connections: Maximum connections per endpoint (concurrent requests with `http2`). 0 means unlimited.
             pending: Maximum number of requests that wait for a connection.
-            health: A `fastcore.proxy.resilience.Health`. After `use_region`, processes share the health state.
+            health: A `proxy.resilience.Health`. After `use_region`, processes share the health state.
             tls: A ClientContext for all connections, or None for plaintext.
             adaptive: Adaptive concurrency settings, or None to disable that limit.
             http2: Multiplex requests over a few HTTP/2 connections per endpoint.

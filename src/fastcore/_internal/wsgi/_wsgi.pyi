@@ -1,4 +1,4 @@
-"""The implementation of `fastcore.wsgi`. Import these names from that package."""
+"""The implementation of `fastcore._internal.wsgi`. Import these names from that package."""
 
 import logging
 import socket
@@ -7,8 +7,8 @@ from typing import Any, final
 
 from typing_extensions import disjoint_base
 
+from fastcore._internal.tls import ServerContext
 from fastcore.reactor import Reactor
-from fastcore.tls import ServerContext
 
 class ClientDisconnectedError(ConnectionError):
     """The client disconnected or timed out while the application was reading the request or writing the response."""
@@ -123,7 +123,7 @@ class WSGIServer:
         """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
 
         Args:
-            tls: A fastcore.tls.ServerContext, if clients must use TLS.
+            tls: A fastcore._internal.tls.ServerContext, if clients must use TLS.
             admin: Use file descriptors that are reserved for admin ports, so that health checks still connect when
                 ordinary clients have used up theirs.
             borrow: With `admin`, also allow admin connections to use spare descriptors that are meant for ordinary

@@ -2,7 +2,7 @@
 cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from fastcore.channels cimport Channels, fc_channels, fc_channels_position
+from fastcore._internal.channels cimport Channels, fc_channels, fc_channels_position
 from fastcore._internal.cbase cimport fc_grow
 from fastcore._internal.cnet cimport fc_conn, fc_loop, fc_transport
 from fastcore.reactor cimport Reactor

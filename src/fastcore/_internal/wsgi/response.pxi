@@ -433,7 +433,7 @@ cdef class Request:
     def take_connection(self):
         """Transfer the connection to the application like `take_socket`, but also support TLS.
 
-        Available as environ["fastcore.take_connection"]. Pass the results to `fastcore.fanout.Client`.
+        Available as environ["fastcore.take_connection"]. Pass the results to `fastcore._internal.fanout.Client`.
 
         Returns:
             The socket, the bytes read after the request head, and the opaque TLS state (None without TLS).

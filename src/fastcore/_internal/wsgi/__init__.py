@@ -7,6 +7,6 @@ server suspends that greenlet only to wait for the request body or for space in 
 `fastcore.worker` configures this server to match gunicorn's gevent worker; see docs/toolkit/worker.md.
 """
 
-from fastcore.wsgi._wsgi import ClientDisconnectedError, FileWrapper, WSGIServer
+from fastcore._internal.wsgi._wsgi import ClientDisconnectedError, FileWrapper, WSGIServer
 
 __all__ = ["ClientDisconnectedError", "FileWrapper", "WSGIServer"]

@@ -1,4 +1,4 @@
-"""The implementation of `fastcore.proxy`. Import these names from that package."""
+"""The implementation of `fastcore._internal.proxy`. Import these names from that package."""
 
 import os
 import re
@@ -14,11 +14,11 @@ from libc.stdint cimport INT32_MAX, UINT32_MAX, UINT64_MAX
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
-from fastcore.logstream cimport reserves_capacity
+from fastcore._internal.logstream cimport reserves_capacity
 from fastcore.metrics cimport Counter, Histogram, Metrics
-from fastcore.proxy.limits cimport Limits, QuotaQueue
+from fastcore._internal.proxy.limits cimport Limits, QuotaQueue
 from fastcore.reactor cimport Reactor
-from fastcore.proxy.resilience cimport (
+from fastcore._internal.proxy.resilience cimport (
     fc_health_acquire_leader,
     fc_health_open,
     fc_health_record_probe,
@@ -32,14 +32,14 @@ from fastcore.proxy.resilience cimport (
     target_view,
     upstream_view,
 )
-from fastcore.proxy.router cimport Router, fc_router_ref, fc_router_unref
+from fastcore._internal.proxy.router cimport Router, fc_router_ref, fc_router_unref
 from fastcore.sharedcache cimport SharedCache
 from fastcore.shm cimport Region
-from fastcore.proxy.spans cimport SpanQueue
-from fastcore.tls cimport Context
+from fastcore._internal.proxy.spans cimport SpanQueue
+from fastcore._internal.tls cimport Context
 
-from fastcore.proxy.balance import POLICIES as _POLICIES
-from fastcore.proxy.resilience import Retry
+from fastcore._internal.proxy.balance import POLICIES as _POLICIES
+from fastcore._internal.proxy.resilience import Retry
 from fastcore.shm import RegionError
 
 
@@ -270,7 +270,7 @@ cdef class Proxy:
             balance: Load-balancing policy, a key of BALANCE.
             connections: Maximum connections per endpoint (concurrent requests with `http2`). 0 means unlimited.
             pending: Maximum number of requests that wait for a connection.
-            health: A `fastcore.proxy.resilience.Health`. After `use_region`, processes share the health state.
+            health: A `proxy.resilience.Health`. After `use_region`, processes share the health state.
             tls: A ClientContext for all connections, or None for plaintext.
             adaptive: Adaptive concurrency settings, or None to disable that limit.
             http2: Multiplex requests over a few HTTP/2 connections per endpoint.

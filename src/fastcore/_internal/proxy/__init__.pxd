@@ -1,0 +1,1 @@
+from fastcore._internal.proxy._proxy cimport *

@@ -1,1 +1,0 @@
-from fastcore.proxy._proxy cimport *
