@@ -36,7 +36,9 @@ class StockGunicorn(ServiceProcess):
     def fd_store(self) -> int | None:
         for process in Path("/proc").glob("[0-9]*"):
             words = command_line(int(process.name)).split()
-            if "fastcore_services.common.stock_gunicorn.fd_store" in words and words[-1] == str(self.process.pid):
+            if "fastcore_services.common.process.stock_gunicorn.fd_store" in words and words[-1] == str(
+                self.process.pid
+            ):
                 return int(process.name)
         return None
 

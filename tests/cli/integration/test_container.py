@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.runtime.process_directory import is_alive
+from fastcore_services.common.process.process_directory import is_alive
 from tests.support.container import FASTCORE, Container
 from tests.support.processes import children
 from tests.support.stock_gunicorn import count_epoll_sets, gunicorn_command

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.runtime.container_init import CONTROL_SIGNALS, STOP_SIGNALS
+from fastcore_services.common.process.container_init import CONTROL_SIGNALS, STOP_SIGNALS
 from tests.support.container import FASTCORE, Container
 
 PRELUDE = """
 import os, signal, subprocess, sys
-from fastcore_services.common.runtime.container_init import run_under_init
+from fastcore_services.common.process.container_init import run_under_init
 run_under_init()
 """
 REPORT_SIGNALS = """

@@ -16,7 +16,7 @@ from pathlib import Path
 import jwt
 import pytest
 
-from fastcore_services.common.runtime.process_directory import is_alive
+from fastcore_services.common.process.process_directory import is_alive
 from tests.support.ports import free_ports
 from tests.support.realtime.process import KEY, OPEN, Client
 from tests.support.stock_gunicorn import StockGunicorn, gunicorn_command

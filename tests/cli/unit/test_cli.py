@@ -15,8 +15,8 @@ from fastcore import __version__
 from fastcore_services.cli.main import main
 from fastcore_services.common.config.addresses import collide
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime import listeners
-from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.process import listeners
+from fastcore_services.common.process.exits import CommandError
 from tests.support.ports import free_ports
 
 GOOD = 'upstreams: {hello: {targets: ["127.0.0.1:9100"]}}\nroutes: [{path: /, upstream: hello}]\n'

@@ -16,7 +16,7 @@ from fastcore_services.cli.child_output import LINE_BYTES_MAX, OutputRelay
 from fastcore_services.cli.supervisor import POLL_SECONDS, Child, Supervisor, passes_readyz
 from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.process.exits import CommandError
 
 LISTENER = """
 import os, signal, socket, sys, time

@@ -19,8 +19,8 @@ from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.routes import app_routes, demo_routes
 from fastcore_services.cli.up.services import LOADERS, ServiceAddresses, Services
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime import accepted_files, listeners
-from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.process import accepted_files, listeners
+from fastcore_services.common.process.exits import CommandError
 from fastcore_services.gateway.config import checked, load_settings
 from fastcore_services.gateway.config.model import Gateway
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.runtime.exits import CONFIG
+from fastcore_services.common.process.exits import CONFIG
 from tests.support.ports import free_ports
 from tests.support.stock_gunicorn import gunicorn_command
 from tests.support.waiting import SECONDS, eventually
@@ -201,7 +201,7 @@ def test_invalid_log_format_environment_variable_is_a_configuration_error(servic
 
 def test_extra_fields_are_masked_and_converted_to_valid_json(service: Service) -> None:
     program = """\
-from fastcore_services.common.runtime.process_log import install, log, logformat
+from fastcore_services.common.process.process_log import install, log, logformat
 install()
 logformat.configure()
 log.info("paid", extra={"fields": {"urls": {(1, 2): ["redis://:canary@h"]}, "ratio": float("nan"), "level": "forged"}})

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from fastcore_services.common.runtime import http_client
-from fastcore_services.common.runtime.http_client import ConnectionPool
+from fastcore_services.common.clients import http as http_client
+from fastcore_services.common.clients.http import ConnectionPool
 from tests.support.waiting import SECONDS
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

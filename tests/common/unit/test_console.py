@@ -12,12 +12,12 @@ import pytest
 import trustme
 from falcon.testing import Result, TestClient
 
+from fastcore_services.common.clients.http import WIRE_BYTES_MAX
 from fastcore_services.common.config.console import instance_names
 from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import CLIENT_HEADER, data_plane_auth
-from fastcore_services.common.runtime.http_client import WIRE_BYTES_MAX
 from fastcore_services.common.ui import forwarding
 from fastcore_services.gateway.config.privileged import TokenRequiredError, check_unprivileged
 from fastcore_services.tasks.config import load_settings

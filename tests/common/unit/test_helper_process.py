@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.runtime import helper_process
+from fastcore_services.common.process import helper_process
 
 
 def search_path(monkeypatch: pytest.MonkeyPatch, *entries: str | Path) -> str:

@@ -7,7 +7,7 @@ import pytest
 from gunicorn.arbiter import Arbiter
 
 from fastcore_services.common.config.units import parse_address
-from fastcore_services.common.runtime.listeners import assign_addresses
+from fastcore_services.common.process.listeners import assign_addresses
 
 
 def listener(text: str) -> Any:

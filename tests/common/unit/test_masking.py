@@ -86,7 +86,7 @@ def test_secret_that_yaml_reads_as_null_is_rejected(service: str, key: str, valu
 def test_secrets_in_tracebacks_are_masked() -> None:
     program = """\
 import logging, threading, gevent
-from fastcore_services.common.runtime import process_log
+from fastcore_services.common.process import process_log
 process_log.install()
 def fail(argument=None):
     raise OSError("redis://:" + "canary".upper() + "@h")

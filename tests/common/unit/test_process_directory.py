@@ -8,7 +8,7 @@ import pytest
 
 PROGRAM = """
 import contextlib, os
-from fastcore_services.common.runtime.process_directory import create_process_directory
+from fastcore_services.common.process.process_directory import create_process_directory
 os.chmod(".", 0)
 with contextlib.suppress(OSError):  # Root would ignore the mode.
     os.seteuid(65534)

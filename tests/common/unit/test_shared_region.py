@@ -6,7 +6,7 @@ import sys
 WORKERS = 40
 PROGRAM = f"""\
 import os
-from fastcore_services.common.runtime.shared_region import size_region
+from fastcore_services.common.process.shared_region import size_region
 size_region({WORKERS}, 1 << 20)
 from fastcore.worker import FastcoreWorker
 FastcoreWorker.setup()

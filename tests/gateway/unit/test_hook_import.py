@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.runtime.process_directory import is_alive
+from fastcore_services.common.process.process_directory import is_alive
 from fastcore_services.gateway.config import hook_import
 from tests.support.waiting import eventually
 

@@ -22,7 +22,7 @@ import msgspec
 import redis
 
 from fastcore_services.cli.kv.verify import collect_checksums
-from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.process.exits import CommandError
 from tests.support.kv import chaos_leaderless
 from tests.support.kv.chaos_clients import KEYS, Client, RetryingConnection, apply_to_model, read
 from tests.support.kv.hosts import Fault, Host, combine_faults, cut, join, make_hosts

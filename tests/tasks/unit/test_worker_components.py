@@ -29,7 +29,7 @@ from fastcore.tasks.outcome import Done, Released
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.cli.commands.worker import settings
 from fastcore_services.cli.main import main, parser
-from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.process.exits import CommandError
 from tests.support.waiting import eventually
 
 

@@ -15,7 +15,7 @@ from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.control.client import connect, pinned_context
 from fastcore_services.common.control.guard import bearer_header
-from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
+from fastcore_services.common.process.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
 
 TIMEOUT = 15.0
 """The HTTP request timeout in seconds. It is longer than a service's internal timeout, so that its error arrives

@@ -12,8 +12,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from fastcore_services.common.runtime.exits import NO_PERMISSION, CommandError
-from fastcore_services.common.runtime.privileges import LINKS_MAX
+from fastcore_services.common.process.exits import NO_PERMISSION, CommandError
+from fastcore_services.common.process.privileges import LINKS_MAX
 
 NO_GROUP = 65534
 

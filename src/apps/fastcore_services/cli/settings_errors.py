@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.settings_file import FileError, file_error
-from fastcore_services.common.runtime.exits import CONFIG, CommandError
+from fastcore_services.common.process.exits import CONFIG, CommandError
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from fastcore_services.common.runtime.service_app import ServiceApp
+from fastcore_services.common.process.service_app import ServiceApp
 from fastcore_services.gateway.control.app import create_app
 from fastcore_services.gateway.reload.source import ConfigSource
 

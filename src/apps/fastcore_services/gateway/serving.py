@@ -13,15 +13,15 @@ from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error, file_version
 from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.user import check_installation
-from fastcore_services.common.runtime import accepted_files
+from fastcore_services.common.process import accepted_files
+from fastcore_services.common.process.gunicorn_app import service_options
+from fastcore_services.common.process.plan import LogSettings, Plan, values_of
+from fastcore_services.common.process.privileges import Account, acting_as
+from fastcore_services.common.process.resource_limits import ResourceLimits
+from fastcore_services.common.process.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.process.shared_region import SPAN_BYTES, size_region
+from fastcore_services.common.process.worker_account import switch_account, verify_installation, watched_tls_files
 from fastcore_services.common.runtime.file_watch import MasterWatch
-from fastcore_services.common.runtime.gunicorn_app import service_options
-from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
-from fastcore_services.common.runtime.privileges import Account, acting_as
-from fastcore_services.common.runtime.resource_limits import ResourceLimits
-from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.common.runtime.shared_region import SPAN_BYTES, size_region
-from fastcore_services.common.runtime.worker_account import switch_account, verify_installation, watched_tls_files
 from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.hook_import import forget_imports
 from fastcore_services.gateway.config.model import Gateway

@@ -7,6 +7,6 @@ def __getattr__(name: str) -> Any:
     """Create `app` on first use, so that importing one module of the service does not import all of it."""
     if name != "app":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from fastcore_services.common.stock_gunicorn import load_app
+    from fastcore_services.common.process.stock_gunicorn import load_app
 
     return load_app(__name__)

@@ -17,13 +17,14 @@ from fastcore._internal.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.control.history import History
-from fastcore_services.common.runtime import background, unsaved_data
+from fastcore_services.common.process import unsaved_data
+from fastcore_services.common.process.listeners import assign_addresses
+from fastcore_services.common.process.service_app import DIRECTORY_IN_USE, ServiceApp
+from fastcore_services.common.process.shutdown_request import request_shutdown
+from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
-from fastcore_services.common.runtime.listeners import assign_addresses
-from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
-from fastcore_services.common.runtime.shutdown_request import request_shutdown
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context

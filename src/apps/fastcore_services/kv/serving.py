@@ -4,11 +4,11 @@ import functools
 
 from fastcore._internal.cpus import available_cpus
 from fastcore.reactor import connection_limit
-from fastcore_services.common.runtime.gunicorn_app import service_options
-from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
-from fastcore_services.common.runtime.resource_limits import ResourceLimits
-from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.common.runtime.worker_account import load_plan, prepare_directory, verify_unprivileged
+from fastcore_services.common.process.gunicorn_app import service_options
+from fastcore_services.common.process.plan import LogSettings, Plan, values_of
+from fastcore_services.common.process.resource_limits import ResourceLimits
+from fastcore_services.common.process.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.process.worker_account import load_plan, prepare_directory, verify_unprivileged
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.kv.service import KvApp
 

@@ -16,11 +16,11 @@ from fastcore._internal.fanout import Fanout
 from fastcore.reactor import Reactor, descriptor_share
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services.common.control.history import History
+from fastcore_services.common.process.listeners import assign_addresses
+from fastcore_services.common.process.service_app import ServiceApp
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.failed_logins import failed_logins
-from fastcore_services.common.runtime.listeners import assign_addresses
-from fastcore_services.common.runtime.service_app import ServiceApp
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.tls import HTTP1, control_context, watched_context

@@ -6,12 +6,12 @@ from fastcore._internal import channels
 from fastcore._internal.cpus import available_cpus
 from fastcore._internal.descriptors import raise_file_limit
 from fastcore.reactor import connection_limit, descriptor_share
-from fastcore_services.common.runtime.gunicorn_app import service_options
-from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
-from fastcore_services.common.runtime.resource_limits import ResourceLimits
-from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.common.runtime.shared_region import SPAN_BYTES, size_region
-from fastcore_services.common.runtime.worker_account import load_plan, prepare_directory
+from fastcore_services.common.process.gunicorn_app import service_options
+from fastcore_services.common.process.plan import LogSettings, Plan, values_of
+from fastcore_services.common.process.resource_limits import ResourceLimits
+from fastcore_services.common.process.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.process.shared_region import SPAN_BYTES, size_region
+from fastcore_services.common.process.worker_account import load_plan, prepare_directory
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import msgspec
 
+from fastcore_services.common.clients.http import ConnectionPool
 from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.budget import Permits, account_of
-from fastcore_services.common.runtime.http_client import ConnectionPool
 from fastcore_services.realtime.call_monitor import CallMonitor, admit_call
 from fastcore_services.realtime.config.webhooks import SECRET_HEADER, Webhook, Webhooks
 from fastcore_services.realtime.core import claims, codes, room_access, webhook_results

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.common.runtime.process_directory import memory_directory
+from fastcore_services.common.process.process_directory import memory_directory
 from fastcore_services.gateway.reload.history import PREFIX
 from tests.support.gateway.config_api import control, post, put
 from tests.support.gateway.process import Gateway

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_services.common.clients.redis import Client, Deployment
 from fastcore_services.common.config.redis import RedisConnection
-from fastcore_services.common.runtime.redis_connection import Client, Deployment
 from fastcore_services.gateway.auth.revocation_file import RevocationRecord
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, tag
 from fastcore_services.gateway.sharing.change_log import HEARTBEAT_TIMEOUT_MS, RECORDS_MAX, ChangeLog, Cursor

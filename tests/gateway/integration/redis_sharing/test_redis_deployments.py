@@ -10,8 +10,8 @@ import gevent.socket
 import pytest
 
 from fastcore.hashing import crc16_slot
+from fastcore_services.common.clients.redis import Client, Deployment, RedisUnavailableError
 from fastcore_services.common.config.redis import RedisConnection
-from fastcore_services.common.runtime.redis_connection import Client, Deployment, RedisUnavailableError
 from tests.support.gateway.fleet import (
     Fleet,
     accepts,

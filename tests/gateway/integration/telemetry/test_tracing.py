@@ -16,7 +16,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 from opentelemetry.sdk.trace.sampling import TraceIdRatioBased
 
 from fastcore.shm import Region
-from fastcore_services.common.runtime.process_directory import is_alive
+from fastcore_services.common.process.process_directory import is_alive
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway import http2_frames as h2
 from tests.support.gateway.process import Gateway

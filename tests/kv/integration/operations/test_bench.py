@@ -8,7 +8,7 @@ import pytest
 
 from fastcore._internal import respload
 from fastcore_services.cli.main import main
-from fastcore_services.common.runtime.exits import FAILED, OK, UNAVAILABLE, USAGE
+from fastcore_services.common.process.exits import FAILED, OK, UNAVAILABLE, USAGE
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports

@@ -11,7 +11,7 @@ import pytest
 import redis
 import trustme
 
-from fastcore_services.common.runtime.http_client import WIRE_BYTES_MAX
+from fastcore_services.common.clients.http import WIRE_BYTES_MAX
 from fastcore_services.kv.config import load_settings
 from tests.support.kv.cluster import SMALL_LOG, KvCluster
 from tests.support.kv.data_api import call, read_pages, read_rows, run, scan

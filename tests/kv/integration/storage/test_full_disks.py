@@ -13,7 +13,7 @@ import redis
 
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from fastcore_services.cli.main import main
-from fastcore_services.common.runtime.process_directory import is_alive
+from fastcore_services.common.process.process_directory import is_alive
 from tests.support.kv.cluster import KvCluster, single_node_cluster
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports

@@ -12,7 +12,7 @@ import redis
 from fastcore._internal.kvserver import Node
 from fastcore._internal.kvsnapshot import SnapshotReader
 from fastcore_services.cli.main import main
-from fastcore_services.common.runtime.exits import UNAVAILABLE
+from fastcore_services.common.process.exits import UNAVAILABLE
 from tests.support.kv.cluster import single_node_cluster
 from tests.support.kv.process import KvProcess
 from tests.support.log_damage import flip_bit_in

@@ -15,7 +15,7 @@ import psycopg
 import pytest
 
 from fastcore_services.cli.main import main
-from fastcore_services.common.postgres.pool import ConnectionPool
+from fastcore_services.common.clients.postgres.pool import ConnectionPool
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab import change_notifier
 from fastcore_services.realtime.collab.change_notifier import ChangeNotifier

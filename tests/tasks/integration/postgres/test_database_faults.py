@@ -12,7 +12,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from fastcore.tasks.job import WORKFLOW_JOBTYPE
-from fastcore_services.common.postgres.pool import ConnectionPool
+from fastcore_services.common.clients.postgres.pool import ConnectionPool
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError

@@ -204,7 +204,7 @@ def test_schema_upgrade_that_waits_for_a_transaction_does_not_block_other_pushes
     with monkeypatch.context() as patched:
         patched.setattr(migrations, "known_migrations", lambda: known[:10])
         migrations.migrate(db)
-    monkeypatch.setattr("fastcore_services.common.postgres.migrations.LOCK_WAIT_MS", 100)
+    monkeypatch.setattr("fastcore_services.common.clients.postgres.migrations.LOCK_WAIT_MS", 100)
     push = "SELECT busy.push(ARRAY[json_build_object('jid', %s::text, 'jobtype', 't', 'args', '[]'::json)::text])"
     with ThreadPoolExecutor() as pool, psycopg.connect(server.dsn) as long:
         long.execute(push, ["a"])

@@ -6,7 +6,7 @@ import secrets
 import sys
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.common.runtime.exits import OK
+from fastcore_services.common.process.exits import OK
 
 EXAMPLES = """\
   fastcore api-key alice                     print a new key for alice and its config entry

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from fastcore_services.cli.commands.common import command, parse_argument, positive
 from fastcore_services.common.config.units import parse_duration
-from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_services.common.process.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
     from fastcore._internal.loadgen import Report

@@ -11,7 +11,7 @@ from typing import Any
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.loader import Loaded
-from fastcore_services.common.runtime.exits import CONFIG, OK, USAGE, CommandError
+from fastcore_services.common.process.exits import CONFIG, OK, USAGE, CommandError
 
 COUNTED = {"gateway": ("routes", "upstreams"), "tasks": (), "realtime": ("namespaces",), "kv": ()}
 """The settings whose item counts are printed for a valid file, by service."""

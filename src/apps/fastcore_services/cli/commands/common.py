@@ -6,7 +6,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, TypeVar
 
 from fastcore._internal import directories
-from fastcore_services.common.runtime.exits import CONFIG, EXIT_STATUSES, CommandError
+from fastcore_services.common.process.exits import CONFIG, EXIT_STATUSES, CommandError
 
 if TYPE_CHECKING:
     from fastcore_services.common.config.service_settings import Flags

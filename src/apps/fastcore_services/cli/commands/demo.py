@@ -9,10 +9,10 @@ from pathlib import Path
 from fastcore._internal.urls import mask_url
 from fastcore_services.cli.commands.common import command
 from fastcore_services.common.config.units import parse_address
-from fastcore_services.common.runtime import listeners
-from fastcore_services.common.runtime.exits import NO_INPUT, OK, USAGE, CommandError
-from fastcore_services.common.runtime.gunicorn_app import WORKER_CLASS, ServiceApplication, heartbeat_directory
-from fastcore_services.common.runtime.plan import LogSettings, Plan
+from fastcore_services.common.process import listeners
+from fastcore_services.common.process.exits import NO_INPUT, OK, USAGE, CommandError
+from fastcore_services.common.process.gunicorn_app import WORKER_CLASS, ServiceApplication, heartbeat_directory
+from fastcore_services.common.process.plan import LogSettings, Plan
 from fastcore_services.demo import modules
 from fastcore_services.demo.settings import Settings, from_environment
 

@@ -10,8 +10,8 @@ from fastcore_services.cli.commands.common import command, flags, parse_argument
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.base import field_token
 from fastcore_services.common.config.user import worker_account
-from fastcore_services.common.runtime.exits import OK, USAGE, CommandError
-from fastcore_services.common.runtime.privileges import acting_as
+from fastcore_services.common.process.exits import OK, USAGE, CommandError
+from fastcore_services.common.process.privileges import acting_as
 from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.loader import PREFIX
 from fastcore_services.gateway.explain.request import build_request, parse_header, parse_url

@@ -13,11 +13,11 @@ from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.config.user import account_of, worker_account
-from fastcore_services.common.runtime import accepted_files, listeners, process_log
-from fastcore_services.common.runtime.exits import OK
-from fastcore_services.common.runtime.gunicorn_app import ServiceApplication
-from fastcore_services.common.runtime.plan import Plan
-from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.process import accepted_files, listeners, process_log
+from fastcore_services.common.process.exits import OK
+from fastcore_services.common.process.gunicorn_app import ServiceApplication
+from fastcore_services.common.process.plan import Plan
+from fastcore_services.common.process.service_descriptor import Launch, ServiceDescriptor
 
 log = logging.getLogger("fastcore")
 

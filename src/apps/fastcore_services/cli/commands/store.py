@@ -13,7 +13,7 @@ from fastcore._internal import directories
 from fastcore_services.cli.commands.common import command, format_table, parse_argument, positive
 from fastcore_services.cli.directory_owner import become_owner, find_other_owner
 from fastcore_services.cli.dump_format import json_line, text_line, unescaped
-from fastcore_services.common.runtime.exits import FAILED, OK, USAGE, CommandError
+from fastcore_services.common.process.exits import FAILED, OK, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ import sys
 from fastcore._internal import logstream
 from fastcore_services.cli.commands.common import command, flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.common.runtime import listeners, process_log
-from fastcore_services.common.runtime.exits import OK, UNAVAILABLE, CommandError
+from fastcore_services.common.process import listeners, process_log
+from fastcore_services.common.process.exits import OK, UNAVAILABLE, CommandError
 
 EXAMPLES = """\
   fastcore tasks-grpc --proto > fastcore_tasks_v1.proto      export the schema to generate clients

@@ -18,7 +18,7 @@ from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.services import LOADERS, TLS_UNSUPPORTED
 from fastcore_services.cli.up.stack import Stack
-from fastcore_services.common.runtime.exits import CONFIG, OK, USAGE, CommandError
+from fastcore_services.common.process.exits import CONFIG, OK, USAGE, CommandError
 from fastcore_services.gateway.serving import CONFIG_VARIABLE
 
 CHILD_TLS_VARIABLE = re.compile(r"FASTCORE_(TASKS|REALTIME|KV)_(CONTROL_)?TLS(_.+)?")

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, get_args
 from fastcore._internal.logformat import LogFormat, LogLevel
 from fastcore_services.cli.commands.common import command, parse_argument, positive
 from fastcore_services.common.config.units import parse_address, parse_duration, parse_size
-from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_services.common.process.exits import CONFIG, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
     from fastcore._internal.tls import ServerContext

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from fastcore_services.cli.commands.bench import readable_us
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.node_directory import read_secret
-from fastcore_services.common.runtime.exits import FAILED, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_services.common.process.exits import FAILED, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
     from fastcore._internal.respload import Report

@@ -19,9 +19,9 @@ from fastcore_services.cli.kv.node_directory import (
 )
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.supervisor import Child, Supervisor
-from fastcore_services.common.runtime import listeners
-from fastcore_services.common.runtime.exits import CONFIG, OK, CommandError
-from fastcore_services.common.runtime.helper_process import helper_command
+from fastcore_services.common.process import listeners
+from fastcore_services.common.process.exits import CONFIG, OK, CommandError
+from fastcore_services.common.process.helper_process import helper_command
 from fastcore_services.kv.cluster.metadata.state import REPLICAS_MAX
 from fastcore_services.kv.config import Kv, checked
 

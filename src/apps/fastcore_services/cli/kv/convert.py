@@ -22,7 +22,7 @@ from fastcore_services.cli.kv.node_directory import (
 )
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_services.common.process.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.gitignore import ignore_file
 from fastcore_services.kv.cluster.startup import describe_node, peer_address
 from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked, load_settings

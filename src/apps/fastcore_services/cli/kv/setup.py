@@ -26,7 +26,7 @@ from fastcore_services.cli.kv.node_directory import (
     write_settings,
 )
 from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
+from fastcore_services.common.process.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.gossip.authentication import Greeting
 from fastcore_services.kv.cluster.probe import probe_node
 from fastcore_services.kv.config import SECRET_MIN

@@ -18,8 +18,8 @@ from fastcore_services.cli.up import app_tasks, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.services import fastcore_command
 from fastcore_services.common.config.units import Address, parse_address, parse_duration
-from fastcore_services.common.runtime.exits import USAGE, CommandError
-from fastcore_services.common.runtime.helper_process import helper_command
+from fastcore_services.common.process.exits import USAGE, CommandError
+from fastcore_services.common.process.helper_process import helper_command
 
 IMPORT_SECONDS = 120.0
 EXIT_SECONDS = 5.0  # How long a process may take to exit after its own grace period.

@@ -20,9 +20,9 @@ from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.config.up_environment import TOKEN_KEYS
-from fastcore_services.common.runtime import listeners
-from fastcore_services.common.runtime.exits import CONFIG, CommandError
-from fastcore_services.common.runtime.helper_process import helper_command
+from fastcore_services.common.process import listeners
+from fastcore_services.common.process.exits import CONFIG, CommandError
+from fastcore_services.common.process.helper_process import helper_command
 from fastcore_services.kv import config as kv_config
 from fastcore_services.realtime.config import settings as realtime_config
 from fastcore_services.tasks import config as tasks_config

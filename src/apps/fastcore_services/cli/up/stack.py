@@ -35,9 +35,9 @@ from fastcore_services.cli.up.services import (
 from fastcore_services.common.config import up_environment
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.runtime import accepted_files, listeners
-from fastcore_services.common.runtime.exits import CONFIG, USAGE, CommandError
-from fastcore_services.common.runtime.process_directory import create_process_directory, memory_directory
+from fastcore_services.common.process import accepted_files, listeners
+from fastcore_services.common.process.exits import CONFIG, USAGE, CommandError
+from fastcore_services.common.process.process_directory import create_process_directory, memory_directory
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.loader import PREFIX
 from fastcore_services.gateway.config.model import Gateway

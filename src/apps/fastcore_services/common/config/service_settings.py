@@ -19,7 +19,7 @@ from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import SocketAddress
 from fastcore_services.common.config.user import account_of, check_created_files, worker_account
 from fastcore_services.common.config.yaml_source import Path, Problem
-from fastcore_services.common.runtime.privileges import acting_as
+from fastcore_services.common.process.privileges import acting_as
 
 
 class ProcessSettings(Section):

@@ -9,7 +9,7 @@ from fastcore_services.common.config.damage import EMPTY_FILE
 from fastcore_services.common.config.loader import Loaded
 from fastcore_services.common.config.referenced_files import BYTES_MAX, read_prefix
 from fastcore_services.common.config.yaml_source import Bounds
-from fastcore_services.common.runtime.exits import NO_INPUT, NO_PERMISSION, CommandError
+from fastcore_services.common.process.exits import NO_INPUT, NO_PERMISSION, CommandError
 
 TOKEN_LENGTH_MAX = 4096
 NUL = "\0"

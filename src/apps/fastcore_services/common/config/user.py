@@ -11,8 +11,8 @@ from fastcore_services.common.config.base import Finding, Section
 from fastcore_services.common.config.loader import InvalidSettingsError, load
 from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.yaml_source import Path as KeyPath
-from fastcore_services.common.runtime.helper_process import PACKAGE_ROOT
-from fastcore_services.common.runtime.privileges import Account, acting_as, can_write, find_writable
+from fastcore_services.common.process.helper_process import PACKAGE_ROOT
+from fastcore_services.common.process.privileges import Account, acting_as, can_write, find_writable
 
 
 class _AccountSettings(Section):

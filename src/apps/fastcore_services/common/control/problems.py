@@ -8,7 +8,7 @@ from typing import Any
 import falcon
 
 from fastcore._internal.wsgi import ClientDisconnectedError
-from fastcore_services.common.runtime.process_log import RequestLogContext
+from fastcore_services.common.process.process_log import RequestLogContext
 
 log = logging.getLogger("fastcore.control")
 

@@ -4,9 +4,9 @@ import urllib.request
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
+from fastcore_services.common.clients import http as http_client
 from fastcore_services.common.jwt.config import check_https, issuer_url
 from fastcore_services.common.jwt.parser import json_object
-from fastcore_services.common.runtime import http_client
 
 BYTES_MAX = 256 * 1024
 

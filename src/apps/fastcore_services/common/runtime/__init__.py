@@ -1,1 +1,1 @@
-"""Start-up, reload, logging and supervision of a service's processes."""
+"""What a running worker needs in every service: background loops, resource budgets, file watches and threads."""

@@ -23,7 +23,7 @@ from fastcore import __version__
 from fastcore._internal.auto_instrumentation import hide_exporter_credentials
 from fastcore._internal.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region
-from fastcore_services.common.runtime.helper_process import configure_helper_logging
+from fastcore_services.common.process.helper_process import configure_helper_logging
 
 BATCH_SIZE = 512
 

@@ -12,8 +12,8 @@ from fastcore._internal.proxy.spans import SpanQueue
 from fastcore.metrics import Metrics
 from fastcore.shm import Region, RegionError
 from fastcore_services.common.config.tracing import SpanExport
+from fastcore_services.common.process.helper_process import HelperProcess
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.helper_process import HelperProcess
 
 log = logging.getLogger("fastcore")
 

@@ -18,11 +18,11 @@ import falcon
 import gevent
 import gevent.lock
 
+from fastcore_services.common.clients.http import WIRE_BYTES_MAX, BoundedResponse
 from fastcore_services.common.config.console import Instance
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.control.client import connect
 from fastcore_services.common.control.guard import CLIENT_HEADER, LOCAL_NAMES, host_name
-from fastcore_services.common.runtime.http_client import WIRE_BYTES_MAX, BoundedResponse
 from fastcore_services.common.runtime.threads import in_thread
 
 STATUS_SECONDS = 4.0  # Browsers open only six connections per server, so polls of hung instances must end soon.

@@ -14,8 +14,8 @@ from josepy.json_util import encode_b64jose
 from fastcore._internal.proxy import Proxy
 from fastcore.metrics import Metrics
 from fastcore_services.common.config.referenced_files import describe_error
+from fastcore_services.common.process.helper_process import HelperProcess
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.helper_process import HelperProcess
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.acme.keys import placeholder_certificate
 from fastcore_services.gateway.acme.storage import Storage

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from fastcore._internal import logstream
-from fastcore_services.common.runtime.helper_process import helper_environment
+from fastcore_services.common.process.helper_process import helper_environment
 
 # Time limit for importing the hook modules. It is below the 30 s that gunicorn gives a worker to start.
 IMPORT_SECONDS = 20

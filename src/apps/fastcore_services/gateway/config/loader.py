@@ -15,7 +15,7 @@ from fastcore_services.common.config.tls import check_control_tls
 from fastcore_services.common.config.tracing import check_tracing
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.config.yaml_source import Path
-from fastcore_services.common.runtime.privileges import can_write
+from fastcore_services.common.process.privileges import can_write
 from fastcore_services.gateway.config import provider_keys, validation
 from fastcore_services.gateway.config.acme import check_acme
 from fastcore_services.gateway.config.auth import Provider

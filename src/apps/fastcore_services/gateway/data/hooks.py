@@ -16,7 +16,8 @@ from fastcore._internal.proxy import HookCall, Proxy, RouteHooks
 from fastcore.hooks import DirectResponse, Request, Response
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
-from fastcore_services.common.runtime import background, process_log
+from fastcore_services.common.process import process_log
+from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.budget import Permits, account_of
 from fastcore_services.gateway.config.hook_import import import_hook
 from fastcore_services.gateway.config.hooks import Hooks, HookSettings

@@ -18,9 +18,9 @@ from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
+from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.failed_logins import failed_logins
-from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context

@@ -22,8 +22,8 @@ from fastcore.cache import LRUCache
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
+from fastcore_services.common.clients.redis import Client, Deployment, RedisUnavailableError
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.redis_connection import Client, Deployment, RedisUnavailableError
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.ratelimit.quota_script import GRANT, GRANT_WINDOW, NS, reset_key
 

@@ -14,7 +14,7 @@ the gateway has admitted requests without Redis. An operator's reset leaves an e
 """
 
 from fastcore.limiter.redis_scripts import LUA_FUNCTIONS, WINDOW_FUNCTIONS
-from fastcore_services.common.runtime.redis_connection import Client
+from fastcore_services.common.clients.redis import Client
 
 # The Lua script that takes quota from one rate limit key. Quota is counted in units, like the tokens of a token bucket.
 # Each duration is passed as two numbers: seconds and nanoseconds. "Usage" is the time until the quota is full again.

@@ -21,7 +21,7 @@ from fastcore_services.common.config.damage import is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError, describe_settings
 from fastcore_services.common.config.referenced_files import root_only_files
 from fastcore_services.common.config.service_settings import Flags
-from fastcore_services.common.runtime.helper_process import (
+from fastcore_services.common.process.helper_process import (
     HelperProcess,
     configure_helper_logging,
 )

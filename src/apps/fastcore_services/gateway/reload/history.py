@@ -29,13 +29,13 @@ from pathlib import Path
 from typing import IO
 
 from fastcore._internal import durable
-from fastcore_services.common.runtime.gitignore import make_ignored_directory
-from fastcore_services.common.runtime.process_directory import (
+from fastcore_services.common.process.process_directory import (
     create_process_directory,
     is_alive,
     memory_directory,
     start_ticks,
 )
+from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled
 
 log = logging.getLogger("fastcore.gateway")

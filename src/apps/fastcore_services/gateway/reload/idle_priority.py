@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import gevent
 
-from fastcore_services.common.runtime.process_directory import process_stat
+from fastcore_services.common.process.process_directory import process_stat
 
 CHECK_SECONDS = 1.0
 CPU_SHARE_MIN = 0.25

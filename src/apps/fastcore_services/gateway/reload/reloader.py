@@ -28,10 +28,11 @@ from fastcore_services.common.config.damage import EMPTY_CONFIG, is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import file_version, sync_files
 from fastcore_services.common.config.settings_file import FileError, read_settings
-from fastcore_services.common.runtime import accepted_files, background, listeners
-from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.process import accepted_files, listeners
+from fastcore_services.common.process.exits import CommandError
+from fastcore_services.common.process.plan import values_of, verify_unchanged
+from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.file_watch import WriterCheck
-from fastcore_services.common.runtime.plan import values_of, verify_unchanged
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers

@@ -25,7 +25,7 @@ from pydantic import ConfigDict, Field, TypeAdapter
 from fastcore import __version__
 from fastcore._internal.proxy import CachePeers
 from fastcore.metrics import Metrics
-from fastcore_services.common.runtime.redis_connection import Client, Command, RedisUnavailableError
+from fastcore_services.common.clients.redis import Client, Command, RedisUnavailableError
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.sharing.change_log import ChangeLog, Cursor
 from fastcore_services.gateway.sharing.outage import Outage

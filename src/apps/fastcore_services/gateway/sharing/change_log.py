@@ -13,8 +13,8 @@ import os
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from fastcore_services.common.clients.redis import Client
 from fastcore_services.common.config.redis import RedisConnection
-from fastcore_services.common.runtime.redis_connection import Client
 
 RECORDS_MAX = 100_000
 PAGE = 1000  # Maximum number of records that one call reads, and that it should append.

@@ -8,8 +8,8 @@ import gevent
 
 from fastcore._internal.proxy import CachePeers, Proxy
 from fastcore.metrics import Metrics
+from fastcore_services.common.clients.redis import Client, Deployment, RedisUnavailableError
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.redis_connection import Client, Deployment, RedisUnavailableError
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.sharing.cache_tier import CacheTier

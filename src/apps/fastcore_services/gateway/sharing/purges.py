@@ -20,7 +20,7 @@ import msgpack
 from fastcore._internal.proxy import CachePeers
 from fastcore.metrics import Counter
 from fastcore.sharedcache import SharedCache
-from fastcore_services.common.runtime.redis_connection import RedisUnavailableError
+from fastcore_services.common.clients.redis import RedisUnavailableError
 from fastcore_services.gateway.sharing.change_log import PAGE, ChangeLog, Cursor
 from fastcore_services.gateway.sharing.outage import Outage
 

@@ -16,7 +16,7 @@ from operator import attrgetter
 import gevent
 import gevent.lock
 
-from fastcore_services.common.runtime.redis_connection import RedisUnavailableError
+from fastcore_services.common.clients.redis import RedisUnavailableError
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.auth.revocation_file import RevocationRecord, not_covered, unexpired
 from fastcore_services.gateway.sharing.change_log import PAGE, ChangeLog, Cursor

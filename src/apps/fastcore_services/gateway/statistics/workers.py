@@ -7,7 +7,7 @@ import msgspec
 
 from fastcore.metrics import Metrics
 from fastcore.sharedcache import SharedCache
-from fastcore_services.common.runtime.process_directory import is_alive
+from fastcore_services.common.process.process_directory import is_alive
 
 REPORT_SECONDS = 60  # Reports expire, because another process may get the ID of a worker that has exited.
 

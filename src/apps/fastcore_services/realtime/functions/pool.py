@@ -15,9 +15,9 @@ import gevent.queue
 import msgspec
 from gevent import subprocess
 
+from fastcore_services.common.process.helper_process import HelperProcess
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.budget import Permits
-from fastcore_services.common.runtime.helper_process import HelperProcess
 from fastcore_services.realtime.call_monitor import CallMonitor, admit_call
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core import codes

@@ -23,7 +23,7 @@ from fastcore._internal import logstream
 from fastcore.tasks._internal.django_project import is_django_project, set_up_django
 from fastcore.tasks._internal.eventloop import run_until
 from fastcore.tasks._internal.forks import ForkBoundary
-from fastcore_services.common.runtime.helper_process import configure_helper_logging
+from fastcore_services.common.process.helper_process import configure_helper_logging
 from fastcore_services.realtime.core import codes, payloads
 from fastcore_services.realtime.core.messages import encode, one_line
 from fastcore_services.realtime.core.publications import stored_payload

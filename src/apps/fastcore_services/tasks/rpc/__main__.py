@@ -11,7 +11,7 @@ import signal
 import sys
 
 from fastcore_services.common.config.referenced_files import root_only_files
-from fastcore_services.common.runtime.helper_process import configure_helper_logging
+from fastcore_services.common.process.helper_process import configure_helper_logging
 from fastcore_services.tasks.rpc.server import Server
 from fastcore_services.tasks.rpc.server_config import ServerSettings
 

@@ -18,10 +18,10 @@ from gevent import subprocess
 from fastcore._internal.wsgi import WSGIServer
 from fastcore.metrics import Metrics
 from fastcore_services.common.config.referenced_files import root_only_files
+from fastcore_services.common.process.helper_process import HelperProcess
+from fastcore_services.common.process.process_directory import create_process_directory
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.failed_logins import failed_logins
-from fastcore_services.common.runtime.helper_process import HelperProcess
-from fastcore_services.common.runtime.process_directory import create_process_directory
 from fastcore_services.tasks.config import Tasks
 
 log = logging.getLogger("fastcore.tasks")

@@ -12,7 +12,7 @@ import gevent
 import psycopg
 from gevent.lock import Semaphore
 
-from fastcore_services.common.postgres.pool import ConnectionPool
+from fastcore_services.common.clients.postgres.pool import ConnectionPool
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 
 log = logging.getLogger("fastcore.realtime")

@@ -10,8 +10,8 @@ import gevent.event
 import redis
 
 from fastcore.hashing import crc16_slot
+from fastcore_services.common.clients.redis import Deployment
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.redis_connection import Deployment
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis.diagnosis import explain

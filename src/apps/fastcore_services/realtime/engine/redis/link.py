@@ -21,8 +21,8 @@ import redis
 
 from fastcore.resp import PushNotification
 from fastcore.resp.redis import Packer, Parser
+from fastcore_services.common.clients.redis import Options, address
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.redis_connection import Options, address
 from fastcore_services.realtime.engine.base import EngineError, EngineUnavailableError
 from fastcore_services.realtime.engine.redis.diagnosis import explain
 from fastcore_services.realtime.engine.redis.scripts import SCRIPTS

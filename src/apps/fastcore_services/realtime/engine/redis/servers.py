@@ -8,7 +8,7 @@ from typing import Any, Protocol
 import redis
 
 from fastcore.hashing import jump_hash, siphash13
-from fastcore_services.common.runtime.redis_connection import Deployment, Options, address
+from fastcore_services.common.clients.redis import Deployment, Options, address
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis.link import Link

@@ -1,6 +1,6 @@
 """The task queue's schema migrations, which the first broker to start applies."""
 
-from fastcore_services.common.postgres.migrations import apply_migrations, read_migrations
+from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 

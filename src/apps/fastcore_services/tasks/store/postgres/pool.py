@@ -10,8 +10,8 @@ import msgspec
 import psycopg
 from psycopg import errors
 
-from fastcore_services.common.postgres import pool
-from fastcore_services.common.postgres.pool import Row as Row
+from fastcore_services.common.clients.postgres import pool
+from fastcore_services.common.clients.postgres.pool import Row as Row
 from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
 
 CONFLICT_SQLSTATE = "FC001"

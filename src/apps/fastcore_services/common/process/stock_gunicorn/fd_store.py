@@ -23,8 +23,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
-from fastcore_services.common.runtime.process_directory import hold_directory, is_alive, start_ticks
+from fastcore_services.common.process.helper_process import helper_command, helper_environment
+from fastcore_services.common.process.process_directory import hold_directory, is_alive, start_ticks
 
 DESCRIPTORS_MAX = 253  # The most file descriptors that Linux passes in one socket message (SCM_MAX_FD).
 POLL_SECONDS = 0.05

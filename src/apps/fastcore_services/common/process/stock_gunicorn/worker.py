@@ -22,21 +22,22 @@ from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore.worker.logger import Logger, use_formatter
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime import background, process_log, unsaved_data
-from fastcore_services.common.runtime.exits import CommandError
-from fastcore_services.common.runtime.listeners import bound_address, is_listening
-from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, LogSettings
-from fastcore_services.common.runtime.process_directory import (
+from fastcore_services.common.process import process_log, unsaved_data
+from fastcore_services.common.process.exits import CommandError
+from fastcore_services.common.process.listeners import bound_address, is_listening
+from fastcore_services.common.process.plan import START_ERRORS, WORKER_FAILED, LogSettings
+from fastcore_services.common.process.process_directory import (
     create_process_directory,
     is_alive,
     memory_directory,
     process_stat,
     start_ticks,
 )
-from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
-from fastcore_services.common.runtime.shutdown_request import is_shutdown_requested
-from fastcore_services.common.stock_gunicorn.fd_store import StoreLock
-from fastcore_services.common.stock_gunicorn.shared_state import SharedState
+from fastcore_services.common.process.service_descriptor import ServiceDescriptor
+from fastcore_services.common.process.shutdown_request import is_shutdown_requested
+from fastcore_services.common.process.stock_gunicorn.fd_store import StoreLock
+from fastcore_services.common.process.stock_gunicorn.shared_state import SharedState
+from fastcore_services.common.runtime import background
 
 log = logging.getLogger("fastcore")
 

@@ -21,7 +21,7 @@ from gunicorn.sock import create_sockets
 
 from fastcore_services.common.config.addresses import collide
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime.exits import NO_INPUT, NO_PERMISSION, UNAVAILABLE, CommandError
+from fastcore_services.common.process.exits import NO_INPUT, NO_PERMISSION, UNAVAILABLE, CommandError
 
 BACKLOG = 4096  # The listen backlog. The kernel caps it at net.core.somaxconn.
 

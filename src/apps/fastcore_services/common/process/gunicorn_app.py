@@ -10,10 +10,10 @@ from typing import Any
 
 from gunicorn.app.base import BaseApplication
 
-from fastcore_services.common.runtime.arbiter import ServiceArbiter
-from fastcore_services.common.runtime.listeners import BACKLOG
-from fastcore_services.common.runtime.plan import Plan
-from fastcore_services.common.runtime.process_directory import memory_directory
+from fastcore_services.common.process.arbiter import ServiceArbiter
+from fastcore_services.common.process.listeners import BACKLOG
+from fastcore_services.common.process.plan import Plan
+from fastcore_services.common.process.process_directory import memory_directory
 
 WORKER_CLASS = "fastcore.worker.FastcoreWorker"
 

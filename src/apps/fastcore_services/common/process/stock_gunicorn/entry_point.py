@@ -18,10 +18,10 @@ from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore._internal import logstream
-from fastcore_services.common.runtime.container_init import remove_stale_pid_file
-from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
-from fastcore_services.common.stock_gunicorn.master import reload_master, watch_single_worker
-from fastcore_services.common.stock_gunicorn.worker import StockWorker
+from fastcore_services.common.process.container_init import remove_stale_pid_file
+from fastcore_services.common.process.service_descriptor import ServiceDescriptor
+from fastcore_services.common.process.stock_gunicorn.master import reload_master, watch_single_worker
+from fastcore_services.common.process.stock_gunicorn.worker import StockWorker
 
 Caller = TypeVar("Caller")
 

@@ -17,7 +17,7 @@ from psycopg import errors
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import TransactionStatus
 
-from fastcore_services.common.postgres.binary_query import fetch_value
+from fastcore_services.common.clients.postgres.binary_query import fetch_value
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 
 # Default connection timeouts, which the connection string can override. libpq would otherwise wait forever.

@@ -12,9 +12,9 @@ from gunicorn.config import Config
 from gunicorn.sock import create_sockets
 
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime import listeners, unsaved_data
-from fastcore_services.common.runtime.exits import CommandError
-from fastcore_services.common.runtime.shutdown_request import accept_shutdown_requests, is_shutdown_requested
+from fastcore_services.common.process import listeners, unsaved_data
+from fastcore_services.common.process.exits import CommandError
+from fastcore_services.common.process.shutdown_request import accept_shutdown_requests, is_shutdown_requested
 
 
 class NewWorkersExitedError(Exception):

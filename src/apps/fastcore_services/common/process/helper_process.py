@@ -12,7 +12,7 @@ from gevent import subprocess
 
 from fastcore._internal import logformat, logstream
 from fastcore_services import INITIAL_SYS_PATH
-from fastcore_services.common.runtime import process_log
+from fastcore_services.common.process import process_log
 
 PACKAGE_ROOT = Path(__file__).parents[3]
 LOG_LEVEL_VARIABLE = "FASTCORE_HELPER_LOG_LEVEL"

@@ -14,7 +14,7 @@ import importlib
 import signal
 import sys
 
-from fastcore_services.common.runtime.container_init import run_under_init
+from fastcore_services.common.process.container_init import run_under_init
 
 
 def load_app(package: str) -> object:
@@ -24,6 +24,6 @@ def load_app(package: str) -> object:
     # that.
     if "gunicorn.arbiter" in sys.modules and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
         run_under_init()
-    from fastcore_services.common.stock_gunicorn.entry_point import entry_point
+    from fastcore_services.common.process.stock_gunicorn.entry_point import entry_point
 
     return entry_point(importlib.import_module(f"{package}.serving").SERVICE)

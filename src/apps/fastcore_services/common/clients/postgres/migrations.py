@@ -6,7 +6,7 @@ from importlib import resources
 
 import psycopg
 
-from fastcore_services.common.postgres.pool import ConnectionPool, Row
+from fastcore_services.common.clients.postgres.pool import ConnectionPool, Row
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 
 SERVER_MIN = 140_000  # The oldest supported server version, PostgreSQL 14.

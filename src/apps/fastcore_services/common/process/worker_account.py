@@ -13,16 +13,16 @@ from fastcore_services.common.config.service_settings import Flags, Model
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.config.user import check_installation
-from fastcore_services.common.runtime.file_watch import MasterWatch
-from fastcore_services.common.runtime.plan import Plan, values_of
-from fastcore_services.common.runtime.privileges import (
+from fastcore_services.common.process.plan import Plan, values_of
+from fastcore_services.common.process.privileges import (
     Account,
     RootOnlyFiles,
     acting_as,
     can_write,
     create_directory_for_user,
 )
-from fastcore_services.common.runtime.service_descriptor import Launch
+from fastcore_services.common.process.service_descriptor import Launch
+from fastcore_services.common.runtime.file_watch import MasterWatch
 
 UNPRIVILEGED_PORT_START = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 

@@ -15,13 +15,13 @@ from typing import Any, Self
 from gunicorn.config import Config
 
 from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.runtime.exits import CommandError
-from fastcore_services.common.runtime.listeners import bind, probe, probe_added
-from fastcore_services.common.runtime.plan import WORKER_FAILED, Plan, verify_unchanged
-from fastcore_services.common.runtime.process_directory import is_alive
-from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.common.stock_gunicorn.fd_store import StoreContents
-from fastcore_services.common.stock_gunicorn.options import load_settings
+from fastcore_services.common.process.exits import CommandError
+from fastcore_services.common.process.listeners import bind, probe, probe_added
+from fastcore_services.common.process.plan import WORKER_FAILED, Plan, verify_unchanged
+from fastcore_services.common.process.process_directory import is_alive
+from fastcore_services.common.process.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.process.stock_gunicorn.fd_store import StoreContents
+from fastcore_services.common.process.stock_gunicorn.options import load_settings
 
 log = logging.getLogger("fastcore")
 

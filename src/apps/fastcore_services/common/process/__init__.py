@@ -1,0 +1,1 @@
+"""Start-up, reload, logging and supervision of a service's processes."""
