@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.upstream import RawUpstream
 
 

@@ -10,7 +10,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, get
 from tests.support.tokens import ISSUER, jwk, rsa_key, token
 from tests.support.upstream import RawUpstream

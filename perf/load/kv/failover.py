@@ -100,7 +100,7 @@ class Trial:
     def __init__(self, directory: Path, megabytes: int):
         self._folder, self._megabytes = directory, megabytes
         self._shim = directory / "failing_disk.so"
-        source = ROOT / "tests/support/kv/failing_disk.c"
+        source = ROOT / "tests/kv/support/failing_disk.c"
         subprocess.run(["gcc", "-shared", "-fPIC", "-O1", "-o", self._shim, source], check=True)
         self.nodes = [Node(file, self._shim) for file in write_settings(directory, 3)]
 

@@ -17,7 +17,7 @@ import redis
 
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from perf.support.loadlib import ROOT
-from tests.support.kv.hosts import PEER_PORT, PORT, UNUSED_MAC
+from tests.kv.support.hosts import PEER_PORT, PORT, UNUSED_MAC
 from tests.support.logged_process import LoggedProcess
 from tests.support.postgres_server import binary
 

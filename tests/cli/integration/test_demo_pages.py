@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from fastcore_services.demo import modules
+from tests.cli.support.demo.cdn import Cdn
+from tests.cli.support.demo.process import DemoProcess
 from tests.support.browser import Browser
-from tests.support.demo.cdn import Cdn
-from tests.support.demo.process import DemoProcess
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS, eventually
 

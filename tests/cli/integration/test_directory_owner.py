@@ -15,7 +15,7 @@ from fastcore._internal.kvserver import Node
 from fastcore.lsm.backup import backup, restore
 from fastcore_services.cli.directory_owner import find_other_owner
 from fastcore_services.common.process.exits import NO_PERMISSION, UNAVAILABLE, CommandError
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.unprivileged import NOBODY, home_directory, prepare_master
 from tests.support.waiting import SECONDS
 

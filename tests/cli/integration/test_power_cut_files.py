@@ -18,10 +18,10 @@ import pytest
 import redis
 
 from fastcore import lsm
+from tests.realtime.support.process import RealtimeProcess
+from tests.realtime.support.yjs_updates import Typist, text_of
 from tests.support.ports import free_ports
 from tests.support.power import FILE_SYSTEMS, PowerDisk
-from tests.support.realtime.process import RealtimeProcess
-from tests.support.realtime.yjs_updates import Typist, text_of
 from tests.support.service_process import ServiceProcess
 from tests.support.waiting import SECONDS, eventually
 

@@ -17,8 +17,8 @@ import jwt
 import pytest
 
 from fastcore_services.common.process.process_directory import is_alive
+from tests.realtime.support.process import KEY, OPEN, Client
 from tests.support.ports import free_ports
-from tests.support.realtime.process import KEY, OPEN, Client
 from tests.support.stock_gunicorn import StockGunicorn, gunicorn_command
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually

@@ -15,10 +15,10 @@ import jwt
 import pytest
 import trustme
 
+from tests.realtime.support.process import Client
+from tests.realtime.support.wire_client import WireClient
 from tests.support.browser import Browser
 from tests.support.ports import free_ports
-from tests.support.realtime.process import Client
-from tests.support.realtime.wire_client import WireClient
 from tests.support.up_command import Up
 from tests.support.waiting import SECONDS, eventually
 

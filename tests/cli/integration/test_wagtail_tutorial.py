@@ -16,10 +16,10 @@ from PIL import Image
 
 from tests.support.browser import Browser
 from tests.support.ports import free_ports
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.django_projects import Project
 from tests.support.tutorial import Tutorial
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.django_projects import Project
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(900)]  # Wagtail has about 200 migrations.
 
@@ -193,6 +193,6 @@ def test_each_wagtail_task_takes_effect_only_through_a_worker(site: Site, cache_
     broker = BrokerProcess(tmp_path / "data")
     try:
         project = Project(site.unedited_copy, FASTCORE_TASKS_URL=f"tcp://127.0.0.1:{broker.port}", CACHE_URL=cache_url)
-        project.run("manage.py", "shell", "-c", "from tests.support.tasks.wagtail_scenario import main; main()")
+        project.run("manage.py", "shell", "-c", "from tests.tasks.support.wagtail_scenario import main; main()")
     finally:
         broker.stop()

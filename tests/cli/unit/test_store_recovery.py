@@ -17,7 +17,7 @@ from fastcore.disk import Disk, SimDisk
 from fastcore_services.cli.main import main
 from tests.support.forks import expect_error_in_child
 from tests.support.log_damage import flip_bit_in
-from tests.support.toolkit.lsm_stores import SMALL
+from tests.toolkit.support.lsm_stores import SMALL
 
 FLUSHED = {b"flushed%04d" % i: b"f" * 100 for i in range(300)}
 LOGGED = {b"logged%04d" % i: b"l" * 1000 for i in range(200)}

@@ -9,8 +9,8 @@ import pytest
 from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.service_process import ServiceProcess
-from tests.support.tasks.broker_process import Peer
 from tests.support.waiting import eventually
+from tests.tasks.support.broker_process import Peer
 
 PROGRAM = """\
 import os, pkgutil, sys

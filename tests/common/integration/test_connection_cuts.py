@@ -17,20 +17,20 @@ import pytest
 
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.metadata.state import Node
+from tests.gateway.support import http2_frames as h2
+from tests.realtime.support.process import OPEN
 from tests.support.fragmenting import Pki, client_hello
 from tests.support.fuzz.conversation import RESET_ON_CLOSE, connect
 from tests.support.fuzz.encodings import UPGRADE
 from tests.support.fuzz.server import FAILURES
 from tests.support.fuzz.target import SECRET
 from tests.support.fuzz.targets.kv import PROOF_BYTES, connect_peer, encode_peer_frame, peer_hello
-from tests.support.gateway import http2_frames as h2
 from tests.support.http1 import get
 from tests.support.limited_service import LimitedService
 from tests.support.ports import free_ports
 from tests.support.processes import descendants
-from tests.support.realtime.process import OPEN
-from tests.support.toolkit.gunicorn_server import Client, Gunicorn, body_of
 from tests.support.upstream import RawUpstream
+from tests.toolkit.support.gunicorn_server import Client, Gunicorn, body_of
 
 CONCURRENT = 16
 HOST = "Host: 127.0.0.1"
@@ -171,7 +171,7 @@ def kv_peer(directory: Path, short_timeouts: bool) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def wsgi(directory: Path, short_timeouts: bool) -> Iterator[Server]:
-    with Gunicorn("tests.support.toolkit.wsgi_apps:app", "--graceful-timeout", "3") as server:
+    with Gunicorn("tests.toolkit.support.wsgi_apps:app", "--graceful-timeout", "3") as server:
 
         def worker_pid() -> int:
             with Client(server.address) as client:

@@ -13,14 +13,14 @@ from playwright.sync_api import Locator, Request, expect
 
 from fastcore import __version__
 from fastcore_services.common.ui.forwarding import CONCURRENT_MAX
+from tests.kv.support.process import KvProcess
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.browser import Browser, audit
-from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
-from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.service_process import ServiceProcess
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
 
 pytestmark = pytest.mark.full
 

@@ -15,8 +15,8 @@ from fastcore._internal.cpus import available_cpus
 from tests.support.limited_service import LimitedService
 from tests.support.namespaces import UNSHARE, require_namespaces
 from tests.support.processes import children, kill_tree
-from tests.support.tasks.worker_process import APP
 from tests.support.waiting import eventually
+from tests.tasks.support.worker_process import APP
 
 pytestmark = [pytest.mark.full, pytest.mark.skipif(available_cpus().usable < 2, reason="needs two CPUs")]
 

@@ -17,18 +17,18 @@ import redis
 import websockets.sync.client
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from tests.support.gateway import http2_frames
+from tests.gateway.support import http2_frames
+from tests.kv.support.cluster import single_node_cluster
+from tests.realtime.support.process import OPEN
 from tests.support.http1 import Wire
-from tests.support.kv.cluster import single_node_cluster
 from tests.support.limited_service import LimitedService, file_limit
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import children
-from tests.support.realtime.process import OPEN
 from tests.support.redis_server import RedisServer
-from tests.support.tasks.broker_process import Peer
 from tests.support.upstream import OK_RESPONSE, RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import Peer
 
 full = pytest.mark.full
 VARIANTS = pytest.mark.parametrize(

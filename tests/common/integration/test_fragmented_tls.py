@@ -12,18 +12,18 @@ import requests
 from websockets.sync.client import connect
 from websockets.sync.server import ServerConnection, serve
 
+from tests.gateway.support import http2_frames
+from tests.gateway.support.process import Gateway
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.fragmenting import FragmentingRelay, Pki, fragmented
-from tests.support.gateway import http2_frames
-from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
-from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.seeds import SEED
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
 
 pytestmark = pytest.mark.parametrize("transfers", [40, pytest.param(1000, marks=pytest.mark.full)])
 

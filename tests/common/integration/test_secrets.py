@@ -18,7 +18,7 @@ import redis
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from tests.support.kv.cluster import single_node_cluster
+from tests.kv.support.cluster import single_node_cluster
 from tests.support.ports import free_ports
 from tests.support.service_process import ServiceProcess
 from tests.support.stock_gunicorn import gunicorn_command

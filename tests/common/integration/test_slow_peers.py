@@ -16,17 +16,17 @@ from websockets.uri import parse_uri
 
 from fastcore.tasks.client import Client
 from fastcore_services.kv.backup.client import Connection
+from tests.gateway.support import http2_frames
+from tests.gateway.support.process import Gateway
+from tests.kv.support.process import KvProcess
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.fragmenting import Pki
-from tests.support.gateway import http2_frames
-from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, build_response, get
-from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
-from tests.support.realtime.process import OPEN, RealtimeProcess
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.toolkit.gunicorn_server import Gunicorn
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.toolkit.support.gunicorn_server import Gunicorn
 
 TIMEOUT = 3  # seconds, for every timeout under test
 LARGE = 12_000_000  # more than the kernel buffers
@@ -268,7 +268,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Futu
         )
         stack.callback(gateway.stop)
         options = ("--timeout", "6", "--keep-alive", str(TIMEOUT), "--env", f"FASTCORE_WRITE_TIMEOUT={TIMEOUT}")
-        worker = stack.enter_context(Gunicorn("tests.support.toolkit.wsgi_apps:app", *options))
+        worker = stack.enter_context(Gunicorn("tests.toolkit.support.wsgi_apps:app", *options))
         kv = KvProcess(directory, f"write: memory\ntimeouts: {{idle: {limit}}}\n")
         stack.callback(kv.stop)
         realtime = RealtimeProcess(directory, f"{OPEN}timeouts: {{write: {limit}, ping: 2s, pong: {limit}}}", workers=1)

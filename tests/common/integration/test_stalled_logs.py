@@ -23,9 +23,9 @@ from tests.support.log_outputs import Flooder, StalledOutput
 from tests.support.ports import free_ports
 from tests.support.processes import children, command_line, kill_tree
 from tests.support.stock_gunicorn import gunicorn_command
-from tests.support.tasks.broker_process import Peer
 from tests.support.up_command import up_command
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import Peer
 
 FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
 SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", 0))

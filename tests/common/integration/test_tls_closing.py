@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.gateway.support.process import Gateway
+from tests.kv.support.process import KvProcess
 from tests.support.fragmenting import Pki
-from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, build_response, get
-from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS
+from tests.tasks.support.broker_process import BrokerProcess
 
 
 class Client:

@@ -17,11 +17,11 @@ from fastcore_services.gateway import config as gateway
 from fastcore_services.kv import config as kv
 from fastcore_services.realtime.config import settings as realtime
 from fastcore_services.tasks import config as tasks
+from tests.kv.support.cluster import single_node_cluster
+from tests.realtime.support.process import OPEN, Client
 from tests.support.fragmenting import Pki
 from tests.support.http1 import Wire, get
-from tests.support.kv.cluster import single_node_cluster
 from tests.support.ports import free_ports
-from tests.support.realtime.process import OPEN, Client
 from tests.support.service_process import ServiceProcess
 from tests.support.stock_gunicorn import gunicorn_command
 from tests.support.waiting import SECONDS, eventually

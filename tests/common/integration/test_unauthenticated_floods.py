@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.tasks.data.protocol import password_hash
+from tests.kv.support.cluster import single_node_cluster
 from tests.support.abuse import Abuser, peak_megabytes, shipped_megabytes
 from tests.support.fragmenting import Pki, client_hello
 from tests.support.fuzz.conversation import connect
 from tests.support.http1 import Wire, get
-from tests.support.kv.cluster import single_node_cluster
 from tests.support.limited_service import LimitedService, file_limit
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS

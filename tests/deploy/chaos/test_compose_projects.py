@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.deploy.support.compose import project, scenarios
 from tests.support.chaos_report import FaultCounts, Report
-from tests.support.compose import project, scenarios
 from tests.support.namespaces import require_namespaces
 from tests.support.seeds import SEED
 

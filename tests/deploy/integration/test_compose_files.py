@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from ruamel.yaml import YAML
 
-from tests.support.compose import project
+from tests.deploy.support.compose import project
 from tests.support.contracts.monitoring import promtool
 
 pytestmark = pytest.mark.full

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from ruamel.yaml import YAML
 
+from tests.deploy.support import manifests
+from tests.deploy.support.commands import check_command
 from tests.support.contracts.monitoring import promtool
-from tests.support.deploy import manifests
-from tests.support.deploy.commands import check_command
 
 pytestmark = pytest.mark.full  # kustomize comes from conda-forge, which `make test` does not require.
 

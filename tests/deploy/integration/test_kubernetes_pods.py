@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.deploy import manifests
-from tests.support.deploy.pods import FASTCORE, Pod, PodNetwork
+from tests.deploy.support import manifests
+from tests.deploy.support.pods import FASTCORE, Pod, PodNetwork
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.cli.main import parser
-from tests.support.deploy.commands import check_command
+from tests.deploy.support.commands import check_command
 from tests.support.installation import run_checked
 from tests.support.processes import ROOT
 

@@ -16,10 +16,10 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.gateway.support.http2_frames import Client as Http2Client
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.chaos_report import FaultCounts, Report
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
-from tests.support.gateway.http2_frames import Client as Http2Client
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import EndOfStreamError, Wire, get
 from tests.support.processes import children
 from tests.support.upstream import RawUpstream

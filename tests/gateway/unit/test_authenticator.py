@@ -22,7 +22,7 @@ from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.auth.revocations import TableFullError, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import KeysNeededError, subject_bytes
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.locked_table import LockedTable
+from tests.gateway.support.locked_table import LockedTable
 
 DIGEST = hashlib.sha256(b"key").hexdigest()
 TEXT = f"""

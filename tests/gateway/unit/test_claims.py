@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, header_lines, subject_bytes
 from fastcore_services.gateway.config.auth import ApiKeys
-from tests.support.gateway.verifiers import accepted, jwt_verifier, reason
+from tests.gateway.support.verifiers import accepted, jwt_verifier, reason
 from tests.support.tokens import ISSUER, NOW, claims, raw, token
 
 HEADER = b'{"alg":"HS256"}'

@@ -13,7 +13,7 @@ from fastcore_services.common.config.loader import Loaded
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.control.app import create_app
-from tests.support.gateway.control_stubs import ControlOnly, FixedConfiguration
+from tests.gateway.support.control_stubs import ControlOnly, FixedConfiguration
 
 TEXT = """\
 upstreams:

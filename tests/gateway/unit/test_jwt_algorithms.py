@@ -11,7 +11,7 @@ import pytest
 from fastcore_services.common.jwt import jwk as keys
 from fastcore_services.common.jwt.jwk import ALGORITHMS
 from fastcore_services.common.jwt.parser import parse
-from tests.support.gateway.verifiers import jwt_verifier, reason
+from tests.gateway.support.verifiers import jwt_verifier, reason
 from tests.support.tokens import SECRET, b64, claims, jwk, pem, private, raw, rsa_key, token
 
 PAYLOAD = json.dumps(claims()).encode()

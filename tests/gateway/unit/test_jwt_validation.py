@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from fastcore_services.common.jwt import jwk as keys
 from fastcore_services.common.jwt.jwk import ALGORITHMS
-from tests.support.gateway.verifiers import accepted, jwt_verifier, reason
+from tests.gateway.support.verifiers import accepted, jwt_verifier, reason
 from tests.support.tokens import SECRET, b64, claims, pem, private, raw, sign, token
 
 # --- Valid tokens -----------------------------------------------------------------------------------------------------

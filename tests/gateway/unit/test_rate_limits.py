@@ -15,7 +15,7 @@ from fastcore_services.gateway.control.app import create_app
 from fastcore_services.gateway.data.routing import limits_of
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.ratelimit.quota_client import apply_reply
-from tests.support.gateway.control_stubs import ControlOnly, FixedConfiguration
+from tests.gateway.support.control_stubs import ControlOnly, FixedConfiguration
 
 ROUTES = """\
 upstreams: {u: {targets: ["a:1"]}}

@@ -5,7 +5,7 @@ import pytest
 from fastcore.sharedcache import SharedCache
 from fastcore_services.gateway.auth import revocations
 from fastcore_services.gateway.auth.revocations import Revocations, TableFullError, tag, token_tag
-from tests.support.gateway.locked_table import LockedTable
+from tests.gateway.support.locked_table import LockedTable
 from tests.support.tokens import b64, private, token
 
 
@@ -41,7 +41,7 @@ def test_ecdsa_signature_malleability_does_not_evade_revocation() -> None:
     """If (r, s) is a valid signature, so is (r, n - s). Both must give the same revocation tag."""
     from fastcore_services.common.jwt import jwk
     from fastcore_services.common.jwt.parser import parse
-    from tests.support.gateway.verifiers import jwt_verifier, reason
+    from tests.gateway.support.verifiers import jwt_verifier, reason
 
     first = token("ES256")
     signature = parse(first).signature

@@ -13,9 +13,9 @@ from random import Random
 
 import pytest
 
+from tests.kv.support.chaos import CLOCK_JUMP, FAULTS, WIPE, ChaosResult, run
 from tests.support.chaos_report import FaultCounts, Report
 from tests.support.endurance import repeatable, seeds
-from tests.support.kv.chaos import CLOCK_JUMP, FAULTS, WIPE, ChaosResult, run
 from tests.support.namespaces import require_namespaces
 
 SECONDS = 300.0

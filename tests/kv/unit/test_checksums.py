@@ -10,8 +10,8 @@ from fastcore._internal.keyspace import Keyspace
 from fastcore_services.kv.cluster.checksums import Checksums
 from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus, ReplicaStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group
-from tests.support.kv.collection_commands import CollectionCommands
-from tests.support.kv.key_commands import KeyCommands
+from tests.kv.support.collection_commands import CollectionCommands
+from tests.kv.support.key_commands import KeyCommands
 from tests.support.seeds import SEED
 
 NOW = 1_000_000_000_000

@@ -5,8 +5,8 @@ this.
 import random
 
 from fastcore._internal.keyspace import Keyspace
-from tests.support.kv.collection_commands import CollectionCommands
-from tests.support.kv.key_commands import KeyCommands
+from tests.kv.support.collection_commands import CollectionCommands
+from tests.kv.support.key_commands import KeyCommands
 from tests.support.seeds import SEED
 
 COMMANDS = 20_000

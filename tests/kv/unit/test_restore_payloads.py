@@ -10,7 +10,7 @@ import pytest
 from fastcore._internal.keyspace import Keyspace
 from fastcore._internal.kvrdb import Key, Library, ModuleData, RdbError, RdbReader
 from fastcore.resp import Reader, ReplyError
-from tests.support.kv.rdb import length, listpack, payload, rdb_file, repeated, string, strings, ziplist
+from tests.kv.support.rdb import length, listpack, payload, rdb_file, repeated, string, strings, ziplist
 
 
 def run(keyspace: Keyspace, *words: bytes | str | int) -> Any:

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
+from tests.realtime.support import backbones
+from tests.realtime.support.delivery_checker import Publisher
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import OPEN, RealtimeProcess
+from tests.realtime.support.recording_clients import RecordingClients
 from tests.support.chaos_report import FaultCounts, Report
 from tests.support.contracts.realtime_engine import closed_with, publish_with_retry
-from tests.support.realtime import backbones
-from tests.support.realtime.delivery_checker import Publisher
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import OPEN, RealtimeProcess
-from tests.support.realtime.recording_clients import RecordingClients
 from tests.support.waiting import eventually
 
 SETTINGS = f"{TOKENS}{OPEN}limits: {{user_connections: 1}}\n"

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
+from tests.realtime.support import backbones
+from tests.realtime.support.delivery_checker import Publisher
+from tests.realtime.support.process import RealtimeProcess
+from tests.realtime.support.recording_clients import RecordingClients
+from tests.realtime.support.yjs_updates import text_of
 from tests.support.chaos_report import FaultCounts, Report
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer, binary
-from tests.support.realtime import backbones
-from tests.support.realtime.delivery_checker import Publisher
-from tests.support.realtime.process import RealtimeProcess
-from tests.support.realtime.recording_clients import RecordingClients
-from tests.support.realtime.yjs_updates import text_of
 from tests.support.waiting import SECONDS, eventually
 
 SUBSCRIBERS, EDITORS = 1000, 20

@@ -14,12 +14,12 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 
 from fastcore_services.realtime.api.app import BODY_BYTES
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import ALLOWED, KEY, OPEN, RealtimeProcess
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import ALLOWED, KEY, OPEN, RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
 
 FUNCTIONS = (
-    "functions: {greet: 'tests.support.realtime.functions:greet', refuse: 'tests.support.realtime.functions:refuse'}\n"
+    "functions: {greet: 'tests.realtime.support.functions:greet', refuse: 'tests.realtime.support.functions:refuse'}\n"
 )
 SETTINGS = f"{OPEN}{TOKENS}{FUNCTIONS}namespaces: {{quiet: {{}}, kept: {{{ALLOWED}, force_recovery: true}}}}\n"
 

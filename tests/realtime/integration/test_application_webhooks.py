@@ -14,10 +14,10 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 
 from fastcore_services.realtime.data.pending_commands import CONCURRENT_MAX, WINDOW
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import ALLOWED, Client, RealtimeProcess
-from tests.support.realtime.webhook_backend import WebhookBackend
-from tests.support.realtime.wire_client import WireClient
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
+from tests.realtime.support.webhook_backend import WebhookBackend
+from tests.realtime.support.wire_client import WireClient
 from tests.support.waiting import SECONDS, eventually
 
 CHANNELS_MAX = 40

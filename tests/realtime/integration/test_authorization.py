@@ -14,11 +14,11 @@ from hypothesis import strategies as st
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
+from tests.realtime.support.raw_websocket import CLOSE, TEXT, frame
+from tests.realtime.support.webhook_backend import WebhookBackend
 from tests.support.http1 import Wire
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import ALLOWED, Client, RealtimeProcess
-from tests.support.realtime.raw_websocket import CLOSE, TEXT, frame
-from tests.support.realtime.webhook_backend import WebhookBackend
 from tests.support.waiting import SECONDS
 
 HANDSHAKE = {

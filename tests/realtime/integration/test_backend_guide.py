@@ -12,10 +12,10 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 from websockets.sync.client import connect
 
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import Client, RealtimeProcess
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import Client, RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full

@@ -12,11 +12,11 @@ import pytest
 from websockets.sync.client import connect
 
 from fastcore_services.realtime.collab.protocol import STEP1, STEP2, UPDATE, sync_message
+from tests.realtime.support.process import OPEN, RealtimeProcess
+from tests.realtime.support.raw_websocket import BINARY, PING, TEXT, UPGRADE, frame
+from tests.realtime.support.yjs_updates import Typist
 from tests.support.abuse import Abuser, peak_megabytes, shipped_megabytes
 from tests.support.http1 import get
-from tests.support.realtime.process import OPEN, RealtimeProcess
-from tests.support.realtime.raw_websocket import BINARY, PING, TEXT, UPGRADE, frame
-from tests.support.realtime.yjs_updates import Typist
 from tests.support.tokens import SECRET
 from tests.support.waiting import SECONDS, eventually
 

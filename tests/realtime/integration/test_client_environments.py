@@ -8,12 +8,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Error as PageError
 
-from tests.support import node
-from tests.support.browser import Browser
-from tests.support.fragmenting import Pki
-from tests.support.gateway.nginx import running_nginx
-from tests.support.ports import free_ports
-from tests.support.realtime.client_variants import (
+from tests.gateway.support.nginx import running_nginx
+from tests.realtime.support.client_variants import (
     JS,
     JS_DIRECT,
     JS_GATEWAY,
@@ -23,9 +19,13 @@ from tests.support.realtime.client_variants import (
     Deployment,
     Variant,
 )
-from tests.support.realtime.process import ALLOWED, OPEN, RealtimeProcess
-from tests.support.realtime.raw_sessions import encode_command, open_session
-from tests.support.realtime.webhook_backend import WebhookBackend
+from tests.realtime.support.process import ALLOWED, OPEN, RealtimeProcess
+from tests.realtime.support.raw_sessions import encode_command, open_session
+from tests.realtime.support.webhook_backend import WebhookBackend
+from tests.support import node
+from tests.support.browser import Browser
+from tests.support.fragmenting import Pki
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.full
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.realtime.client_host import RemoteClient
-from tests.support.realtime.client_variants import (
+from tests.realtime.support.client_host import RemoteClient
+from tests.realtime.support.client_variants import (
     JS,
     JS_DIRECT,
     JS_GATEWAY,
@@ -21,8 +21,8 @@ from tests.support.realtime.client_variants import (
     Deployment,
     Variant,
 )
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import ALLOWED, OPEN, RealtimeProcess
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import ALLOWED, OPEN, RealtimeProcess
 from tests.support.waiting import eventually
 
 SHORT_TTL = 2.5  # `exp` is rounded down to a whole second, so such a token is valid for at least 1.5 seconds.
@@ -30,7 +30,7 @@ FUNCTIONS = ("greet", "process_id", "refuse", "raise_rpc_error", "return_unseria
 SETTINGS = f"""{OPEN}{TOKENS}\
 compress: 1
 user_channels: personal
-functions: {{{", ".join(f"{name}: 'tests.support.realtime.functions:{name}'" for name in FUNCTIONS)}}}
+functions: {{{", ".join(f"{name}: 'tests.realtime.support.functions:{name}'" for name in FUNCTIONS)}}}
 namespaces:
   closed: {{}}
   users: {{allow_user_limited_channels: true}}

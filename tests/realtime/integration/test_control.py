@@ -10,7 +10,7 @@ import jwt
 import pytest
 from websockets.exceptions import ConnectionClosed
 
-from tests.support.realtime.process import OPEN, Client, RealtimeProcess
+from tests.realtime.support.process import OPEN, Client, RealtimeProcess
 from tests.support.waiting import eventually
 
 SECRET = "a secret of thirty-two characters"

@@ -10,9 +10,9 @@ import threading
 import time
 from pathlib import Path
 
+from tests.realtime.support.delivery_checker import CHANNELS, Listener, Plan, check, publish
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.endurance import SOAK_TIMEOUT
-from tests.support.realtime.delivery_checker import CHANNELS, Listener, Plan, check, publish
-from tests.support.realtime.process import OPEN, RealtimeProcess
 
 
 def kill_workers(server: RealtimeProcess, until: float) -> None:

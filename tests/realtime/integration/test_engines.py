@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from fastcore.hashing import crc16_slot
+from tests.kv.support.process import KvProcess
+from tests.realtime.support import backbones
+from tests.realtime.support.process import RealtimeProcess
 from tests.support.contracts.realtime_engine import (
     ENVIRONMENT,
     SETTINGS,
@@ -17,9 +20,6 @@ from tests.support.contracts.realtime_engine import (
     publish_with_retry,
     texts,
 )
-from tests.support.kv.process import KvProcess
-from tests.support.realtime import backbones
-from tests.support.realtime.process import RealtimeProcess
 from tests.support.redis_cluster import RedisCluster
 from tests.support.redis_server import RedisServer
 

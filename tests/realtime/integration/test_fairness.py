@@ -9,8 +9,8 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from fastcore_services.realtime.collab.protocol import awareness_message
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.processes import stopped_children
-from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS
 

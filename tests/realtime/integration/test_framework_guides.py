@@ -14,11 +14,11 @@ import requests
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
+from tests.realtime.support.process import Client
 from tests.support import node
 from tests.support.browser import Browser
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
-from tests.support.realtime.process import Client
 from tests.support.tutorial import Tutorial
 from tests.support.waiting import SECONDS, eventually
 

@@ -18,17 +18,17 @@ from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.functions import pool
 from fastcore_services.realtime.metrics import RealtimeMetrics
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import OPEN, RealtimeProcess
+from tests.realtime.support.wire_client import WireClient
 from tests.support.processes import ROOT, command_line
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import OPEN, RealtimeProcess
-from tests.support.realtime.wire_client import WireClient
 from tests.support.waiting import SECONDS, eventually
 
 NAMES = (
     *("block_loop", "describe", "echo", "fail", "fork_and_exit", "fork_and_exit_async", "fork_child", "misbehave"),
     *("fork_until_called_again", "process_id", "raise_rpc_error", "remove_when_present", "wait_forever"),
 )
-FUNCTIONS = {name: f"tests.support.realtime.functions:{name}" for name in NAMES}
+FUNCTIONS = {name: f"tests.realtime.support.functions:{name}" for name in NAMES}
 TEMPORARY = {"code": 100, "message": "internal server error", "temporary": True}
 
 

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.realtime.client_host import RemoteClient
-from tests.support.realtime.client_variants import JS_DIRECT, JS_PAIRS, STREAMS, Deployment
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import ALLOWED, RealtimeProcess
-from tests.support.realtime.raw_sessions import (
+from tests.realtime.support.client_host import RemoteClient
+from tests.realtime.support.client_variants import JS_DIRECT, JS_PAIRS, STREAMS, Deployment
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import ALLOWED, RealtimeProcess
+from tests.realtime.support.raw_sessions import (
     RawSession,
     StreamSession,
     encode_command,
@@ -37,7 +37,7 @@ SETTINGS = f"""{TOKENS}\
 anonymous: true
 timeouts: {{ping: 1h}}  # The raw sessions do not answer pings.
 limits: {{message_bytes: 16k, accept_rate: 0}}
-functions: {{greet: "tests.support.realtime.functions:greet"}}
+functions: {{greet: "tests.realtime.support.functions:greet"}}
 channels: {{{ALLOWED}, allowed_delta_types: [fossil], delta_publish: true, allow_tags_filter: true}}
 """
 CHANNEL = "shared"

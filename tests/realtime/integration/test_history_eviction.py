@@ -8,7 +8,7 @@ from pathlib import Path
 import jwt
 import pytest
 
-from tests.support.realtime.process import ALLOWED, Client, RealtimeProcess
+from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
 
 SECRET = "a-secret-of-at-least-thirty-two-bytes"
 SETTINGS = f"""\

@@ -4,7 +4,7 @@ import contextlib
 import http.client
 from pathlib import Path
 
-from tests.support.realtime.process import RealtimeProcess
+from tests.realtime.support.process import RealtimeProcess
 from tests.support.waiting import SECONDS
 
 FILE_LIMIT = 512

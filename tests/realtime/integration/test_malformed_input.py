@@ -17,8 +17,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.realtime.process import KEY, OPEN, Client, RealtimeProcess
-from tests.support.realtime.raw_websocket import (
+from tests.realtime.support.process import KEY, OPEN, Client, RealtimeProcess
+from tests.realtime.support.raw_websocket import (
     BINARY,
     CLOSE,
     CONTINUATION,

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from websockets.sync.client import connect
 
+from tests.realtime.support.process import RealtimeProcess
 from tests.support.contracts.monitoring import MonitoringContract
-from tests.support.realtime.process import RealtimeProcess
 from tests.support.waiting import eventually
 
 

@@ -14,10 +14,10 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection, connect
 
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.process import ALLOWED, OPEN, Client, RealtimeProcess
+from tests.realtime.support.stalled_client import StalledClient
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.process import ALLOWED, OPEN, Client, RealtimeProcess
-from tests.support.realtime.stalled_client import StalledClient
 from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = f"""{OPEN}{TOKENS}\

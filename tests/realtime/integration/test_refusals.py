@@ -23,12 +23,12 @@ from websockets.sync.client import connect
 
 from fastcore_services.realtime.collab.editor import BUSY
 from fastcore_services.realtime.data.pending_commands import WINDOW
+from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.npm_clients import NpmClients
+from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
+from tests.realtime.support.webhook_backend import WebhookBackend
+from tests.realtime.support.wire_client import ClosedError, WireClient
 from tests.support.issuers import Issuer
-from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
-from tests.support.realtime.npm_clients import NpmClients
-from tests.support.realtime.process import ALLOWED, Client, RealtimeProcess
-from tests.support.realtime.webhook_backend import WebhookBackend
-from tests.support.realtime.wire_client import ClosedError, WireClient
 from tests.support.redis_server import RedisServer
 from tests.support.tokens import jwk, rsa_key
 from tests.support.waiting import SECONDS, eventually

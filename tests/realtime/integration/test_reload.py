@@ -13,7 +13,7 @@ import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
-from tests.support.realtime.process import RealtimeProcess
+from tests.realtime.support.process import RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
 
 CLIENTS = 120

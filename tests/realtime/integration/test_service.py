@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.realtime.process import RealtimeProcess
+from tests.realtime.support.process import RealtimeProcess
 from tests.support.waiting import eventually
 
 

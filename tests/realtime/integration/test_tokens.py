@@ -11,8 +11,8 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
+from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
 from tests.support.issuers import Issuer
-from tests.support.realtime.process import ALLOWED, Client, RealtimeProcess
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, jwk, pem, private, rsa_key, token
 from tests.support.waiting import SECONDS, eventually
 

@@ -12,9 +12,9 @@ import pytest
 import requests
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
+from tests.realtime.support.process import KEY, Client, RealtimeProcess
+from tests.realtime.support.webhook_backend import WebhookBackend
 from tests.support.otlp_collector import Collector, to_dict
-from tests.support.realtime.process import KEY, Client, RealtimeProcess
-from tests.support.realtime.webhook_backend import WebhookBackend
 from tests.support.waiting import SECONDS, eventually
 
 PARENT = "b7ad6b7169203331"

@@ -8,9 +8,9 @@ from pathlib import Path
 import jwt
 import pytest
 
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.browser import Browser, audit
 from tests.support.ports import free_ports
-from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.waiting import eventually
 
 SECRET = "a secret of thirty-two characters"

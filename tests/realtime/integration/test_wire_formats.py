@@ -15,9 +15,9 @@ from urllib.parse import quote
 import pytest
 from centrifuge.fossil import apply_delta
 
-from tests.support.realtime.process import ALLOWED, RealtimeProcess
-from tests.support.realtime.raw_sessions import CONTENT_TYPES, encode_command, split_replies
-from tests.support.realtime.wire_client import WIRE_FORMATS, ClosedError, WireClient
+from tests.realtime.support.process import ALLOWED, RealtimeProcess
+from tests.realtime.support.raw_sessions import CONTENT_TYPES, encode_command, split_replies
+from tests.realtime.support.wire_client import WIRE_FORMATS, ClosedError, WireClient
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 

@@ -6,8 +6,8 @@ import zlib
 import hpack
 import jwt
 
+from tests.gateway.support import http2_frames as h2
 from tests.support.fuzz.target import SECRET
-from tests.support.gateway import http2_frames as h2
 
 UPGRADE = "Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {'A' * 22}=="
 CHUNKED = "Transfer-Encoding: chunked"

@@ -14,7 +14,7 @@ from tests.support.chaos_report import FaultCounts, Report
 from tests.support.endurance import repeatable, seeds
 from tests.support.models.tasks_history import CheckResult
 from tests.support.namespaces import require_namespaces
-from tests.support.tasks.chaos import FAULTS, run
+from tests.tasks.support.chaos import FAULTS, run
 
 SECONDS = 400.0
 CONCURRENT_RUNS = 2

@@ -15,10 +15,10 @@ import pytest
 
 from fastcore.tasks.client import Client
 from tests.support.chaos_report import FaultCounts, Report
-from tests.support.tasks import worker_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, wait_until_empty
-from tests.support.tasks.worker_process import WorkerProcess
+from tests.tasks.support import worker_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import SINGLE_PROCESS, wait_until_empty
+from tests.tasks.support.worker_process import WorkerProcess
 
 SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "8"))
 POOLS = {"processes": 2, "threads": 4, "greenlets": 50, "asyncio": 50}

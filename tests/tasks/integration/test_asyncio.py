@@ -32,8 +32,8 @@ from fastcore.tasks.outcome import Done
 from fastcore.tasks.testing import work
 from tests.support.forks import run_in_child
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import SECONDS
+from tests.tasks.support.broker_process import BrokerProcess
 
 pytestmark = pytest.mark.filterwarnings("error")
 

@@ -19,8 +19,8 @@ from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.snapshot import receive
 from fastcore_services.tasks.store.interface import Filter, all_jobs
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
 
 TOKEN = "a-control-token-for-the-backup-tests"
 Capture = pytest.CaptureFixture[str]

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.contracts.monitoring import MonitoringContract
-from tests.support.tasks.broker_process import BrokerProcess
+from tests.tasks.support.broker_process import BrokerProcess
 
 
 class TestMonitoring(MonitoringContract):

@@ -12,8 +12,8 @@ import pytest
 
 from fastcore.tasks._internal.masking import MASKED
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
 
 
 @pytest.fixture(scope="module", params=["embedded", "postgres"])

@@ -1,4 +1,4 @@
-"""The Django integration, with the project in tests/support/tasks/django_site and a broker on its database."""
+"""The Django integration, with the project in tests/tasks/support/django_site and a broker on its database."""
 
 import json
 import os
@@ -12,9 +12,9 @@ import pytest
 from fastcore.tasks import App, JobFailedError
 from tests.support.fragmenting import Pki
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.django_projects import FASTCORE, SITE, Project
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.django_projects import FASTCORE, SITE, Project
 
 WORKER = ("manage.py", "fastcore_worker")
 POOLS = ["processes", "threads", "greenlets", "asyncio"]

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import ROOT
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.django_projects import Project
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.django_projects import Project
 
 pytestmark = pytest.mark.full
 

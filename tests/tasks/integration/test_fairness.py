@@ -12,8 +12,8 @@ import pytest
 from fastcore_services.tasks.data.protocol import password_hash
 from tests.support.ports import free_ports
 from tests.support.processes import stopped_children
-from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS
+from tests.tasks.support.broker_process import BrokerProcess, Peer
 
 PASSWORD = "open sesame"
 COMMANDS = 2000

@@ -16,11 +16,11 @@ from pyfaktory import Batch, Client, Job, JobFilter, MutateOperation, Producer, 
 
 from tests.support import node
 from tests.support.processes import ROOT
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
 
 PASSWORD = "open-sesame"
-PROGRAM = ROOT / "tests/support/tasks/faktory_workers.py"
+PROGRAM = ROOT / "tests/tasks/support/faktory_workers.py"
 
 
 @pytest.fixture(scope="module")

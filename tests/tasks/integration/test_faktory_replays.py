@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.broker_process import BrokerProcess, Peer
+from tests.tasks.support.broker_process import BrokerProcess, Peer
 
 RUBY_HELLO = '{"wid":"","hostname":"h","pid":1,"labels":["ruby-3.1.2"],"username":null,"v":2}'
 GO_HELLO = '{"hostname":"h","wid":"","pid":1,"labels":["golang"],"username":"","pwdhash":"","v":2}'

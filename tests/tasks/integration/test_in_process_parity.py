@@ -14,11 +14,11 @@ from fastcore.tasks import App, Handle, JobFailedError, SerializationError, Task
 from fastcore.tasks.client import Client
 from fastcore_services.tasks.testing import Broker
 from tests.support.processes import ROOT
-from tests.support.tasks import parity_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import run_broker
-from tests.support.tasks.worker_process import WorkerProcess
 from tests.support.waiting import SECONDS
+from tests.tasks.support import parity_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import run_broker
+from tests.tasks.support.worker_process import WorkerProcess
 
 broker = pytest.fixture(scope="module")(run_broker)
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.endurance import seeds
 from tests.support.power import FILE_SYSTEMS, Client, Load, PowerDisk
-from tests.support.tasks.broker_process import BrokerProcess
+from tests.tasks.support.broker_process import BrokerProcess
 
 pytestmark = pytest.mark.full
 

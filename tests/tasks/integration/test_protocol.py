@@ -19,8 +19,8 @@ from fastcore_services.tasks.core.timestamps import format_time
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.ports import peer_uses_keepalive
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess, Peer
 
 LONG_FETCH_SECONDS = SECONDS + 10
 """Longer than the socket timeout, so that such a fetch succeeds only if the broker wakes it for a job."""

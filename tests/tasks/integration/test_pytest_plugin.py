@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.django_projects import SITE, Project
+from tests.tasks.support.django_projects import SITE, Project
 
 PYTEST = ("-m", "pytest", "-q", "-pno:cacheprovider")
 

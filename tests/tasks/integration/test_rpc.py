@@ -13,9 +13,9 @@ import pytest
 
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.rpc import Client, RpcError, generate, lease
 from tests.support.waiting import eventually
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.rpc import Client, RpcError, generate, lease
 
 
 @pytest.fixture(scope="module")

@@ -12,9 +12,9 @@ from tests.support.fragmenting import FragmentingRelay, Pki
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import children
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.rpc import Client, RpcError, RpcServer, generate, lease
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.rpc import Client, RpcError, RpcServer, generate, lease
 
 
 @pytest.fixture(scope="module")

@@ -39,8 +39,8 @@ from fastcore_services.tasks.store.interface import Filter
 from fastcore_services.tasks.store.postgres import PostgresStore
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT
-from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.broker_process import BrokerProcess, Peer
 
 PASSWORD = "p%40ss"  # URL-encoded.
 

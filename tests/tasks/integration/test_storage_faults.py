@@ -9,11 +9,11 @@ import pytest
 
 from fastcore_services.cli.main import main
 from fastcore_services.common.process.exits import UNAVAILABLE
-from tests.support import tasks
 from tests.support.log_damage import flip_bit_in
 from tests.support.small_disk import SmallDisk
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import eventually
+from tests.tasks import support
+from tests.tasks.support.broker_process import BrokerProcess
 
 JOBS = 20
 
@@ -86,7 +86,7 @@ def test_broker_warns_when_it_discards_a_corrupt_final_wal_record_after_a_crash(
 @pytest.mark.full
 def test_failed_fsync_makes_the_broker_read_only_and_a_restart_recovers_all_accepted_jobs(tmp_path: Path) -> None:
     shim, flag = tmp_path / "failing_sync.so", tmp_path / "failing"
-    source = Path(tasks.__path__[0]) / "failing_sync.c"
+    source = Path(support.__path__[0]) / "failing_sync.c"
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, source], check=True)
     environment = {"LD_PRELOAD": str(shim), "FASTCORE_FAILING_SYNC": str(flag)}
     broker = BrokerProcess(tmp_path / "data", environment=environment)

@@ -16,12 +16,12 @@ from fastcore.tasks import JobFailedError, chain, chord
 from fastcore.tasks.client import Client
 from tests.support.postgres_server import PostgresServer
 from tests.support.short_runs import runs
-from tests.support.tasks import typed_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.typed_jobs import describe
-from tests.support.tasks.value_strategies import ANNOTATED_VALUES, VALUES
-from tests.support.tasks.worker_process import WorkerProcess
 from tests.support.waiting import SECONDS
+from tests.tasks.support import typed_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.typed_jobs import describe
+from tests.tasks.support.value_strategies import ANNOTATED_VALUES, VALUES
+from tests.tasks.support.worker_process import WorkerProcess
 
 RUNS = int(os.environ.get("FASTCORE_SOAK_RUNS", runs(40)))
 CODECS = st.sampled_from([None, "msgpack"])

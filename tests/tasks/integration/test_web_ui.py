@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from tests.support.browser import Browser, audit
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import eventually
+from tests.tasks.support.broker_process import BrokerProcess
 
 HOSTILE = "<img src=x onerror=\"window.owned='yes'\"></script><script>owned='yes'</script>"
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.control import job_actions, store_access
-from tests.support.tasks.control_plane import NOW, ControlPlane
+from tests.tasks.support.control_plane import NOW, ControlPlane
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from prometheus_client.openmetrics import parser as openmetrics
 from fastcore.tasks._internal.masking import MASKED, SECRET_PREFIX
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.service import TasksApp
-from tests.support.tasks.control_plane import ControlPlane
+from tests.tasks.support.control_plane import ControlPlane
 
 
 def operations(document: dict[str, Any]) -> list[tuple[str, str, dict[str, Any]]]:

@@ -10,7 +10,7 @@ from fastcore_services.tasks.core.reports import Done, Report
 from fastcore_services.tasks.store.embedded.database import encode
 from fastcore_services.tasks.store.embedded.history import HistoryKeyspace
 from fastcore_services.tasks.store.interface import RejectedError
-from tests.support.tasks.control_plane import NOW, ControlPlane
+from tests.tasks.support.control_plane import NOW, ControlPlane
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import pytest
 
 from fastcore_services.common.control import time_series
-from tests.support.tasks.control_plane import ControlPlane
+from tests.tasks.support.control_plane import ControlPlane
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from fastcore_services.tasks.core.reports import Done, Report
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.endurance import repeatable, seeds
-from tests.support.tasks.simulation import FAULTS, NOW, Simulation
+from tests.tasks.support.simulation import FAULTS, NOW, Simulation
 
 
 @pytest.mark.parametrize("seed", seeds(10))

@@ -10,7 +10,7 @@ from fastcore.tasks import App, BulkEnqueueError, IdInUseError, Job, RejectedErr
 from fastcore_services.tasks.control import idempotency
 from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.testing import Broker
-from tests.support.tasks.control_plane import ControlPlane
+from tests.tasks.support.control_plane import ControlPlane
 
 JOB = {"jobtype": "t", "args": []}
 

@@ -17,9 +17,9 @@ from fastcore.tasks._internal.execution import execute, execute_async
 from fastcore.tasks.outcome import Failed
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.tasks.testing import Broker
-from tests.support.tasks import typed_jobs
-from tests.support.tasks.control_plane import ControlPlane
-from tests.support.tasks.typed_jobs import logged
+from tests.tasks.support import typed_jobs
+from tests.tasks.support.control_plane import ControlPlane
+from tests.tasks.support.typed_jobs import logged
 
 JOB = {"jobtype": "t", "args": []}
 

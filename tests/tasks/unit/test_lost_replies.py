@@ -18,7 +18,7 @@ from fastcore_services.tasks.data.inline_executor import DISK_FULL_RETRY_MS, Inl
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import RejectedError
-from tests.support.tasks.simulation import SimulatedConnection
+from tests.tasks.support.simulation import SimulatedConnection
 
 NOW = 1_800_000_000_000
 S = 1000

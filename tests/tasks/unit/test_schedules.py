@@ -13,7 +13,7 @@ from fastcore_services.tasks.core.cron import Schedule, _tick
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.task_store.declared_schedules import declared, worker
-from tests.support.tasks.control_plane import ControlPlane
+from tests.tasks.support.control_plane import ControlPlane
 
 JOB = {"jobtype": "t", "args": []}
 

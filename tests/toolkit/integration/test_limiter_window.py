@@ -18,7 +18,7 @@ from limits.strategies import MovingWindowRateLimiter
 from fastcore.limiter import Quota, RateLimiter, RateLimits
 from fastcore.limiter.redis import AsyncRedisRateLimiter, AsyncRedisRateLimits, RedisRateLimiter, RedisRateLimits
 from fastcore.shm import Region
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 

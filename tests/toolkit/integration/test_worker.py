@@ -15,11 +15,11 @@ import pytest
 from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.sanitizers.environment import ASAN
-from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, chunks, request, without_date
-from tests.support.toolkit.wsgi_apps import FILE_BYTES
 from tests.support.waiting import eventually
+from tests.toolkit.support.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, chunks, request, without_date
+from tests.toolkit.support.wsgi_apps import FILE_BYTES
 
-APP = "tests.support.toolkit.wsgi_apps:app"
+APP = "tests.toolkit.support.wsgi_apps:app"
 CHUNKED = "Transfer-Encoding: chunked"
 
 
@@ -234,7 +234,7 @@ def test_invalid_request_gets_error_status_and_closes_connection(
 
 
 def test_server_passes_wsgiref_validator() -> None:
-    with Gunicorn("tests.support.toolkit.wsgi_apps:validated") as server, Client(server.address) as client:
+    with Gunicorn("tests.toolkit.support.wsgi_apps:validated") as server, Client(server.address) as client:
         for raw_request in (
             request("GET", "/"),
             request("HEAD", "/"),
@@ -583,7 +583,7 @@ def test_worker_is_replaced_after_max_requests() -> None:
 
 
 def test_worker_serves_a_custom_protocol_on_one_port_and_wsgi_on_another() -> None:
-    with Gunicorn("tests.support.toolkit.service_app:app", "-b", "127.0.0.1:0") as server:
+    with Gunicorn("tests.toolkit.support.service_app:app", "-b", "127.0.0.1:0") as server:
         addresses = re.findall(r"http://([\d.]+):(\d+)", server.log_text())
         wsgi, raw = [(host, int(port)) for host, port in addresses[:2]]
         with Client(raw) as client:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.toolkit.gunicorn_server import Client, Gunicorn
+from tests.toolkit.support.gunicorn_server import Client, Gunicorn
 
 BLOCK = 1.5  # seconds, longer than the keep-alive and body timeouts below
 
@@ -13,7 +13,7 @@ BLOCK = 1.5  # seconds, longer than the keep-alive and body timeouts below
 def server() -> Iterator[Gunicorn]:
     log = ("--access-logfile", "/dev/stderr", "--access-logformat", "access %(U)s %(M)s")
     timeouts = ("--keep-alive", "1", "--env", "FASTCORE_BODY_TIMEOUT=1")
-    with Gunicorn("tests.support.toolkit.wsgi_apps:app", *log, *timeouts) as running:
+    with Gunicorn("tests.toolkit.support.wsgi_apps:app", *log, *timeouts) as running:
         yield running
 
 

@@ -14,9 +14,9 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection, connect
 
 from tests.support.seeds import SEED
-from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, chunks, configured, request, without_date
+from tests.toolkit.support.gunicorn_server import FASTCORE, Client, Gunicorn, chunks, configured, request, without_date
 
-APP = "tests.support.toolkit.framework_apps:app"
+APP = "tests.toolkit.support.framework_apps:app"
 SETTINGS = """
     keepalive = 60
     accesslog = "-"

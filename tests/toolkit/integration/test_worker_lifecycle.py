@@ -13,9 +13,9 @@ from typing import Self
 
 import pytest
 
-from tests.support.toolkit.gunicorn_server import TIMEOUT, Client, Gunicorn, body_of, request
+from tests.toolkit.support.gunicorn_server import TIMEOUT, Client, Gunicorn, body_of, request
 
-APP = "tests.support.toolkit.wsgi_apps:app"
+APP = "tests.toolkit.support.wsgi_apps:app"
 REQUESTS_PER_CONNECTION = 50  # Clients reconnect after this many requests, so that new workers get traffic.
 
 
@@ -101,7 +101,7 @@ def gate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return a path at which a test can create a FIFO, to block the import of gated_app until it is written to."""
     pipe = tmp_path / "gate"
     waiting = f"import os\nif os.path.exists({str(pipe)!r}): open({str(pipe)!r}).read()\n"
-    (tmp_path / "gated_app.py").write_text(waiting + "from tests.support.toolkit.wsgi_apps import app\n")
+    (tmp_path / "gated_app.py").write_text(waiting + "from tests.toolkit.support.wsgi_apps import app\n")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     return pipe
 

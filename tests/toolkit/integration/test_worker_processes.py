@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, configured, request
+from tests.toolkit.support.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, configured, request
 
-APP = "tests.support.toolkit.wsgi_apps:app"
+APP = "tests.toolkit.support.wsgi_apps:app"
 
 pytestmark = pytest.mark.full
 

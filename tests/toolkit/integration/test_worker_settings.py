@@ -17,9 +17,9 @@ from gunicorn.config import KNOWN_SETTINGS, Config
 
 from fastcore.worker import settings as worker_settings
 from fastcore.worker.proxy_protocol import parse_proxy_header
-from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, configured, request, without_date
+from tests.toolkit.support.gunicorn_server import FASTCORE, Client, Gunicorn, configured, request, without_date
 
-APP = "tests.support.toolkit.wsgi_apps:app"
+APP = "tests.toolkit.support.wsgi_apps:app"
 FALLBACK = "Serving with gunicorn's slower HTTP code"
 
 # gunicorn applies these in its master, its logger, or the process set-up that all workers inherit. It reports itself

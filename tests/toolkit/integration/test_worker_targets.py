@@ -6,9 +6,9 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.support.toolkit.gunicorn_server import Client, Gunicorn, request
+from tests.toolkit.support.gunicorn_server import Client, Gunicorn, request
 
-APP = "tests.support.toolkit.wsgi_apps:app"
+APP = "tests.toolkit.support.wsgi_apps:app"
 ACCESS_LOG = ("--access-logfile", "-", "--access-logformat", 'access "%(r)s" "%(q)s"')
 VISIBLE = "".join(map(chr, range(0x21, 0x7F))).replace("#", "")
 

@@ -13,7 +13,7 @@ import pytest
 
 from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.auth.revocations import tag
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.issuers import DIGEST, KEY, Issuer, auth_metrics, bearer, make_token, revoke, send_tagged, settings
 from tests.support.upstream import RawUpstream

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.issuers import KEY, Issuer, auth_metrics, bearer, last_request, make_token, send_tagged, settings
 from tests.support.upstream import RawUpstream

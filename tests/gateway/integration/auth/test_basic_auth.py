@@ -16,9 +16,9 @@ from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.basic_verifier import BasicVerifier
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.reload.htpasswd import refresh_users
-from tests.support.gateway.config_api import put
-from tests.support.gateway.echo import echo_requests, echoed
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.config_api import put
+from tests.gateway.support.echo import echo_requests, echoed
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.processes import children, command_line
 from tests.support.upstream import RawUpstream

@@ -11,9 +11,9 @@ import pytest
 import requests
 
 from fastcore_services.gateway.config import load_settings
+from tests.gateway.support.echo import echo_requests, echoed
+from tests.gateway.support.process import Gateway
 from tests.support import conda
-from tests.support.gateway.echo import echo_requests, echoed
-from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.issuers import bearer, make_token, revoke
 from tests.support.ports import free_ports

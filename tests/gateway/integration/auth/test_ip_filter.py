@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, get
 from tests.support.seeds import SEED
 from tests.support.upstream import RawUpstream

@@ -9,7 +9,7 @@ import pytest
 import trustme
 
 from fastcore.hooks import Request
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, get
 from tests.support.ports import free_ports
 from tests.support.stock_gunicorn import StockGunicorn

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway.echo import echo_requests, echoed
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.echo import echo_requests, echoed
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.issuers import Issuer, bearer, make_token, revoke
 from tests.support.upstream import RawUpstream

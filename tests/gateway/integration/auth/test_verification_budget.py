@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.process import Gateway
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.issuers import bearer, make_token
 from tests.support.tokens import jwk, raw, rsa_key

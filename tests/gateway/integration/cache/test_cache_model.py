@@ -16,9 +16,9 @@ from urllib.parse import unquote
 
 import pytest
 
-from tests.support.gateway.cache_users import ANN, AUTH, BOB
-from tests.support.gateway.config_api import post
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.gateway.support.cache_users import ANN, AUTH, BOB
+from tests.gateway.support.config_api import post
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.seeds import SEED
 from tests.support.upstream import RawUpstream

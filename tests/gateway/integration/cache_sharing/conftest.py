@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.cache_site import SHARED, Origin, Site
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.cache_site import SHARED, Origin, Site
+from tests.gateway.support.process import Gateway
 
 
 @pytest.fixture(scope="module")

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway.cache_site import PROXY, ROUTES, SHARED, Origin, Site, in_flight, is_hit
-from tests.support.gateway.cache_users import ANN, BOB
-from tests.support.gateway.config_api import post, put
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.cache_site import PROXY, ROUTES, SHARED, Origin, Site, in_flight, is_hit
+from tests.gateway.support.cache_users import ANN, BOB
+from tests.gateway.support.config_api import post, put
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, token
 from tests.support.waiting import eventually

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.cache_site import Origin, Site
-from tests.support.gateway.cache_users import ANN, BOB
-from tests.support.gateway.config_api import put
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.cache_site import Origin, Site
+from tests.gateway.support.cache_users import ANN, BOB
+from tests.gateway.support.config_api import put
+from tests.gateway.support.process import Gateway
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, token
 
 ROUTES = """\

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.gateway.cache_site import SHARED, Site, is_hit
-from tests.support.gateway.cache_users import ANN, AUTH, BOB
-from tests.support.gateway.config_api import put
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.cache_site import SHARED, Site, is_hit
+from tests.gateway.support.cache_users import ANN, AUTH, BOB
+from tests.gateway.support.config_api import put
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.processes import children

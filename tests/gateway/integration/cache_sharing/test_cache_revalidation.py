@@ -6,7 +6,7 @@ from email.utils import formatdate
 
 import pytest
 
-from tests.support.gateway.cache_site import SHARED, Origin, Site, in_flight, is_hit
+from tests.gateway.support.cache_site import SHARED, Origin, Site, in_flight, is_hit
 from tests.support.http1 import build_response
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.config_api import control, post, put
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.config_api import control, post, put
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.waiting import eventually
 

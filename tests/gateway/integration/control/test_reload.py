@@ -16,8 +16,8 @@ import pytest
 
 from fastcore_services.common.process.process_directory import memory_directory
 from fastcore_services.gateway.reload.history import PREFIX
-from tests.support.gateway.config_api import control, post, put
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.config_api import control, post, put
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.issuers import ISSUER, Issuer, make_token
 from tests.support.ports import free_ports

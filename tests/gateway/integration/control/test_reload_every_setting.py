@@ -29,9 +29,9 @@ from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
 from fastcore_services.gateway.explain.report import explain_active
 from fastcore_services.gateway.explain.request import build_request, parse_url
-from tests.support.gateway.http2_target import Http2Target
-from tests.support.gateway.process import HOOKS_DIRECTORY
-from tests.support.gateway.setting_values import BASE, CHANGES, JWKS, Change
+from tests.gateway.support.http2_target import Http2Target
+from tests.gateway.support.process import HOOKS_DIRECTORY
+from tests.gateway.support.setting_values import BASE, CHANGES, JWKS, Change
 from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.service_process import ServiceProcess
@@ -267,7 +267,7 @@ def test_reload_test_cases_are_valid_configs_and_cover_every_gateway_setting(pla
         covered.update(settings_along(loaded.settings, change.path) if loaded.settings else ())
     assert not problems, "\n".join(problems)
     missing = sorted(schema_settings(Gateway) - covered)
-    assert not missing, f"add test values to tests/support/gateway/setting_values.py for {missing}"
+    assert not missing, f"add test values to tests/gateway/support/setting_values.py for {missing}"
 
 
 @pytest.mark.full

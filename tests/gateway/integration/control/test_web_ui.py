@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.gateway.support.config_api import put
+from tests.gateway.support.process import Gateway
 from tests.support.browser import Browser, audit
-from tests.support.gateway.config_api import put
-from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream, respond_ok_forever

@@ -16,8 +16,8 @@ import pytest
 import requests
 import trustme
 
-from tests.support.gateway import django_site
-from tests.support.gateway.nginx import running_nginx
+from tests.gateway.support import django_site
+from tests.gateway.support.nginx import running_nginx
 from tests.support.http1 import Wire, get
 from tests.support.logged_process import LoggedProcess
 from tests.support.ports import free_ports

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from tests.support.gateway.pebble import Pebble
+from tests.gateway.support.pebble import Pebble
 from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually

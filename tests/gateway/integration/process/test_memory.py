@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, get
 from tests.support.sanitizers.environment import ASAN
 from tests.support.upstream import RawUpstream, respond_ok_forever

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.sanitizers.environment import ASAN
 from tests.support.small_disk import SmallDisk

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import build_response, get
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.processes import children
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually

@@ -9,8 +9,8 @@ import struct
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.support.gateway.http2_frames import RST_STREAM, Client, request
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_frames import RST_STREAM, Client, request
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.waiting import eventually
 

@@ -17,8 +17,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.pebble import Pebble
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.pebble import Pebble
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
 from tests.support.processes import children

@@ -16,8 +16,8 @@ import trustme
 
 from fastcore_services.gateway.acme.storage import Storage
 from fastcore_services.gateway.config.acme import Acme
-from tests.support.gateway.pebble import Pebble
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.pebble import Pebble
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, get
 from tests.support.ports import free_ports
 from tests.support.stock_gunicorn import StockGunicorn

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.http2_frames import HEADERS, Client, request
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_frames import HEADERS, Client, request
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import build_response
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
@@ -20,7 +20,7 @@ class GrpcProcess:
     """A subprocess that runs the gRPC server and client."""
 
     def __init__(self) -> None:
-        script = str(ROOT / "tests/support/gateway/grpc_calls.py")
+        script = str(ROOT / "tests/gateway/support/grpc_calls.py")
         self.process = subprocess.Popen(
             [sys.executable, script], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
-from tests.support.gateway.process import Gateway
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.http2_target import Http2Target, ReceivedRequest
+from tests.gateway.support.process import Gateway
 from tests.support.waiting import eventually
 
 GRPC = ("content-type", "application/grpc")

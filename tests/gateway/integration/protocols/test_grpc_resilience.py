@@ -9,11 +9,11 @@ from dataclasses import dataclass
 
 import pytest
 
+from tests.gateway.support import grpc_scenarios
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.http2_target import Http2Target, ReceivedRequest
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.fragmenting import Pki
-from tests.support.gateway import grpc_scenarios
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream

@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.http2_target import Http2Target
-from tests.support.gateway.process import Gateway
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.http2_target import Http2Target
+from tests.gateway.support.process import Gateway
 from tests.support.waiting import eventually
 
 CANCEL = (8).to_bytes(4, "big")

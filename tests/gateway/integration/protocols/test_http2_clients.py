@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.http2_frames import (
+from tests.gateway.support.http2_frames import (
     CANCEL,
     DATA,
     HEADERS,
@@ -28,7 +28,7 @@ from tests.support.gateway.http2_frames import (
     Client,
     request,
 )
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.processes import stopped_children
 from tests.support.sanitizers.environment import ASAN

@@ -9,9 +9,9 @@ from unittest import mock
 
 import pytest
 
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
-from tests.support.gateway.process import Gateway
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.http2_target import Http2Target, ReceivedRequest
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.sanitizers.environment import ASAN

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway.http2_frames import (
+from tests.gateway.support.http2_frames import (
     CANCEL,
     CONTINUATION,
     DATA,
@@ -29,7 +29,7 @@ from tests.support.gateway.http2_frames import (
     Client,
     request,
 )
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import EndOfStreamError
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually

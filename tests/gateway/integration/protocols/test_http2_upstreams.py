@@ -14,7 +14,7 @@ import trustme
 from grpc_health.v1 import health_pb2
 
 from fastcore_services.gateway.upstreams.probe_http2 import _grpc_request
-from tests.support.gateway.http2_frames import (
+from tests.gateway.support.http2_frames import (
     CANCEL,
     INTERNAL_ERROR,
     MAX_CONCURRENT_STREAMS,
@@ -23,8 +23,8 @@ from tests.support.gateway.http2_frames import (
     Client,
     request,
 )
-from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_target import Http2Target, ReceivedRequest
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.upstream import respond_ok_forever
 from tests.support.waiting import SECONDS, eventually

@@ -10,10 +10,10 @@ from urllib.parse import quote, unquote
 
 import pytest
 
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.http2_target import Http2Target
-from tests.support.gateway.nginx import running_nginx
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.http2_target import Http2Target
+from tests.gateway.support.nginx import running_nginx
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import EndOfStreamError, Wire, build_response, get
 from tests.support.http_cases import REQUESTS, RESPONSES, TOLERATED_REQUESTS, TOLERATED_RESPONSES
 from tests.support.ports import free_ports

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import EndOfStreamError, Message, Wire, build_response, get
 from tests.support.http_cases import REQUESTS, RESPONSES, TOLERATED_REQUESTS, TOLERATED_RESPONSES, Case
 from tests.support.upstream import OK_RESPONSE, RawUpstream, respond_ok_forever

@@ -16,8 +16,8 @@ import pytest
 import trustme
 
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.http2_frames import PREFACE, Client, request
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_frames import PREFACE, Client, request
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import EndOfStreamError, Wire, get
 from tests.support.ports import free_ports
 from tests.support.sanitizers.environment import ASAN

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.process import Gateway
-from tests.support.gateway.rate_limits import check_bound, count, parsed, post_control, statuses
+from tests.gateway.support.process import Gateway
+from tests.gateway.support.rate_limits import check_bound, count, parsed, post_control, statuses
 from tests.support.http1 import get
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import eventually

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.issuers import Issuer, bearer, make_token, send_tagged, settings
 from tests.support.upstream import RawUpstream
 

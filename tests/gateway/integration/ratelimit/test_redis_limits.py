@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway.process import Gateway
-from tests.support.gateway.rate_limits import check_bound, count, parsed, post_control, statuses
+from tests.gateway.support.process import Gateway
+from tests.gateway.support.rate_limits import check_bound, count, parsed, post_control, statuses
+from tests.kv.support.process import KvProcess
 from tests.support.http1 import get
-from tests.support.kv.process import KvProcess
 from tests.support.redis_server import RedisServer
 from tests.support.relay import Relay
 from tests.support.upstream import RawUpstream, respond_ok_forever

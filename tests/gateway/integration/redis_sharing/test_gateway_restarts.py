@@ -16,9 +16,9 @@ from fastcore_services.gateway.auth.revocation_file import RevocationRecord
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, tag
 from fastcore_services.gateway.sharing.change_log import HEARTBEAT_TIMEOUT_MS, RECORDS_MAX, ChangeLog, Cursor
 from fastcore_services.gateway.sharing.revocations import _encode
-from tests.support.gateway.fleet import Fleet, accepts, fetch, new_path, new_token, purge, revoke, settle, store
-from tests.support.gateway.process import Gateway
-from tests.support.gateway.rate_limits import post_control
+from tests.gateway.support.fleet import Fleet, accepts, fetch, new_path, new_token, purge, revoke, settle, store
+from tests.gateway.support.process import Gateway
+from tests.gateway.support.rate_limits import post_control
 from tests.support.http1 import get
 from tests.support.redis_server import RedisServer
 from tests.support.relay import Relay

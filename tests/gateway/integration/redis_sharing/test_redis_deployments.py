@@ -12,7 +12,7 @@ import pytest
 from fastcore.hashing import crc16_slot
 from fastcore_services.common.clients.redis import Client, Deployment, RedisUnavailableError
 from fastcore_services.common.config.redis import RedisConnection
-from tests.support.gateway.fleet import (
+from tests.gateway.support.fleet import (
     Fleet,
     accepts,
     check_sharing,
@@ -25,7 +25,7 @@ from tests.support.gateway.fleet import (
     settle,
     store,
 )
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.redis_cluster import RedisCluster
 from tests.support.redis_deployments import KINDS, RedisSentinel, deployment

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from fastcore_services.gateway.sharing.cache_tier import decode, encode
-from tests.support.gateway.fleet import (
+from tests.gateway.support.fleet import (
     Fleet,
     accepts,
     fetch,
@@ -22,7 +22,7 @@ from tests.support.gateway.fleet import (
     settle,
     store,
 )
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.redis_server import RedisServer
 from tests.support.relay import Relay

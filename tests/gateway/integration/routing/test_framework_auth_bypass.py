@@ -12,15 +12,15 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from tests.support.gateway import http2_frames
-from tests.support.gateway.process import Gateway
+from tests.gateway.support import http2_frames
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.processes import ROOT
 from tests.support.seeds import SEED
 from tests.support.waiting import SECONDS
 
 FRAMEWORKS = ["django", "flask", "falcon", "fastapi"]
-APPLICATIONS = "tests.support.gateway.applications"
+APPLICATIONS = "tests.gateway.support.applications"
 ROUTES = [
     "path: /admin, auth: key",
     "exact: /admin/login",

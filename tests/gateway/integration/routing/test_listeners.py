@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.logged_process import LoggedProcess
 from tests.support.ports import free_ports

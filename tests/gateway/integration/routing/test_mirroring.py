@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.http2_frames import CANCEL, RST_STREAM, Client, request
-from tests.support.gateway.http2_target import Http2Target
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_frames import CANCEL, RST_STREAM, Client, request
+from tests.gateway.support.http2_target import Http2Target
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream, respond_ok_forever

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway import http2_frames
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.gateway.support import http2_frames
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Message, Wire, get
 from tests.support.upstream import OK_RESPONSE, RawUpstream
 

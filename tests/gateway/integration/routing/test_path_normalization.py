@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from fastcore.hooks import Request
-from tests.support.gateway import http2_frames
-from tests.support.gateway.http2_target import Http2Target
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.gateway.support import http2_frames
+from tests.gateway.support.http2_target import Http2Target
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Wire, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually

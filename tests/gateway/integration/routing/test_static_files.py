@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.gateway.http2_frames import Client
-from tests.support.gateway.nginx import Nginx, running_nginx
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_frames import Client
+from tests.gateway.support.nginx import Nginx, running_nginx
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import EndOfStreamError, Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.seeds import SEED

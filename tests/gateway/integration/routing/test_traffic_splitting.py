@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.config_api import put
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.config_api import put
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.issuers import ISSUER, Issuer, bearer, make_token
 from tests.support.ports import free_ports

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trustme
 
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.contracts.monitoring import MonitoringContract
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import get
 from tests.support.issuers import ISSUER, Issuer
 from tests.support.ports import free_ports

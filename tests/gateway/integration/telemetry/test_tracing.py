@@ -18,8 +18,8 @@ from opentelemetry.sdk.trace.sampling import TraceIdRatioBased
 from fastcore.shm import Region
 from fastcore_services.common.process.process_directory import is_alive
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.process import Gateway
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import build_response, get
 from tests.support.otlp_collector import Collector, to_dict
 from tests.support.ports import free_ports

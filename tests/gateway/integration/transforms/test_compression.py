@@ -12,8 +12,8 @@ import brotli
 import pytest
 
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.http2_frames import Client, request
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_frames import Client, request
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually

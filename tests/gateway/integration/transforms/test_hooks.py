@@ -12,8 +12,8 @@ import pytest
 
 from fastcore.hooks import Headers
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.http2_frames import Client, request
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.gateway.support.http2_frames import Client, request
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.issuers import ISSUER, Issuer, bearer, make_token
 from tests.support.upstream import RawUpstream

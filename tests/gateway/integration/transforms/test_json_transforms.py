@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway.nginx import running_nginx
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.nginx import running_nginx
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.upstream import RawUpstream
 

@@ -12,7 +12,7 @@ from typing import Any
 import brotli
 import pytest
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream

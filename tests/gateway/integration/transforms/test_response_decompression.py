@@ -12,8 +12,8 @@ from typing import Any
 import brotli
 import pytest
 
-from tests.support.gateway.http2_frames import Client
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_frames import Client
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually

@@ -11,7 +11,7 @@ from fastcore._internal import proxy
 from fastcore._internal.proxy.router import RouterBuilder
 from fastcore.reactor import Reactor
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually

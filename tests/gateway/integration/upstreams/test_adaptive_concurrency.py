@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from fastcore_services.gateway.config import load_settings
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.gateway.support.http2_frames import Client, request
+from tests.gateway.support.http2_target import Http2Target
+from tests.gateway.support.process import HOOKS_DIRECTORY, Gateway
 from tests.support.fragmenting import Pki
-from tests.support.gateway.http2_frames import Client, request
-from tests.support.gateway.http2_target import Http2Target
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.upstream import OK_RESPONSE, RawUpstream

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.gateway.http2_frames import HEADERS, INITIAL_WINDOW_SIZE, Client, request
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.http2_frames import HEADERS, INITIAL_WINDOW_SIZE, Client, request
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.logged_process import LoggedProcess
 from tests.support.processes import ROOT
@@ -35,7 +35,7 @@ def site() -> Iterator[str]:
     server = LoggedProcess()
     with socket.create_server(("127.0.0.1", 0)) as listener:
         options = ["--no-control-socket", "-w", "2", "-b", f"fd://{listener.fileno()}"]
-        command = [sys.executable, "-m", "gunicorn", *options, "tests.support.gateway.body_site:wsgi()"]
+        command = [sys.executable, "-m", "gunicorn", *options, "tests.gateway.support.body_site:wsgi()"]
         server.spawn(command, cwd=ROOT, pass_fds=[listener.fileno()])
         yield (
             f"upstreams: {{u: {{targets: ['127.0.0.1:{listener.getsockname()[1]}']}}}}\n"

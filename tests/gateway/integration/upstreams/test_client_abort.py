@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 import pytest
 
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.exchange import exchange
+from tests.gateway.support.process import Gateway
 from tests.support.fragmenting import Pki
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.exchange import exchange
-from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.upstream import OK_RESPONSE, RawUpstream

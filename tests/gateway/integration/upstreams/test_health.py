@@ -15,7 +15,7 @@ from fastcore._internal.proxy import Endpoint
 from fastcore_services.gateway.config.health import HealthCheck
 from fastcore_services.gateway.upstreams.probe import probe_target
 from fastcore_services.gateway.upstreams.probe_common import CheckFailedError
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import EndOfStreamError, Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.processes import stopped_children

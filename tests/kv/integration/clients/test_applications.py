@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 import redis
 
+from tests.gateway.support.fleet import Fleet, check_sharing
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support import node as npm
-from tests.support.gateway.fleet import Fleet, check_sharing
 from tests.support.http1 import get
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
 from tests.support.logged_process import LoggedProcess
-from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full
@@ -66,9 +66,9 @@ def run(command: list[str], environment: dict[str, str] | None = None) -> None:
 def test_celery_runs_tasks_groups_chords_delayed_tasks_and_broadcasts(url: str, kv: KvProcess) -> None:
     from celery import chord, group
 
-    from tests.support.kv.celery_app import add, create_app, total
+    from tests.kv.support.celery_app import add, create_app, total
 
-    options = ["-A", "tests.support.kv.celery_app", "worker", "--pool", "threads", "-c", "2"]
+    options = ["-A", "tests.kv.support.celery_app", "worker", "--pool", "threads", "-c", "2"]
     with running("celery", *options, KV_URL=url) as worker, create_app(url) as app:
         assert add.delay(1, 2).get(timeout=SECONDS) == 3
         assert group(add.s(i, i) for i in range(10))().get(timeout=SECONDS) == [2 * i for i in range(10)]
@@ -87,7 +87,7 @@ def test_celery_runs_tasks_groups_chords_delayed_tasks_and_broadcasts(url: str, 
 def test_rq_runs_plain_dependent_retried_and_scheduled_jobs(url: str) -> None:
     import rq
 
-    from tests.support.kv.rq_jobs import add, fail_once
+    from tests.kv.support.rq_jobs import add, fail_once
 
     with running("rq.cli", "worker", "--with-scheduler", "--url", url), redis.from_url(url) as client:
         queue = rq.Queue(connection=client)
@@ -136,7 +136,7 @@ def test_bullmq_runs_plain_delayed_retried_scheduled_and_dependent_jobs(url: str
 
 
 def test_django_caches_and_sessions_use_their_own_databases(kv: KvProcess) -> None:
-    run([sys.executable, "-m", "tests.support.kv.django_program", str(kv.port)])
+    run([sys.executable, "-m", "tests.kv.support.django_program", str(kv.port)])
 
 
 def test_channels_redis_delivers_to_channels_and_groups_and_flushes(url: str) -> None:

@@ -9,10 +9,10 @@ import pytest
 from redis import ResponseError
 from redis.cluster import RedisCluster
 
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.kv.support.redis_programs import run
 from tests.support import node
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
-from tests.support.kv.redis_programs import run
 from tests.support.waiting import SECONDS, eventually
 
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
 
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.kv.support.process import KvProcess
+from tests.kv.support.redis_programs import run
 from tests.support import node
-from tests.support.kv.process import KvProcess
-from tests.support.kv.redis_programs import run
 from tests.support.waiting import SECONDS
 
 

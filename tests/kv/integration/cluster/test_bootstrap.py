@@ -18,8 +18,8 @@ from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.startup import load_identity
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.service import open_node
-from tests.support.kv.cluster import KvCluster, single_node_cluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster, single_node_cluster
+from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
 LIMIT = 500_000

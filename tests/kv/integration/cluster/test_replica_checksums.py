@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.kv.cluster import KvCluster, RedirectingClient
-from tests.support.kv.damage import forge_snapshots, kv_command, take_snapshot
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster, RedirectingClient
+from tests.kv.support.damage import forge_snapshots, kv_command, take_snapshot
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]

@@ -11,8 +11,8 @@ from fastcore._internal.kvserver import Node
 from fastcore.reactor import Reactor
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.service import open_node
-from tests.support.kv import damage
-from tests.support.kv.cluster import KvCluster
+from tests.kv.support import damage
+from tests.kv.support.cluster import KvCluster
 
 
 @contextlib.contextmanager

@@ -17,8 +17,8 @@ from redis.cluster import RedisCluster
 from fastcore_services.cli.main import main
 from fastcore_services.kv.backup.client import StoreClient
 from fastcore_services.kv.cluster import node_record
-from tests.support.kv.cluster import KvCluster, RedirectingClient
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster, RedirectingClient
+from tests.kv.support.process import KvProcess
 from tests.support.models.linearizable import Operation, non_linearizable_keys
 from tests.support.waiting import SECONDS, eventually
 

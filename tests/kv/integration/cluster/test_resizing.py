@@ -9,8 +9,8 @@ import redis
 from redis.cluster import RedisCluster
 
 from fastcore_services.cli.main import main
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually
 

@@ -11,10 +11,10 @@ import pytest
 import redis
 
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
-from tests.support.kv.cluster import KvCluster, RedirectingClient
-from tests.support.kv.process import KvProcess
-from tests.support.kv.redis_twin import Word
-from tests.support.kv.scripts import SOON_BUSY, Pending, wait_until_busy
+from tests.kv.support.cluster import KvCluster, RedirectingClient
+from tests.kv.support.process import KvProcess
+from tests.kv.support.redis_twin import Word
+from tests.kv.support.scripts import SOON_BUSY, Pending, wait_until_busy
 from tests.support.waiting import eventually
 
 

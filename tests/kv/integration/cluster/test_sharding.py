@@ -11,8 +11,8 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from tests.support.kv.cluster import KvCluster, RedirectingClient, single_node_cluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster, RedirectingClient, single_node_cluster
+from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually
 

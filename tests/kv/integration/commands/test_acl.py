@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from fastcore_services.cli.main import main
-from tests.support.kv.command_generator import plain
-from tests.support.kv.process import KvProcess
-from tests.support.kv.session import CLOSED, Session
+from tests.kv.support.command_generator import plain
+from tests.kv.support.process import KvProcess
+from tests.kv.support.session import CLOSED, Session
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 from tests.support.waiting import eventually

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from fastcore_services.cli.kv import command_reference
-from tests.support.kv.command_generator import plain
-from tests.support.kv.process import KvProcess
-from tests.support.kv.redis_twin import Reply
-from tests.support.kv.server_cases import UNSUPPORTED
-from tests.support.kv.session import CLOSED, Session
+from tests.kv.support.command_generator import plain
+from tests.kv.support.process import KvProcess
+from tests.kv.support.redis_twin import Reply
+from tests.kv.support.server_cases import UNSUPPORTED
+from tests.kv.support.session import CLOSED, Session
 from tests.support.redis_server import RedisServer
 
 ROOT = Path(__file__).parents[4]

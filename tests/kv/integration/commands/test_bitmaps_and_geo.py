@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import pytest
 
 from fastcore._internal.keyspace import Keyspace
-from tests.support.kv.redis_twin import RedisTwin, Word, words_of
+from tests.kv.support.redis_twin import RedisTwin, Word, words_of
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 

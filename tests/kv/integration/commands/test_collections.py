@@ -8,8 +8,8 @@ from typing import Any, Literal
 import pytest
 
 from fastcore._internal.keyspace import Keyspace
-from tests.support.kv.collection_commands import CollectionCommands
-from tests.support.kv.redis_twin import RedisTwin, Reply, Word, read_reply, words_of
+from tests.kv.support.collection_commands import CollectionCommands
+from tests.kv.support.redis_twin import RedisTwin, Reply, Word, read_reply, words_of
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from fastcore.resp import pack_many
-from tests.support.kv import server_cases
-from tests.support.kv.command_cases import (
+from tests.kv.support import server_cases
+from tests.kv.support.command_cases import (
     LIBRARY,
     PRIVATE_KEYS,
     Case,
@@ -27,10 +27,10 @@ from tests.support.kv.command_cases import (
     is_data_command,
     normalize,
 )
-from tests.support.kv.command_generator import DATABASES, CommandGenerator, Spec, read_table
-from tests.support.kv.keyspace_events import MARKER, EventSubscriber, events_match, leaves_expired_key
-from tests.support.kv.redis_twin import Reply, Word
-from tests.support.kv.sanitized_node import SanitizedNode, build_node, run_pipeline
+from tests.kv.support.command_generator import DATABASES, CommandGenerator, Spec, read_table
+from tests.kv.support.keyspace_events import MARKER, EventSubscriber, events_match, leaves_expired_key
+from tests.kv.support.redis_twin import Reply, Word
+from tests.kv.support.sanitized_node import SanitizedNode, build_node, run_pipeline
 from tests.support.ports import free_ports
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED

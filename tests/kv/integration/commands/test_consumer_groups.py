@@ -11,10 +11,10 @@ import pytest
 import redis
 
 from fastcore.resp import pack
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.command_cases import normalize
-from tests.support.kv.process import KvProcess
-from tests.support.kv.redis_twin import RedisTwin, Word
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.command_cases import normalize
+from tests.kv.support.process import KvProcess
+from tests.kv.support.redis_twin import RedisTwin, Word
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 from tests.support.waiting import SECONDS, eventually

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import redis
 
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.keyspace_events import MARKER, EventSubscriber
-from tests.support.kv.process import KvProcess
-from tests.support.kv.redis_twin import Word
-from tests.support.kv.sanitized_node import run_pipeline
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.keyspace_events import MARKER, EventSubscriber
+from tests.kv.support.process import KvProcess
+from tests.kv.support.redis_twin import Word
+from tests.kv.support.sanitized_node import run_pipeline
 from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = "notify_keyspace_events: Ex$x\nleaderless: [{prefix: 'views:', kind: counter}]\n"

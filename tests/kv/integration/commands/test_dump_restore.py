@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 import redis
 
-from tests.support.kv.process import KvProcess
-from tests.support.kv.rdb import add_expanding_stream, fill, payload, read_all
-from tests.support.kv.redis_twin import RedisTwin, Word
+from tests.kv.support.process import KvProcess
+from tests.kv.support.rdb import add_expanding_stream, fill, payload, read_all
+from tests.kv.support.redis_twin import RedisTwin, Word
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 

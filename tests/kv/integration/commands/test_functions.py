@@ -6,9 +6,9 @@ from collections.abc import Iterator
 import pytest
 import redis
 
-from tests.support.kv.process import KvProcess
-from tests.support.kv.redis_twin import Word
-from tests.support.kv.scripts import SOON_BUSY, Pending, assert_same_replies, wait_until_busy
+from tests.kv.support.process import KvProcess
+from tests.kv.support.redis_twin import Word
+from tests.kv.support.scripts import SOON_BUSY, Pending, assert_same_replies, wait_until_busy
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 

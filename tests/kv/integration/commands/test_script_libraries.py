@@ -9,8 +9,8 @@ import msgpack
 import pytest
 import redis
 
-from tests.support.kv.process import KvProcess
-from tests.support.kv.scripts import SOON_BUSY, Pending, wait_until_busy
+from tests.kv.support.process import KvProcess
+from tests.kv.support.scripts import SOON_BUSY, Pending, wait_until_busy
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.kv.key_commands import KeyCommands
-from tests.support.kv.redis_twin import RedisTwin, Word
+from tests.kv.support.key_commands import KeyCommands
+from tests.kv.support.redis_twin import RedisTwin, Word
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 

@@ -10,8 +10,8 @@ import pytest
 import redis
 
 from fastcore_services.cli.main import main
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full

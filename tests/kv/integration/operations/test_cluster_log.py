@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.kv.cluster import KvCluster
+from tests.kv.support.cluster import KvCluster
 from tests.support.waiting import eventually
 
 

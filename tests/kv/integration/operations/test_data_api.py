@@ -13,9 +13,9 @@ import trustme
 
 from fastcore_services.common.clients.http import WIRE_BYTES_MAX
 from fastcore_services.kv.config import load_settings
-from tests.support.kv.cluster import SMALL_LOG, KvCluster
-from tests.support.kv.data_api import call, read_pages, read_rows, run, scan
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import SMALL_LOG, KvCluster
+from tests.kv.support.data_api import call, read_pages, read_rows, run, scan
+from tests.kv.support.process import KvProcess
 from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import SECONDS, eventually
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.contracts.monitoring import MonitoringContract
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
 
 SMALL = "limits: {request: 1MB, segment: 4MB}\n"

@@ -8,9 +8,9 @@ import pytest
 import redis
 from redis.exceptions import ClusterDownError, MovedError, TryAgainError
 
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.browser import Browser, audit
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
 
 SMALL = "limits: {request: 1MB, segment: 4MB}\n"

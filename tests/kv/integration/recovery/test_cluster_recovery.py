@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from fastcore_services.cli.main import main
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.fake_clock import FakeClock
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.waiting import eventually

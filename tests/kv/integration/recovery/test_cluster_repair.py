@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import redis
 
-from tests.support.kv import damage
-from tests.support.kv.cluster import KvCluster, RedirectingClient
-from tests.support.kv.damage import contents, failed_start, flip_byte, follow_advice, kv_command
+from tests.kv.support import damage
+from tests.kv.support.cluster import KvCluster, RedirectingClient
+from tests.kv.support.damage import contents, failed_start, flip_byte, follow_advice, kv_command
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(300)

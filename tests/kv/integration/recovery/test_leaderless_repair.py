@@ -9,9 +9,9 @@ import pytest
 import redis
 
 from fastcore import lsm
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.damage import contents, failed_start, flip_byte, follow_advice, kv_command
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.damage import contents, failed_start, flip_byte, follow_advice, kv_command
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]

@@ -12,9 +12,9 @@ import pytest
 import redis
 
 from fastcore_services.cli.main import main
-from tests.support.kv.cluster import single_node_cluster
-from tests.support.kv.damage import contents, failed_start, flip_byte, kv_command
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import single_node_cluster
+from tests.kv.support.damage import contents, failed_start, flip_byte, kv_command
+from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.small_disk import SmallDisk
 from tests.support.waiting import eventually

@@ -16,9 +16,9 @@ from fastcore._internal.kvserver import Node
 from fastcore_services.kv.repair.directory import PENDING, RepairError
 from fastcore_services.kv.repair.procedures import Options, repair
 from fastcore_services.kv.repair.replay import UNAPPLIABLE_MAX
-from tests.support.kv import damage
-from tests.support.kv.damage import contents, failed_start, flip_byte, follow_advice, kv_command
-from tests.support.kv.process import KvProcess
+from tests.kv.support import damage
+from tests.kv.support.damage import contents, failed_start, flip_byte, follow_advice, kv_command
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
 SETTINGS = "limits: {request: 128KB, segment: 1MB}\nsnapshot: {log_size: 1GB}\n"

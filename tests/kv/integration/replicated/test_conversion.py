@@ -15,8 +15,8 @@ from fastcore_services.cli.kv.node_directory import read_settings
 from fastcore_services.cli.main import main
 from fastcore_services.kv.repair.diagnosis import Diagnosis
 from fastcore_services.kv.repair.directory import PENDING
-from tests.support.kv.damage import contents, flip_byte
-from tests.support.kv.process import KvProcess
+from tests.kv.support.damage import contents, flip_byte
+from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.service_process import ServiceProcess
 from tests.support.waiting import SECONDS, eventually

@@ -11,9 +11,9 @@ from unittest import mock
 import pytest
 import redis
 
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.peer_relay import PeerRelay
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.peer_relay import PeerRelay
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import redis
 
-from tests.support.kv.cluster import KvCluster
+from tests.kv.support.cluster import KvCluster
 from tests.support.waiting import SECONDS, eventually
 
 Nodes = list["redis.Redis"]

@@ -11,10 +11,10 @@ import pytest
 import redis
 
 from fastcore.resp import pack_many
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.kv.support.sanitized_node import run_pipeline
 from tests.support import node as npm
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
-from tests.support.kv.sanitized_node import run_pipeline
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 

@@ -8,10 +8,10 @@ from urllib.error import HTTPError
 import pytest
 
 from tests.kv.integration.replicated.test_failover import Network
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.command_generator import plain
-from tests.support.kv.process import KvProcess
-from tests.support.kv.session import CLOSED, Session
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.command_generator import plain
+from tests.kv.support.process import KvProcess
+from tests.kv.support.session import CLOSED, Session
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import redis
 
+from tests.kv.support.cluster import KvCluster, RedirectingClient
+from tests.kv.support.process import KvProcess
 from tests.support.fake_clock import FakeClock
-from tests.support.kv.cluster import KvCluster, RedirectingClient
-from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import redis
 
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
-from tests.support.kv.rdb import payload
-from tests.support.kv.scripts import Pending
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.kv.support.rdb import payload
+from tests.kv.support.scripts import Pending
 from tests.support.waiting import SECONDS, eventually
 
 SIZE = 32 << 20

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 import requests
 
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
 
 

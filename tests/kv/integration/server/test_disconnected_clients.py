@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from fastcore.resp import pack_many
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.ports import peer_uses_keepalive
 from tests.support.waiting import SECONDS, eventually
 

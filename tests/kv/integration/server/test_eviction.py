@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import redis
 
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import SECONDS, eventually
 

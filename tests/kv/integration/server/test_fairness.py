@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 import redis
 
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.processes import stopped_children
 from tests.support.waiting import SECONDS
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import redis
 
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import eventually
 

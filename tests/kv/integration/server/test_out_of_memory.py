@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
 

@@ -7,7 +7,7 @@ from typing import BinaryIO
 
 import pytest
 
-from tests.support.kv.process import KvProcess
+from tests.kv.support.process import KvProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from fastcore._internal.kvserver import Node
-from tests.support.kv.cluster import single_node_cluster
-from tests.support.kv.process import KvProcess
-from tests.support.kv.session import CLOSED, Session
+from tests.kv.support.cluster import single_node_cluster
+from tests.kv.support.process import KvProcess
+from tests.kv.support.session import CLOSED, Session
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS
 

@@ -11,8 +11,8 @@ import pytest
 import redis
 import trustme
 
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
 
 CA = trustme.CA()

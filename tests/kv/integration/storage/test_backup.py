@@ -12,8 +12,8 @@ import redis
 
 from fastcore_services.kv.backup.client import StoreClient
 from fastcore_services.kv.backup.restore import restore
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
 
 KEYS = 2000
 

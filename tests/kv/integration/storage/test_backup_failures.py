@@ -16,9 +16,9 @@ from fastcore_services.kv.backup.large_values import name_parts
 from fastcore_services.kv.backup.manifest import Progress
 from fastcore_services.kv.backup.restore import restore
 from fastcore_services.kv.backup.writer import MARKER
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
-from tests.support.kv.rdb import read_all
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.kv.support.rdb import read_all
 
 ITEMS = [f"{number:01000}" for number in range(1500)]
 """Enough for several commands, transactions and download chunks."""

@@ -14,8 +14,8 @@ import redis
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from fastcore_services.cli.main import main
 from fastcore_services.common.process.process_directory import is_alive
-from tests.support.kv.cluster import KvCluster, single_node_cluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import KvCluster, single_node_cluster
+from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.service_process import ServiceProcess

@@ -14,10 +14,10 @@ from fastcore_services.cli.main import main
 from fastcore_services.kv.backup.client import Connection
 from fastcore_services.kv.importer import transfer
 from fastcore_services.kv.importer.target import Target
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.kv.support.rdb import add_expanding_stream, fill, length, rdb_file, read_all, string, strings
 from tests.support.fragmenting import Pki
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
-from tests.support.kv.rdb import add_expanding_stream, fill, length, rdb_file, read_all, string, strings
 from tests.support.ports import free_ports
 from tests.support.redis_server import RedisServer
 from tests.support.tutorial import Tutorial

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.kv.damage import contents, failed_start
-from tests.support.kv.process import KvProcess
+from tests.kv.support.damage import contents, failed_start
+from tests.kv.support.process import KvProcess
 
 ARCHIVE = Path(__file__).parents[2] / "data" / "logs_with_script_text.tar.xz"
 """Three states of one directory, written by that version with SETTINGS:

@@ -13,8 +13,8 @@ from random import Random
 import pytest
 
 from fastcore_services.kv.cluster.replicas import LOG_GAP
+from tests.kv.support.power_cluster import PowerCluster, PowerNode, Writer
 from tests.support.endurance import seeds
-from tests.support.kv.power_cluster import PowerCluster, PowerNode, Writer
 from tests.support.power import FILE_SYSTEMS, Load
 from tests.support.seeds import SEED
 

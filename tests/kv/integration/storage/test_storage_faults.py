@@ -13,8 +13,8 @@ from fastcore._internal.kvserver import Node
 from fastcore._internal.kvsnapshot import SnapshotReader
 from fastcore_services.cli.main import main
 from fastcore_services.common.process.exits import UNAVAILABLE
-from tests.support.kv.cluster import single_node_cluster
-from tests.support.kv.process import KvProcess
+from tests.kv.support.cluster import single_node_cluster
+from tests.kv.support.process import KvProcess
 from tests.support.log_damage import flip_bit_in
 from tests.support.ports import free_ports
 from tests.support.small_disk import SmallDisk

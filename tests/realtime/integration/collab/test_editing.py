@@ -36,11 +36,11 @@ from fastcore_services.realtime.collab.protocol import (
     sync_message,
 )
 from fastcore_services.realtime.collab.store.room_locks import RoomLocks
+from tests.realtime.support.process import RealtimeProcess
+from tests.realtime.support.webhook_backend import WebhookBackend
+from tests.realtime.support.yjs_editor import Editor
+from tests.realtime.support.yjs_updates import IN_ROOT, Typist, deletion, nested_types, nested_value, text_of, update_of
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
-from tests.support.realtime.process import RealtimeProcess
-from tests.support.realtime.webhook_backend import WebhookBackend
-from tests.support.realtime.yjs_editor import Editor
-from tests.support.realtime.yjs_updates import IN_ROOT, Typist, deletion, nested_types, nested_value, text_of, update_of
 from tests.support.waiting import SECONDS, eventually
 
 SECRET = "a secret of thirty-two characters"

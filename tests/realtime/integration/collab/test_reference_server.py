@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.realtime.support.process import RealtimeProcess
 from tests.support import node
 from tests.support.endurance import seeds
-from tests.support.realtime.process import RealtimeProcess
 
 SEEDS = [str(seed) for seed in seeds(10)]
 SURROGATE_SCRIPTS = ["delete-half-of-a-pair", "insert-into-a-pair", "format-half-of-a-pair", "quill-diff-inside-a-pair"]

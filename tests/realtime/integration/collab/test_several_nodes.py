@@ -20,11 +20,11 @@ from fastcore_services.realtime.collab.document_cache import DocumentCache
 from fastcore_services.realtime.collab.protocol import STEP1, UPDATE, awareness_message, sync_message
 from fastcore_services.realtime.collab.store.postgres import PostgresStore, _lock_key
 from fastcore_services.realtime.config.collab import Collab
+from tests.realtime.support.process import RealtimeProcess
+from tests.realtime.support.webhook_backend import WebhookBackend
+from tests.realtime.support.yjs_editor import Editor
+from tests.realtime.support.yjs_updates import Typist, text_of
 from tests.support.postgres_server import PostgresServer
-from tests.support.realtime.process import RealtimeProcess
-from tests.support.realtime.webhook_backend import WebhookBackend
-from tests.support.realtime.yjs_editor import Editor
-from tests.support.realtime.yjs_updates import Typist, text_of
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 

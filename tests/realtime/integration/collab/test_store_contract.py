@@ -25,8 +25,8 @@ from fastcore_services.realtime.collab.store.base import StorageLimitError, Stor
 from fastcore_services.realtime.collab.store.local import LocalStore
 from fastcore_services.realtime.collab.store.postgres import PostgresStore
 from fastcore_services.realtime.config.collab import Collab, CollabLimits
+from tests.realtime.support.yjs_updates import Typist, text_of
 from tests.support.postgres_server import Pooler, PostgresServer
-from tests.support.realtime.yjs_updates import Typist, text_of
 from tests.support.waiting import SECONDS, eventually
 
 HOUR = 3600

@@ -8,17 +8,17 @@ import pytest
 from websockets.sync.client import connect
 
 from fastcore_services.realtime.collab.protocol import UPDATE, sync_message
-from tests.support import tasks
-from tests.support.realtime.process import RealtimeProcess
-from tests.support.realtime.yjs_updates import Typist
+from tests.realtime.support.process import RealtimeProcess
+from tests.realtime.support.yjs_updates import Typist
 from tests.support.waiting import eventually
+from tests.tasks import support
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("writer", ["backend", "editor"])
 def test_document_writes_are_rejected_after_a_failed_fsync_until_restart(tmp_path: Path, writer: str) -> None:
     shim, flag = tmp_path / "failing_sync.so", tmp_path / "failing"
-    subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, Path(tasks.__path__[0]) / "failing_sync.c"], check=True)
+    subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, Path(support.__path__[0]) / "failing_sync.c"], check=True)
     environment = {"LD_PRELOAD": str(shim), "FASTCORE_FAILING_SYNC": str(flag)}
     settings = f"anonymous: true\ncollab: {{directory: {tmp_path}/documents, anonymous: write}}"
     server = RealtimeProcess(tmp_path, settings, workers=1, environment=environment)

@@ -10,8 +10,7 @@ from fastcore_services.realtime.collab.document import Document
 from fastcore_services.realtime.collab.protocol import MalformedError, block
 from fastcore_services.realtime.collab.update import parse_update
 from fastcore_services.realtime.collab.values import DEPTH_MAX
-from tests.support.endurance import seeds
-from tests.support.realtime.yjs_updates import (
+from tests.realtime.support.yjs_updates import (
     IN_ROOT,
     apply_in_yjs,
     deletion,
@@ -20,6 +19,7 @@ from tests.support.realtime.yjs_updates import (
     nested_value,
     update_of,
 )
+from tests.support.endurance import seeds
 
 SEEDS = seeds(20)
 

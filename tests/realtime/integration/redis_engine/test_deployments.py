@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from tests.realtime.support.process import RealtimeProcess
 from tests.support.contracts.realtime_engine import ENVIRONMENT, SETTINGS, closed_with, publish_with_retry
-from tests.support.realtime.process import RealtimeProcess
 from tests.support.redis_deployments import KINDS, RedisSentinel, deployment
 from tests.support.redis_server import RedisServer
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.realtime.support.backbones import url
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.contracts.realtime_engine import closed_with
 from tests.support.ports import free_ports
-from tests.support.realtime.backbones import url
-from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.redis_cluster import RedisCluster
 from tests.support.redis_deployments import RedisSentinel
 from tests.support.redis_server import RedisServer

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from tests.realtime.support.process import OPEN, Client, RealtimeProcess
 from tests.support.processes import stopped_children
-from tests.support.realtime.process import OPEN, Client, RealtimeProcess
 from tests.support.redis_server import RedisServer
 
 COUNT = 80

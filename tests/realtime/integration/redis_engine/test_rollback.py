@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.contracts.realtime_engine import publish_with_retry, texts
-from tests.support.kv.cluster import KvCluster
-from tests.support.kv.process import KvProcess
-from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 

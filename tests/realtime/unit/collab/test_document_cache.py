@@ -23,7 +23,7 @@ from fastcore_services.realtime.collab.store.database import Database
 from fastcore_services.realtime.collab.store.local import LocalStore
 from fastcore_services.realtime.collab.update import Update, parse_update
 from fastcore_services.realtime.config.collab import Collab, CollabLimits
-from tests.support.realtime.yjs_updates import IN_ROOT, Typist, text_of, update_of
+from tests.realtime.support.yjs_updates import IN_ROOT, Typist, text_of, update_of
 from tests.support.waiting import SECONDS
 
 DAY = 24 * 3600

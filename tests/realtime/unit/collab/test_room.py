@@ -17,7 +17,7 @@ from fastcore_services.realtime.collab.relay import AwarenessQuery, AwarenessUpd
 from fastcore_services.realtime.collab.room import Room
 from fastcore_services.realtime.collab.store.local import LocalStore
 from fastcore_services.realtime.config.collab import Collab
-from tests.support.realtime.yjs_updates import Typist, text_of
+from tests.realtime.support.yjs_updates import Typist, text_of
 from tests.support.waiting import SECONDS
 
 

@@ -14,7 +14,7 @@ from fastcore_services.realtime.collab.document import Change, Document
 from fastcore_services.realtime.collab.protocol import MalformedError, block, number
 from fastcore_services.realtime.collab.update import parse_state_vector, parse_update
 from fastcore_services.realtime.collab.values import DEPTH_MAX, check_json
-from tests.support.realtime.yjs_updates import IN_ROOT, Typist, deletion, nested_types, nested_value, text_of, update_of
+from tests.realtime.support.yjs_updates import IN_ROOT, Typist, deletion, nested_types, nested_value, text_of, update_of
 
 TEXT = b"\4" + IN_ROOT + block(b"abc")
 SUBDOCUMENT = b"\x09" + IN_ROOT + block(b"guid")

@@ -12,12 +12,12 @@ from typing import Any
 from google.protobuf.json_format import ParseDict
 
 from fastcore_services.tasks.rpc.messages import pb
+from tests.gateway.support import http2_frames as h2
 from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import FIN, REPEAT, RESET, SEPARATOR, SPLIT, STALL, Endpoint, connect, steps
 from tests.support.fuzz.encodings import GRPC, JSON, SETTINGS_FRAME, encode_grpc, encode_http1, frame, request, request2
 from tests.support.fuzz.server import WAIT_SECONDS
 from tests.support.fuzz.target import SECRET, Seed, Target
-from tests.support.gateway import http2_frames as h2
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
 

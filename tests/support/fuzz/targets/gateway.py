@@ -10,6 +10,8 @@ from pathlib import Path
 
 import bcrypt
 
+from tests.gateway.support import http2_frames as h2
+from tests.gateway.support.process import HOOKS_DIRECTORY
 from tests.support.fragmenting import Pki, client_hello
 from tests.support.fuzz.conversation import FIN, HOLD, RAW, REPEAT, RESET, SPLIT, STALL, Endpoint, connect, steps
 from tests.support.fuzz.encodings import (
@@ -31,8 +33,6 @@ from tests.support.fuzz.encodings import (
     sign_tokens,
 )
 from tests.support.fuzz.target import SECRET, Seed, Target
-from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.process import HOOKS_DIRECTORY
 from tests.support.ports import free_ports
 
 TEXT = "Content-Type: text/plain"

@@ -16,15 +16,15 @@ from fastcore.resp import pack_many
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.gossip.authentication import mac
 from fastcore_services.kv.cluster.metadata.state import Node
+from tests.kv.support.command_cases import CaseGenerator, is_data_command
+from tests.kv.support.command_generator import read_table
+from tests.kv.support.server_cases import SessionGenerator
+from tests.kv.support.session import Session
 from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import FIN, RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
 from tests.support.fuzz.encodings import JSON, encode_http1, request
 from tests.support.fuzz.server import WAIT_SECONDS
 from tests.support.fuzz.target import SECRET, Seed, Target
-from tests.support.kv.command_cases import CaseGenerator, is_data_command
-from tests.support.kv.command_generator import read_table
-from tests.support.kv.server_cases import SessionGenerator
-from tests.support.kv.session import Session
 from tests.support.ports import free_ports
 
 SETTINGS = f"""

@@ -30,7 +30,7 @@ tokens: {{keys: [{{alg: HS256, env: SECRET}}]}}
 origins: ["https://*.a.test"]
 compress: 64
 memory: {{ring: 1MB, history: 8MB}}
-functions: {{greet: "tests.support.realtime.functions:greet"}}
+functions: {{greet: "tests.realtime.support.functions:greet"}}
 collab: {{directory: documents, anonymous: write, clients: write, compact_after: 10, limits: {{document: 64KB}}}}
 channels: {{{ALLOWED}, presence: true, join_leave: true, history_size: 5, history_ttl: 1m, allow_recovery: true,
   allowed_delta_types: [fossil], allow_tags_filter: true, allow_user_limited_channels: true}}

@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Iterable
 
-from tests.support.toolkit.wsgi_apps import APPS, Environ, Start, environ_text, take_over
+from tests.toolkit.support.wsgi_apps import APPS, Environ, Start, environ_text, take_over
 
 PATHS = (
     "/hello", "/echo", "/lines", "/unread", "/several", "/generator", "/lazy", "/writer", "/empty", "/no_content",

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.tasks.fake_broker import (
+from tests.tasks.support.fake_broker import (
     FakeBroker,
     ServerConnection,
 )

@@ -14,13 +14,13 @@ from fastcore.tasks._internal.handshake import ConnectionLostError
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import NotUniqueError
 from tests.support.ports import free_ports
-from tests.support.tasks.fake_broker import (
+from tests.support.waiting import SECONDS
+from tests.tasks.support.fake_broker import (
     FakeBroker,
     ServerConnection,
     with_both_clients,
     with_both_clients_if_full,
 )
-from tests.support.waiting import SECONDS
 
 
 @with_both_clients

@@ -9,7 +9,8 @@ import pytest
 from fastcore.tasks import App, UnavailableError
 from fastcore.tasks.client import Client
 from tests.support.ports import free_ports
-from tests.support.tasks.fake_broker import (
+from tests.support.waiting import SECONDS
+from tests.tasks.support.fake_broker import (
     DATABASE_DOWN,
     AsyncioClient,
     FakeBroker,
@@ -20,7 +21,6 @@ from tests.support.tasks.fake_broker import (
     with_both_clients,
     with_both_clients_if_full,
 )
-from tests.support.waiting import SECONDS
 
 FAULTS: dict[str, Callable[[ServerConnection], Any]] = {
     "closes": lambda connection: (connection.greet(), connection.line()),

@@ -10,12 +10,12 @@ import pytest
 
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import NotUniqueError
-from tests.support.tasks.fake_broker import (
+from tests.support.waiting import SECONDS
+from tests.tasks.support.fake_broker import (
     FakeBroker,
     ServerConnection,
     echo,
 )
-from tests.support.waiting import SECONDS
 
 CONCURRENT_CALLERS = """
 import sys, threading

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from fastcore.tasks._internal.connection import Connection
 from fastcore.tasks.client import Client
 from tests.support.forks import run_in_child
-from tests.support.tasks.fake_broker import (
+from tests.support.waiting import SECONDS
+from tests.tasks.support.fake_broker import (
     FakeBroker,
     ServerConnection,
 )
-from tests.support.waiting import SECONDS
 
 
 def test_forked_child_opens_its_own_connection(serve: Callable[..., FakeBroker]) -> None:

@@ -12,12 +12,12 @@ import trustme
 from fastcore.tasks import UnavailableError
 from fastcore.tasks.client import Client
 from tests.support.fragmenting import Pki
-from tests.support.tasks.fake_broker import (
+from tests.support.waiting import SECONDS
+from tests.tasks.support.fake_broker import (
     FakeBroker,
     echo,
     with_both_clients,
 )
-from tests.support.waiting import SECONDS
 
 
 @with_both_clients

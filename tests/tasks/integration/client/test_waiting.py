@@ -9,12 +9,12 @@ import pytest
 
 from fastcore.tasks import App
 from fastcore.tasks.handle import Handles
-from tests.support.tasks.fake_broker import (
+from tests.support.waiting import SECONDS
+from tests.tasks.support.fake_broker import (
     FakeBroker,
     ServerConnection,
     lacks_database,
 )
-from tests.support.waiting import SECONDS
 
 
 @pytest.mark.parametrize("is_async", [False, True])

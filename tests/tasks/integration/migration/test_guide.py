@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.support.processes import ROOT
-from tests.support.tasks.migration.deployment import SOURCES
+from tests.tasks.support.migration.deployment import SOURCES
 
 
 @pytest.mark.parametrize("framework", ["Django", "FastAPI"])

@@ -14,8 +14,8 @@ import pytest
 
 from fastcore.tasks import App
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.migration.deployment import Deployment, kill
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.migration.deployment import Deployment, kill
 
 pytestmark = pytest.mark.full
 

@@ -25,8 +25,8 @@ from fastcore_services.tasks.core.job import read_job
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import SECONDS
+from tests.tasks.support.broker_process import BrokerProcess
 
 
 @pytest.fixture(scope="module")

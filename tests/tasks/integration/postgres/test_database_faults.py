@@ -21,8 +21,8 @@ from tests.support.contracts.task_store.declared_schedules import undeclared
 from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import Pooler, PostgresServer
 from tests.support.relay import Relay
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import eventually
+from tests.tasks.support.broker_process import BrokerProcess
 
 WRITE = "CREATE TEMPORARY TABLE IF NOT EXISTS written ()"
 

@@ -20,10 +20,10 @@ from fastcore.tasks import UnavailableError, chain, chord
 from fastcore.tasks.client import Client
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer, binary
-from tests.support.tasks import worker_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_process import WorkerProcess
 from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support import worker_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_process import WorkerProcess
 
 pytestmark = pytest.mark.full
 

@@ -17,7 +17,7 @@ from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.control_plane import ControlPlane
+from tests.tasks.support.control_plane import ControlPlane
 
 numbers = count()
 

@@ -102,7 +102,7 @@ def test_resumed_former_leader_cannot_enqueue_duplicate_schedule_tick(
 
 class Scheduler:
     def __init__(self, dsn: str):
-        command = [sys.executable, str(ROOT / "tests/support/tasks/scheduler.py"), dsn, str(LEASE)]
+        command = [sys.executable, str(ROOT / "tests/tasks/support/scheduler.py"), dsn, str(LEASE)]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE)
         self.terms = 0
         self._reader = threading.Thread(target=self._read)

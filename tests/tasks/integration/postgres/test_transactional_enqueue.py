@@ -23,8 +23,8 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import eventually
+from tests.tasks.support.broker_process import BrokerProcess
 
 
 @pytest.fixture(scope="module")

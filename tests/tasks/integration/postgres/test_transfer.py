@@ -29,7 +29,7 @@ from tests.support.contracts.task_store.declared_schedules import declared, unde
 from tests.support.contracts.task_store.harness import NOW, OpenStore, S, StoreHarness
 from tests.support.contracts.task_store.workflows import job
 from tests.support.postgres_server import PostgresServer
-from tests.support.tasks.broker_process import BrokerProcess
+from tests.tasks.support.broker_process import BrokerProcess
 
 pytestmark = pytest.mark.full
 

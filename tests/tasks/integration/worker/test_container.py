@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.container import FASTCORE, Container
 from tests.support.ports import free_ports
-from tests.support.tasks import worker_fixtures
-from tests.support.tasks import worker_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_process import APP
 from tests.support.waiting import eventually
+from tests.tasks.support import worker_fixtures
+from tests.tasks.support import worker_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_process import APP
 
 broker = pytest.fixture(scope="module")(worker_fixtures.run_broker)
 use_broker = pytest.fixture(worker_fixtures.use_broker)

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import Start, run_broker, worker_factory
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import Start, run_broker, worker_factory
 
 broker = pytest.fixture(scope="module")(run_broker)
 start = pytest.fixture(worker_factory)
@@ -15,7 +15,7 @@ from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection
 from fastcore.tasks import App
-from tests.support.tasks.worker_jobs import note
+from tests.tasks.support.worker_jobs import note
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}})
 app = App()

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import Start, run_broker, worker_factory
 from tests.support.waiting import eventually
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import Start, run_broker, worker_factory
 
 pytestmark = pytest.mark.full
 
@@ -18,7 +18,7 @@ import django
 from django.conf import settings
 from django.utils import timezone, translation
 from fastcore.tasks import App
-from tests.support.tasks.worker_jobs import note
+from tests.tasks.support.worker_jobs import note
 
 settings.configure(LANGUAGE_CODE="fr", TIME_ZONE="Europe/Paris")
 django.setup()

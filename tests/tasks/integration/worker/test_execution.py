@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.tasks import two_queues
-from tests.support.tasks import worker_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import (
+from tests.support.waiting import eventually
+from tests.tasks.support import two_queues
+from tests.tasks.support import worker_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import (
     SINGLE_PROCESS,
     Start,
     run_broker,
@@ -22,8 +23,7 @@ from tests.support.tasks.worker_fixtures import (
     wait_until_empty,
     worker_factory,
 )
-from tests.support.tasks.worker_process import WorkerProcess
-from tests.support.waiting import eventually
+from tests.tasks.support.worker_process import WorkerProcess
 
 POOLS = {
     "processes": ["--concurrency", "2"],

@@ -17,9 +17,10 @@ from fastcore.tasks.client import Client
 from fastcore.tasks.errors import UnavailableError
 from tests.support.ports import free_ports
 from tests.support.sanitizers.environment import expect_segfaults
-from tests.support.tasks import worker_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import (
+from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support import worker_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import (
     SINGLE_PROCESS,
     Start,
     run_broker,
@@ -28,8 +29,7 @@ from tests.support.tasks.worker_fixtures import (
     wait_until_empty,
     worker_factory,
 )
-from tests.support.tasks.worker_process import WorkerProcess, has_exited
-from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.worker_process import WorkerProcess, has_exited
 
 broker = pytest.fixture(scope="module")(run_broker)
 broker_in_use = pytest.fixture(autouse=True)(use_broker)

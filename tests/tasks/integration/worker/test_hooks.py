@@ -14,12 +14,12 @@ import pytest
 from fastcore.tasks.client import Client
 from fastcore.tasks.job import DEAD_LETTER_SUFFIX
 from tests.support.sanitizers.environment import expect_segfaults
-from tests.support.tasks import hooked_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, wait_for_failure, worker_factory
 from tests.support.waiting import eventually
+from tests.tasks.support import hooked_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import SINGLE_PROCESS, Start, wait_for_failure, worker_factory
 
-APP = "tests.support.tasks.hooked_jobs:app"
+APP = "tests.tasks.support.hooked_jobs:app"
 
 start = pytest.fixture(worker_factory)
 
@@ -93,7 +93,7 @@ def test_process_takes_no_job_until_its_start_hooks_succeed(start: Start, tmp_pa
 def test_stop_hook_gets_its_time_after_a_long_broker_outage(start: Start, tmp_path: Path) -> None:
     # The hook takes longer than the interval between the supervisor's checks.
     (tmp_path / "slow.py").write_text(
-        "import time; from tests.support.tasks.worker_jobs import app, note\n"
+        "import time; from tests.tasks.support.worker_jobs import app, note\n"
         "app.on_worker_stop(lambda: (time.sleep(1.5), note('stopped')))"
     )
     own_broker = BrokerProcess(tmp_path / "data")

@@ -19,9 +19,10 @@ from fastcore.tasks.client import Client
 from tests.support.fragmenting import Pki
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
-from tests.support.tasks import worker_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import (
+from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support import worker_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import (
     SINGLE_PROCESS,
     Start,
     run_broker,
@@ -29,7 +30,6 @@ from tests.support.tasks.worker_fixtures import (
     wait_until_empty,
     worker_factory,
 )
-from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full
 
@@ -81,7 +81,7 @@ def test_worker_connects_to_broker_with_mutual_tls(tmp_path: Path, start: Start)
     )
     (tmp_path / "secure.py").write_text(f"""
 import ssl
-from tests.support.tasks.worker_jobs import note
+from tests.tasks.support.worker_jobs import note
 from fastcore.tasks import App
 tls = ssl.create_default_context(cafile="ca.pem")
 tls.load_cert_chain("worker.pem")
@@ -180,7 +180,7 @@ class TestLoadFailure:
         self, start: Start, tmp_path: Path
     ) -> None:
         program = tmp_path / "shop.py"
-        text = "from tests.support.tasks.worker_jobs import *\n@app.task\ndef probe():\n    note({!r})\n"
+        text = "from tests.tasks.support.worker_jobs import *\n@app.task\ndef probe():\n    note({!r})\n"
         program.write_text(text.format("old"))
         worker = start(*SINGLE_PROCESS, "--reload", app="shop:app")
         probe = jobs.app.external_task("probe")
@@ -207,11 +207,11 @@ def fastcore(broker: BrokerProcess, *args: str) -> "subprocess.CompletedProcess[
 
 
 def test_check_flag_lists_tasks_and_reports_missing_app(broker: BrokerProcess) -> None:
-    good = fastcore(broker, "worker", "--check", "tests.support.tasks.worker_jobs:app")
+    good = fastcore(broker, "worker", "--check", "tests.tasks.support.worker_jobs:app")
     assert good.returncode == 0, good.stderr
     assert f"\n{jobs.honour_timeout.name}() -> None  retry=-1 timeout=0.5\n" in good.stdout
     assert good.stdout.endswith(f"the broker at tcp://127.0.0.1:{broker.port} is reachable)\n")
-    bad = fastcore(broker, "worker", "--check", "tests.support.tasks.worker_jobs:none")
+    bad = fastcore(broker, "worker", "--check", "tests.tasks.support.worker_jobs:none")
     assert bad.returncode == 78
     assert bad.stderr.endswith("worker_jobs has no fastcore.tasks.App called 'none'\n")
 

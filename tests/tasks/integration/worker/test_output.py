@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.log_outputs import StalledOutput
 from tests.support.processes import kill_tree
-from tests.support.tasks.broker_process import BrokerProcess, Peer
-from tests.support.tasks.worker_fixtures import run_broker
+from tests.tasks.support.broker_process import BrokerProcess, Peer
+from tests.tasks.support.worker_fixtures import run_broker
 
 WORKER = """
 from fastcore.tasks._worker import messages

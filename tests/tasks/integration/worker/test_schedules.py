@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, run_broker, worker_factory
 from tests.support.waiting import eventually
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import SINGLE_PROCESS, Start, run_broker, worker_factory
 
 broker = pytest.fixture(scope="module")(run_broker)
 start = pytest.fixture(worker_factory)

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 
 from tests.support.processes import ROOT
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import Start, run_broker, wait_for_failure, worker_factory
 from tests.support.waiting import eventually
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import Start, run_broker, wait_for_failure, worker_factory
 
 pytestmark = pytest.mark.full
 
-MODULE = "tests.support.tasks.sentry_jobs"
+MODULE = "tests.tasks.support.sentry_jobs"
 VERSION_2 = "sentry-sdk==2.78.0"
 
 broker = pytest.fixture(scope="module")(run_broker)

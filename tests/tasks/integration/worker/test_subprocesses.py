@@ -10,15 +10,15 @@ import pytest
 
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import JobFailedError
-from tests.support.tasks import process_jobs as jobs
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import SINGLE_PROCESS, Start, run_broker, wait_for_failure, worker_factory
-from tests.support.tasks.worker_process import WorkerProcess, has_exited
 from tests.support.waiting import eventually
+from tests.tasks.support import process_jobs as jobs
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_fixtures import SINGLE_PROCESS, Start, run_broker, wait_for_failure, worker_factory
+from tests.tasks.support.worker_process import WorkerProcess, has_exited
 
 pytestmark = pytest.mark.full
 
-APP = "tests.support.tasks.process_jobs:app"
+APP = "tests.tasks.support.process_jobs:app"
 SHARED_POOLS = [pytest.param(pool, marks=pytest.mark.full) for pool in ("greenlets", "asyncio")]
 
 broker = pytest.fixture(scope="module")(run_broker)

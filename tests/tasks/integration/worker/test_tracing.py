@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.otlp_collector import Collector
-from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_process import WorkerProcess
+from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.worker_process import WorkerProcess
 
 pytestmark = pytest.mark.full
 

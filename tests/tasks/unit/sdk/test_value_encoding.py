@@ -29,9 +29,9 @@ from fastcore.tasks.outcome import Done, Failed
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.tasks.testing import Broker
 from tests.support.short_runs import runs
-from tests.support.tasks import typed_jobs as jobs
-from tests.support.tasks.typed_jobs import describe
-from tests.support.tasks.value_strategies import VALUES
+from tests.tasks.support import typed_jobs as jobs
+from tests.tasks.support.typed_jobs import describe
+from tests.tasks.support.value_strategies import VALUES
 
 ID = UUID(int=5)
 UserId = NewType("UserId", UUID)

@@ -756,7 +756,7 @@ def test_operations_do_not_leak_memory():
 def test_sample_program_prints_the_same_output_with_fastcore_cache_as_with_cachetools():
     outputs = [
         subprocess.run(
-            [sys.executable, "-m", "tests.support.toolkit.cache_program", module],
+            [sys.executable, "-m", "tests.toolkit.support.cache_program", module],
             capture_output=True,
             check=True,
             text=True,

@@ -22,7 +22,7 @@ from fastcore.lsm import (
 from tests.support.clock import unloaded_time
 from tests.support.forks import expect_error_in_child
 from tests.support.threads import in_thread
-from tests.support.toolkit.lsm_stores import SMALL, fill
+from tests.toolkit.support.lsm_stores import SMALL, fill
 
 # --- greenlets and threads ---
 

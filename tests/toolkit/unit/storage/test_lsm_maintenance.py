@@ -23,7 +23,7 @@ from fastcore.lsm import (
     TooLargeError,
 )
 from tests.support.processes import ROOT
-from tests.support.toolkit.lsm_stores import SMALL, fill
+from tests.toolkit.support.lsm_stores import SMALL, fill
 
 
 @pytest.fixture(params=["real", "simulated"])

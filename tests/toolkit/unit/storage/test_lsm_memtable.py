@@ -12,7 +12,7 @@ from fastcore.lsm import (
     Store,
 )
 from tests.support.models.lsm import StoreModel
-from tests.support.toolkit.lsm_stores import SMALL
+from tests.toolkit.support.lsm_stores import SMALL
 
 
 def test_memtable_reads_current_and_earlier_versions() -> None:

@@ -21,7 +21,7 @@ from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore.lsm import Store
 from tests.support.short_runs import runs
-from tests.support.toolkit.lsm_stores import SMALL, fill
+from tests.toolkit.support.lsm_stores import SMALL, fill
 
 KEYS = st.lists(st.sampled_from(b"\0a\xff"), max_size=3).map(bytes)
 VALUES = st.binary(max_size=4)

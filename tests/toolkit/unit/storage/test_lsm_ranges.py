@@ -14,7 +14,7 @@ from fastcore.lsm import (
     Store,
 )
 from tests.support.models.lsm import CursorModel
-from tests.support.toolkit.lsm_stores import SMALL, fill
+from tests.toolkit.support.lsm_stores import SMALL, fill
 
 
 @pytest.fixture(params=["real", "simulated"])

@@ -18,7 +18,7 @@ from fastcore.lsm import (
     Store,
     WriteBatch,
 )
-from tests.support.toolkit.lsm_stores import SMALL, fill
+from tests.toolkit.support.lsm_stores import SMALL, fill
 
 
 @pytest.fixture(params=["real", "simulated"])

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.gateway.support.process import Gateway
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
-from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream

@@ -7,8 +7,8 @@ import threading
 
 import pytest
 
-from tests.support.gateway.exchange import exchange
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.exchange import exchange
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import OK_RESPONSE, RawUpstream
 from tests.support.waiting import SECONDS

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.gateway.exchange import exchange
-from tests.support.gateway.process import Gateway
+from tests.gateway.support.exchange import exchange
+from tests.gateway.support.process import Gateway
 from tests.support.http1 import EndOfStreamError, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 

@@ -1,0 +1,295 @@
+"""Runs a Compose project under load and faults.
+
+    python -m tests.deploy.support.compose.scenarios PROJECT DIRECTORY SEED SECONDS
+
+This is a separate program because it needs its own namespaces; tests start it with `run`. It reports its progress on
+standard error, and prints the result as JSON. The services' logs are left in DIRECTORY.
+"""
+
+import contextlib
+import json
+import os
+import re
+import signal
+import statistics
+import subprocess
+import sys
+import time
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+import redis
+
+from tests.deploy.support.compose.orders import OrderResult, Orders
+from tests.deploy.support.compose.project import install_compose
+from tests.deploy.support.compose.runner import Deployment
+from tests.support.contracts.monitoring import SERVICES
+from tests.support.namespaces import UNSHARE
+from tests.support.processes import children
+from tests.support.waiting import eventually
+
+ORDERS_PER_SECOND = 50
+DISCOVERY_SECONDS = 10
+"""The time that the gateways and the balancer get to find a restarted instance and to check its health."""
+PAIRS = ("tasks", "realtime", "worker", "app", "gateway")
+KV_NODES = ("kv-1", "kv-2", "kv-3")
+SURVIVORS = (*(f"{kind}-2" for kind in PAIRS), "kv-3")
+"""The instances that are spared after the rolling restart. A leak shows only in a process that keeps running."""
+SMALL_BUFFERS = {
+    "realtime": {"FASTCORE_REALTIME_MEMORY_RING": "1MB"},
+    "kv": {"FASTCORE_KV_SNAPSHOT_LOG_SIZE": "2MB"},
+}
+"""With their default size of 64 MB, these buffers would still be filling at the end, which looks like a leak."""
+TCP_ESTABLISHED, TCP_LISTEN = "01", "0A"  # in /proc/net/tcp
+HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+class Usage(msgspec.Struct):
+    """The resources of all processes of one service."""
+
+    megabytes: float
+    """Anonymous and shared memory. Pages that several processes share are counted once."""
+    descriptors: float
+    """Open descriptors, except `clients`."""
+    clients: float
+    """Established connections that the service has accepted. They move to a survivor when other instances are killed.
+    Each is counted in the `descriptors` of the side that opened it."""
+
+
+class Result(msgspec.Struct):
+    faults: list[str]
+    orders: OrderResult
+    problems: list[str]
+    usage: dict[str, list[Usage]]
+    """The median usage of each survivor in each quarter of the last phase. It is empty after a short run."""
+
+
+def progress(message: str) -> None:
+    print(time.strftime("%X"), message, file=sys.stderr, flush=True)
+
+
+class Scenario:
+    """Starts a project as its guide describes, and puts load on it."""
+
+    def __init__(self, name: str, directory: Path, seed: int):
+        self.deployment, self.rng = Deployment(name, directory), Random(seed)
+        self.services = self.deployment.services
+        self.faults: list[str] = []
+        self.problems: list[str] = []
+        self.samples: dict[str, list[Usage]] = defaultdict(list)
+        self._pids: dict[str, set[int]] = {}
+        for instance, service in self.services.items():
+            service.definition.setdefault("environment", {}).update(SMALL_BUFFERS.get(instance.partition("-")[0], {}))
+        self.deployment.up()
+        if "kv-1" in self.services:
+            bootstrap = self.deployment.execute("kv-1", "fastcore", "kv", "bootstrap", "--wait", "120")
+            assert bootstrap.returncode == 0, bootstrap.stderr
+        self.wait_until_healthy(self.services)
+        self.front = (self.services.get("balancer") or self.services["gateway"]).address
+        self.orders = Orders(self.front, ORDERS_PER_SECOND)
+        self.orders.wait_for_progress()
+        progress("all services are healthy")
+
+    def wait_until_healthy(self, names: Iterable[str]) -> None:
+        for name in names:
+            self.deployment.wait_until_healthy(name)
+            if name in KV_NODES:
+                self.deployment.wait_for_command(name, "fastcore", "kv", "status")
+
+    def record(self, fault: str) -> None:
+        progress(f"{fault} (repeated requests so far: {dict(self.orders.errors)})")
+        self.faults.append(fault)
+
+    def kill(self, names: list[str], *, expect_service: bool = False) -> None:
+        """Kill services at once, and start them again. With `expect_service`, orders must flow while they are down."""
+        for name in names:
+            self.record(f"{name} killed")
+            self.deployment.kill(name)
+        if expect_service:
+            self.orders.wait_for_progress()
+        for name in names:
+            self.deployment.start(name)
+        self.wait_until_healthy(names)
+        self.orders.wait_for_progress()
+
+    def kill_child(self, name: str) -> None:
+        """Kill a process that the service's master must replace."""
+        init = self.services[name].init
+        master = init if name.startswith("app") else min(children(init))  # The later children of PID 1 are orphans.
+        self.record(f"a child process of {name} killed")
+        os.kill(self.rng.choice(sorted(eventually(lambda: children(master)))), signal.SIGKILL)
+        self.wait_until_healthy([name])
+        self.orders.wait_for_progress()
+
+    def restart(self, names: Iterable[str]) -> None:
+        """Restart services one at a time, as docs/deployment/compose.md describes."""
+        for name in names:
+            self.record(f"{name} restarted")
+            self.deployment.stop(name)
+            self.deployment.start(name)
+            self.wait_until_healthy([name])
+            if name.endswith("-1"):  # Its twin is next.
+                time.sleep(DISCOVERY_SECONDS)
+        self.orders.wait_for_progress()
+
+    def kv_leader(self) -> str:
+        with redis.Redis(self.services["kv-1"].address, 6380, password=self.deployment.secrets["KV_PASSWORD"]) as node:
+            host, _ = node.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+        return str(host.decode())
+
+    def inject_random_faults(self, until: float, spared: Iterable[str] = ()) -> None:
+        groups = [KV_NODES, KV_NODES, ("postgres",), *((f"{kind}-1", f"{kind}-2") for kind in PAIRS)]
+        groups = [[name for name in group if name not in spared] for group in groups]
+        while time.monotonic() < until:
+            picked = {group[0]: self.rng.choice(group) for group in self.rng.sample(groups, self.rng.randint(1, 2))}
+            names = list(picked.values())
+            if "postgres" not in names and self.rng.random() < 0.25:
+                self.kill_child(names[0])
+            else:
+                self.kill(names, expect_service="postgres" not in names and self.rng.random() < 0.5)
+            time.sleep(self.rng.uniform(2, 10))
+            for name in spared:
+                self._sample(name)
+
+    def _sample(self, name: str) -> None:
+        """Measure a spared instance. A process that crashes and is replaced would hide a leak, so that is a problem."""
+        pids = set(self.services[name].processes())
+        if ended := self._pids.get(name, set()) - pids:
+            self.problems.append(f"the processes {sorted(ended)} of {name} ended without a fault")
+        self._pids[name] = pids
+        self.samples[name].append(usage := measure(pids))
+        progress(f"{name} uses {usage.megabytes:.1f} MB, {usage.descriptors} + {usage.clients} descriptors")
+
+    def get(self, url: str, variable: str = "CONTROL_TOKEN") -> Any:
+        headers = {"Authorization": f"Bearer {self.deployment.secrets[variable]}"}
+        with HTTP.open(urllib.request.Request(url, headers=headers), timeout=20) as response:  # noqa: S310
+            return json.load(response)
+
+    def check_monitoring(self) -> Iterator[str]:
+        """Yield the problems that the real Prometheus has with the targets, alert rules and dashboard queries."""
+        api = f"http://{self.services['prometheus'].address}:9090/api/v1"
+
+        def query(expression: str) -> list[Any]:
+            return list(self.get(f"{api}/query?{urllib.parse.urlencode({'query': expression})}")["data"]["result"])
+
+        eventually(lambda: len(query("up == 1")) == 9, "Prometheus to scrape all nine instances", 60)
+        groups = self.get(f"{api}/rules")["data"]["groups"]
+        assert len(groups) == 4, "Prometheus must have the alert rules of all services"
+        for rule in (rule for group in groups for rule in group["rules"]):
+            if rule["health"] == "err":
+                yield f"the alert {rule['name']} cannot be evaluated: {rule['lastError']}"
+        for file in SERVICES.glob("*/monitoring/dashboard.json"):
+            expressions = [
+                target["expr"].replace("$__rate_interval", "5m").replace("$instance", ".*")
+                for panel in json.loads(file.read_text())["panels"]
+                for target in panel.get("targets", ())
+            ]
+            # Some panels show features that the example does not use. An invalid query raises HTTPError.
+            if (count := sum(bool(query(each)) for each in expressions)) < len(expressions) / 2:
+                yield f"only {count} of the {len(expressions)} queries in {file} return data"
+
+    def check_console(self) -> None:
+        """Verify that the console reaches every instance that it lists, and that it rejects the scraper's token."""
+        console = f"http://{self.front}:8081"
+        instances = self.get(f"{console}/instances")
+        assert {each["service"] for each in instances} == {"gateway", "tasks", "realtime", "kv"}
+        for each in instances:
+            assert self.get(f"{console}{each['path']}status")["version"]
+            with pytest.raises(urllib.error.HTTPError, match="401") as refusal:
+                self.get(f"{console}{each['path']}status", "METRICS_TOKEN")
+            refusal.value.close()
+
+    def finish(self) -> Result:
+        self.orders.finish()
+        logs = {name: service.log.read_text() for name, service in self.services.items()}
+        for secret, value in self.deployment.secrets.items():
+            self.problems += [f"the log of {name} contains {secret}" for name, log in logs.items() if value in log]
+        orders = self.orders.result(log for name, log in logs.items() if name.startswith("worker"))
+        usage = {name: medians_by_quarter(samples) for name, samples in self.samples.items() if len(samples) >= 12}
+        return Result(self.faults, orders, self.problems, usage)
+
+
+def accepted_connections(pid: int) -> set[str]:
+    """Return the established connections to the listening ports of a process's network namespace, as `socket:[N]`."""
+    tables = (Path(f"/proc/{pid}/net", name) for name in ("tcp", "tcp6"))
+    rows = [line.split() for table in tables if table.exists() for line in table.read_text().splitlines()[1:]]
+    sockets = [(row[1].partition(":")[2], row[3], row[9]) for row in rows]
+    listening = {port for port, state, _ in sockets if state == TCP_LISTEN}
+    return {f"socket:[{inode}]" for port, state, inode in sockets if state == TCP_ESTABLISHED and port in listening}
+
+
+def measure(pids: Iterable[int]) -> Usage:
+    usage = Usage(0, 0, 0)
+    for pid in pids:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            sizes = re.findall(r"Pss_(?:Anon|Shmem): +(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text())
+            usage.megabytes += sum(map(int, sizes)) / 1024
+            clients = accepted_connections(pid)
+            for link in Path(f"/proc/{pid}/fd").iterdir():
+                with contextlib.suppress(FileNotFoundError):
+                    if str(link.readlink()) in clients:
+                        usage.clients += 1
+                    else:
+                        usage.descriptors += 1
+    return usage
+
+
+def medians_by_quarter(samples: list[Usage]) -> list[Usage]:
+    quarters = [samples[len(samples) * number // 4 : len(samples) * (number + 1) // 4] for number in range(4)]
+    return [
+        Usage(
+            round(statistics.median(each.megabytes for each in quarter), 1),
+            statistics.median(each.descriptors for each in quarter),
+            statistics.median(each.clients for each in quarter),
+        )
+        for quarter in quarters
+    ]
+
+
+def run_single(scenario: Scenario) -> None:
+    """Kill the services that store data. The others have no second instance, and keep their state in memory."""
+    scenario.kill(["kv", "tasks", "worker"])
+
+
+def run_high_availability(scenario: Scenario, seconds: float) -> None:
+    """Kill any instance for a third of the time, restart all of them, and then kill all but SURVIVORS.
+
+    With `seconds` 0, one instance of each service is killed, and the other is restarted.
+    """
+    began = time.monotonic()
+    scenario.kill([scenario.kv_leader(), *(f"{kind}-1" for kind in PAIRS)], expect_service=True)
+    scenario.inject_random_faults(began + seconds / 3)
+    everything = [*KV_NODES, *(f"{kind}-{number}" for kind in PAIRS for number in (1, 2))]
+    scenario.restart(everything if seconds else SURVIVORS)
+    scenario.inject_random_faults(began + seconds, SURVIVORS)
+    scenario.problems += scenario.check_monitoring()
+
+
+def run(name: str, directory: Path, seed: int, seconds: float) -> Result:
+    """Run the scenario of the project `name` in namespaces that no process outlives."""
+    install_compose()  # The namespace has no network.
+    unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
+    command = [*unshare, sys.executable, "-m", __name__, name, str(directory), str(seed), str(seconds)]
+    return msgspec.json.decode(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, type=Result)
+
+
+def main(name: str, directory: str, seed: str, seconds: str) -> None:
+    scenario = Scenario(name, Path(directory), int(seed))
+    if name == "single":
+        run_single(scenario)
+    else:
+        run_high_availability(scenario, float(seconds))
+    scenario.check_console()
+    print(msgspec.json.encode(scenario.finish()).decode())
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

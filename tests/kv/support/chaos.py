@@ -1,0 +1,434 @@
+"""Injects seeded node, disk and network faults into a KV cluster, and checks the history that its clients record.
+
+    python -m tests.kv.support.chaos DIRECTORY SEED MODE ROUND...
+
+This is a separate program because it needs its own network and mount namespaces; tests start it with `run`. MODE is
+`sharded` or `replicated`. A round is the name of a fault, or several simultaneous faults joined by `+`. The last line
+of output is the result as JSON. The history and the node logs are left in DIRECTORY.
+"""
+
+import contextlib
+import itertools
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import msgspec
+import redis
+
+from fastcore_services.cli.kv.verify import collect_checksums
+from fastcore_services.common.process.exits import CommandError
+from tests.kv.support import chaos_leaderless
+from tests.kv.support.chaos_clients import KEYS, Client, RetryingConnection, apply_to_model, read
+from tests.kv.support.hosts import Fault, Host, combine_faults, cut, join, make_hosts
+from tests.support.models.linearizable import Operation, first_violation, non_linearizable_keys
+from tests.support.namespaces import UNSHARE
+from tests.support.waiting import SECONDS, eventually
+
+WRITERS, READERS = 8, 4
+SETTINGS = "snapshot: {log_size: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n" + chaos_leaderless.SETTINGS
+WIPE, CLOCK_JUMP = "disk wiped", "clocks jump"
+JUMPS = [-86_400, -3600, -5, 5, 3600, 86_400]
+"""Offsets of clock jumps, in seconds."""
+REPLICATED_WITHIN = 90.0
+LARGE = 300_000
+"""Value size in bytes for runs with full disks. A log fills two preallocated 81 MB segments before it needs more
+space.
+"""
+FULL_WITHIN = 20.0
+HEALED_WITHIN = 15.0
+"""Seconds allowed until every client writes again. An election takes 2 s, and a restart under load takes longer."""
+
+
+class ChaosResult(msgspec.Struct):
+    operations: int
+    lease_reads: int
+    unknown: int
+    refused: int
+    """Number of writes rejected because a disk was full or had failed."""
+    longest_write_gap: float
+    """Longest interval without an acknowledged write, in seconds."""
+    recovery_seconds: float
+    """Seconds after the last fault until every client had written again."""
+    convergence_seconds: float
+    """Seconds after the last fault until all nodes had the same leaderless keys."""
+    problems: list[str]
+
+
+class Chaos:
+    def __init__(self, directory: Path, seed: int, mode: str, rounds: Sequence[str]):
+        self._rng, self._directory = Random(seed), directory
+        self._fault_log: list[tuple[float, str]] = []
+        count, groups = self._rng.choice([3, 5]), self._rng.choice([1, 8])
+        replicas = self._rng.choice([3, count])
+        self._settings = SETTINGS + f"mode: {mode}\n"
+        self._is_sharded = mode == "sharded"
+        settings = self._settings + (f"groups: {groups}\nreplicas: {replicas}\n" if self._is_sharded else "")
+        self.hosts = make_hosts(directory, count, settings, any(CLOCK_JUMP in faults for faults in rounds))
+        padding = LARGE if any("full" in faults for faults in rounds) else 0
+        self._kbit = 50_000 if padding else 1000
+        self.clients = [
+            Client(self.hosts, name, seed, padding, only_reads=name >= WRITERS) for name in range(WRITERS + READERS)
+        ]
+        self._leaderless_writers = [chaos_leaderless.LeaderlessWriter(host) for host in self.hosts]
+        for client in [*self.clients, *self._leaderless_writers]:
+            client.start()
+        self._wait_for_writes("the first write of every client", 60)
+        eventually(
+            lambda: all(writer.keys and writer.counted for writer in self._leaderless_writers),
+            "the first leaderless writes on every node",
+            60,
+        )
+
+    def _wait_for_increments(self) -> None:
+        """Wait for two more leaderless increments on each node. The first may have been sent before the fault.
+
+        In replicated mode, a node that has not reached the leader since its restart does not know the users, and
+        serves no keys.
+        """
+        before = {writer: writer.counted for writer in self._leaderless_writers}
+        eventually(
+            lambda: all(
+                writer.counted > count + 1 or (writer.is_loading and not self._is_sharded)
+                for writer, count in before.items()
+            ),
+            "leaderless writes on both sides of the partition",
+            60,
+        )
+
+    def _last_write_time(self, client: Client) -> float:
+        """Return the time of the client's last acknowledged write."""
+        writes = (
+            operation.returned
+            for operation in reversed(client.history)
+            if operation.kind != "get" and operation.is_known
+        )
+        return next(writes, 0.0)
+
+    def _wait_for_writes(self, description: str, seconds: float) -> float:
+        start = time.monotonic()
+
+        def done() -> bool:
+            self._supervise()
+            return all(self._last_write_time(client) > start for client in self.clients[:WRITERS])
+
+        eventually(done, description, seconds)
+        return time.monotonic() - start
+
+    def _supervise(self) -> None:
+        for host in self.hosts:
+            host.supervise()
+        for client in [*self.clients, *self._leaderless_writers]:
+            if client.error:
+                raise client.error
+
+    def _run_for(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            self._supervise()
+            time.sleep(0.05)
+
+    # --- faults ---
+
+    def inject(self, faults: str) -> None:
+        """Inject one round of faults, keep them active for longer than an election or a lease, and then heal them."""
+        with contextlib.ExitStack() as stack:
+            for fault in sorted(faults.split("+"), key=lambda fault: fault != WIPE):
+                self._record(fault)
+                stack.enter_context(FAULTS[fault](self))
+                self._run_for(self._rng.uniform(0, 1))
+            self._run_for(self._rng.uniform(2, 2.5))
+            if faults in ("leader in majority", "leader in minority"):
+                self._wait_for_increments()
+            self._record("healing")
+        self._record("healed")
+        self._healed_at = time.monotonic()
+        self._run_for(self._rng.uniform(0, 1))
+
+    def _record(self, description: str) -> None:
+        self._fault_log.append((time.monotonic(), description))
+
+    def random_host(self) -> Host:
+        return self._rng.choice(self.hosts)
+
+    def random_hosts(self) -> list[Host]:
+        return self._rng.sample(self.hosts, self._rng.randint(1, len(self.hosts)))
+
+    def leader(self) -> Host:
+        """Return the leader for a random key, or a random node if that key has no leader."""
+        key = self._rng.choice(KEYS)
+        leaders = (host for host in self.hosts if (host.leads(key) if self._is_sharded else host.leads_any_group()))
+        return next(leaders, self.random_host())
+
+    def partition(self, leader_side: int) -> Fault:
+        """Partition the cluster in two. `leader_side` is the number of nodes on the leader's side, including the
+        leader.
+        """
+        leader = self.leader()
+        others = self._rng.sample([host for host in self.hosts if host is not leader], len(self.hosts) - 1)
+        return cut([leader, *others[: leader_side - 1]], others[leader_side - 1 :])
+
+    def partition_with_bridge(self) -> Fault:
+        """Partition the cluster into two halves, and one node that can reach both."""
+        _, *others = self._rng.sample(self.hosts, len(self.hosts))
+        return cut(others[::2], others[1::2])
+
+    def drop_outgoing(self, sender: Host) -> Fault:
+        return sender.drop_packets_to(self.hosts)
+
+    def drop_incoming(self, receiver: Host) -> Fault:
+        return combine_faults(host.drop_packets_to([receiver]) for host in self.hosts)
+
+    def slow(self) -> Fault:
+        return combine_faults(
+            host.slow(self._rng.randrange(self._kbit // 5, 2 * self._kbit)) for host in self.random_hosts()
+        )
+
+    @contextlib.contextmanager
+    def fill(self) -> Iterator[None]:
+        """Fill all disks and wait for a rejected write. The wait is bounded, because another fault may block most
+        writes.
+        """
+        with combine_faults([host.full() for host in self.hosts]):
+            before, deadline = self._refused(), time.monotonic() + FULL_WITHIN
+            while self._refused() == before and time.monotonic() < deadline:
+                self._run_for(0.1)
+            yield
+
+    def _refused(self) -> int:
+        return sum(client.caller.refused for client in self.clients)
+
+    @contextlib.contextmanager
+    def join(self) -> Iterator[None]:
+        """Add a node, so that replicas move to it under load."""
+        self.hosts.append(join(self.hosts, self._directory, self._settings))
+        yield
+
+    @contextlib.contextmanager
+    def wipe(self) -> Iterator[None]:
+        """Wipe a leader's disk. This comes first in its round, so that other faults overlap the rebuild.
+
+        The cluster must have recovered from the previous wipe. Leaderless writes are acknowledged by a single node, so
+        they pause until they have spread; all other clients continue.
+        """
+        self._wait_until_replicated()
+        with contextlib.ExitStack() as paused:
+            for writer in self._leaderless_writers:
+                paused.enter_context(writer.pause)
+            assert not (problems := self._leaderless_problems()), problems
+            self.leader().wipe()
+        yield
+
+    def jump_clocks(self) -> Fault:
+        hosts = dict.fromkeys([self.leader(), *self.random_hosts()])
+        return combine_faults([host.clock_jumped(self._rng.choice(JUMPS)) for host in hosts])
+
+    def _wait_until_replicated(self) -> None:
+        """Wait until exactly the running nodes are members, and no replica is being moved."""
+
+        def is_settled() -> bool:
+            self._supervise()
+            try:
+                views = [host.control().cluster() for host in self.hosts]
+            except CommandError:  # A node is starting.
+                return False
+            return all(
+                {node.id for node in view.nodes} == {other.node for other in views}
+                and all(
+                    group.leader and not group.learners and {*group.voters} == {*group.goal} for group in view.groups
+                )
+                for view in views
+            )
+
+        eventually(is_settled, "all replicas are in place", REPLICATED_WITHIN)
+
+    @contextlib.contextmanager
+    def flap(self) -> Iterator[None]:
+        for _ in range(10):
+            with self.random_host().drop_packets_to(self.random_hosts()):
+                self._run_for(self._rng.uniform(0, 0.4))
+            self._run_for(self._rng.uniform(0, 0.2))
+        yield
+
+    # --- final checks ---
+
+    def check(self) -> ChaosResult:
+        for writer in self._leaderless_writers:
+            writer.stop.set()
+        healed = self._wait_for_writes("every client writes again", HEALED_WITHIN)
+        for client in self.clients:
+            client.stop.set()
+        for client in [*self.clients, *self._leaderless_writers]:
+            client.join()
+        problems = self._leaderless_problems()
+        convergence_seconds = time.monotonic() - self._healed_at
+        self._finish_held_writes()
+        last = self._final_reads()
+        history = [operation for client in self.clients for operation in client.history] + last
+        problems += [_explain(found) for found in non_linearizable_keys(history, apply_to_model).values()]
+        problems += self._replica_differences({operation.key: operation.reply for operation in last})
+        problems += self._checksum_problems()
+        acknowledged_at = sorted(
+            operation.returned for operation in history if operation.kind != "get" and operation.is_known
+        )
+        leasing = [client for client in self.clients if client.caller.read_level == "lease"]
+        return ChaosResult(
+            operations=len(history),
+            lease_reads=sum(
+                operation.kind == "get" and operation.is_known for client in leasing for operation in client.history
+            ),
+            unknown=sum(not operation.is_known for operation in history),
+            refused=self._refused(),
+            longest_write_gap=max(after - before for before, after in itertools.pairwise(acknowledged_at)),
+            recovery_seconds=healed,
+            convergence_seconds=convergence_seconds,
+            problems=problems,
+        )
+
+    def _leaderless_problems(self) -> list[str]:
+        """Wait for the leaderless keys to converge, and return the inconsistencies that remain after the timeout."""
+        deadline = time.monotonic() + SECONDS
+        while (
+            found := list(chaos_leaderless.find_inconsistencies(self.hosts, self._leaderless_writers))
+        ) and time.monotonic() < deadline:
+            self._run_for(0.1)
+        return found
+
+    def _checksum_problems(self) -> Iterator[str]:
+        """Compare all replicas now, and report mismatches that the background checks found during the run."""
+        self._wait_until_replicated()
+        results, missing = collect_checksums(self.hosts[0].control().request, REPLICATED_WITHIN)
+        yield from (f"group {number} has no checksums" for number in missing)
+        for number, (index, checksums) in results.items():
+            if len(set(checksums.values())) > 1:
+                yield f"the replicas of group {number} differ at index {index}: {checksums}"
+        for host in self.hosts:
+            yield from (line for line in host.log.read_text().splitlines() if "checksum mismatch" in line)
+
+    def _finish_held_writes(self) -> None:
+        """Write through each node of replicated mode, so that no earlier write whose client gave up is still held."""
+
+        def has_written(host: Host) -> bool:
+            self._supervise()
+            with host.client(SECONDS) as client, contextlib.suppress(redis.RedisError):
+                client.delete("barrier")
+                return True
+            return False
+
+        for host in [] if self._is_sharded else self.hosts:
+            eventually(partial(has_written, host), f"a write through node {host.number}", REPLICATED_WITHIN)
+
+    def _final_reads(self) -> list[Operation]:
+        """Read every key once more, so that a lost acknowledged write shows up in the history."""
+        caller, found = RetryingConnection(self.hosts, 0), list[Operation]()
+        for key in KEYS:
+            called = time.monotonic()
+            reply = caller.execute(lambda send, key=key: read(send, key))
+            found.append(Operation(key, "get", None, reply, called, time.monotonic()))
+        caller.close()
+        return found
+
+    def _replica_differences(self, values: dict[str, Any]) -> Iterator[str]:
+        """Yield a message for each node whose replicas do not converge to `values`."""
+        for host in self.hosts:
+            found: dict[str, Any] = {}
+
+            def same(host: Host = host, found: dict[str, Any] = found) -> bool:
+                self._supervise()
+                with contextlib.suppress(redis.ConnectionError):  # The node is still starting.
+                    found.update(_read_local_replicas(host))
+                    return found.items() <= values.items()
+                return False
+
+            try:
+                eventually(same)
+            except AssertionError:
+                yield f"node {host.number} has {found}, expected {values}"
+
+    def close(self) -> None:
+        """Kill the nodes, and write all operations and faults to the file `history` in time order."""
+        for host in self.hosts:
+            host.kill()
+        operations = [
+            (operation.called, str(operation)) for client in self.clients for operation in list(client.history)
+        ]
+        lines = [f"{at:.6f} {description}\n" for at, description in sorted(self._fault_log + operations)]
+        (self._directory / "history").write_text("".join(lines))
+
+
+FAULTS: dict[str, Callable[[Chaos], Fault]] = {
+    "a node joins": lambda chaos: chaos.join(),
+    "leader paused": lambda chaos: chaos.leader().paused(),
+    "leader cannot send": lambda chaos: chaos.drop_outgoing(chaos.leader()),
+    "leader cannot receive": lambda chaos: chaos.drop_incoming(chaos.leader()),
+    "leader killed": lambda chaos: chaos.leader().killed(),
+    "leader in majority": lambda chaos: chaos.partition(len(chaos.hosts) // 2 + 1),
+    "disk fails": lambda chaos: chaos.leader().failing(),
+    "disks stall": lambda chaos: combine_faults([host.stalling() for host in chaos.random_hosts()]),
+    "leader in minority": lambda chaos: chaos.partition(len(chaos.hosts) // 2),
+    "some killed": lambda chaos: combine_faults([host.killed() for host in chaos.random_hosts()]),
+    "some paused": lambda chaos: combine_faults([host.paused() for host in chaos.random_hosts()]),
+    "a disk full": lambda chaos: chaos.random_host().full(),
+    "links flap": lambda chaos: chaos.flap(),
+    "links slow": lambda chaos: chaos.slow(),
+    "halves with a bridge": lambda chaos: chaos.partition_with_bridge(),
+    "disks full": lambda chaos: chaos.fill(),
+    WIPE: lambda chaos: chaos.wipe(),
+    CLOCK_JUMP: lambda chaos: chaos.jump_clocks(),
+}
+
+
+def _read_local_replicas(host: Host) -> dict[str, Any]:
+    """Return the values in the node's own replicas."""
+    found = {}
+    with host.client(SECONDS) as client:
+        client.readonly()
+        for key in KEYS:
+            with contextlib.suppress(redis.ResponseError):  # This node has no replica of the key.
+                found[key] = read(client.execute_command, key)
+    return found
+
+
+def _explain(found: list[Operation]) -> str:
+    wrong = first_violation(found, apply_to_model)
+    around = sorted(
+        (operation for operation in found if abs(operation.called - wrong.called) < 0.1),
+        key=lambda operation: operation.called,
+    )
+    return "\n".join([f"{wrong} is not linearizable; operations near it:", *map(str, around)])
+
+
+def run(directory: Path, seed: int, mode: str, rounds: Sequence[str], seconds: float) -> ChaosResult:
+    """Run the rounds in a subprocess with its own network, mount and PID namespaces, so that no node outlives it.
+
+    Raises:
+        AssertionError: The subprocess failed. The message holds its output.
+    """
+    unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
+    done = subprocess.run(
+        [*unshare, sys.executable, "-m", __name__, str(directory), str(seed), mode, *rounds],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        timeout=seconds,
+    )
+    assert done.returncode == 0, done.stdout.decode()
+    return msgspec.json.decode(done.stdout.splitlines()[-1], type=ChaosResult)
+
+
+def main(directory: str, seed: str, mode: str, *rounds: str) -> None:
+    chaos = Chaos(Path(directory), int(seed), mode, rounds)
+    try:
+        for faults in rounds:
+            chaos.inject(faults)
+        print(msgspec.json.encode(chaos.check()).decode())
+    finally:
+        chaos.close()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
