@@ -52,8 +52,6 @@ def test_every_listener_accepts_the_shared_tls_settings_block(pki: Pki, service:
     assert problems(service, template % f"{short}, {ca}") == ""
     assert problems(service, template % long) == ""
     for keys, message in (
-        (f"{short}, authorities: {pki.ca_file}", "renamed to ca_file"),
-        (f"{short}, reload_every: 1s", "renamed to reload_interval"),
         (f"{short}, ca_file: /nowhere", "/nowhere: No such file"),
         (f"certificate: {pki.pem}, {ca}", "required key key is missing"),
         (f"{long}, {ca}", "must not both be set"),

@@ -85,7 +85,6 @@ def test_braces_inserted_into_a_path_with_parameters_are_refused(route):
         ("control_token: ${file:/dev/zero}", "must not be longer"),
         ("control_token: ${A", "a reference must be"),
         ("control_token: ${A:-${B}}", "a reference must be"),
-        ("control_token: '{env.A}'", "renamed to ${NAME}"),
         ("upstreams: {'${A}': {targets: 'a:1'}}", "a key must not contain"),
         ("control_hosts: [a${A}]", "must be quoted"),
     ],

@@ -182,9 +182,9 @@ def test_config_text_is_readable_from_history_even_if_its_pickle_refers_to_a_ren
     assert history.load_text(1) == TEXT
 
 
-def test_showing_a_saved_config_with_a_renamed_key_is_an_error_that_gives_the_new_key() -> None:
+def test_showing_a_saved_config_with_an_unknown_key_is_an_error_that_names_the_key() -> None:
     error = handle_request("describe", TEXT + "hooks: {folder: .}\n", "g.yaml", None)
-    assert isinstance(error, InvalidSettingsError) and "renamed to directory" in str(error)
+    assert isinstance(error, InvalidSettingsError) and "hooks.folder: unknown key" in str(error)
 
 
 def test_master_reloads_once_if_workers_ignore_a_proposal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

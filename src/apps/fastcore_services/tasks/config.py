@@ -72,7 +72,6 @@ class Limits(Section):
 
 
 class Tasks(ProcessSettings):
-    renamed_keys = {"wait": "target_wait"}
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
         Address("127.0.0.1", 7419),
     )

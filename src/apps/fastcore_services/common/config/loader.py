@@ -207,16 +207,11 @@ def _put(data: dict[str, Any], path: Path, value: Any) -> None:
 
 
 def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, str]) -> None:
-    variables = dict(_variables(loaded.model, prefix))
-    names = {prefix + "_".join(map(str, path)).upper(): path for path in variables.values()}
+    names = dict(_variables(loaded.model, prefix))
     for name, value in sorted(environ.items()):
         if not name.startswith(prefix):
             continue
         path = names.get(name)
-        if path is None and name in variables:
-            message = f"this variable has been renamed to {prefix}{'_'.join(map(str, variables[name])).upper()}"
-            loaded.problems.append(Problem((), message, source=f"environment {name}"))
-            continue
         if path is None:
             if name == f"{prefix}CONFIG":  # This variable names the config file and is not a setting.
                 continue
@@ -258,19 +253,13 @@ def _apply_up_environment(loaded: Loaded[Any], environ: Mapping[str, str]) -> No
 def _variables(model: type[BaseModel], prefix: str, path: Path = ()) -> Iterator[tuple[str, Path]]:
     """Yield (environment variable name, key path) for each field of `model` and of its nested sections.
 
-    A renamed setting is also yielded under its old variable name, with its current path. A list or dict counts as
-    one setting.
+    A list or dict counts as one setting.
     """
-    for key, name in ({name: name for name in model.model_fields} | _renamed_keys(model)).items():
-        yield prefix + key.upper(), (*path, name)
-        section = model.model_fields[name].annotation
+    for name, info in model.model_fields.items():
+        yield prefix + name.upper(), (*path, name)
+        section = info.annotation
         if isinstance(section, type) and issubclass(section, BaseModel):
-            yield from _variables(section, f"{prefix}{key.upper()}_", (*path, name))
-
-
-def _renamed_keys(model: type[BaseModel]) -> dict[str, str]:
-    """Return the `renamed_keys` of `model` and of its base classes."""
-    return {old: new for base in model.__mro__ for old, new in vars(base).get("renamed_keys", {}).items()}
+            yield from _variables(section, f"{prefix}{name.upper()}_", (*path, name))
 
 
 def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
@@ -306,8 +295,6 @@ def _to_problems(loaded: Loaded[Any], error: ValidationError) -> Iterator[Proble
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
     names = [field.alias or name for name, field in known.model_fields.items()] if known else []
-    if known and (replacement := _renamed_keys(known).get(key)):
-        return f"this key has been renamed to {replacement}"
     return "unknown key" + (did_you_mean(key, names) or f" (known here: {', '.join(names)})")
 
 

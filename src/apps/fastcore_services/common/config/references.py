@@ -15,7 +15,6 @@ from fastcore_services.common.config.yaml_source import Bounds, Path
 _REFERENCE = re.compile(
     r"\$\$\{|\$\{(?:(?P<name>[A-Za-z_]\w*)(?::-(?P<default>[^{}]*))?\}|file:(?P<file>[^{}]+)\})?", re.ASCII
 )
-_FORMER_SYNTAX = re.compile(r"(?<![{$])\{(env|file)\.[^{}]+\}")
 
 
 class Expanded(str):
@@ -57,9 +56,7 @@ class Expander:
             return {key: self.expand(value, (*path, key)) for key, value in data.items()}
         if isinstance(data, list):
             return [self.expand(value, (*path, index)) for index, value in enumerate(data)]
-        if isinstance(data, str) and _FORMER_SYNTAX.search(data):
-            self.errors.append((path, "{env.NAME} and {file.PATH} have been renamed to ${NAME} and ${file:PATH}"))
-        elif isinstance(data, str) and "${" in data:
+        if isinstance(data, str) and "${" in data:
             try:
                 data = self.expanded[path] = self._expand_text(data)
             except (OSError, ValueError) as error:

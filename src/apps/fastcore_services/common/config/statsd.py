@@ -20,8 +20,6 @@ def _port(value: Address) -> Address:
 
 
 class Statsd(Section):
-    renamed_keys = {"every": "interval"}
-
     address: Annotated[SocketAddress, AfterValidator(_port)]
     """UDP address of statsd, such as `127.0.0.1:8125`. `statsd: ADDRESS` is short for `statsd: {address: ADDRESS}`."""
     prefix: Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]*$", max_length=100)] = "fastcore"

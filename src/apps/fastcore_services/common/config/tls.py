@@ -35,8 +35,6 @@ class Certificate(Section):
 class ClientCertificates(Section):
     """Verification of client certificates (mutual TLS)."""
 
-    renamed_keys = {"authorities": "ca_file"}
-
     ca_file: str
     """PEM file with the CAs that may sign client certificates."""
     required: bool = True
@@ -49,8 +47,6 @@ class ClientCertificates(Section):
 
 class Tls(Section):
     """TLS settings of a listener."""
-
-    renamed_keys = {"authorities": "ca_file", "reload_every": "reload_interval"}
 
     certificate: str | None = None
     """PEM file with the certificate, followed by its intermediate certificates."""
@@ -118,8 +114,6 @@ def _host_or_address(value: str) -> str:
 
 class ClientTls(Section):
     """TLS settings for outgoing connections."""
-
-    renamed_keys = {"authorities": "ca_file"}
 
     server_name: Annotated[str, AfterValidator(_host_or_address)] | None = None
     """The name that the server's certificate must have, also sent as SNI. The default is the host of its address."""

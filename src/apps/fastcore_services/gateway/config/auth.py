@@ -80,8 +80,6 @@ class Jwt(BearerTokens, KeySources):
 
 
 class Introspection(BearerTokens):
-    renamed_keys = {"authorities": "ca_file", "remember": "cache_ttl"}
-
     url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl]
     """The authorization server's introspection endpoint. Must use https, except on localhost."""
     allow_http: bool = False
@@ -135,8 +133,6 @@ class ApiKeys(Section):
 
 
 class Provider(Section):
-    renamed_keys = {"remember": "cache_ttl", "refused_for": "negative_cache_ttl"}
-
     jwt: Jwt | None = None
     """JSON Web Tokens (RFC 7519), as `Authorization: Bearer`."""
     introspection: Introspection | None = None
@@ -174,8 +170,6 @@ class Provider(Section):
 
 
 class Auth(Section):
-    renamed_keys = {"pending": "max_pending"}
-
     providers: Annotated[dict[Name, Provider], Field(max_length=1000)] = {}
     """Authentication providers by name. A route selects providers with its `auth` key."""
     memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 16 << 20

@@ -39,8 +39,6 @@ MediaType = Annotated[str, AfterValidator(_media_type)]
 
 
 class Compress(Section):
-    renamed_keys = {"unpack": "decompress_responses", "unpack_requests": "decompress_requests"}
-
     enabled: bool = True
     """Enable compression. `compress: false` is short for `compress: {enabled: false}`, and likewise for true."""
     types: Annotated[tuple[MediaType, ...], Listed, Field(min_length=1, max_length=200)] = TYPES

@@ -164,8 +164,6 @@ class Adaptive(Section):
 
 
 class Breaker(Section):
-    renamed_keys = {"trials": "half_open_requests", "trial_timeout": "half_open_timeout"}
-
     failures: ConsecutiveFailures = 5
     """Consecutive failures that open the circuit breaker. 0 disables this trigger."""
     percent: Percent = 0

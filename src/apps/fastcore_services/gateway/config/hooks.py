@@ -44,8 +44,6 @@ class Hooks(Section):
 
 
 class HookSettings(Section):
-    renamed_keys = {"folder": "directory", "waiting": "max_pending"}
-
     directory: str | None = None
     """Directory that is searched first for hook modules. Each worker imports them once, so send SIGHUP after changing
     them.

@@ -41,8 +41,6 @@ Names = Annotated[tuple[str, ...], Listed, Field(max_length=LIMITS_MAX)]
 
 
 class RateLimit(Section):
-    renamed_keys = {"fields": "send_headers", "when_full": "on_table_full", "when_gone": "on_redis_error"}
-
     rate: Annotated[float, Field(gt=0, le=1e9)] | None = None
     """Requests (or units of `cost`) allowed per `period`. Without `burst`, no interval of that length admits more, and
     a fractional rate above 1 is rounded down.

@@ -210,8 +210,6 @@ class Target(Section):
 
 
 class Upstream(Section):
-    renamed_keys = {"resolve_every": "resolve_interval"}
-
     targets: Annotated[
         tuple[Annotated[Target, short_for("address")], ...], Listed, Field(min_length=1, max_length=1024)
     ]
@@ -329,8 +327,6 @@ class Split(Section):
 
 
 class Mirror(Section):
-    renamed_keys = {"at_once": "max_concurrent"}
-
     upstream: str
     """Name of the upstream that receives the mirrored requests. `mirror: NAME` is short for `mirror: {upstream:
     NAME}`.

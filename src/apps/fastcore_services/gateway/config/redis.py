@@ -11,8 +11,6 @@ from fastcore_services.common.config.units import Duration, Whole
 
 
 class Redis(RedisConnection):
-    renamed_keys = {"authorities": "ca_file", "retry": "retry_interval", "waiting": "max_pending"}
-
     timeout: Annotated[Duration, Field(ge=5, le=10_000)] = 100
     """Time to wait for a reply before Redis is considered unreachable, from 5ms to 10s. This also limits the delay of
     requests.

@@ -8,8 +8,6 @@ from fastcore_services.common.config.tracing import ServiceName, SpanExport
 
 
 class Tracing(SpanExport):
-    renamed_keys = {"export_every": "export_interval"}
-
     service_name: ServiceName = "fastcore-gateway"
     """Name of this service in traces."""
     sample: Annotated[float, Field(ge=0, le=1)] = 0.01

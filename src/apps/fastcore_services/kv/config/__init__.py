@@ -126,8 +126,6 @@ class Eviction(Section):
 
 
 class Snapshot(Section):
-    renamed_keys = {"log": "log_size", "every": "interval"}
-
     log_size: Size = 64 << 20
     """Write a snapshot and truncate the log when the log has grown by this much, and by at least the size of the
     previous snapshot.
@@ -137,8 +135,6 @@ class Snapshot(Section):
 
 
 class Slowlog(Section):
-    renamed_keys = {"over": "threshold", "kept": "max_len"}
-
     threshold: Duration = 10
     """Commands that take longer are recorded in SLOWLOG. Durations have a resolution of a few milliseconds."""
     max_len: Annotated[int, Field(ge=0, le=100_000), Whole] = 128
@@ -170,8 +166,6 @@ class Rule(Section):
 
 
 class Kv(ProcessSettings):
-    renamed_keys = {"available": "leaderless", "copies": "snapshot", "slow": "slowlog"}
-
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
         Address("127.0.0.1", 6380),
     )

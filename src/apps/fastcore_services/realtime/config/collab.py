@@ -37,8 +37,6 @@ class CollabLimits(Section):
 class Collab(Section):
     """Collaborative documents at `/collab/ROOM`, for `y-websocket` and compatible Yjs clients."""
 
-    renamed_keys = {"folder": "directory", "keep": "retention"}
-
     directory: Annotated[str, Field(min_length=1)] | None = None
     """Directory of the SQLite database that stores the documents of a single machine. Set either this or `store`."""
     store: PostgresUrl | None = None

@@ -9,8 +9,6 @@ from fastcore_services.common.config.units import Timeout, Whole
 
 
 class Redis(RedisConnection):
-    renamed_keys = {"waiting": "max_pending"}
-
     timeout: Timeout = 1_000
     """Maximum time to wait for a reply from Redis."""
     max_pending: Annotated[int, Field(ge=1_000, le=10_000_000), Whole] = 100_000

@@ -55,8 +55,6 @@ OptionalWebhook = Annotated[Webhook, short_for("url")] | None
 
 
 class Webhooks(Section):
-    renamed_keys = {"at_once": "max_concurrent", "waiting": "max_pending"}
-
     connect: OptionalWebhook = None
     """Called to authenticate a client that connects without a token."""
     refresh: OptionalWebhook = None
