@@ -194,7 +194,7 @@ def check_gateway(installation: Installation, directory: Path) -> None:
     with installation.serve("tasks", directory, "data: jobs\n") as (_, upstream):
         settings = (
             "workers: 1\n"
-            "auth: {providers: {users: {jwt: {issuer: test, audience: api, keys: [{alg: HS256, env: SECRET}]}}}}\n"
+            "auth: {providers: {users: {jwt: {issuer: test, audience: api, keys: [{alg: HS256, key: '${SECRET}'}]}}}}\n"
             f"upstreams: {{tasks: {{targets: ['127.0.0.1:{upstream}']}}}}\n"
             "routes: [{path: /, upstream: tasks, auth: {providers: [users]}}]\n"
         )
@@ -209,7 +209,7 @@ def check_gateway(installation: Installation, directory: Path) -> None:
 
 def check_realtime(installation: Installation, directory: Path) -> None:
     """Publish through the server API of a backend that is configured for JWT."""
-    settings = f"workers: 1\napi_key: '{SECRET}'\ntokens: {{keys: [{{alg: HS256, env: SECRET}}]}}\n"
+    settings = f"workers: 1\napi_key: '{SECRET}'\ntokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}\n"
     with installation.serve("realtime", directory, settings) as (port, _):
         status, body = request(port, "/api/publish", {"channel": "news", "data": {}}, {"X-API-Key": SECRET})
         assert status == 200 and "result" in json.loads(body), body

@@ -5,7 +5,7 @@ metrics_token: ${METRICS_TOKEN}
 workers: 2
 trusted_proxies: [172.29.0.11, 172.29.0.12]  # the gateways
 api_key: ${REALTIME_API_KEY}
-tokens: {keys: [{alg: HS256, env: REALTIME_TOKEN_SECRET}]}
+tokens: {keys: [{alg: HS256, key: "${REALTIME_TOKEN_SECRET}"}]}
 
 # The servers share channels and their history through the key-value store.
 redis:

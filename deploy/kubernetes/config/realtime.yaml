@@ -5,7 +5,7 @@ metrics_token: ${METRICS_TOKEN}
 workers: 2  # Without a CPU limit, the default would be one for each CPU of the Kubernetes node.
 # Webhooks and logs get the gateway's address in place of the client's, unless `trusted_proxies` lists the pod network.
 api_key: ${REALTIME_API_KEY}
-tokens: {keys: [{alg: HS256, env: REALTIME_TOKEN_SECRET}]}
+tokens: {keys: [{alg: HS256, key: "${REALTIME_TOKEN_SECRET}"}]}
 
 # The servers share channels and their history through the key-value store.
 redis:

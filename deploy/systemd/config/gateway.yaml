@@ -1,5 +1,5 @@
 listen: [":80"]
-control_token_file: control.secret
+control_token: ${file:control.secret}
 access_log: "-"
 # gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.
 timeouts: {upstream_idle: 1s}

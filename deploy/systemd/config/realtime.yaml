@@ -1,8 +1,8 @@
 listen: ["127.0.0.1:8000"]
-control_token_file: control.secret
+control_token: ${file:control.secret}
 trusted_proxies: [127.0.0.1]  # the gateway
-api_key_file: api-key.secret
-tokens: {keys: [{alg: HS256, file: tokens.secret}]}
+api_key: ${file:api-key.secret}
+tokens: {keys: [{alg: HS256, key: "${file:tokens.secret}"}]}
 
 # A client needs a subscription token for each channel. The history lets it recover what it missed during a reload.
 channels: {allow_recovery: true, history_size: 100, history_ttl: 10m}

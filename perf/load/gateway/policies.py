@@ -58,7 +58,7 @@ class Issuer:
 auth:
   providers:
     issuer:
-      jwt: {{issuer: "{ISSUER}", audience: [], keys: [{{alg: ES256, file: "{self.file}"}}]}}
+      jwt: {{issuer: "{ISSUER}", audience: [], keys: [{{alg: ES256, key: '${{file:{self.file}}}'}}]}}
       headers: {{X-User: sub}}
 """
 

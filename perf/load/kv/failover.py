@@ -176,7 +176,7 @@ class Trial:
             {
                 "join": [str(one.peer_listen)],
                 "peer_listen": peer,
-                "peer_secret_file": one.peer_secret_file,
+                "peer_secret": one.peer_secret.get_secret_value(),
                 "listen": [client],
                 "control": control,
                 "data": str(self._folder / "node-04"),

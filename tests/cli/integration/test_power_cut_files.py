@@ -156,7 +156,7 @@ workers: 1
 auth:
   revocations: {directory}/revoked
   providers:
-    login: {{jwt: {{issuer: [tests], audience: [api], keys: [{{alg: HS256, file: {directory}/secret}}]}}}}
+    login: {{jwt: {{issuer: [tests], audience: [api], keys: [{{alg: HS256, key: '${{file:{directory}/secret}}'}}]}}}}
 upstreams: {{app: {{targets: ['127.0.0.1:{control}']}}}}
 routes:
   - path: /

@@ -37,7 +37,7 @@ class Service(ServiceProcess):
 
     def __init__(self, name: str, home: Path, settings: dict[str, Any], *options: str):
         (control,), file, self.options = free_ports(1), home / "private/settings.yaml", options
-        common = {"control": f"127.0.0.1:{control}", "control_token_file": str(home / "private/secret")}
+        common = {"control": f"127.0.0.1:{control}", "control_token": f"${{file:{home}/private/secret}}"}
         file.write_text(json.dumps(common | settings))
         super().__init__(name, file, control, start=False)
 

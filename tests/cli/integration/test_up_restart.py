@@ -47,7 +47,7 @@ def test_crashed_services_come_back_with_the_settings_that_they_last_accepted(tm
 
     port, other_port = free_ports(2)
     kv, routes = "{listen: '127.0.0.1:%d', password: %s, slowlog: {max_len: %d}}", "routes: [{path: /, respond: %s}]"
-    write(kv=kv % (port, "first", 1), gateway=routes % "first", realtime="{workers: 1, api_key_file: key}")
+    write(kv=kv % (port, "first", 1), gateway=routes % "first", realtime="{workers: 1, api_key: '${file:key}'}")
     write(key="the-first-api-key", tasks="{}")
     up = Up(
         tmp_path, "--workers=1", "-c", "gateway", *(f"--{name}-config={name}" for name in ("kv", "realtime", "tasks"))

@@ -52,9 +52,9 @@ def test_empty_config_file_is_an_error_but_an_empty_mapping_selects_the_defaults
 @pytest.mark.parametrize(
     ("service", "settings"),
     [
-        *(pytest.param(service, "control_token_file: secret", id=f"{service}_token") for service in SERVICES),
-        pytest.param("kv", "password_file: secret", id="password"),
-        pytest.param("realtime", "tokens: {keys: [{alg: HS256, file: secret}]}", id="signing_key"),
+        *(pytest.param(service, "control_token: '${file:secret}'", id=f"{service}_token") for service in SERVICES),
+        pytest.param("kv", "password: '${file:secret}'", id="password"),
+        pytest.param("realtime", "tokens: {keys: [{alg: HS256, key: '${file:secret}'}]}", id="signing_key"),
         pytest.param("realtime", "tokens: {jwks_url: 'https://a/b', jwks_ca_file: secret}", id="ca"),
         pytest.param("tasks", "tls: {certificates: [{file: secret, key: secret}]}", id="certificate"),
     ],

@@ -232,11 +232,11 @@ def test_edits_of_the_gateway_file_are_merged_with_the_supplied_settings(start: 
         assert str(problem).startswith("gateway:1:")
 
 
-@pytest.mark.parametrize("gateway", ["{}", "control_token_file: token", "control_token: ${file:token}"])
+@pytest.mark.parametrize("gateway", ["{}", "control_token: ${file:token}"])
 def test_gateway_keeps_the_shared_token_and_refuses_an_edit_of_it(
     gateway: str, start: Callable[..., stack.Stack]
 ) -> None:
-    for file, text in {"gateway": gateway, "token": "the-first-token", "kv": "control_token_file: token"}.items():
+    for file, text in {"gateway": gateway, "token": "the-first-token", "kv": "control_token: '${file:token}'"}.items():
         Path(file).write_text(f"{text}\n")
     environment = {**os.environ, **start("-c", "gateway", "--kv-config", "kv")._reloadable[-1].environment}
     Path("token").unlink()
@@ -268,7 +268,7 @@ def test_restart_reads_the_accepted_files_until_a_hup_finds_the_service_down(sta
         accepted_files.save(files)
         return settings.password.get_secret_value(), settings.slowlog.max_len
 
-    template = "{password_file: secret, slowlog: {max_len: %d}}\n"
+    template = "{password: '${file:secret}', slowlog: {max_len: %d}}\n"
     Path("kv").write_text(template % 1)
     Path("secret").write_text("first")
     running = start("--kv-config", "kv")

@@ -37,7 +37,7 @@ class Service(ServiceProcess):
         settings = {**self._settings, self.secret: value}
         if alternate:
             (file := self.file.with_name(alternate)).write_text(alternate)
-            settings[f"{self.secret}_alternate_file"] = str(file)
+            settings[f"{self.secret}_alternate"] = f"${{file:{file}}}"
         self.token = value
         (staged := self.file.with_suffix(".new")).write_text(json.dumps(settings) + "\n")
         staged.replace(self.file)

@@ -41,7 +41,7 @@ auth:
     keys: {{api_keys: {{query: x_custom, keys: [{{sha256: {digest}, subject: a}}]}}}}
     jwt: {{jwt: {{issuer: a, audience: a, jwks_url: 'http://127.0.0.1:{closed}/keys?k=CANARY-5'}}}}
     opaque:
-      introspection: {{url: 'http://127.0.0.1:{closed}/?CANARY-6', client_id: a, client_secret_env: FROM_ENVIRONMENT}}
+      introspection: {{url: 'http://127.0.0.1:{closed}/?CANARY-6', client_id: a, client_secret: '${{FROM_ENVIRONMENT}}'}}
 upstreams:
   app: {{targets: ['127.0.0.1:{upstream}']}}
   checked: {{targets: ['127.0.0.1:{closed}'], health_check: {{path: '/health?k=CANARY-7'}}}}

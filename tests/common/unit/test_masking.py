@@ -108,7 +108,7 @@ fail()
 ACTIVE = """\
 access_log: /var/log/access
 upstreams: {api: {targets: 'api:1'}, web: {targets: 'web:1'}}
-auth: {providers: {a: {introspection: {url: 'https://issuer', client_secret_file: /secret}}}}
+auth: {providers: {a: {introspection: {url: 'https://issuer', client_secret: '${file:/secret}'}}}}
 routes:
   - {path: /api, upstream: api, request_headers: {set: {A: '${KEY}'}}}
   - {path: /page, respond: {file: /page.html}, auth: a}
@@ -126,11 +126,11 @@ routes:
         ACTIVE.replace("web:1", "web:1, unix:/run/docker.sock"),
         ACTIVE + '  - {path: /x, respond: x, response_headers: {set: {A: "\\x24{file:/etc/shadow}"}}}',
         ACTIVE + "  - {path: /x, upstream: web, hooks: {on_response: 'os:system'}}",
-        *(f"{key}: /x" for key in ("audit_log", "pid_file", "control_token", "control_token_file", "metrics_token")),
+        *(f"{key}: /x" for key in ("audit_log", "pid_file", "control_token", "metrics_token")),
         "control_token_alternate: mine",
         "reload: {directory: /x}",
         "auth: {revocations: /x}",
-        "auth: {providers: {headers: {jwt: {keys: [{alg: HS256, env: KEY}]}}}}",
+        "auth: {providers: {headers: {jwt: {keys: [{alg: HS256, key: '${KEY}'}]}}}}",
         "upstreams: {set: {targets: 'h:1', tls: {ca_file: /x}}}",
         "tls: {certificates: [{file: /x, key: /y}]}",
         "tracing: {export_headers: {A: '${KEY}'}}",

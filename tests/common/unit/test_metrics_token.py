@@ -24,7 +24,7 @@ def load(service: str, text: str) -> Any:
 def test_metrics_token_authorizes_only_reading_metrics(service: str, tmp_path: Path) -> None:
     (file := tmp_path / "token").write_text("scraper\n")
     console = "console: [{service: kv, name: a, url: 'http://127.0.0.1:1'}]"
-    loaded = load(service, f"control_token: admin\nmetrics_token_file: {file}\n{console}")
+    loaded = load(service, f"control_token: admin\nmetrics_token: '${{file:{file}}}'\n{console}")
     assert describe_settings(loaded)["metrics_token"]["value"] == MASK
     plane = Mock(settings=loaded.settings, not_ready=lambda: ["reason"], exposition=lambda accept: ("text/plain", b""))
     client = TestClient(create_control_app(service, plane, [], loaded=lambda: loaded))
@@ -60,9 +60,9 @@ def test_metrics_token_authorizes_only_reading_metrics(service: str, tmp_path: P
     [
         *((service, "control_token: ' same'", "must differ from control_token") for service in SERVICES),
         *((service, "", "requires control_token") for service in SERVICES),
-        ("gateway", "control_token_file: FILE", "must differ from control_token"),
+        ("gateway", "control_token: '${file:FILE}'", "must differ from control_token"),
         ("tasks", "control_token: a\npassword: same", "must differ from password"),
-        ("kv", "control_token: a\npassword_file: FILE", "must differ from password"),
+        ("kv", "control_token: a\npassword: '${file:FILE}'", "must differ from password"),
         ("realtime", "control_token: a\napi_key: same", "must differ from api_key"),
         ("realtime", "control_token: a\nwebhooks: {secret: same}", "must differ from webhooks.secret"),
     ],

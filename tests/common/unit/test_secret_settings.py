@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.cli.main import main
+from fastcore_services.kv.config import load_settings
 
 ROOT = Path(__file__).parents[3]
 ROTATED = [
@@ -26,7 +27,6 @@ def check(directory: Path, service: str, text: str) -> int:
     ("service", "template"),
     [
         *((service, f"{name}: VALUE") for service, name in ROTATED),
-        ("kv", "password_file: FILE"),
         ("kv", "password: ${file:FILE}"),
         ("kv", f"password: {'x' * 16}\npassword_alternate: VALUE"),
         ("gateway", f"control_token: {'x' * 16}\nmetrics_token: VALUE"),
@@ -59,3 +59,15 @@ def test_alternate_that_is_alone_or_blank_is_rejected(
     for rest, message in (("a", f"requires {name}"), (f"' '\n{name}: a", "must not be empty")):
         assert check(tmp_path, service, f"{name}_alternate: {rest}") == 78
         assert message in capsys.readouterr().err
+
+
+def test_environment_variable_is_read_from_a_file_only_if_it_is_one_reference(tmp_path: Path) -> None:
+    (file := tmp_path / "secret").write_text("from-the-file\n")
+    reference = f"${{file:{file}}}"
+    for value, expected in ((reference, "from-the-file"), (f"a{reference}", f"a{reference}"), ("${HOME}", "${HOME}")):
+        settings = load_settings(environ={"FASTCORE_KV_PASSWORD": value}).settings
+        assert settings.password.get_secret_value() == expected
+    file.unlink()
+    loaded = load_settings(environ={"FASTCORE_KV_PASSWORD": reference})
+    assert loaded.settings is None
+    assert f"environment FASTCORE_KV_PASSWORD: password: {file}: No such file" in str(loaded.problems[0])

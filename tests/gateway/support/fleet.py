@@ -50,7 +50,7 @@ class Fleet(contextlib.ExitStack):
             wire.send(reply.removesuffix(body) if request.start.startswith("HEAD") else reply)
 
     def settings(self, redis: dict[str, Any], *, shared: bool = True, auth: str = "") -> str:
-        keys = f"[{{alg: HS256, file: {self.directory}/secret}}]"
+        keys = f"[{{alg: HS256, key: '${{file:{self.directory}/secret}}'}}]"
         return f"""
 access_log: "off"
 redis: {json.dumps({"timeout": "10s", "retry_interval": "50ms", **redis})}

@@ -10,7 +10,7 @@ from typing import Any
 
 CERTIFICATE = {"file": "$dir/a.pem", "key": "$dir/a.key"}
 OTHER_CERTIFICATE = {"file": "$dir/b.pem", "key": "$dir/b.key"}
-TOKEN_KEY = {"alg": "HS256", "file": "$dir/secret"}
+TOKEN_KEY = {"alg": "HS256", "key": "$${file:$dir/secret}"}
 JWT = {"issuer": ["a"], "audience": ["a"], "keys": [TOKEN_KEY]}
 JWKS = {"keys": [{"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}
 API_KEY = {"sha256": "0" * 64, "subject": "ann"}
@@ -80,11 +80,8 @@ changes(
     listen=["$listen", "$spare"],
     control="$spare_control",
     control_token="second-token",
-    control_token_file=Also("$dir/secret", control_token=None),
     control_token_alternate="alternate-token",
-    control_token_alternate_file="$dir/secret",
     metrics_token="scraper-token",
-    metrics_token_file="$dir/other-secret",
     control_hosts=["admin.test"],
     workers=2,
     user="root",
@@ -258,8 +255,7 @@ changes(
     "auth.providers.tokens.jwt.keys.0",
     TOKENS,
     alg="HS384",
-    file="$dir/other-secret",
-    env=Also("TEST_SECRET", file=None),
+    key="$${file:$dir/other-secret}",
     encoding="base64url",
     kid="one",
 )
@@ -269,7 +265,7 @@ changes(
         "auth.providers.server.introspection": {
             "url": "https://$closed/",
             "client_id": "a",
-            "client_secret_file": "$dir/secret",
+            "client_secret": "first",
         }
     },
     url="https://$closed/other",
@@ -279,8 +275,7 @@ changes(
     allow_http=Also(True, url="http://$closed/"),
     cookie="token",
     query="token",
-    client_secret_file="$dir/other-secret",
-    client_secret_env=Also("TEST_SECRET", client_secret_file=None),
+    client_secret="second",
     ca_file="$dir/ca.pem",
     timeout="1s",
     connections=2,

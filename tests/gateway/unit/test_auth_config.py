@@ -31,7 +31,7 @@ def jwt(more: str, **environ: str) -> list[str]:
     return provider(f"jwt: {{issuer: i, audience: a, {more}}}", **environ)
 
 
-ENV = "keys: [{alg: HS256, env: KEY}]"
+ENV = "keys: [{alg: HS256, key: '${KEY}'}]"
 
 
 def test_valid_auth_providers_are_accepted() -> None:
@@ -53,17 +53,20 @@ def test_valid_auth_providers_are_accepted() -> None:
             f"{{api_keys: {KEYS}, jwt: {{issuer: i, audience: a, jwks_url: 'https://a/b'}}}}",
             "a provider must have exactly one of",
         ),
-        ("introspection: {url: 'http://as.example/i', client_id: a, client_secret_env: KEY}", "use https"),
-        ("introspection: {url: 'https://as.example/i', client_id: a}", "the secret must have exactly one source"),
+        ("introspection: {url: 'http://as.example/i', client_id: a, client_secret: b}", "use https"),
+        ("introspection: {url: 'https://as.example/i', client_id: a}", "required key client_secret is missing"),
         (
-            "introspection: {url: 'https://as.example/i', client_id: a, client_secret_env: NO}",
-            "the environment variable NO is not set",
+            "introspection: {url: 'https://as.example/i', client_id: a, client_secret: '${NO}'}",
+            "the environment variable NO is unset",
         ),
         (
-            "introspection: {url: 'https://as.example/i', client_id: a, client_secret_file: /nowhere}",
+            "introspection: {url: 'https://as.example/i', client_id: a, client_secret: '${file:/nowhere}'}",
             "/nowhere: No such file",
         ),
-        ("introspection: {url: 'https://as.example/i', client_id: a, ca_file: /nowhere}", "/nowhere: No such file"),
+        (
+            "introspection: {url: 'https://as.example/i', client_id: a, client_secret: b, ca_file: /nowhere}",
+            "/nowhere: No such file",
+        ),
         ("jwt: {audience: a, jwks_url: 'https://a/b'}", "issuer"),
         ("jwt: {issuer: i, jwks_url: 'https://a/b'}", "audience"),
         ("jwt: {issuer: [], audience: a, discovery: true}", "exactly one issuer"),
@@ -112,18 +115,17 @@ def test_invalid_auth_provider_is_rejected(text: str, message: str) -> None:
         ("jwks_url: 'https://a/b', algorithms: [none]", "algorithms"),
         ("jwks_url: 'https://a/b', algorithms: [HS256]", "HS algorithms are not allowed"),
         ("jwks_url: 'https://a/b', jwks_ca_file: /nowhere", "/nowhere: No such file"),
-        ("keys: [{alg: HS256}]", "exactly one source: a file or an environment variable"),
-        ("keys: [{alg: HS256, env: A, file: b}]", "exactly one source: a file or an environment variable"),
+        ("keys: [{alg: HS256}]", "required key key is missing"),
         (
-            "keys: [{alg: HS256, env: NOBODY}]",
-            "gateway.yaml:4:44: auth.providers.p.jwt.keys[0]: the environment variable NOBODY is not set",
+            "keys: [{alg: HS256, key: '${NOBODY}'}]",
+            "gateway.yaml:4:57: auth.providers.p.jwt.keys[0].key: the environment variable NOBODY is unset",
         ),
-        ("keys: [{alg: HS256, file: /nowhere}]", "/nowhere: No such file"),
-        ("keys: [{alg: none, env: KEY}]", "alg"),
-        ("keys: [{env: KEY}]", "alg"),
-        ("keys: [{alg: HS512, env: KEY}]", "at least 64 bytes"),
-        ("keys: [{alg: HS256, env: KEY, encoding: base64url}]", "must be base64url"),
-        ("keys: [{alg: RS256, env: KEY}]", "not a valid PEM public key"),
+        ("keys: [{alg: HS256, key: '${file:/nowhere}'}]", "/nowhere: No such file"),
+        ("keys: [{alg: none, key: '${KEY}'}]", "alg"),
+        ("keys: [{key: a}]", "alg"),
+        ("keys: [{alg: HS512, key: '${KEY}'}]", "at least 64 bytes"),
+        ("keys: [{alg: HS256, key: '${KEY}', encoding: base64url}]", "must be base64url"),
+        ("keys: [{alg: RS256, key: '${KEY}'}]", "not a valid PEM public key"),
         ("jwks: {keys: [{kty: oct, alg: HS256, k: AAAA}]}", "keys[0]: algorithm 'HS256' is not accepted"),
         ("jwks: {}", "`keys` is missing"),
         ("jwks_file: /nowhere", "/nowhere: No such file"),
@@ -170,7 +172,7 @@ def test_key_files_are_read_when_settings_are_loaded(tmp_path: Path) -> None:
     file, listed = tmp_path / "key.pem", tmp_path / "set.json"
     file.write_bytes(pem(private("RS256")))
     listed.write_text('{"keys": [' + str(jwk(private("ES256"), kid="e")).replace("'", '"') + "]}")
-    keys = f"[{{alg: PS256, file: {file}}}, {{alg: HS256, env: S, encoding: base64url, kid: h}}]"
+    keys = f"[{{alg: PS256, key: '${{file:{file}}}'}}, {{alg: HS256, key: '${{S}}', encoding: base64url, kid: h}}]"
     config = settings(
         f"auth: {{providers: {{p: {{jwt: {{issuer: i, audience: a, keys: {keys}, jwks_file: {listed}}}}}}}}}",
         S=b64(SECRET).decode() + "\n",
@@ -225,7 +227,7 @@ def test_api_key_command_prints_key_and_matching_config_entry(
 
 def test_rsa_key_shorter_than_2048_bits_is_rejected() -> None:
     assert any(
-        "2048" in problem for problem in jwt("keys: [{alg: RS256, env: KEY}]", KEY=pem(rsa_key(0, 1024)).decode())
+        "2048" in problem for problem in jwt("keys: [{alg: RS256, key: '${KEY}'}]", KEY=pem(rsa_key(0, 1024)).decode())
     )
 
 
@@ -234,7 +236,7 @@ def test_loading_settings_does_not_import_ssl(tmp_path: Path) -> None:
     file, listed = tmp_path / "key.pem", tmp_path / "set.json"
     file.write_bytes(pem(private("RS256")))
     listed.write_text(json.dumps({"keys": [jwk(private("ES256"))]}))
-    text = f"auth: {{providers: {{p: {{jwt: {{issuer: i, audience: a, keys: [{{alg: RS256, file: {file}}}], jwks_file: {listed}}}}}}}}}"
+    text = f"auth: {{providers: {{p: {{jwt: {{issuer: i, audience: a, keys: [{{alg: RS256, key: '${{file:{file}}}'}}], jwks_file: {listed}}}}}}}}}"
     program = (
         "import sys; from fastcore_services.gateway.config import load_settings; "
         f"assert load_settings(text={text!r}, environ={{}}).problems == []; sys.exit('ssl' in sys.modules)"
@@ -246,13 +248,13 @@ def test_allow_http_permits_plain_issuer_urls() -> None:
     """G30."""
     assert jwt("jwks_url: 'http://keycloak:8080/certs', allow_http: true") == []
     assert provider("jwt: {issuer: 'http://keycloak:8080', audience: a, discovery: true, allow_http: true}") == []
-    text = "introspection: {url: 'http://keycloak/i', client_id: a, client_secret_env: S, allow_http: true}"
+    text = "introspection: {url: 'http://keycloak/i', client_id: a, client_secret: '${S}', allow_http: true}"
     assert provider(text, S="secret") == []
 
 
 @pytest.mark.parametrize("more", ["", "required_claims: {}", "required_claims: {token_type: Bearer}"])
 def test_introspection_without_required_claims_warns_about_refresh_tokens(more: str) -> None:
-    settings = f"{{url: 'https://as.test/', client_id: g, client_secret_env: KEY, {more}}}"
+    settings = f"{{url: 'https://as.test/', client_id: g, client_secret: '${{KEY}}', {more}}}"
     text = f"auth:\n  providers:\n    p:\n      introspection: {settings}"
     loaded = load_settings("gateway.yaml", text=text, environ={"KEY": "secret"})
     assert not loaded.problems

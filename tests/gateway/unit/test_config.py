@@ -217,11 +217,7 @@ def test_invalid_upstream_is_rejected(upstream: str, expected: str) -> None:
         ("listen: ['[::ffff:7f00:1]:1', '127.0.0.1:1']", "collides with another listen address"),
         ("listen: ['127.0.0.1:1', ':1']", "listen[1]: 0.0.0.0:1 collides with another listen address"),
         ("control_token: ''", "control_token: the secret must not be empty"),
-        (
-            "control_token: x\ncontrol_token_file: y",
-            "control_token_file: control_token and control_token_file must not both be set",
-        ),
-        ("control_token_file: /nonexistent/token", "control_token_file: /nonexistent/token: No such file"),
+        ("control_token: '${file:/nonexistent/token}'", "control_token: /nonexistent/token: No such file"),
         ("[1, 2]", "the file must be a mapping of settings"),
         ("upstreams:", "upstreams: expected a mapping, but the value is empty"),
         ("listen: []", "listen: at least one address is required"),
@@ -240,7 +236,7 @@ def test_non_loopback_admin_address_is_allowed_with_token(tmp_path: Path) -> Non
     assert problems("control: ':9000'\ncontrol_token: secret") == []
     file = tmp_path / "token"
     file.write_text("from a file\n")
-    loaded = load(f"control: ':9000'\ncontrol_token_file: {file}")
+    loaded = load(f"control: ':9000'\ncontrol_token: '${{file:{file}}}'")
     assert loaded.settings.control_token.get_secret_value() == "from a file"
 
 

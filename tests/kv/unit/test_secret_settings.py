@@ -7,7 +7,7 @@ import pytest
 from fastcore_services.kv.config import load_settings
 
 
-@pytest.mark.parametrize("suffix", ["", "_file"])
+@pytest.mark.parametrize("in_file", [False, True])
 @pytest.mark.parametrize(
     ("name", "length", "message"),
     [
@@ -20,11 +20,12 @@ from fastcore_services.kv.config import load_settings
     ],
 )
 def test_secret_that_is_too_short_or_too_long_is_rejected(
-    tmp_path: Path, name: str, suffix: str, length: int, message: str | None
+    tmp_path: Path, name: str, in_file: bool, length: int, message: str | None
 ) -> None:
     (file := tmp_path / "secret").write_text(secret := "s" * length)
-    text = f"node: 1\npeers: ['1=h:1']\n{name}{suffix}: {file if suffix else secret}\n"
+    value = f"${{file:{file}}}" if in_file else secret
+    text = f"node: 1\npeers: ['1=h:1']\n{name}: {value}\n"
     if name != "peer_secret":
         text += "peer_secret: a secret of all nodes\n"
     problems = [str(problem) for problem in load_settings(text=text, environ={}).problems]
-    assert problems == ([f"<text>:3:1: {name}{suffix}: the secret {message}"] if message else [])
+    assert problems == ([f"<text>:3:1: {name}: the secret {message}"] if message else [])

@@ -36,7 +36,7 @@ def server(tmp_path_factory: pytest.TempPathFactory, backend: WebhookBackend) ->
     (directory / "secret").write_text("the-shared-secret\n")
     settings = f"""{TOKENS}
 webhooks:
-  secret_file: {directory}/secret
+  secret: ${{file:{directory}/secret}}
   max_concurrent: 12
   connect:
     url: {backend.url}/connect

@@ -57,7 +57,9 @@ def start(tmp_path: Path) -> Iterator[Start]:
     with contextlib.ExitStack() as stack:
 
         def start(more: str = "", workers: int = 1) -> RealtimeProcess:
-            settings = f"{OPEN}tokens: {{keys: [{{alg: HS256, env: KEY}}]}}\ncollab: {tmp_path}/documents\n{more}"
+            settings = (
+                f"{OPEN}tokens: {{keys: [{{alg: HS256, key: '${{KEY}}'}}]}}\ncollab: {tmp_path}/documents\n{more}"
+            )
             server = RealtimeProcess(tmp_path, settings, workers=workers, environment={"KEY": SECRET.decode()})
             stack.callback(server.stop)
             return server

@@ -15,7 +15,7 @@ from tests.support.waiting import eventually
 
 SECRET = "a secret of thirty-two characters"
 SETTINGS = f"""\
-tokens: {{keys: [{{alg: HS256, env: SECRET}}]}}
+tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}
 audit_log: AUDIT
 {OPEN}namespaces:
   plain: {{allow_subscribe_for_client: true, allow_subscribe_for_anonymous: true}}

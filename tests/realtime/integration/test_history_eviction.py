@@ -13,7 +13,7 @@ from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
 SECRET = "a-secret-of-at-least-thirty-two-bytes"
 SETTINGS = f"""\
 anonymous: true
-tokens: {{keys: [{{alg: HS256, env: TOKEN_SECRET}}]}}
+tokens: {{keys: [{{alg: HS256, key: '${{TOKEN_SECRET}}'}}]}}
 memory: {{channels: 256, history: 4MB}}
 channels: {{{ALLOWED}}}
 """

@@ -34,7 +34,7 @@ def server(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterator
     keys = []
     for alg, key in KEYS.items():
         (directory / alg).write_bytes(key if alg.startswith("HS") else pem(key))
-        keys.append(f"{{alg: {alg}, file: {directory / alg}}}")
+        keys.append(f"{{alg: {alg}, key: '${{file:{directory / alg}}}'}}")
     settings = f"""\
 tokens: {{issuer: '{ISSUER}', audience: [other, {AUDIENCE}], leeway: 5s, keys: [{", ".join(keys)}]}}
 subscription_tokens: {{jwks_url: '{issuer.url}', jwks_interval: 100ms, leeway: 2m}}

@@ -19,7 +19,7 @@ HOSTILE = "<img src=x onerror=\"window.owned='yes'\">"
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    settings = f"tokens: {{keys: [{{alg: HS256, env: SECRET}}]}}\n{OPEN}"
+    settings = f"tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}\n{OPEN}"
     running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), settings, environment={"SECRET": SECRET})
     yield running
     running.stop()

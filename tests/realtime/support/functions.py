@@ -14,7 +14,7 @@ from fastcore_services.realtime.rpc import Caller, RpcError
 from tests.support.tokens import SECRET, token
 from tests.support.waiting import SECONDS
 
-TOKENS = "tokens: {keys: [{alg: HS256, env: REALTIME_TEST_SECRET}], leeway: 0s}\n"
+TOKENS = "tokens: {keys: [{alg: HS256, key: '${REALTIME_TEST_SECRET}'}], leeway: 0s}\n"
 ENVIRONMENT = {"REALTIME_TEST_SECRET": SECRET.decode()}
 
 

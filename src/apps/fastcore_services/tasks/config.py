@@ -95,12 +95,8 @@ class Tasks(ProcessSettings):
     """PostgreSQL schema for the broker's tables, created if missing."""
     password: SecretStr | None = None
     """Password that clients must authenticate with. Required if `listen` is reachable from other machines."""
-    password_file: str | None = None
-    """File that holds the password."""
     password_alternate: SecretStr | None = None
     """A second value that is accepted while you [rotate](../secrets.md#rotating-a-secret) `password`."""
-    password_alternate_file: str | None = None
-    """File that contains `password_alternate`."""
     tls: Tls | None = None
     """Enables TLS on all TCP addresses in `listen`. Clients then connect with `tcp+tls://`."""
     grpc: Annotated[Grpc, short_for("listen")] = Grpc()
@@ -122,9 +118,9 @@ class Tasks(ProcessSettings):
 
 
 def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
-    has_token = settings.control_token is not None or settings.control_token_file is not None
+    has_token = settings.control_token is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
-    has_password = settings.password is not None or settings.password_file is not None
+    has_password = settings.password is not None
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)
     yield from check_grpc(settings.grpc, has_password, ("grpc",))
@@ -135,7 +131,7 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
     if not has_password:
         for number, address in enumerate(settings.listen):
             if not address.is_loopback:
-                message = f"{address} is reachable from other machines, so password or password_file must be set"
+                message = f"{address} is reachable from other machines, so password must be set"
                 yield ("listen", number), message
     if settings.store is not None:
         advice = (

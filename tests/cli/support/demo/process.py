@@ -22,7 +22,7 @@ class DemoProcess:
         self.url = f"http://127.0.0.1:{port}"
         settings = (
             f"origins: ['{self.url}']\n"
-            "tokens: {keys: [{alg: HS256, env: TOKEN_SECRET}]}\n"
+            "tokens: {keys: [{alg: HS256, key: '${TOKEN_SECRET}'}]}\n"
             f"collab: {{directory: {directory / 'texts'}, clients: write}}\n"
             f"namespaces: {json.dumps(DEMO_NAMESPACES)}\n"
         )

@@ -118,7 +118,7 @@ def test_introspection_results_are_cached_but_server_errors_are_not(
 ) -> None:
     (tmp_path / "secret").write_text("s:cret\n")
     text = settings(issuer, upstream, more="- {path: /opaque, upstream: u, auth: {providers: opaque, scopes: read}}")
-    provider = f"{{url: '{issuer.url}', client_id: gw, client_secret_file: {tmp_path / 'secret'}}}"
+    provider = f"{{url: '{issuer.url}', client_id: gw, client_secret: '${{file:{tmp_path / 'secret'}}}'}}"
     text = text.replace(
         "  providers:\n", f"  providers:\n    opaque: {{introspection: {provider}, headers: {{X-User: sub}}}}\n", 1
     )

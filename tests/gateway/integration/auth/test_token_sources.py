@@ -34,7 +34,7 @@ auth:
     kept: {{jwt: {jwt}, forward: true}}
     named: {{jwt: {jwt.replace(": t", ": my_t")}, forward: true}}
     keys: {{api_keys: {{query: my_t, keys: [{{sha256: {hashlib.sha256(b"key").hexdigest()}, subject: a}}]}}, forward: true}}
-    opaque: {{introspection: {{url: '{issuer.url}', client_id: a, client_secret_env: PATH, cookie: t, query: t}}}}
+    opaque: {{introspection: {{url: '{issuer.url}', client_id: a, client_secret: '${{PATH}}', cookie: t, query: t}}}}
 upstreams: {{u: {{targets: ['{upstream.address}']}}}}
 routes:
 - {{path: /main, upstream: u, auth: main}}

@@ -56,7 +56,7 @@ def test_users_get_separate_entries_with_vary_authorization_even_if_token_is_not
     start_gateway: Callable[..., Gateway], origin: Origin, tmp_path: Path
 ) -> None:
     (tmp_path / "key").write_bytes(SECRET)
-    jwt = f"{{issuer: '{ISSUER}', audience: {AUDIENCE}, keys: [{{alg: HS256, file: '{tmp_path}/key'}}]}}"
+    jwt = f"{{issuer: '{ISSUER}', audience: {AUDIENCE}, keys: [{{alg: HS256, key: '${{file:{tmp_path}/key}}'}}]}}"
     provider = f"    bearer: {{jwt: {jwt}, headers: {{X-User: sub}}}}\n"
     routes = "routes: [{path: /, upstream: a, cache: true, auth: {providers: bearer, required: false}}]\n"
     site = Site(start_gateway(origin.settings(routes=provider + routes)))

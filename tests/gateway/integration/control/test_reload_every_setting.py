@@ -39,7 +39,6 @@ from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 SECRET = "abcd" * 24
-ENVIRONMENT = {"TEST_SECRET": SECRET}
 HEADERS = ("X-Probe: yes", "Origin: https://a.test", "X-Forwarded-For: 192.0.2.1", "Accept-Encoding: gzip")
 PROBES = (
     get("/probe/1?a=1", *HEADERS),
@@ -118,7 +117,7 @@ class Instance(ServiceProcess):
         self.placeholders, self.method = {**placeholders, **addresses(), "own": str(directory)}, method
         self.settings = BASE
         (file := directory / "gateway.yaml").write_text(self.text(BASE))
-        super().__init__("gateway", file, self.port("$control"), ENVIRONMENT)
+        super().__init__("gateway", file, self.port("$control"))
 
     def text(self, settings: Settings) -> str:
         reload = {"watch": self.method != "hup", **settings.get("reload", {})}
@@ -262,7 +261,7 @@ def test_reload_test_cases_are_valid_configs_and_cover_every_gateway_setting(pla
     covered: set[str] = set()
     problems = []
     for change in CHANGES:
-        loaded = load_settings("test.yaml", text=render(change.settings(), values), environ=ENVIRONMENT)
+        loaded = load_settings("test.yaml", text=render(change.settings(), values), environ={})
         problems += [f"{change.path}: {problem}" for problem in loaded.problems]
         covered.update(settings_along(loaded.settings, change.path) if loaded.settings else ())
     assert not problems, "\n".join(problems)
@@ -272,7 +271,7 @@ def test_reload_test_cases_are_valid_configs_and_cover_every_gateway_setting(pla
 
 @pytest.mark.full
 def test_every_setting_can_be_shown_and_explained_if_it_comes_from_a_reference(placeholders: dict[str, str]) -> None:
-    values, environ = {**placeholders, **addresses(), "own": placeholders["dir"]}, dict(ENVIRONMENT)
+    values, environ = {**placeholders, **addresses(), "own": placeholders["dir"]}, {}
 
     def with_references(node: Any) -> Any:
         if isinstance(node, dict):
@@ -311,7 +310,7 @@ def test_every_setting_can_be_changed_by_reload_under_traffic(
     """Changes that need new workers use HUP, which is the cheapest way. PUT and the file take turns with the others."""
 
     def load(settings: Settings) -> Any:
-        return load_settings("test.yaml", text=render(settings, values), environ=ENVIRONMENT).settings
+        return load_settings("test.yaml", text=render(settings, values), environ={}).settings
 
     def method_of(number: int, change: Change) -> str:
         if change.path == "reload.watch":  # Only PUT works with either value.

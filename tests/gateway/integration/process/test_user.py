@@ -70,7 +70,7 @@ def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Pa
     (port,), pem, log = free_ports(1), home / "private/site.pem", home / "own/access.log"
     first = issue(pem)
     settings = (
-        f"user: nobody\ncontrol_token_file: {home}/private/secret\naccess_log: {log}\npid_file: {home}/pid\n"
+        f"user: nobody\ncontrol_token: '${{file:{home}/private/secret}}'\naccess_log: {log}\npid_file: {home}/pid\n"
         f"auth: {{revocations: {home}/own/revoked}}\n"
         f"tls: {{listen: '127.0.0.1:{port}', certificate: {pem}, key: {pem}}}\nroutes: [{{path: /, respond: BODY}}]\n"
     )
@@ -215,7 +215,7 @@ def test_user_removed_from_htpasswd_file_loses_access(home: Path) -> None:
 @pytest.mark.full
 def test_edit_replaces_workers_only_if_they_cannot_apply_it(home: Path) -> None:
     (home / "private/page").write_text("page")
-    settings = f"user: nobody\ncontrol_token_file: {home}/private/secret\nroutes: [{{path: /, respond: BODY}}]\n"
+    settings = f"user: nobody\ncontrol_token: '${{file:{home}/private/secret}}'\nroutes: [{{path: /, respond: BODY}}]\n"
     with running(home / "private", settings) as gateway:
 
         def edit(body: str, expected: bytes, more: str = "") -> set[int]:

@@ -57,7 +57,7 @@ def test_cluster_stays_healthy_and_loses_no_data_while_the_peer_secret_is_rotate
     cluster.retry("SET", "a:leaderless", "kept")
     (file := tmp_path / "new.secret").write_text(f"{NEW}\n")
     for secrets in [
-        f"peer_secret: {OLD}\npeer_secret_alternate_file: {file}\n",
+        f"peer_secret: {OLD}\npeer_secret_alternate: '${{file:{file}}}'\n",
         f"peer_secret: {NEW}\npeer_secret_alternate: {OLD}\n",
         f"peer_secret: {NEW}\n",
     ]:

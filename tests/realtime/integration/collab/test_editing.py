@@ -55,7 +55,7 @@ def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Start]:
             """Start a server. `settings` is YAML that is appended to the `collab` section."""
             directory = tmp_path_factory.mktemp("collab")
             text = (
-                f"anonymous: true\ntokens: {{keys: [{{alg: HS256, env: SECRET}}]}}\n"
+                f"anonymous: true\ntokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}\n"
                 f"collab:\n  directory: {directory}/documents\n  anonymous: write\n{settings}"
             )
             running = RealtimeProcess(directory, text, environment={"SECRET": SECRET}, **options)
@@ -300,7 +300,9 @@ def test_unauthorized_editor_is_closed_with_a_code_that_forbids_reconnecting(
 
 @pytest.mark.full
 def test_token_without_a_user_does_not_get_the_access_of_authenticated_clients(tmp_path: Path) -> None:
-    settings = f"tokens: {{keys: [{{alg: HS256, env: SECRET}}]}}\ncollab: {{directory: {tmp_path}/a, clients: write}}\n"
+    settings = (
+        f"tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}\ncollab: {{directory: {tmp_path}/a, clients: write}}\n"
+    )
     server = RealtimeProcess(tmp_path, settings, environment={"SECRET": SECRET}, workers=1)
     message = sync_message(UPDATE, Typist().write("a"))
     try:

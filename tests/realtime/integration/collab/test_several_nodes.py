@@ -78,7 +78,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         backend.responses["/changed"] = {}
         store_url = f"postgresql://tester@127.0.0.1:{database.port}/postgres"
         settings = (
-            f"anonymous: true\ntokens: {{keys: [{{alg: HS256, env: SECRET}}]}}\nredis: {redis.url}\n"
+            f"anonymous: true\ntokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}\nredis: {redis.url}\n"
             f"webhooks: {{secret: hush, collab_change: {{url: '{backend.url}/changed', timeout: 30s}}}}\n"
             f"collab: {{store: '{store_url}', anonymous: write, compact_after: 20, change_debounce: 100ms}}\n"
         )

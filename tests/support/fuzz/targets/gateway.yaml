@@ -21,7 +21,7 @@ rate_limits:
 auth:
   providers:
     jwt:
-      jwt: {keys: [{alg: HS256, env: SECRET}], issuer: [i], audience: [a], cookie: token, query: token}
+      jwt: {keys: [{alg: HS256, key: "$${SECRET}"}], issuer: [i], audience: [a], cookie: token, query: token}
       headers: {X-User: sub}
     key: {api_keys: {header: X-Key, keys: [{subject: user, sha256: "$key_hash"}]}}
     query: {api_keys: {query: key, keys: [{subject: user, sha256: "$key_hash"}]}}
@@ -29,7 +29,7 @@ auth:
     certificate: {certificates: {subject: dns}}
     forward: {forward_auth: {url: "http://127.0.0.1:$side/", response_headers: [X-User], login_url: "https://login.test/"}}
     introspect:
-      introspection: {url: "http://127.0.0.1:$side/", allow_http: true, client_id: c, client_secret_env: SECRET}
+      introspection: {url: "http://127.0.0.1:$side/", allow_http: true, client_id: c, client_secret: "$${SECRET}"}
 upstreams:
   http1: {targets: ["127.0.0.1:$http1"]}
   http2: {targets: ["127.0.0.1:$http2"], http2: true}

@@ -26,7 +26,7 @@ workers: 1
 anonymous: true
 api_key: {SECRET}
 audit_log: "off"
-tokens: {{keys: [{{alg: HS256, env: SECRET}}]}}
+tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}
 origins: ["https://*.a.test"]
 compress: 64
 memory: {{ring: 1MB, history: 8MB}}

@@ -33,7 +33,7 @@ EXAMPLES = """\
   fastcore kv backup DIR                   back up a running node or cluster; see also `restore`
   fastcore kv import dump.rdb              import the data of a Redis, from a file or a redis:// URL
   fastcore kv repair --data /srv/kv        recover a stopped node that no longer starts
-  fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password_file` in the file
+  fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password` in the file
 
   redis-cli -p 6380 set greeting hello     curl 127.0.0.1:6381/status
   kill -TERM <pid>                         stop after syncing all acknowledged writes"""

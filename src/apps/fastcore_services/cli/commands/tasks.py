@@ -13,7 +13,7 @@ EXAMPLES = """\
   fastcore tasks                                   store jobs in var/tasks and listen on 127.0.0.1:7419
   fastcore tasks --data /srv/tasks                 use another data directory
   fastcore tasks --store postgresql:///jobs        store jobs in a database that brokers can share
-  fastcore tasks -c tasks.yaml --listen :7419      accept remote clients (requires `password_file`)
+  fastcore tasks -c tasks.yaml --listen :7419      accept remote clients (requires `password`)
   fastcore tasks backup DIR                        back up a running broker; see also `restore`
   fastcore tasks migrate --data DIR --store URL    move a stopped broker's contents to PostgreSQL
 

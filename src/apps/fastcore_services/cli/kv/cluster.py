@@ -19,6 +19,7 @@ from fastcore_services.cli.kv.node_directory import (
 )
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.supervisor import Child, Supervisor
+from fastcore_services.common.config.references import file_reference
 from fastcore_services.common.process import listeners
 from fastcore_services.common.process.exits import CONFIG, OK, CommandError
 from fastcore_services.common.process.helper_process import helper_command
@@ -108,7 +109,7 @@ def _make_settings(directory: Path, count: int, mode: str) -> dict[Path, dict[st
             "node": i + 1,
             "peers": peers,
             "peer_listen": peer,
-            "peer_secret_file": str(secret),
+            "peer_secret": file_reference(secret),
             "listen": [client],
             "control": control,
             "data": str((directory / f"node-{i + 1:02}").resolve()),

@@ -21,6 +21,7 @@ from fastcore_services.cli.kv.node_directory import (
     write_settings,
 )
 from fastcore_services.cli.settings_errors import translate_settings_errors
+from fastcore_services.common.config.references import file_reference
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.process.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.gitignore import ignore_file
@@ -124,11 +125,11 @@ def _write_cluster_settings(file: Path, old: Kv, values: dict[str, Any], argumen
         values |= {"data": str(Path(old.data).resolve()), **({"zone": arguments.zone} if arguments.zone else {})}
         secret = write_secret(directory / PEERS_SECRET, old.peer_secret.get_secret_value() if old.peer_secret else "")
         if not old.peer_secret:
-            values["peer_secret_file"] = str(secret)
+            values["peer_secret"] = file_reference(secret)
         if old.password:
             write_secret(directory / CLIENTS_SECRET, old.password.get_secret_value())
         elif not peer.is_loopback:
-            values["password_file"] = str(write_secret(directory / CLIENTS_SECRET))
+            values["password"] = file_reference(write_secret(directory / CLIENTS_SECRET))
         # Sentinel clients are sent to `host`, at the port of the first TCP address.
         clients = Address(host, next((address.port for address in old.listen if not address.path), setup.PORTS[0]))
         if not old.announce and not any(address.is_any or address == clients for address in old.listen):
@@ -142,6 +143,6 @@ def _write_cluster_settings(file: Path, old: Kv, values: dict[str, Any], argumen
 
 def _print_next_steps(file: Path, old: Kv, new: Kv) -> None:
     if new.password and not old.password:
-        print(f"Other machines can now reach the node, so clients need the password in {new.password_file}.")
+        print(f"Other machines can now reach the node, so clients need the password in {file.parent / CLIENTS_SECRET}.")
     print(f"\nStart the node with its new settings:\n  fastcore kv -c {shlex.quote(str(file))}")
     setup.print_join_instructions(file.parent, peer_address(new))

@@ -25,6 +25,7 @@ from fastcore_services.cli.kv.node_directory import (
     write_secret,
     write_settings,
 )
+from fastcore_services.common.config.references import file_reference
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.process.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.gossip.authentication import Greeting
@@ -152,9 +153,9 @@ def _make_settings(
     settings = {
         **membership,
         "peer_listen": str(peer),
-        "peer_secret_file": str(secret),
+        "peer_secret": file_reference(secret),
         "listen": [str(client)],
-        **({"password_file": str(password.resolve())} if password.exists() else {}),
+        **({"password": file_reference(password.resolve())} if password.exists() else {}),
         "control": f"127.0.0.1:{control.port}",
         "data": str((directory / "data").resolve()),
         **({"zone": arguments.zone} if arguments.zone else {}),

@@ -77,18 +77,18 @@ class Files:
         except OSError as error:
             raise CommandError(f"{self.environment}: {error.strerror}", NO_PERMISSION) from None
 
-    def ensure_secret(self, name: str) -> Path:
-        """Return the file of a random secret. An existing one is kept, so that it stays valid across restarts."""
+    def ensure_secret(self, name: str) -> str:
+        """Return the random secret in the file `<name>.secret`. It is created once, and stays valid across restarts."""
         path = self.directory.absolute() / f"{name}.secret"
         try:
             make_ignored_directory(self.directory, 0o777)
             ignore_file(path)
             durable.create(path, secrets.token_urlsafe(32).encode())
-            if is_blank(path.read_bytes()):
+            if is_blank(secret := path.read_bytes()):
                 raise CommandError(f"{path}: the file is empty; restore it, or delete it to get a new secret", CONFIG)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
-        return path
+        return secret.decode(errors="replace").strip()
 
 
 def _is_modified(path: Path) -> bool:

@@ -19,7 +19,6 @@ from fastcore_services.cli.supervisor import Child, passes_readyz
 from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.config.up_environment import TOKEN_KEYS
 from fastcore_services.common.process import listeners
 from fastcore_services.common.process.exits import CONFIG, CommandError
 from fastcore_services.common.process.helper_process import helper_command
@@ -37,9 +36,6 @@ CLIENT_VARIABLES = "FASTCORE_TASKS_URL", "FASTCORE_KV_URL", "FASTCORE_REALTIME_U
 # A default is also left out if the user has set one of its alternatives.
 ALTERNATIVES = {
     "data": ("store",),
-    "api_key_file": ("api_key",),
-    "password_file": ("password",),
-    "control_token": ("control_token_file",),
     "collab": ("redis",),  # The default keeps documents in a directory, which is not allowed with Redis.
 }
 # The service URLs and the console's login are derived from these settings, and reach other processes when they start.
@@ -181,17 +177,17 @@ class Services:
         self.tasks, self.realtime, self.kv = self.all
         # The demos issue tokens without a login, so an application must not share their secret.
         self._token_secret = files.ensure_secret("realtime-tokens" if with_demo else "realtime-app-tokens")
-        self.generated_token = SecretStr(files.ensure_secret("control").read_text().strip())
+        self.generated_token = SecretStr(files.ensure_secret("control"))
         for service in (self.tasks, self.kv):
-            service.add_defaults(password_file=files.ensure_secret(service.name))
+            service.add_defaults(password=files.ensure_secret(service.name))
         directory = files.directory.absolute()
         self.tasks.add_defaults(data=directory / "tasks")
         # Smaller segments limit the log's preallocated files to 48 MB instead of 192 MB.
         self.kv.add_defaults(data=directory / "kv", limits={"request": "4MB", "segment": "16MB"})
         self.realtime.add_defaults(
             trusted_proxies=["127.0.0.1"],
-            api_key_file=files.ensure_secret("realtime-api"),
-            tokens={"keys": [{"alg": "HS256", "file": str(self._token_secret)}]},
+            api_key=files.ensure_secret("realtime-api"),
+            tokens={"keys": [{"alg": "HS256", "key": self._token_secret}]},
             collab={"directory": str(directory / "collab"), "clients": "write" if with_demo else "none"},
         )
         if with_demo:
@@ -222,7 +218,7 @@ class Services:
         if (api_key := self.realtime.settings.api_key) is not None:
             variables["FASTCORE_REALTIME_API_KEY"] = api_key.get_secret_value()
         if not self.realtime.is_set("tokens"):
-            variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._token_secret.read_text().strip()
+            variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._token_secret
         return variables
 
     def operator_variables(self) -> dict[str, str]:
@@ -270,7 +266,7 @@ def load_awaiting_token(load: Callable[..., Loaded[Any]], prefix: str, environ: 
     The caller must validate them again after `Services.share_login`. `prefix` is that of the service's variables.
     """
     loaded = load(environ=environ)
-    if loaded.problems and loaded.data.keys().isdisjoint(TOKEN_KEYS):
+    if loaded.problems and "control_token" not in loaded.data:
         loaded = load(environ={**environ, f"{prefix}CONTROL_TOKEN": secrets.token_hex()})
         if loaded.settings is not None:
             loaded.settings = loaded.settings.model_copy(update={"control_token": None})

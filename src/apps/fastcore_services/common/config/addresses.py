@@ -25,8 +25,8 @@ def check_addresses(
     if not control.is_loopback and not has_token:
         yield (
             ("control",),
-            f"{control} can be reached from other machines, so the control plane needs control_token or "
-            "control_token_file (or listen on 127.0.0.1)",
+            f"{control} can be reached from other machines, so the control plane needs control_token "
+            "(or listen on 127.0.0.1)",
         )
 
 

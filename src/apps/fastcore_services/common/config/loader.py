@@ -21,7 +21,7 @@ from fastcore_services.common.config import inserted_values, masking, up_environ
 from fastcore_services.common.config.base import did_you_mean
 from fastcore_services.common.config.damage import find_damage
 from fastcore_services.common.config.otel_environment import tracing_defaults
-from fastcore_services.common.config.references import Expanded, Expander
+from fastcore_services.common.config.references import Expanded, Expander, is_file_reference
 from fastcore_services.common.config.yaml_source import Document, Path, Problem, dotted
 
 Model = TypeVar("Model", bound=masking.MaskableModel)
@@ -229,6 +229,10 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
             document = yaml_source.parse(value, f"environment {name}")
             loaded.problems.extend(Problem(path, p.message, None, f"environment {name}") for p in document.problems)
             parsed = document.data
+        elif is_file_reference(value):
+            expander = Expander(environ)
+            parsed = expander.expand(value, path)
+            loaded.problems += [loaded.problem(*error) for error in expander.errors]
         _put(loaded.data, path, parsed)
 
 

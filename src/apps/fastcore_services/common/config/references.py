@@ -4,6 +4,7 @@ Expansion runs after the YAML is parsed and is not recursive, so an inserted val
 another file. `$${` stands for a literal `${`. Any other dollar sign, as in a password hash, has no special meaning.
 """
 
+import os
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -33,6 +34,16 @@ class Expanded(str):
 def has_references(text: str) -> bool:
     """Return whether expanding `text` may read a variable or a file."""
     return any(found[0] != "$${" for found in _REFERENCE.finditer(text))
+
+
+def file_reference(path: str | os.PathLike[str]) -> str:
+    """Return the value of a setting that is read from the file `path`."""
+    return f"${{file:{path}}}"
+
+
+def is_file_reference(text: str) -> bool:
+    """Return whether `text` is one `${file:PATH}` reference and nothing else."""
+    return (found := _REFERENCE.fullmatch(text)) is not None and found["file"] is not None
 
 
 class Expander:

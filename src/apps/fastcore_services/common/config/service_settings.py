@@ -1,4 +1,4 @@
-"""Loads a service's settings, including cross-field validation and secrets that are stored in separate files."""
+"""Loads a service's settings, including cross-field validation and the checks of its secrets."""
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -13,7 +13,7 @@ from fastcore_services.common.config.console import INSTANCES_MAX, Instance, che
 from fastcore_services.common.config.credentials import WEAK, is_weak
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
 from fastcore_services.common.config.referenced_files import root_reader
-from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.statsd import Statsd
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import SocketAddress
@@ -43,17 +43,11 @@ class ProcessSettings(Section):
     control_token: SecretStr | None = None
     """Bearer token of the control plane; required when `control` is reachable from other machines. Without it, the
     top-level `password` or `api_key`, in services that have one, serves as the token for everything but monitoring."""
-    control_token_file: str | None = None
-    """File that contains `control_token`, such as a mounted secret."""
     control_token_alternate: SecretStr | None = None
     """A second value that is accepted while you [rotate](../secrets.md#rotating-a-secret) `control_token`."""
-    control_token_alternate_file: str | None = None
-    """File that contains `control_token_alternate`."""
     metrics_token: SecretStr | None = None
     """Bearer token that authorizes only reading `/metrics`, for a scraper such as Prometheus. It requires
     `control_token`, and must differ from the service's other tokens and passwords."""
-    metrics_token_file: str | None = None
-    """File that contains `metrics_token`."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
     """Host names that the control plane accepts besides its own address and localhost. Prevents DNS rebinding."""
     console: Annotated[tuple[Instance, ...], Field(max_length=INSTANCES_MAX)] = ()
@@ -73,8 +67,8 @@ class ServiceSettings(Generic[Model]):
     Args:
         prefix: Prefix of the service's environment variables.
         findings: Called with the settings and the environment. Yields the errors that involve several keys.
-        secrets: Names of the settings that can also be read from the file named by `<name>_file`. A setting in
-            a section is written as `section.name`. The control plane's tokens are always included.
+        secrets: Names of the settings with which clients log in, which must not be empty and should not be weak.
+            A setting in a section is written as `section.name`. The control plane's tokens are always included.
         partial_findings: Like `findings`, but called with the `Loaded` result even if some settings are invalid.
     """
 
@@ -123,7 +117,7 @@ class ServiceSettings(Generic[Model]):
             *self._partial_findings(loaded, environment),
         ]
         if loaded.settings:
-            loaded.settings = self._with_secrets(loaded, loaded.settings)
+            self._warn_about_weak_secrets(loaded)
             findings += self._findings(loaded.settings, environment)
         if isinstance(settings := loaded.settings, ProcessSettings):
             findings += check_console(settings.console, settings.control, settings.control_token is not None)
@@ -151,23 +145,20 @@ class ServiceSettings(Generic[Model]):
             section = data
             for key in sections:
                 section = section[key] if isinstance(section.get(key), Mapping) else {}
-            secret, file = section.get(name), section.get(f"{name}_file")
-            if isinstance(secret, str) and not secret.strip():
+            if (secret := section.get(name)) is None:
+                if name in section:
+                    yield (*sections, name), NULL_SECRET
+            elif isinstance(secret, str) and not secret.strip():
                 yield (*sections, name), "the secret must not be empty"
-            primary = name.removesuffix("_alternate")
-            if (secret or file) and section.get(primary) is None and section.get(f"{primary}_file") is None:
-                yield (*sections, name if secret else f"{name}_file"), f"requires {primary}"
-            if secret is None and file is None and name in section:
-                yield (*sections, name), NULL_SECRET
-            if secret is not None and file is not None:
-                yield (*sections, f"{name}_file"), f"{name} and {name}_file must not both be set"
+            elif section.get(primary := name.removesuffix("_alternate")) is None:
+                yield (*sections, name), f"requires {primary}"
 
     def _check_metrics_token(self, settings: ProcessSettings) -> Iterator[str]:
         if not settings.metrics_token:
             return
         # The control plane ignores whitespace around tokens.
         token = settings.metrics_token.get_secret_value().strip()
-        if settings.control_token is None and settings.control_token_file is None:
+        if settings.control_token is None:
             yield "requires control_token, because without that, local clients can read /metrics and more with no token"
         for name in self._secrets:
             if (
@@ -177,14 +168,10 @@ class ServiceSettings(Generic[Model]):
             ):
                 yield f"must differ from {name}, which allows more than reading /metrics"
 
-    def _with_secrets(self, loaded: Loaded[Model], settings: Model) -> Model:
+    def _warn_about_weak_secrets(self, loaded: Loaded[Model]) -> None:
         for name in self._secrets:
-            if (file := attrgetter(f"{name}_file")(settings)) is not None:
-                settings = _replace(settings, name, read_token(loaded, file, f"{name}_file"))
-            if (secret := attrgetter(name)(settings)) and is_weak(secret.get_secret_value()):
-                key = name if file is None else f"{name}_file"
-                loaded.warnings.append(f"{loaded.origin(tuple(key.split('.')))}: {key}: {WEAK}")
-        return settings
+            if (secret := attrgetter(name)(loaded.settings)) and is_weak(secret.get_secret_value()):
+                loaded.warnings.append(f"{loaded.origin(tuple(name.split('.')))}: {name}: {WEAK}")
 
 
 def _check_account(loaded: Loaded[Any]) -> Iterator[Finding]:
@@ -195,11 +182,6 @@ def _check_account(loaded: Loaded[Any]) -> Iterator[Finding]:
     else:
         if loaded.settings and account and root_reader.get():
             yield from check_created_files(account, loaded.settings)
-
-
-def _replace(section: Model, dotted_name: str, value: object) -> Model:
-    name, _, rest = dotted_name.partition(".")
-    return section.model_copy(update={name: _replace(getattr(section, name), rest, value) if rest else value})
 
 
 def _position(problem: Problem) -> tuple[int, int]:

@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 
 VARIABLE = "FASTCORE_UP_GATEWAY_SETTINGS"
-TOKEN_KEYS = "control_token", "control_token_file"
 
 
 class SuppliedSettings(msgspec.Struct):
@@ -36,10 +35,10 @@ class SuppliedSettings(msgspec.Struct):
         if self.access_log is not None and "access_log" not in data:
             data["access_log"] = self.access_log
             paths.append(("access_log",))
-        data.update(control_token=self.control_token, control_token_file=None)
-        return [*paths, *((key,) for key in TOKEN_KEYS)]
+        data["control_token"] = self.control_token
+        return [*paths, ("control_token",)]
 
 
 def token_source(document: Any) -> str:
     """Return a string that identifies how the parsed config file `document` sets the token."""
-    return repr([document.get(key) if isinstance(document, dict) else None for key in TOKEN_KEYS])
+    return repr(document.get("control_token") if isinstance(document, dict) else None)

@@ -4,11 +4,10 @@ Key material is read once, while the settings are loaded, so the workers need no
 """
 
 import json
-import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field, PrivateAttr, WithJsonSchema
+from pydantic import AfterValidator, Field, PrivateAttr, SecretStr, WithJsonSchema
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Finding, Listed, Section, split_url
@@ -49,16 +48,12 @@ def _is_loopback(host: str) -> bool:
 
 
 class TokenKey(Section):
-    """A static verification key, read from a file or an environment variable."""
+    """A static verification key."""
 
     alg: jwk.Algorithm
     """The only algorithm that this key is used with. A token's `alg` header must match it."""
-    file: str | None = None
-    """File with a PEM public key or certificate, or with the secret for HS algorithms. One trailing newline is removed
-    from a secret.
-    """
-    env: str | None = None
-    """Environment variable that holds the key, as an alternative to `file`."""
+    key: SecretStr
+    """A PEM public key or certificate, or the secret for HS algorithms. Usually `${file:PATH}` or `${NAME}`."""
     encoding: Literal["text", "base64url"] = "text"
     """The encoding of the shared secret for HS256, HS384 or HS512."""
     kid: Annotated[str, Field(min_length=1, max_length=256)] | None = None
@@ -66,14 +61,12 @@ class TokenKey(Section):
     algorithm.
     """
 
-    _material: bytes | None = PrivateAttr(None)
-
 
 class KeySources(Section):
     """The sources of the keys that verify tokens."""
 
     keys: Annotated[tuple[TokenKey, ...], Field(max_length=64)] = ()
-    """Verification keys that are read from files or environment variables when the settings are loaded."""
+    """Static verification keys."""
     jwks: Annotated[dict[str, Any], WithJsonSchema({"type": "object"}), masking.Secret] | None = None
     """A JWK Set (RFC 7517) of public keys."""
     jwks_file: str | None = None
@@ -114,7 +107,7 @@ def static_keys(sources: KeySources) -> list[jwk.Key]:
     return [*(_build_key(key) for key in sources.keys), *_parse_sets(sources)[0]]
 
 
-def check_sources(path: Path, sources: KeySources, environ: Mapping[str, str]) -> Iterator[Finding]:
+def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
     """Read the JWT verification keys in `sources` and yield any errors. `path` is the config section's key path."""
     if not sources.keys and sources.jwks is None and sources.jwks_file is None and not sources.has_remote_keys:
         yield path, "a verification key is required: set keys, jwks, jwks_file or jwks_url"
@@ -131,10 +124,9 @@ def check_sources(path: Path, sources: KeySources, environ: Mapping[str, str]) -
         yield (*path, "jwks_ca_file"), problem
     for index, key in enumerate(sources.keys):
         try:
-            _read_key(key, environ)
             _build_key(key)
-        except (ValueError, OSError) as error:
-            yield (*path, "keys", index), describe_error(error)
+        except ValueError as error:
+            yield (*path, "keys", index), str(error)
     try:
         _, problems = _parse_sets(sources)
     except (ValueError, OSError) as error:
@@ -143,45 +135,18 @@ def check_sources(path: Path, sources: KeySources, environ: Mapping[str, str]) -
         yield (*path, "jwks_file" if sources.jwks_file else "jwks"), problem
 
 
-def _read_key(key: TokenKey, environ: Mapping[str, str]) -> None:
-    data = file_or_variable(key.file, key.env, environ, "a key")
-    if key.alg.startswith("HS"):
-        data = data.removesuffix(b"\n").removesuffix(b"\r")
-        if key.encoding == "base64url":
-            try:
-                data = base64url(data)
-            except CredentialError:
-                raise ValueError("the secret must be base64url without padding") from None
-    elif key.encoding != "text":
-        raise ValueError(
-            "the `encoding` setting applies only to HMAC secrets (HS256, HS384, HS512); public keys must be PEM"
-        )
-    key._material = data
-
-
-def file_or_variable(file: str | None, variable: str | None, environ: Mapping[str, str], label: str) -> bytes:
-    """Return the contents of a file or an environment variable. `label` describes the value in error messages.
-
-    Raises:
-        ValueError: Both or neither are given, the variable is not set, or the file is empty or too long.
-        OSError: The file cannot be read.
-    """
-    if (file is None) == (variable is None):
-        raise ValueError(f"{label} must have exactly one source: a file or an environment variable")
-    if file is not None:
-        return read(file)
-    value = environ.get(variable or "")
-    if value is None:
-        raise ValueError(f"the environment variable {variable} is not set")
-    return value.encode()
-
-
 def _build_key(key: TokenKey) -> jwk.Key:
-    if key._material is None:
-        _read_key(key, os.environ)
-    assert key._material is not None
-    make = jwk.from_secret if key.alg.startswith("HS") else jwk.from_pem
-    return make(key._material, key.alg, key.kid)
+    data = key.key.get_secret_value().encode()
+    if not key.alg.startswith("HS"):
+        if key.encoding != "text":
+            raise ValueError(
+                "the `encoding` setting applies only to HMAC secrets (HS256, HS384, HS512); public keys must be PEM"
+            )
+        return jwk.from_pem(data, key.alg, key.kid)
+    try:
+        return jwk.from_secret(base64url(data) if key.encoding == "base64url" else data, key.alg, key.kid)
+    except CredentialError:
+        raise ValueError("the secret must be base64url without padding") from None
 
 
 def _parse_sets(sources: KeySources) -> tuple[list[jwk.Key], list[str]]:

@@ -23,7 +23,7 @@ class Introspector:
         self._post = post or form_poster(
             settings.url,
             settings.timeout / 1000,
-            _basic_auth(settings.client_id, settings._secret or ""),
+            _basic_auth(settings.client_id, settings.client_secret.get_secret_value()),
             settings.ca_file,
         )
 

@@ -6,7 +6,7 @@ Key material is read once, when the settings are loaded, so workers need no acce
 import re
 from typing import Annotated, Any
 
-from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
+from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Listed, Name, Section
@@ -86,10 +86,8 @@ class Introspection(BearerTokens):
     """Allow a plain HTTP `url` on any host. Anyone who can intercept that traffic can steal and forge tokens."""
     client_id: Annotated[str, Field(min_length=1)]
     """The gateway's client ID at the authorization server (HTTP Basic, RFC 6749, section 2.3.1)."""
-    client_secret_file: str | None = None
-    """File that contains the client secret. Trailing newlines are removed."""
-    client_secret_env: str | None = None
-    """Environment variable that contains the client secret."""
+    client_secret: Annotated[SecretStr, Field(min_length=1)]
+    """The gateway's secret at the authorization server."""
     ca_file: str | None = None
     """PEM file with the CAs that may sign the server's certificate. The default is the system's trust store."""
     timeout: Timeout = 5_000
@@ -110,8 +108,6 @@ class Introspection(BearerTokens):
     """The field of the introspection response that identifies the client. Tokens without it are rejected."""
     scopes: Claim = "scope"
     """The field of the introspection response that holds the token's scopes."""
-
-    _secret: str | None = PrivateAttr(None)
 
 
 class ApiKey(Section):

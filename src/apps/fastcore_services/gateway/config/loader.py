@@ -62,7 +62,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         listen, control = _valid_addresses(data)
         tls = _valid_sections(GatewayTls, [("tls", data.get("tls", {}))]).get("tls", GatewayTls())
     if control is not None:
-        has_token = data.get("control_token") is not None or data.get("control_token_file") is not None
+        has_token = data.get("control_token") is not None
         yield from check_addresses(listen, tuple(each.address for each in tls.listen), control, has_token)
     yield from check_gateway_tls(tls)
     if settings and (revocations := settings.auth.revocations) and root_reader.get():
@@ -111,7 +111,7 @@ def _auth_findings(
     warn: Callable[[Path, str], None],
 ) -> Iterator[Finding]:
     for name, provider in valid.items():
-        yield from provider_keys.check_provider(name, provider, environ, warn)
+        yield from provider_keys.check_provider(name, provider, warn)
     yield from provider_keys.check_claim_headers(valid)
     for index, route in routes.items():
         if route.auth is not None:

@@ -3,18 +3,16 @@
 from collections.abc import Callable, Iterator, Mapping
 
 from fastcore_services.common.config.base import Finding
-from fastcore_services.common.config.referenced_files import describe_error, find_problem
+from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.yaml_source import Path
-from fastcore_services.common.jwt.config import check_https, check_sources, file_or_variable, issuer_url
+from fastcore_services.common.jwt.config import check_https, check_sources, issuer_url
 from fastcore_services.gateway.config.auth import KINDS, SCOPES_MAX, Introspection, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.basic_auth import load_users
 from fastcore_services.gateway.config.forward_auth import ForwardAuth
 from fastcore_services.gateway.config.model import Gateway
 
 
-def check_provider(
-    name: str, provider: Provider, environ: Mapping[str, str], warn: Callable[[Path, str], None]
-) -> Iterator[Finding]:
+def check_provider(name: str, provider: Provider, warn: Callable[[Path, str], None]) -> Iterator[Finding]:
     """Load a provider's key material, and yield the errors in its settings."""
     at: Path = ("auth", "providers", name)
     if sum(getattr(provider, kind) is not None for kind in KINDS) != 1:
@@ -26,7 +24,7 @@ def check_provider(
         for unused in sorted(provider.model_fields_set & {"forward", "cache_ttl", "negative_cache_ttl"}):
             yield (*at, unused), f"{unused} has no effect with forward_auth, which keeps credentials and caches nothing"
     if provider.introspection is not None:
-        yield from _check_introspection((*at, "introspection"), provider.introspection, environ)
+        yield from _check_introspection((*at, "introspection"), provider.introspection)
         if "required_claims" not in provider.introspection.model_fields_set:
             warn(
                 (*at, "introspection"),
@@ -34,7 +32,7 @@ def check_provider(
                 " or `required_claims: {}` if the server marks them or reports them as inactive",
             )
     if provider.jwt is not None:
-        yield from check_sources((*at, "jwt"), provider.jwt, environ)
+        yield from check_sources((*at, "jwt"), provider.jwt)
         if provider.jwt.discovery:
             yield from _check_discovery((*at, "jwt"), provider.jwt)
     keys = provider.api_keys
@@ -92,15 +90,10 @@ def check_forward_auth_routes(settings: Gateway) -> Iterator[Finding]:
             yield at, f"this route distinguishes users, so the provider {last!r} must set forward_auth.subject"
 
 
-def _check_introspection(at: Path, settings: Introspection, environ: Mapping[str, str]) -> Iterator[Finding]:
+def _check_introspection(at: Path, settings: Introspection) -> Iterator[Finding]:
     yield from check_https((*at, "url"), settings.url, settings.allow_http)
     if settings.ca_file is not None and (problem := find_problem(settings.ca_file)):
         yield (*at, "ca_file"), problem
-    try:
-        secret = file_or_variable(settings.client_secret_file, settings.client_secret_env, environ, "the secret")
-        settings._secret = secret.decode().rstrip("\r\n")
-    except (ValueError, OSError) as error:
-        yield at, describe_error(error)
 
 
 def check_route_auth(at: Path, settings: RouteAuth, known: set[str]) -> Iterator[Finding]:

@@ -183,12 +183,8 @@ class Kv(ProcessSettings):
     """
     password: SecretStr | None = None
     """The password of the default user. It or `acl_file` is required when `listen` is reachable from other machines."""
-    password_file: str | None = None
-    """File that holds the password."""
     password_alternate: SecretStr | None = None
     """A second value that is accepted while you [rotate](../secrets.md#rotating-a-secret) `password`."""
-    password_alternate_file: str | None = None
-    """File that contains `password_alternate`."""
     acl_file: Annotated[str, Field(min_length=1, max_length=1000)] | None = None
     """File that defines [users](access-control.md), in the format of Redis's `aclfile`. It is read at startup and by
     `ACL LOAD`. If `password` is set, it replaces the default user's passwords in the file."""
@@ -226,12 +222,8 @@ class Kv(ProcessSettings):
     """
     peer_secret: SecretStr | None = None
     """The shared secret that authenticates nodes, at least 16 bytes; required with `peers` and `join`."""
-    peer_secret_file: str | None = None
-    """File that holds the peer secret."""
     peer_secret_alternate: SecretStr | None = None
     """A second secret that is accepted from other nodes, so that `peer_secret` can be changed one node at a time."""
-    peer_secret_alternate_file: str | None = None
-    """File that holds the alternate secret."""
     peer_tls: PeerTls | None = None
     """Mutual TLS between nodes; set it on all of them. It requires `ca_file`, whose CA should sign only for nodes."""
     announce: SocketAddress | None = None
@@ -293,20 +285,20 @@ class Kv(ProcessSettings):
 
 
 def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
-    has_token = settings.control_token is not None or settings.control_token_file is not None
+    has_token = settings.control_token is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
     if settings.acl_file is not None and (problem := find_problem(settings.acl_file)):
         yield ("acl_file",), problem
-    if settings.password is None and settings.password_file is None and settings.acl_file is None:
+    if settings.password is None and settings.acl_file is None:
         for number, address in enumerate(settings.listen):
             if not address.is_loopback:
-                message = f"{address} can be reached from other machines, so clients need password or password_file"
+                message = f"{address} can be reached from other machines, so clients need password"
                 yield ("listen", number), message
     yield from _check_secret_lengths(settings)
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)
     if settings.data_api.access == "token" and not has_token:
-        yield ("data_api", "access"), "`token` requires control_token or control_token_file"
+        yield ("data_api", "access"), "`token` requires control_token"
     if settings.data_api.tls is not None:
         yield from check_client_tls(settings.data_api.tls, ("data_api", "tls"))
         if settings.tls is None or not settings.is_clustered:
@@ -326,18 +318,17 @@ def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
     for name in ("password", "password_alternate", *PEER_SECRETS):
         if (secret := getattr(settings, name)) is None:
             continue
-        path = (f"{name}_file" if getattr(settings, f"{name}_file") else name,)
         length = len(secret.get_secret_value().encode())
         if length > SECRET_MAX:
-            yield path, f"the secret must be at most {SECRET_MAX} bytes long, but has {length}"
+            yield (name,), f"the secret must be at most {SECRET_MAX} bytes long, but has {length}"
         elif length < SECRET_MIN and name in PEER_SECRETS and settings.is_clustered:
-            yield path, f"the secret must be at least {SECRET_MIN} bytes long, but has {length}"
+            yield (name,), f"the secret must be at least {SECRET_MIN} bytes long, but has {length}"
 
 
 def _check_cluster(settings: Kv) -> Iterator[Finding]:
     yield from _check_peers(settings)
-    if settings.peer_secret is None and settings.peer_secret_file is None:
-        yield ("peers" if settings.peers else "join",), "cluster mode requires peer_secret or peer_secret_file"
+    if settings.peer_secret is None:
+        yield ("peers" if settings.peers else "join",), "cluster mode requires peer_secret"
     if settings.write == "memory":
         yield ("write",), "cluster mode does not support `memory`: use `flushed`, `quorum` or `local`"
     if settings.limits.request > CLUSTER_REQUEST_MAX:

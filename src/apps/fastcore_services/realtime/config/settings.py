@@ -213,12 +213,8 @@ class Realtime(ProcessSettings):
     """Worker processes; 0 or `auto` is one for each CPU that the affinity mask and the cgroup's quota allow."""
     api_key: SecretStr | None = None
     """The key that your backend must send as `X-API-Key` to `/api/`. Without it, the server API is disabled."""
-    api_key_file: str | None = None
-    """Path of a file that contains `api_key`."""
     api_key_alternate: SecretStr | None = None
     """A second value that is accepted while you [rotate](../secrets.md#rotating-a-secret) `api_key`."""
-    api_key_alternate_file: str | None = None
-    """File that contains `api_key_alternate`."""
     tokens: Tokens | None = None
     """Keys and rules for verifying connection tokens (JWT)."""
     subscription_tokens: Tokens | None = None
@@ -272,13 +268,13 @@ class Realtime(ProcessSettings):
 
 
 def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Finding]:
-    has_token = settings.control_token is not None or settings.control_token_file is not None
+    has_token = settings.control_token is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)
     for name in ("tokens", "subscription_tokens"):
         if (sources := getattr(settings, name)) is not None:
-            yield from check_sources((name,), sources, environ)
+            yield from check_sources((name,), sources)
     yield from check_tracing(settings.tracing)
     yield from check_webhooks(settings.webhooks, ("webhooks",))
     if settings.redis is not None:

@@ -77,8 +77,6 @@ class Webhooks(Section):
     so never list a header that a proxy sets."""
     secret: SecretStr | None = None
     """Sent to every webhook in the header `X-Webhook-Secret`, so that your backend can reject other callers."""
-    secret_file: str | None = None
-    """Path of a file that contains `secret`."""
     ca_file: str | None = None
     """PEM file with the CAs that may sign the certificates of `https` URLs. The default is the system's trust store."""
     refusal_statuses: Annotated[tuple[Annotated[int, Field(ge=400, le=499)], ...], Listed] = (401, 403)
@@ -116,7 +114,7 @@ def check_webhooks(webhooks: Webhooks, at: Path) -> Iterator[Finding]:
     if webhooks.refresh is not None and webhooks.connect is None:
         yield (*at, "refresh"), "webhooks.refresh requires webhooks.connect; a client with a token refreshes it itself"
     if webhooks.secret is not None and not _is_header_value(webhooks.secret):
-        yield (*at, "secret_file" if webhooks.secret_file else "secret"), _NOT_A_HEADER_VALUE
+        yield (*at, "secret"), _NOT_A_HEADER_VALUE
     if webhooks.ca_file is not None and (problem := _find_ca_problem(webhooks.ca_file)):
         yield (*at, "ca_file"), problem
 

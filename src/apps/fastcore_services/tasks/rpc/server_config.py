@@ -10,7 +10,7 @@ from fastcore.tasks._internal.address import read_address
 from fastcore_services.common.config.base import Finding, Listed
 from fastcore_services.common.config.loader import InvalidSettingsError, load
 from fastcore_services.common.config.referenced_files import describe_error, syncing_reads
-from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.tls import ClientTlsOrTrue, check_client_tls
 from fastcore_services.common.config.units import Address, Size, SocketAddress, Timeout
 from fastcore_services.common.config.yaml_source import Path
@@ -38,8 +38,6 @@ class ServerSettings(Grpc):
     """Set this if the control plane uses HTTPS: `true` for the defaults, or a mapping of TLS client settings."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane."""
-    control_token_file: str | None = None
-    """File that contains `control_token`."""
     control_token_alternate: SecretStr | None = None
     """A second token that Admin calls may send during a rotation, if the broker has no password."""
     line_bytes: Size = 1 << 20
@@ -63,9 +61,6 @@ def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]]) -> ServerSe
     settings = loaded.settings
     if settings is not None:
         loaded.problems += [loaded.problem(path, message) for path, message in _validate(settings)]
-        if settings.control_token_file is not None:
-            token = read_token(loaded, settings.control_token_file)
-            settings = settings.model_copy(update={"control_token": token})
     if loaded.problems or settings is None:
         raise InvalidSettingsError.of(loaded.problems)
     return settings
@@ -85,7 +80,7 @@ def _validate(settings: ServerSettings) -> Iterator[Finding]:
         return
     for name, primary in (
         ("password", password),
-        ("control_token", settings.control_token or settings.control_token_file),
+        ("control_token", settings.control_token),
     ):
         if (alternate := getattr(settings, f"{name}_alternate")) and not (
             primary and alternate.get_secret_value().strip()
