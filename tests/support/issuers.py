@@ -84,7 +84,7 @@ def settings(
     issuer: Issuer,
     upstream: RawUpstream,
     *,
-    jwt: str = "",
+    jwt: str = "jwks_refresh: 6s",
     auth: str = "",
     route: str = "",
     more: str = "",
@@ -102,7 +102,7 @@ auth:
   {auth}
   providers:
     main:
-      jwt: {{issuer: '{ISSUER}', audience: api, jwks_url: '{issuer.url}', leeway: 0s, jwks_interval: 100ms, {jwt}}}
+      jwt: {{issuer: '{ISSUER}', audience: api, jwks_url: '{issuer.url}', leeway: 0s, {jwt}}}
       headers: {{X-User: sub, X-Roles: roles}}
     keys:
       api_keys: {{header: X-API-Key, keys: [{{sha256: '{DIGEST}', subject: alice, scopes: read}}]}}

@@ -48,13 +48,13 @@ def problems(service: str, text: str) -> str:
 @pytest.mark.parametrize(("service", "template"), LISTENERS)
 def test_every_listener_accepts_the_shared_tls_settings_block(pki: Pki, service: str, template: str) -> None:
     short, ca = f"certificate: {pki.pem}, key: {pki.pem}", f"ca_file: {pki.ca_file}"
-    long = f"certificates: [{{file: {pki.pem}, key: {pki.pem}}}], client_certificates: {{{ca}}}, reload_interval: 1s"
+    long = f"certificates: [{{file: {pki.pem}, key: {pki.pem}}}], {ca}, client_certificates: required"
     assert problems(service, template % f"{short}, {ca}") == ""
     assert problems(service, template % long) == ""
     for keys, message in (
         (f"{short}, ca_file: /nowhere", "/nowhere: No such file"),
         (f"certificate: {pki.pem}, {ca}", "required key key is missing"),
-        (f"{long}, {ca}", "must not both be set"),
+        (f"{short}, client_certificates: required", "requires ca_file"),
     ):
         assert message in problems(service, template % keys)
 
@@ -73,7 +73,7 @@ class SecureService(ServiceProcess):
         self.port, control = free_ports(2)
         self._pki, self._bind = pki, {"": 0, "listen": self.port, "control": control}[bind]
         file = pki.pem.with_name("settings.yaml")
-        block = pki.block(f"ca_file: {pki.ca_file}, reload_interval: 50ms")
+        block = pki.block(f"ca_file: {pki.ca_file}")
         own = f"data: {file.parent}/data" if name in ("kv", "tasks") else "workers: 1"
         file.write_text(
             f"listen: 127.0.0.1:{self.port}\ncontrol: 127.0.0.1:{control}\ncontrol_tls: {block}\n{own}\n{settings}"
@@ -133,7 +133,7 @@ def test_control_plane_serves_only_mutual_tls(pki: Pki, name: str, bind: str) ->
 
 def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
     """A subscriber that falls behind gets every publication, also after the certificate has changed."""
-    settings = f"{OPEN}timeouts: {{write: 10m, ping: 10m}}\ntls: {pki.block('reload_interval: 50ms')}"
+    settings = f"{OPEN}timeouts: {{write: 10m, ping: 10m}}\ntls: {pki.block()}"
     server = SecureService("realtime", pki, settings, bind="listen")
     url = f"wss://127.0.0.1:{server.port}/connection/websocket"
     context = pki.client()

@@ -109,16 +109,10 @@ TLS_VALUES: dict[str, Any] = {
     "minimum_version": "1.3",
     "ciphers": CIPHERS,
     "session_tickets": False,
-    "ticket_hours": 1,
-    "reload_interval": "1m",
+    "client_certificates": Also("optional", ca_file="$dir/ca.pem"),
 }
 changes("tls", TLS, listen=["$spare"], **TLS_VALUES)
-changes(
-    "control_tls",
-    {"control_tls.certificates": [CERTIFICATE]},
-    client_certificates={"ca_file": "$dir/ca.pem"},
-    **TLS_VALUES,
-)
+changes("control_tls", {"control_tls.certificates": [CERTIFICATE]}, **TLS_VALUES)
 ACME = {"domains": ["c.test"], "agree_to_terms": True, "storage": "$own/acme", "directory_url": "https://$closed/"}
 changes(
     "tls.acme",
@@ -136,13 +130,6 @@ changes("listen.1", LISTENERS, address="$spare", name="other", proxy_protocol=Tr
 changes("routes.0", LISTENERS, scheme="https", listeners=["inner"])
 changes("https_redirect", {"https_redirect.port": 443}, enabled=False, port=8443, status=301)
 changes("tls.certificates.0", TLS, file=Also("$dir/b.pem", key="$dir/b.key"), key="$dir/a-copy.key")
-changes(
-    "tls.client_certificates",
-    {**TLS, "tls.client_certificates.ca_file": "$dir/ca.pem"},
-    ca_file="$dir/ca.pem",
-    required=False,
-    depth=2,
-)
 changes(
     "http2",
     enabled=False,
@@ -248,7 +235,6 @@ changes(
     jwks_url="https://$closed/other",
     jwks_ca_file="$dir/ca.pem",
     jwks_refresh="1h",
-    jwks_interval="1m",
     jwks_timeout="1s",
 )
 changes(
@@ -306,7 +292,7 @@ changes(
 )
 changes(
     "auth.providers.peers.certificates",
-    {**TLS, "tls.client_certificates.ca_file": "$dir/ca.pem"},
+    {**TLS, "tls.ca_file": "$dir/ca.pem"},
     subject="dns",
     allowed=["a.test"],
 )

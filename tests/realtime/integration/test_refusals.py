@@ -315,7 +315,7 @@ class TestFinalOrTemporary:
         with contextlib.closing(Issuer()) as issuer:
             issuer.mode = "fail"
             settings = (
-                f"tokens: {{jwks_url: '{issuer.url}', jwks_interval: 100ms}}\nlog_format: json\n"
+                f"tokens: {{jwks_url: '{issuer.url}', jwks_refresh: 6s}}\nlog_format: json\n"
                 f"collab: {{directory: {tmp_path}/documents}}\n"
             )
             server = UnreadyProcess(tmp_path, settings, workers=1)

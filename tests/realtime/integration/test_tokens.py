@@ -37,7 +37,7 @@ def server(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterator
         keys.append(f"{{alg: {alg}, key: '${{file:{directory / alg}}}'}}")
     settings = f"""\
 tokens: {{issuer: '{ISSUER}', audience: [other, {AUDIENCE}], leeway: 5s, keys: [{", ".join(keys)}]}}
-subscription_tokens: {{jwks_url: '{issuer.url}', jwks_interval: 100ms, leeway: 2m}}
+subscription_tokens: {{jwks_url: '{issuer.url}', jwks_refresh: 6s, leeway: 2m}}
 channels: {{{ALLOWED}}}
 """
     running = RealtimeProcess(directory, settings, workers=1)

@@ -147,7 +147,7 @@ class TokenVerifier:
         keys = _candidate_keys(remote.current, token)
         if keys or (remote.fetches > earlier_fetches and not remote.error):
             return keys
-        cause = self.problem or f"the JWK Set is fetched at most once per {self._name}.jwks_interval"
+        cause = self.problem or "the JWK Set was fetched too recently to fetch it again"
         raise CommandError(INTERNAL, f"there is no key for {_describe_key(token)} yet: {cause}")
 
 

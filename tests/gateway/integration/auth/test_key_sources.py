@@ -43,11 +43,11 @@ def test_jwks_rotation_accepts_new_key_and_rejects_removed_key(
 def test_unknown_kid_triggers_jwks_fetch(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
-    gateway = start_gateway(settings(issuer, upstream))
+    gateway = start_gateway(settings(issuer, upstream, jwt="jwks_refresh: 1m"))
     assert send_tagged(gateway, "/token", bearer(make_token())).status == 200
     issuer.keys.append(jwk(rsa_key(1), kid="b"))
     before = issuer.fetches
-    threading.Event().wait(0.11)  # Wait for jwks_interval, the minimum time between fetches.
+    threading.Event().wait(1.01)  # The minimum time between fetches is a sixtieth of jwks_refresh.
     assert send_tagged(gateway, "/token", bearer(make_token(1, "b"))).status == 200
     assert issuer.fetches == before + 1
 
@@ -55,12 +55,12 @@ def test_unknown_kid_triggers_jwks_fetch(
 def test_jwks_fetches_for_unknown_kids_are_rate_limited(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
-    text = settings(issuer, upstream).replace("jwks_interval: 100ms", "jwks_interval: 1h")
-    gateway = start_gateway(text, workers=2)
-    eventually(lambda: issuer.fetches == 2)
+    started = time.monotonic()
+    gateway = start_gateway(settings(issuer, upstream, jwt=""), workers=2)
+    eventually(lambda: issuer.fetches >= 2)
     for number in range(30):
         assert send_tagged(gateway, "/token", bearer(make_token(0, f"made-up-{number}"))).status == 401
-    assert issuer.fetches == 2
+    assert issuer.fetches <= 2 * (1 + (time.monotonic() - started) // 10)  # Once per worker in 10 seconds.
     assert auth_metrics(gateway)['auth_refused_total{reason="unknown_key"}'] == 30
 
 
@@ -106,7 +106,7 @@ def test_token_gets_503_until_first_jwks_fetch_succeeds(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     issuer.mode = "hang"
-    gateway = start_gateway(settings(issuer, upstream, jwt="jwks_timeout: 300ms"))
+    gateway = start_gateway(settings(issuer, upstream, jwt="jwks_refresh: 6s, jwks_timeout: 300ms"))
     response = send_tagged(gateway, "/token", bearer(make_token()))
     assert response.status == 503 and response["www-authenticate"] is None
     issuer.release()

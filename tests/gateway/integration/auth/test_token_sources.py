@@ -182,7 +182,7 @@ def test_discovery_recovers_once_issuer_serves_trustworthy_metadata(start_gatewa
     with contextlib.closing(Issuer()) as issuer:
         issuer.mode, good = "fail", issuer.metadata
         gateway = start_gateway(f"""
-auth: {{providers: {{p: {{jwt: {{issuer: '{good["issuer"]}', discovery: true, audience: api, jwks_interval: 50ms}}}}}}}}
+auth: {{providers: {{p: {{jwt: {{issuer: '{good["issuer"]}', discovery: true, audience: api, jwks_refresh: 3s}}}}}}}}
 routes: [{{path: /, respond: ok, auth: p}}]
 """)
         request = get("/", bearer(make_token(iss=good["issuer"])))

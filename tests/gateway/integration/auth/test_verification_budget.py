@@ -66,7 +66,7 @@ access_log: "off"
 trusted_proxies: [127.0.0.1]
 auth:
   providers:
-    jwt: {{jwt: {{issuer: [], audience: api, jwks_url: '{url}/keys', jwks_interval: 1ms, jwks_timeout: 5m}}}}
+    jwt: {{jwt: {{issuer: [], audience: api, jwks_url: '{url}/keys', jwks_refresh: 60ms, jwks_timeout: 5m}}}}
     introspection: {{introspection: {{url: '{url}', client_id: a, client_secret: '${{PATH}}', timeout: 5m}}}}
     forward: {{forward_auth: {{url: '{url}', timeout: 5m}}}}
 routes: {json.dumps([{"path": path, "auth": path[1:], "respond": "ok"} for path in PATHS])}

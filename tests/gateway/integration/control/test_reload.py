@@ -409,7 +409,7 @@ def test_reload_adds_changes_and_removes_route_authentication(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], issuer: Issuer
 ) -> None:
     gateway = start_gateway(ROUTES.format(**targets), workers=2)
-    jwt = f"issuer: '{ISSUER}', audience: api, jwks_url: '{issuer.url}', jwks_interval: 100ms"
+    jwt = f"issuer: '{ISSUER}', audience: api, jwks_url: '{issuer.url}', jwks_refresh: 6s"
     provider = f"auth: {{providers: {{main: {{jwt: {{{jwt}}}}}}}}}\n"
 
     def status_with_scopes(scopes: str, *lines: str) -> int:

@@ -230,7 +230,7 @@ def change_under_traffic(directory: Path, placeholders: dict[str, str], method: 
             for address in gateway.settings["listen"]:
                 assert isinstance(address, dict) or gateway.probe(PROBES[-1], address) == new[-1], change.path
             for address in gateway.settings.get("tls", {}).get("listen", ()):
-                assert "client_certificates" in gateway.settings["tls"] or ssl.get_server_certificate(
+                assert "ca_file" in gateway.settings["tls"] or ssl.get_server_certificate(
                     ("127.0.0.1", gateway.port(address)), timeout=SECONDS
                 )
             old = new

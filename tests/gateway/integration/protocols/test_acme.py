@@ -38,7 +38,7 @@ def start_site(
 ) -> tuple[Gateway, int]:
     """Return a gateway whose only route denies everything, and its TLS port."""
     (port,) = free_ports(1)
-    section = json.dumps({"listen": f"127.0.0.1:{port}", "reload_interval": "100ms", "acme": acme, **tls})
+    section = json.dumps({"listen": f"127.0.0.1:{port}", "acme": acme, **tls})
     text = f"tls: {section}\nhttps_redirect: true\nroutes: [{{path: /, respond: {{status: 403}}}}]\n{more}"
     return start(text, workers=workers, listeners=(f"'127.0.0.1:{http_port}'",) if http_port else ()), port
 
@@ -134,7 +134,7 @@ def test_short_lived_certificate_is_renewed_under_stock_gunicorn(tmp_path: Path)
     (port, control), file = free_ports(2), tmp_path / "gateway.yaml"
     with contextlib.closing(Pebble(tmp_path, lifetime=6)) as pebble:
         pebble.client.verify_flags |= X509_V_FLAG_NO_CHECK_TIME  # On a slow machine, the certificates expire.
-        tls = {"listen": f"127.0.0.1:{port}", "reload_interval": "100ms", "acme": pebble.settings(tmp_path, "a.test")}
+        tls = {"listen": f"127.0.0.1:{port}", "acme": pebble.settings(tmp_path, "a.test")}
         file.write_text(json.dumps({"control": f"127.0.0.1:{control}", "tls": tls}))
         server = StockGunicorn("gateway", file, control, ["--bind", f"127.0.0.1:{pebble.http_port}"])
         try:

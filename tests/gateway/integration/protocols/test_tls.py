@@ -88,7 +88,7 @@ def settings(pki: Pki, upstream: RawUpstream, *certificates: str, tls: str = "",
     presented = ", ".join(certificates or (pki.issue("server", "api.test", "127.0.0.1"),))
     return (
         f'access_log: "-"\nupstreams: {{u: {{targets: ["{upstream.address}"]}}}}\nroutes: [{{path: /, upstream: u}}]\n'
-        f"tls: {{listen: ['127.0.0.1:{pki.port}'], certificates: [{presented}], reload_interval: 50ms{tls}}}\n{more}"
+        f"tls: {{listen: ['127.0.0.1:{pki.port}'], certificates: [{presented}]{tls}}}\n{more}"
     )
 
 
@@ -235,7 +235,7 @@ def test_client_certificate_authenticates_every_http2_stream(start_gateway: Call
         text = settings(
             pki,
             upstream,
-            tls=f", client_certificates: {{ca_file: {pki.ca_file}, required: false}}",
+            tls=f", ca_file: {pki.ca_file}, client_certificates: optional",
             more=more,
         ).replace("{path: /, upstream: u}", "{path: /, upstream: u, auth: mutual}")
         start_gateway(text)
@@ -410,7 +410,7 @@ def test_missing_untrusted_or_expired_client_certificate_is_rejected(
         if stem == "late":
             options["not_before"] = datetime.datetime(2020, 1, 1)
         pki.issue(stem, f"{stem}.client.test", **options)
-    gateway = start_gateway(settings(pki, serving, tls=f", client_certificates: {{ca_file: {pki.ca_file}}}"), workers=2)
+    gateway = start_gateway(settings(pki, serving, tls=f", ca_file: {pki.ca_file}"), workers=2)
     with pki.connect(context=pki.client("alice")) as wire:
         assert request_status(wire) == 200
     for stem in (None, "stranger", "late"):
@@ -435,7 +435,7 @@ auth:
     text = settings(
         pki,
         serving,
-        tls=f", client_certificates: {{ca_file: {pki.ca_file}, required: false}}",
+        tls=f", ca_file: {pki.ca_file}, client_certificates: optional",
         more=more,
     ).replace("routes: [{path: /, upstream: u}]", "routes: [{path: /, upstream: u, auth: mutual}]")
     gateway = start_gateway(text)
@@ -582,7 +582,7 @@ def test_invalid_tls_settings_are_rejected(pki: Pki) -> None:
         (f"{{{listen}, certificates: [{swapped}]}}", "the private key does not match the certificate"),
         (f"{{{listen}, certificates: [{{file: /nowhere, key: /nowhere}}]}}", "/nowhere: No such file"),
         (f"{{{listen}, certificates: [{good}], ciphers: NONSENSE}}", "ciphers"),
-        (f"{{{listen}, certificates: [{good}], client_certificates: {{ca_file: /nowhere}}}}", "/nowhere"),
+        (f"{{{listen}, certificates: [{good}], ca_file: /nowhere}}", "/nowhere"),
     ):
         problems = load_settings(text=f"tls: {tls}\n").problems
         assert len(problems) == 1, (tls, problems)

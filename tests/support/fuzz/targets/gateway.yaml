@@ -6,7 +6,8 @@ tls:
   listen: "127.0.0.1:$secure"
   certificate: $pem
   key: $pem
-  client_certificates: {ca_file: $ca, required: false}
+  ca_file: $ca
+  client_certificates: optional
 trusted_proxies: [127.0.0.0/8]
 forwarded: {forwarded: true}
 access_log: {path: /dev/null, subject: true}

@@ -251,7 +251,7 @@ def test_health_port_over_tls_requires_a_client_certificate(tmp_path: Path, star
 
 def test_health_port_accepts_tls_settings_and_reloads_certificate_files(tmp_path: Path, start: Start) -> None:
     pki, [port] = Pki(tmp_path), free_ports(1)
-    block = pki.block("minimum_version: '1.3', reload_interval: 50ms")
+    block = pki.block("minimum_version: '1.3'")
     worker = start(*SINGLE_PROCESS, "--health", f"127.0.0.1:{port}", "--health-tls", block)
     jobs.quick.enqueue(1)
     worker.wait_for_line("quick 1")

@@ -12,13 +12,11 @@ from pydantic import AfterValidator, Field
 from fastcore._internal.tls import ServerContext
 from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
 from fastcore_services.common.config.referenced_files import describe_error, read
-from fastcore_services.common.config.units import Address, Timeout, Whole, is_host_name
+from fastcore_services.common.config.units import Address, is_host_name
 from fastcore_services.common.config.yaml_source import Path
 
 if TYPE_CHECKING:
     import ssl
-
-HOURS_MAX = 168  # Maximum lifetime of a TLS session ticket: one week (RFC 8446, section 4.6.1).
 
 Version = Literal["1.2", "1.3"]
 
@@ -32,19 +30,6 @@ class Certificate(Section):
     """PEM file with the certificate's unencrypted private key."""
 
 
-class ClientCertificates(Section):
-    """Verification of client certificates (mutual TLS)."""
-
-    ca_file: str
-    """PEM file with the CAs that may sign client certificates."""
-    required: bool = True
-    """Whether to reject clients that present no certificate. If false, the gateway can still require one on some
-    routes, through an auth provider with `certificates`.
-    """
-    depth: Annotated[int, Field(ge=1, le=16), Whole] = 4
-    """Maximum number of intermediate certificates between a client's certificate and a CA."""
-
-
 class Tls(Section):
     """TLS settings of a listener."""
 
@@ -55,19 +40,17 @@ class Tls(Section):
     certificates: Annotated[tuple[Certificate, ...], Field(max_length=1000)] = ()
     """Certificates that are selected by server name (SNI). The default is `certificate`, or else the first."""
     ca_file: str | None = None
-    """Require client certificates signed by a CA in this PEM file. Short for `client_certificates: {ca_file: ...}`."""
-    client_certificates: ClientCertificates | None = None
-    """Ask clients for a certificate (mutual TLS)."""
+    """PEM file with the CAs that may sign client certificates. Setting it enables mutual TLS."""
+    client_certificates: Literal["required", "optional"] = "required"
+    """With `ca_file`, whether a client must present a certificate. If it is optional, the gateway can still require one
+    on some routes, through an auth provider with `certificates`.
+    """
     minimum_version: Version = "1.2"
     """Oldest TLS version that is accepted."""
     ciphers: str | None = None
     """TLS 1.2 cipher suites in OpenSSL's format. The default allows those with forward secrecy and AEAD."""
     session_tickets: bool = True
     """Let returning clients resume their session, in any worker."""
-    ticket_hours: Annotated[int, Field(ge=1, le=HOURS_MAX), Whole] = 12
-    """Number of hours for which one key encrypts new session tickets. Tickets are accepted for twice that time."""
-    reload_interval: Timeout = 5_000
-    """How often the certificate, key and CA files are checked for changes. New connections use the changed files."""
 
     def all_certificates(self) -> tuple[Certificate, ...]:
         """Return the server's certificates, the default one first."""
@@ -75,34 +58,26 @@ class Tls(Section):
             return self.certificates
         return (Certificate(file=self.certificate, key=self.key), *self.certificates)
 
-    def client_auth(self) -> ClientCertificates | None:
-        """Return the client certificate settings, from either `client_certificates` or the `ca_file` shorthand."""
-        return self.client_certificates if self.ca_file is None else ClientCertificates(ca_file=self.ca_file)
-
     def requires_client_certificate(self) -> bool:
         """Return whether clients without a certificate are rejected."""
-        clients = self.client_auth()
-        return clients is not None and clients.required
+        return self.ca_file is not None and self.client_certificates == "required"
 
     def files(self) -> list[str]:
         """Return the paths of all certificate, key and CA files in these settings."""
         named = [name for item in self.all_certificates() for name in (item.file, item.key)]
-        return [*named, clients.ca_file] if (clients := self.client_auth()) else named
+        return [*named, self.ca_file] if self.ca_file else named
 
     def context_settings(self) -> dict[str, Any]:
         """Read the certificate, key and CA files, and return keyword arguments for `tls.ServerContext`.
 
         Raises OSError if a file is unreadable, and ValueError if it is blank or too large.
         """
-        clients = self.client_auth()
         return {
             "certificates": [(read(item.file), read(item.key)) for item in self.all_certificates()],
             "minimum_version": self.minimum_version,
             "ciphers": self.ciphers,
-            "client_certificates": "off" if clients is None else "required" if clients.required else "optional",
-            "client_ca_certs": read(clients.ca_file) if clients else None,
-            "depth": clients.depth if clients else 8,
-            "ticket_hours": self.ticket_hours,
+            "client_certificates": "off" if self.ca_file is None else self.client_certificates,
+            "client_ca_certs": None if self.ca_file is None else read(self.ca_file),
         }
 
 
@@ -168,8 +143,8 @@ def check_tls(tls: Tls | None, path: Path, placeholder: bytes | None = None) -> 
         yield path, f"required key {'key' if tls.key is None else 'certificate'} is missing"
     elif not tls.all_certificates() and placeholder is None:
         yield path, "required key certificate is missing: set `certificate` and `key`, or `certificates`"
-    elif tls.ca_file is not None and tls.client_certificates is not None:
-        yield (*path, "ca_file"), "ca_file and client_certificates must not both be set"
+    elif tls.ca_file is None and "client_certificates" in tls.model_fields_set:
+        yield (*path, "client_certificates"), "requires ca_file, which verifies the clients' certificates"
     else:
         error_path = path
         try:

@@ -78,9 +78,9 @@ class KeySources(Section):
     jwks_ca_file: str | None = None
     """PEM file with the CAs that verify the server of `jwks_url`. The default is the system's trust store."""
     jwks_refresh: Timeout = 600_000
-    """How often the JWK Set is refreshed. If a fetch fails, the last valid set stays in use."""
-    jwks_interval: Timeout = 10_000
-    """Minimum time between two fetches of the JWK Set, even after a failure or for a token with an unknown key."""
+    """How often the JWK Set is refreshed. If a fetch fails, the last valid set stays in use. A failure or a token
+    with an unknown key causes an earlier fetch, but at most once per sixtieth of this time or per 10 seconds.
+    """
     jwks_timeout: Timeout = 5_000
     """Total time limit for one fetch of the JWK Set."""
     algorithms: Annotated[tuple[jwk.Algorithm, ...], Listed] = ()
@@ -92,6 +92,11 @@ class KeySources(Section):
 
     _documents: tuple[bytes, ...] | None = PrivateAttr(None)
     """The cached contents of `jwks` and `jwks_file`."""
+
+    @property
+    def jwks_interval(self) -> float:
+        """The minimum time between two fetches of the JWK Set, in ms. Strangers can cause fetches with made-up keys."""
+        return min(self.jwks_refresh / 60, 10_000)
 
     @property
     def has_remote_keys(self) -> bool:

@@ -18,6 +18,7 @@ from fastcore_services.common.runtime.threads import in_thread
 log = logging.getLogger("fastcore")
 
 SECRET_BYTES = 32
+CHECK_SECONDS = 1
 HTTP1 = ("http/1.1", "http/1.0")
 
 
@@ -72,7 +73,7 @@ class TlsWatcher:
 
     def _watch(self) -> None:
         while True:
-            gevent.sleep(self.settings.reload_interval / 1000)
+            gevent.sleep(CHECK_SECONDS)
             versions = in_thread(self._file_versions)
             # Retry a failed reload even if the files are unchanged, because its cause may have been wrong permissions
             # or a lack of file descriptors.

@@ -136,7 +136,7 @@ class Provider(Section):
     api_keys: ApiKeys | None = None
     """Static API keys."""
     certificates: CertificateAuth | None = None
-    """TLS client certificates, requested and verified according to `tls.client_certificates`."""
+    """TLS client certificates, requested and verified according to `tls.ca_file`."""
     basic: BasicAuth | None = None
     """User names and passwords, as `Authorization: Basic` (RFC 7617)."""
     forward_auth: ForwardAuth | None = None

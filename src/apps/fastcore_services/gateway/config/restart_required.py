@@ -39,8 +39,6 @@ LIVE = frozenset(
         "tls.minimum_version",
         "tls.ciphers",
         "tls.client_certificates",
-        "tls.ticket_hours",
-        "tls.reload_interval",
         "reload.keep",
     }
 )

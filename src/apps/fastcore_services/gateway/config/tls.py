@@ -54,7 +54,7 @@ def check_gateway_tls(tls: GatewayTls) -> Iterator[Finding]:
         yield from check_tls(tls, ("tls",), placeholder_certificate())
     elif tls.listen:
         yield from check_tls(tls, ("tls",))
-    elif tls.certificates or tls.certificate or tls.key or tls.acme or tls.client_auth():
+    elif tls.certificates or tls.certificate or tls.key or tls.acme or tls.ca_file:
         yield ("tls", "listen"), "TLS is configured, so tls.listen must have an address, such as 0.0.0.0:8443"
 
 

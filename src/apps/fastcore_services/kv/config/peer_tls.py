@@ -17,11 +17,10 @@ class PeerTls(Tls):
 
 def check_peer_tls(tls: PeerTls) -> Iterator[Finding]:
     """Yield the errors in `peer_tls`, which must require client certificates."""
-    clients = tls.client_auth()
-    if clients is None:
+    if tls.ca_file is None:
         yield ("peer_tls",), "required key ca_file is missing: nodes must verify each other's certificates"
-    elif not clients.required:
-        yield ("peer_tls", "client_certificates", "required"), "must be true: nodes must present a certificate"
+    elif not tls.requires_client_certificate():
+        yield ("peer_tls", "client_certificates"), "must be `required`: nodes must present a certificate"
     if tls.name is not None and not tls.name.isascii():
         yield ("peer_tls", "name"), f"{tls.name!r} must contain only ASCII characters"
     yield from check_tls(tls, ("peer_tls",))

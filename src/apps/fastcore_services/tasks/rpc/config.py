@@ -19,8 +19,7 @@ class Grpc(Section):
     """Addresses that serve gRPC, such as `127.0.0.1:7421`. If empty, gRPC is disabled."""
     tls: Tls | None = None
     """Enables TLS. Without it, calls and the password are sent in plain text. The gRPC library requires the defaults of
-    `minimum_version`, `ciphers`, `session_tickets`, `ticket_hours` and the `required` and `depth` of client
-    certificates.
+    `minimum_version`, `ciphers`, `session_tickets` and `client_certificates`.
     """
     message_bytes: Annotated[Size, Field(ge=1024, le=1 << 30)] = 16 << 20
     """Maximum size of a request message."""
@@ -48,13 +47,9 @@ def check_grpc(grpc: Grpc, has_password: bool, section: Path) -> Iterator[Findin
 
 def _unsupported(tls: Tls) -> Iterator[Path]:
     """Yield the key path of each TLS setting that the user has changed but the gRPC library does not support."""
-    for name in ("minimum_version", "ciphers", "session_tickets", "ticket_hours"):
+    for name in ("minimum_version", "ciphers", "session_tickets", "client_certificates"):
         if getattr(tls, name) != Tls.model_fields[name].default:
             yield (name,)
-    if (clients := tls.client_certificates) is not None:
-        for name in ("required", "depth"):
-            if getattr(clients, name) != type(clients).model_fields[name].default:
-                yield ("client_certificates", name)
 
 
 def _is_installed(library: str) -> bool:

@@ -45,4 +45,4 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
         used = found
         return configuration
 
-    return grpc.dynamic_ssl_server_credentials(read(), reload_if_changed, tls.client_auth() is not None)
+    return grpc.dynamic_ssl_server_credentials(read(), reload_if_changed, tls.ca_file is not None)
