@@ -158,7 +158,7 @@ def test_application_does_not_share_the_token_secret_of_the_demos() -> None:
         services(with_demo).client_variables()["FASTCORE_REALTIME_TOKEN_SECRET"] for with_demo in (True, False)
     )
     assert demo != app
-    assert [Path(key.file).read_text() for key in services().realtime.settings.tokens.keys] == [app]
+    assert [key.key.get_secret_value() for key in services().realtime.settings.tokens.keys] == [app]
 
 
 @pytest.fixture
