@@ -1,12 +1,12 @@
 """The loops behind the limiters' `wait` and `wait_async` methods.
 
-They poll, because another process or machine can use up or release the quota. A waiter holds nothing while it sleeps,
+They poll, because another process can use up or release the quota. A waiter holds nothing while it sleeps,
 so it can be cancelled, killed or forked at any time.
 """
 
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
@@ -37,18 +37,14 @@ def wait_for_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, timeo
     return result
 
 
-async def await_quota(hit: Callable[[Any, int], Any], key: Any, cost: int, timeout: float | None) -> Any:
-    """Do the same as `wait_for_quota` under asyncio. `hit` may be a coroutine function."""
+async def await_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, timeout: float | None) -> Result:
+    """Do the same as `wait_for_quota` under asyncio."""
     import asyncio  # Importing asyncio is slow, and most users of the limiters do not need it.
 
     deadline = _deadline(timeout)
-    while True:
-        result = hit(key, cost)
-        if isinstance(result, Awaitable):
-            result = await result
-        if (delay := _retry_delay(result, deadline)) is None:
-            return result
+    while (delay := _retry_delay(result := hit(key, cost), deadline)) is not None:
         await asyncio.sleep(delay)
+    return result
 
 
 def _poll_delays(deadline: float) -> Iterator[float]:

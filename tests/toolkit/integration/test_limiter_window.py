@@ -1,26 +1,55 @@
-"""Compares the sliding window of every backend with the moving window of the `limits` package."""
+"""Compares our sliding windows, in C and in the gateway's Lua script, with the moving window of the `limits` package."""
 
-import asyncio
-import os
-import pickle
 import random
+import uuid
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
 import limits
 import pytest
 import redis
-import redis.asyncio
 from limits.storage import MemoryStorage
 from limits.strategies import MovingWindowRateLimiter
 
-from fastcore.limiter import Quota, RateLimiter, RateLimits
-from fastcore.limiter.redis import AsyncRedisRateLimiter, AsyncRedisRateLimits, RedisRateLimiter, RedisRateLimits
+from fastcore.limiter import Quota, RateLimits
 from fastcore.shm import Region
+from fastcore_services.gateway.ratelimit.quota_script import GRANT_WINDOW
 from tests.kv.support.process import KvProcess
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
+
+
+class ScriptWindow:
+    """The gateway's script behind the methods of `RateLimits`. It runs on the caller's clock instead of Redis's."""
+
+    SCRIPT = GRANT_WINDOW.replace("now_n = server_time()", "now_n = arg(13)").replace(
+        "\nwindow_store(w, extra_ttl)", "\nif want > 0 then window_store(w, extra_ttl) end"
+    )
+
+    def __init__(self, client: redis.Redis, quota: Quota):
+        self._run, self._quota, self._prefix = client.register_script(self.SCRIPT), quota, uuid.uuid4().hex
+
+    def hit(self, key: str, cost: int = 1, now: float = 0) -> list[Any]:
+        units, used, _, _, _, oldest_s, oldest_n, _, _, wait_s, wait_n = self._call(key, cost, cost, now)
+        reset_after, retry_after = oldest_s + oldest_n / 1e9, wait_s + (wait_n + 1) / 1e9
+        return [Result(units > 0, self._quota.rate - used, reset_after, retry_after)]
+
+    def test(self, key: str, cost: int, now: float) -> bool:
+        return self._call(key, 0, cost, now)[1] + cost <= self._quota.rate
+
+    def _call(self, key: str, want: int, cost: int, now: float) -> list[int]:
+        limit, period = int(self._quota.rate), int(self._quota.period)
+        arguments = [want, cost, limit, 0, 0, 3600, period, 0, 0, 0, 0, 0, *divmod(round(now * 1e9), 10**9)]
+        return self._run([self._prefix + key], arguments)
+
+
+class Result(NamedTuple):
+    allowed: bool
+    remaining: int
+    reset_after: float
+    retry_after: float
+    enforced: bool = True
 
 
 @pytest.fixture(scope="module")
@@ -38,10 +67,10 @@ def create(
     if request.param == "kv":
         node = KvProcess(tmp_path_factory.mktemp("kv"))
         with node.client() as client:
-            yield lambda text: RedisRateLimits(client, *Quota.parse_all(text), policy="fail_closed")
+            yield lambda text: ScriptWindow(client, Quota.parse(text))
         node.stop()
     elif request.param == "redis":
-        yield lambda text: RedisRateLimits(server.client(), *Quota.parse_all(text), policy="fail_closed")
+        yield lambda text: ScriptWindow(server.client(), Quota.parse(text))
     else:
         yield lambda text: RateLimits.parse(text, region=Region(16 << 20) if request.param == "region" else None)
 
@@ -71,7 +100,7 @@ def test_window_makes_the_same_decisions_as_limits(create: Any, text: str, monke
         reset_time, remaining = theirs.get_window_stats(item, key)
         assert result.remaining == remaining
         assert result.reset_after == pytest.approx(reset_time - now if remaining < item.amount else 0, abs=1e-6)
-        if not result and cost <= item.amount and period < 3600:
+        if not result.allowed and cost <= item.amount and period < 3600:
             assert ours.test(key, cost, now + result.retry_after)
             assert not ours.test(key, cost, now + result.retry_after - 1e-9)
 
@@ -81,13 +110,14 @@ def test_window_makes_the_same_decisions_as_limits(create: Any, text: str, monke
 def test_large_window_is_strict_and_late_by_at_most_a_1024th_of_the_period(create: Any) -> None:
     ours, admitted = create("1500/second"), []
     for tick in range(4096):
-        if ours.hit("k", now=1 + tick / 2048):
+        if ours.hit("k", now=1 + tick / 2048)[0].allowed:
             assert len(admitted) < 1500 or tick - admitted[-1500] > 2048
             admitted.append(tick)
         else:
             assert tick - admitted[-1500] <= 2048 + 2
 
 
+@pytest.mark.parametrize("create", ["process", "region"], indirect=True)
 def test_window_and_token_bucket_are_charged_together_or_not_at_all(create: Any) -> None:
     ours = create("3/minute; 1/s burst 2")
     assert [bool(ours.hit("k", now=now)) for now in (1, 1, 1, 2, 9)] == [True, True, False, True, False]
@@ -97,37 +127,6 @@ def test_window_and_token_bucket_are_charged_together_or_not_at_all(create: Any)
 
 def test_window_recovers_one_period_after_the_clock_steps_back(create: Any) -> None:
     ours = create("2/minute")
-    assert ours.hit("k", now=9000) and ours.hit("k", now=9001)
-    assert ours.hit("k", now=100).worst.reset_after == 60 and not ours.hit("k", now=160)
-    assert ours.hit("k", 2, now=161)
-
-
-def test_asyncio_tasks_and_a_forked_child_share_a_limit_in_redis(server: RedisServer) -> None:
-    async def run() -> None:
-        async with AsyncRedisRateLimiter.connect(server.url, 50, 3600, timeout=30) as limiter:
-            assert sum(map(bool, await asyncio.gather(*(limiter.hit("shared") for _ in range(150))))) == 47
-            assert not await limiter.wait("shared", timeout=60) and not limiter.failures
-            assert await limiter.reset("shared") and await limiter.test("shared")
-        async with AsyncRedisRateLimits.connect(server.url, Quota(1, 0.02), timeout=30) as several:
-            assert await several.wait("k") and await several.wait("k")
-
-    with RedisRateLimiter.connect(server.url, 50, 3600, timeout=30) as blocking:
-        assert blocking.wait("shared")
-        if (pid := os.fork()) == 0:
-            os._exit(blocking.hit("shared").remaining)
-        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 48 and blocking.hit("shared").remaining == 47
-        with pytest.raises(TypeError, match="cannot pickle or copy"):
-            pickle.dumps(blocking)
-    asyncio.run(run())
-
-
-def test_client_of_the_wrong_kind_is_rejected() -> None:
-    for kind, client in ((RedisRateLimiter, redis.asyncio.Redis()), (AsyncRedisRateLimiter, redis.Redis())):
-        with pytest.raises(TypeError, match="requires AsyncRedisRateLimiter"):
-            kind(client, 1)
-
-
-def test_limit_applies_locally_by_default_while_redis_is_unreachable() -> None:
-    with RedisRateLimiter.connect("unix:///nonexistent", 2, 3600) as limiter:
-        assert sum(limiter.hit("k").allowed for _ in range(9)) == 2
-        assert isinstance(limiter.local, RateLimiter) and limiter.failures == 1
+    assert ours.hit("k", now=9000)[0].allowed and ours.hit("k", now=9001)[0].allowed
+    assert ours.hit("k", now=100)[0].reset_after == 60 and not ours.hit("k", now=160)[0].allowed
+    assert ours.hit("k", 2, now=161)[0].allowed

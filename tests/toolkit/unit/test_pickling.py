@@ -15,7 +15,6 @@ import fastcore
 from fastcore import hashing, hooks, http, limiter, lsm, resp, tasks, websocket
 from fastcore.cache import LRUCache, SharedCache, TTLCache
 from fastcore.jobindex import JobIndex
-from fastcore.limiter.redis import AsyncRedisRateLimiter, AsyncRedisRateLimits, RedisRateLimiter, RedisRateLimits
 from fastcore.metrics import Metrics
 from fastcore.reactor import Protocol
 from fastcore.shm import Region
@@ -25,7 +24,7 @@ from fastcore.tasks.handle import Handles
 from fastcore.timers import TimerWheel
 
 SKIPPED = ("fastcore.tasks.django",)  # Importing it requires Django settings.
-SKIPPED += ("fastcore.limiter.redis_protocol", "fastcore.worker.")  # Applications do not import these modules.
+SKIPPED += ("fastcore.worker.",)  # Applications do not import these modules.
 
 COPIERS = [copy.copy, copy.deepcopy] + [
     lambda value, protocol=protocol: pickle.loads(pickle.dumps(value, protocol))  # noqa: S301
@@ -119,12 +118,9 @@ def make_handles(store):
     task = app.task(inspect.getdoc)
     region = Region(1 << 20)
     wheel = TimerWheel()
-    url, quota = "redis://localhost", limiter.Quota(1)  # The clients connect on first use.
     return [
         *(limiter.RateLimiter(1), limiter.RateLimits.parse("1/s")),
         *(limiter.ConcurrencyLimiter(1), limiter.AdaptiveLimiter()),
-        *(RedisRateLimiter.connect(url, 1), RedisRateLimits.connect(url, quota)),
-        *(AsyncRedisRateLimiter.connect(url, 1), AsyncRedisRateLimits.connect(url, quota)),
         *(store, store.keyspace("other"), store.snapshot(), store.write_batch(), store.scan(), store.raw_iterator()),
         *(app, task, task.handle("id"), app.workflow("id"), task.job(1), tasks.Workflow([task.job(1)]), Client()),
         *(region, SharedSkipList(region, "list", 1 << 16, key=int), SharedCache(capacity=1 << 20)),

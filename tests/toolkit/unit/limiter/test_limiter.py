@@ -1,4 +1,4 @@
-"""Tests for fastcore.limiter. Behaviour shared with the Redis backend is tested in test_limiter_stores.py."""
+"""Tests for fastcore.limiter. test_limiter_contract.py has those that run with and without shared memory."""
 
 import collections.abc
 import contextlib

@@ -13,8 +13,8 @@ would be counted as usage. Reports are ignored if the stored value ends in "r", 
 the gateway has admitted requests without Redis. An operator's reset leaves an empty log, so that the key exists.
 """
 
-from fastcore.limiter.redis_scripts import LUA_FUNCTIONS, WINDOW_FUNCTIONS
 from fastcore_services.common.clients.redis import Client
+from fastcore_services.gateway.ratelimit.lua_functions import LUA_FUNCTIONS, WINDOW_FUNCTIONS
 
 # The Lua script that takes quota from one rate limit key. Quota is counted in units, like the tokens of a token bucket.
 # Each duration is passed as two numbers: seconds and nanoseconds. "Usage" is the time until the quota is full again.

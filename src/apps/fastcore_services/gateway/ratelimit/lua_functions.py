@@ -1,4 +1,4 @@
-"""The Lua code that runs rate limits in Redis. The gateway's scripts share its functions.
+"""The Lua functions that the scripts in `quota_script` are built from.
 
 Lua has only doubles, and nanoseconds since 1970 do not fit into 53 bits. Times are therefore pairs of seconds and
 nanoseconds.
@@ -89,75 +89,4 @@ local function window_store(w, extra)
   redis.call('EXPIRE', w.key, string.format('%d', math.max(0, w.s - now_s) + 1 + extra))
   w.first, w.last = 0, w.last - w.first
 end
-"""
-
-# The script that checks and updates a key's quotas atomically.
-#
-# KEYS: one Redis key per quota. A GCRA key is a string, "seconds:nanoseconds", that holds the time at which the quota
-# is fully replenished.
-#
-# ARGV: the operation (hit, peek or reset); the current time ("" for Redis's clock); extra TTL in seconds. Then five
-# values for each quota: "window", the cost, the limit and the period; or "gcra", the time to replenish the cost and the
-# time to replenish a full burst. Like FC_GCRA_BACK_NS, the script tolerates a clock that steps back by 60 seconds.
-#
-# Reply: 1 if all quotas allow the request, else 0. Then a list for each quota. For GCRA, it is the time until the quota
-# would be full without this request. For a window, it is the units used without this request, the time until the oldest
-# entry expires, and the time until enough have expired for this request.
-CHECK = LUA_FUNCTIONS
-CHECK += """
-local now_s, now_n = arg(2)
-if not now_s then now_s, now_n = server_time() end
-local extra_ttl = tonumber(ARGV[4])
-"""
-CHECK += WINDOW_FUNCTIONS
-CHECK += """
--- Both functions return whether the quota allows the request, and a function that finishes it and returns the reply.
-local function check_gcra(key, at)
-  local charge_s, charge_n = arg(at)
-  local span_s, span_n = arg(at + 2)
-  local s, n = 0, 0
-  local found = redis.call('GET', key)
-  if found then
-    local tat_s, tat_n = numbers(found)
-    s, n = pair(tat_s - now_s, tat_n - now_n)
-    if s < 0 then s, n = 0, 0 end
-  end
-  local stepped = above(s, n, span_s + 60, span_n)
-  if stepped then s, n = span_s, span_n end
-  local free = charge_s == 0 and charge_n == 0
-  local after_s, after_n = pair(s + charge_s, n + charge_n)
-  return free or not above(after_s, after_n, span_s, span_n), function(write, charge)
-    if not charge then after_s, after_n = s, n end
-    if write and (stepped or (charge and not free)) then
-      local tat = string.format('%d:%d', pair(now_s + after_s, now_n + after_n))
-      redis.call('SET', key, tat, 'EX', string.format('%d', after_s + 1 + extra_ttl))
-    end
-    return {s, n}
-  end
-end
-local function check_window(key, at)
-  local cost, limit = arg(at)
-  local w = window_load(key, arg(at + 2))
-  local used = w.used
-  local allowed = cost == 0 or used + cost <= limit
-  return allowed, function(write, charge)
-    if charge and cost > 0 then window_add(w, cost, w.end_s, w.end_n) end
-    if write then window_store(w, extra_ttl) end
-    local reset_s, reset_n = window_expiry(w, 1)
-    local retry_s, retry_n = 0, 0
-    if not allowed and cost <= limit then retry_s, retry_n = window_expiry(w, used + cost - limit) end
-    return {used, reset_s, reset_n, retry_s, retry_n}
-  end
-end
-local reply, finish = {1}, {}
-for i, key in ipairs(KEYS) do
-  local allowed
-  allowed, finish[i] = (ARGV[5 * i] == 'window' and check_window or check_gcra)(key, 5 * i + 1)
-  if not allowed then reply[1] = 0 end
-end
-for i, key in ipairs(KEYS) do
-  reply[i + 1] = finish[i](ARGV[1] == 'hit', ARGV[1] == 'hit' and reply[1] == 1)
-  if ARGV[1] == 'reset' then redis.call('DEL', key) end
-end
-return reply
 """

@@ -1,40 +1,27 @@
-"""Contract tests for the in-process, shared memory and Redis rate limiters."""
+"""Contract tests for the in-process and shared memory rate limiters."""
 
 import math
-import subprocess
-import sys
 import time
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
-import redis
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from fastcore.limiter import Quota, RateLimiter, RateLimits
-from fastcore.limiter.redis import RedisRateLimiter, RedisRateLimits
 from fastcore.shm import Region
 from tests.support.models.limiter import NS, Model
-from tests.support.redis_server import RedisServer
 from tests.support.short_runs import runs
 
 
-@pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
-    running = RedisServer(tmp_path_factory.mktemp("redis"))
-    yield running
-    running.close()
-
-
-@pytest.fixture(params=["process", "region", "redis"])
-def store(request: pytest.FixtureRequest, server: RedisServer) -> Any:
+@pytest.fixture(params=["process", "region"])
+def store(request: pytest.FixtureRequest) -> Any:
     """Return a limiter factory for each backend."""
-    return {"process": LocalBackend, "region": SharedMemoryBackend, "redis": RedisBackend}[request.param](server)
+    return {"process": LocalBackend, "region": SharedMemoryBackend}[request.param]()
 
 
 class LocalBackend:
-    def __init__(self, _server: RedisServer) -> None:
+    def __init__(self) -> None:
         self.options: dict[str, Any] = {}
 
     def limiter(self, *quota: Any, **options: Any) -> Any:
@@ -45,21 +32,8 @@ class LocalBackend:
 
 
 class SharedMemoryBackend(LocalBackend):
-    def __init__(self, server: RedisServer) -> None:
-        super().__init__(server)
+    def __init__(self) -> None:
         self.options = {"region": Region(1 << 21), "capacity": 1000}
-
-
-class RedisBackend(LocalBackend):
-    def __init__(self, server: RedisServer) -> None:
-        self.client = server.client()
-        self.client.flushall()
-
-    def limiter(self, *quota: Any, **options: Any) -> Any:
-        return RedisRateLimiter(self.client, *quota, **options)
-
-    def limits(self, *quotas: Quota) -> Any:
-        return RedisRateLimits(self.client, *quotas)
 
 
 def test_burst_is_allowed_then_requests_are_limited_to_rate(store: Any) -> None:
@@ -246,146 +220,3 @@ def test_limiter_results_match_model(store: Any, quota: tuple[int, int, int], sc
             assert tuple(limiter.hit("k", cost, now=now / NS)) == model.hit("k", now, cost)
         else:
             assert tuple(limiter.peek("k", cost, now=now / NS)) == model.hit("k", now, cost, charge=False)
-
-
-# Redis-specific behaviour
-
-
-def test_redis_clients_share_one_limit(server: RedisServer) -> None:
-    server.client().flushall()
-    one, other = (server.clients.enter_context(RedisRateLimiter.connect(server.url, 5, 3600)) for _ in range(2))
-    assert sum(limiter.hit("k").allowed for _ in range(5) for limiter in (one, other)) == 5
-
-
-def test_redis_keys_have_documented_names_and_ttl(server: RedisServer) -> None:
-    client = server.client()
-    client.flushall()
-    RedisRateLimiter(client, 10, 1.0, 10, name="n").hit("k")
-    assert client.keys() == [b"fastcore:limit:{s:k}:n"]
-    assert client.ttl("fastcore:limit:{s:k}:n") in (0, 1)
-    RedisRateLimits(client, Quota(1, 1), Quota(1, 60), name="n", prefix="p:").hit(("a", 1))
-    assert sorted(client.keys("p:*")) == [b"p:{t:s1:ai1:1}:n 1:window", b"p:{t:s1:ai1:1}:n:window"]
-
-
-def test_script_is_reloaded_after_script_flush(server: RedisServer) -> None:
-    client = server.client()
-    limiter = RedisRateLimiter(client, 10, 3600, 5)
-    client.flushall()
-    client.script_flush()
-    assert limiter.hit("k").remaining == 4
-    client.script_flush()
-    assert limiter.hit("k").remaining == 3
-
-
-def test_redis_key_of_wrong_type_raises(server: RedisServer) -> None:
-    client = server.client()
-    client.flushall()
-    client.lpush("fastcore:limit:{s:k}:n", "x")
-    with pytest.raises(redis.ResponseError):
-        RedisRateLimiter(client, 10, 1.0, 10, name="n").hit("k")
-
-
-class FakeClock:
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
-@pytest.fixture
-def disposable_server(tmp_path: Any) -> Iterator[RedisServer]:
-    running = RedisServer(tmp_path)
-    yield running
-    running.close()
-
-
-@pytest.mark.parametrize("how", ["killed", "frozen"])
-def test_fallback_policy_applies_until_redis_recovers(
-    disposable_server: RedisServer, how: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    clock = FakeClock()
-    # The timeout must be long enough for a healthy Redis. Only a frozen one makes the test wait that long.
-    options = {"timeout": 0.6 if how == "frozen" else 5.0, "timer": clock, "cooldown": 2.0}
-    opened = disposable_server.clients.enter_context
-    limiters = {
-        policy: opened(RedisRateLimiter.connect(disposable_server.url, 2, 3600, policy=policy, **options))
-        for policy in ("fail_open", "fail_closed", "fall_back_to_local")
-    }
-    options["policy"] = "fall_back_to_local"
-    limits = opened(RedisRateLimits.connect(disposable_server.url, Quota(2, 3600), Quota(5, 7200), **options))
-    for name, limiter in [*limiters.items(), ("several", limits)]:
-        assert limiter.hit((name, "k"))
-    disposable_server.stop() if how == "killed" else disposable_server.freeze()
-
-    begin = time.monotonic()
-    free = [limiters["fail_open"].hit("k") for _ in range(1000)]
-    assert all(free) and not any(result.enforced for result in free)
-    closed = [limiters["fail_closed"].hit("k") for _ in range(1000)]
-    assert not any(closed) and tuple(closed[-1]) == (False, 2, 0, 2.0, 2.0) and not closed[-1].enforced
-    assert sum(limiters["fall_back_to_local"].hit("k").allowed for _ in range(1000)) == 2
-    assert sum(limits.hit("k").allowed for _ in range(1000)) == 2
-    assert time.monotonic() - begin < 60, "each limiter should time out once, not 1000 times"
-    for limiter in (*limiters.values(), limits):
-        assert (limiter.failures, limiter.degraded) == (1, 1000)
-        assert isinstance(limiter.last_error, redis.ConnectionError | redis.TimeoutError)
-    assert limiters["fail_closed"].test("k") is False and limiters["fall_back_to_local"].reset("k")
-
-    clock.now += 2.0  # After the cooldown, one request probes Redis and fails.
-    assert not limiters["fail_closed"].hit("k") and limiters["fail_closed"].failures == 2
-    assert not limiters["fail_closed"].hit("k") and limiters["fail_closed"].failures == 2
-    assert caplog.text.count("cannot use Redis") == 4, "each limiter must log the outage once"
-
-    disposable_server.start() if how == "killed" else disposable_server.thaw()
-    clock.now += 2.0
-    for name, limiter in limiters.items():
-        result = limiter.hit((name, "back"))
-        assert result and result.enforced and result.remaining == 1
-        assert limiter.hit((name, "back")).remaining == 0 and not limiter.hit((name, "back"))
-
-
-def test_waiting_for_redis_does_not_block_other_greenlets(disposable_server: RedisServer) -> None:
-    """redis-py yields on a monkey-patched socket, and the limiter holds no lock while it waits."""
-    limiter = disposable_server.clients.enter_context(
-        RedisRateLimiter.connect(disposable_server.url, 2, 3600, policy="fail_closed", timeout=10)
-    )
-    assert limiter.hit("k")
-    disposable_server.freeze()
-    script = f"""
-import gevent.monkey; gevent.monkey.patch_all()
-import gevent, time
-from fastcore.limiter.redis import RedisRateLimiter
-limiter = RedisRateLimiter.connect({disposable_server.url!r}, 2, 3600, policy="fail_closed", timeout=1.0)
-ticks = 0
-def count():
-    global ticks
-    while True:
-        ticks += 1
-        gevent.sleep(0.01)
-gevent.spawn(count)
-begin = time.monotonic()
-waiting = [gevent.spawn(limiter.hit, "k") for _ in range(20)]
-gevent.joinall(waiting)
-assert not any(one.value for one in waiting)
-assert time.monotonic() - begin < 10 and ticks > 5, ticks
-"""
-    subprocess.run([sys.executable, "-c", script], check=True, timeout=60)
-
-
-@pytest.mark.parametrize(
-    ("options", "message"),
-    [
-        ({"policy": "hope"}, "policy must be"),
-        ({"cooldown": 0}, "cooldown must be"),
-        ({"cooldown": math.nan}, "cooldown must be"),
-        ({"prefix": "{x}"}, "braces"),
-        ({"burst": 0}, "burst"),
-        ({"burst": -1}, "burst"),
-        ({"rate": -1}, "rate"),
-    ],
-)
-def test_redis_limiter_rejects_invalid_options(options: dict[str, Any], message: str) -> None:
-    with pytest.raises(ValueError, match=message):
-        RedisRateLimiter(redis.Redis(), **{"rate": 1, **options})
-    with pytest.raises(ValueError, match="quotas must be distinct"):
-        RedisRateLimits(redis.Redis(), Quota(1), Quota(1))
