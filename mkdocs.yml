@@ -41,7 +41,6 @@ extra:
     - fastcore.limiter.redis
     - fastcore.lsm
     - fastcore.metrics
-    - fastcore.raft
     - fastcore.reactor
     - fastcore.resp
     - fastcore.sharedcache
@@ -201,7 +200,6 @@ nav:
       - Persistence and replication:
           - toolkit/lsm.md
           - toolkit/wal.md
-          - toolkit/raft.md
       - Storage engine:
           - storage/index.md
           - storage/operations.md

@@ -9,16 +9,6 @@ typedef struct preference {
     uint32_t credit;
 } preference;
 
-bool fc_maglev_size_ok(uint32_t size)
-{
-    if (size < 3 || size % 2 == 0 || size > FC_MAGLEV_SLOTS_MAX)
-        return false;
-    for (uint32_t divisor = 3; divisor * divisor <= size; divisor += 2)
-        if (size % divisor == 0)
-            return false;
-    return true;
-}
-
 /* Nodes claim their next preferred free slot in round-robin order. Each round gives a node `weight` credits, and a slot
  * costs the largest weight, so a node of half that weight claims a slot every second round. */
 int fc_maglev_fill(uint16_t *slots, uint32_t size, const fc_maglev_node *nodes, uint32_t n)

@@ -4,7 +4,7 @@
  * -weight / ln(u), where `u` is its hash mapped to (0, 1). Since -ln(u) >= 1 - u, that is at most weight / (1 - u). */
 static inline bool cannot_win(double u, double weight, double best) { return weight <= best * (1 - u); }
 
-uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash, const fc_bounded *bounds)
+uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash)
 {
     uint32_t best = nodes->n;
     uint64_t highest = 0;
@@ -12,14 +12,13 @@ uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash,
     for (uint32_t i = 0; i < nodes->n; i++) {
         uint64_t draw = fc_rendezvous_draw(key_hash, nodes->id[i]);
         if (nodes->equal) {
-            if ((draw > highest || best == nodes->n) && (bounds == NULL || fc_bounded_has_capacity(bounds, i))) {
+            if (draw > highest || best == nodes->n) {
                 highest = draw;
                 best = i;
             }
             continue;
         }
-        if (cannot_win(fc_rendezvous_uniform(draw), nodes->weight[i], best_score) ||
-            (bounds != NULL && !fc_bounded_has_capacity(bounds, i)))
+        if (cannot_win(fc_rendezvous_uniform(draw), nodes->weight[i], best_score))
             continue;
         double score = fc_rendezvous_score(draw, nodes->weight[i]);
         if (score > best_score) {

@@ -97,15 +97,3 @@ def crc16_slot(key):
         p = PyUnicode_AsUTF8AndSize(key, &n)
         return fc_crc16_slot(p, n)
     return crc16_slot(bytes(memoryview(key)))
-
-
-def jump_hash(key, buckets):
-    """Map an int to a bucket in `range(buckets)` with jump consistent hashing (Lamping and Veach 2014).
-
-    Args:
-        key: Only the low 64 bits are used. For bytes, pass `hash64(data)` or use the Jump class.
-        buckets: Number of buckets, from 1 to 2**31.
-    """
-    if not 1 <= buckets <= 1 << 31:
-        raise ValueError(f"buckets must be between 1 and {1 << 31}, not {buckets}")
-    return fc_jump(key & 0xFFFFFFFFFFFFFFFF, buckets)

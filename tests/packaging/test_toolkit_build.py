@@ -61,7 +61,7 @@ def test_selecting_one_module_to_build_also_builds_the_modules_it_imports(source
 def test_library_only_build_has_working_modules_and_refuses_to_start_services(source: Path, tmp_path: Path) -> None:
     installation = install_without_headers(source, tmp_path, FASTCORE_BUILD="toolkit")
     modules = compiled_modules(installation)
-    assert {"cache", "hashing", "http", "limiter", "lsm", "raft", "resp", "skiplist", "wal"} <= modules
+    assert {"cache", "hashing", "http", "limiter", "lsm", "resp", "skiplist", "wal"} <= modules
     assert not {"proxy", "reactor", "tls", "websocket"} & modules
     installation.run("-c", IMPORT, *modules)
     assert installation.run("-c", USE_CACHE) == "7\n"

@@ -3,7 +3,6 @@
 
 #include "fc/base/crc16.h"
 #include "fc/base/crc32c.h"
-#include "fc/base/md5.h"
 #include "test/support/check.h"
 #include "test/support/guard_page.h"
 
@@ -86,45 +85,10 @@ static void test_key_slots_match_redis_cluster_spec(void)
     guard_free(&g);
 }
 
-/* Uses the vectors of RFC 1321 A.5, and lengths at which the padding spills into another block. */
-static void test_md5_matches_reference_digests(void)
-{
-    static const struct {
-        const char *text;
-        uint32_t first, last;
-    } cases[] = {
-        {"", 0xD98C1DD4u, 0x7E42F8ECu},
-        {"a", 0xB975C10Cu, 0x61267769u},
-        {"abc", 0x98500190u, 0x727FE128u},
-        {"message digest", 0x7D696BF9u, 0xD061F1AAu},
-        {"abcdefghijklmnopqrstuvwxyz", 0xD7D3FCC3u, 0x3BE167CAu},
-        {"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789", 0x98AB74D1u, 0x9F9D419Fu},
-        {"12345678901234567890123456789012345678901234567890123456789012345678901234567890", 0xA2F4ED57u, 0x7AB60721u},
-    };
-    for (size_t i = 0; i < FC_ARRAY_LEN(cases); i++) {
-        uint32_t digest[4];
-        fc_md5(digest, cases[i].text, strlen(cases[i].text));
-        CHECK(digest[0] == cases[i].first && digest[3] == cases[i].last);
-    }
-    guard g = guard_make(200);
-    char bytes[200];
-    uint32_t sum = 0; /* The expected value was computed with Python's hashlib. */
-    for (size_t i = 0; i < sizeof bytes; i++)
-        bytes[i] = (char)(i * 7);
-    for (size_t n = 0; n < sizeof bytes; n++) {
-        uint32_t digest[4];
-        fc_md5(digest, guard_put(&g, bytes, n), n);
-        sum = sum * 31 + (digest[0] ^ digest[1] ^ digest[2] ^ digest[3]);
-    }
-    CHECK(sum == 0xEC6CAE6Du);
-    guard_free(&g);
-}
-
 int main(void)
 {
     test_crc32c_matches_rfc3720_vectors();
     test_hardware_and_portable_crc32c_match_reference();
     test_key_slots_match_redis_cluster_spec();
-    test_md5_matches_reference_digests();
     return check_done("test_crc");
 }

@@ -490,7 +490,7 @@ cdef class RateLimiter:
     def __reduce__(self):
         raise TypeError(
             "cannot pickle or copy a RateLimiter, because the copy would count requests separately; to share a "
-            "limit between processes, pass a Region or use fastcore.limiter.redis"
+            "limit between processes, pass a Region"
         )
 
     def counts(self, now=None):

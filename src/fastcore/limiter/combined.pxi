@@ -145,5 +145,5 @@ cdef class RateLimits:
     def __reduce__(self):
         raise TypeError(
             "cannot pickle or copy RateLimits, because the copy would count requests separately; to share a "
-            "limit between processes, pass a Region or use fastcore.limiter.redis"
+            "limit between processes, pass a Region"
         )

@@ -6,13 +6,10 @@ so it can be cancelled, killed or forked at any time.
 
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
-
-_POLL_MIN_SECONDS = 0.0005
-_POLL_MAX_SECONDS = 0.02
 
 
 def _deadline(timeout: float | None) -> float:
@@ -45,30 +42,3 @@ async def await_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, ti
     while (delay := _retry_delay(result := hit(key, cost), deadline)) is not None:
         await asyncio.sleep(delay)
     return result
-
-
-def _poll_delays(deadline: float) -> Iterator[float]:
-    delay = _POLL_MIN_SECONDS
-    while (left := deadline - time.monotonic()) > 0:
-        yield min(delay, left)
-        delay = min(2 * delay, _POLL_MAX_SECONDS)
-
-
-def wait_for_permit(acquire: Callable[[], bool], timeout: float | None) -> bool:
-    """Call `acquire` until it succeeds or `timeout` seconds have passed, and return its last result."""
-    for delay in _poll_delays(_deadline(timeout)):
-        if acquire():
-            return True
-        time.sleep(delay)
-    return acquire()
-
-
-async def await_permit(acquire: Callable[[], bool], timeout: float | None) -> bool:
-    """Do the same as `wait_for_permit` under asyncio."""
-    import asyncio
-
-    for delay in _poll_delays(_deadline(timeout)):
-        if acquire():
-            return True
-        await asyncio.sleep(delay)
-    return acquire()

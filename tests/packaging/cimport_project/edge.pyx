@@ -2,8 +2,7 @@
 
 from libc.stdint cimport uint32_t
 
-from fastcore._internal.proxy.balance cimport Balancer
-from fastcore.hashing cimport Maglev, Placement, crc, fc_hash_key, key_of, keyed
+from fastcore.hashing cimport Rendezvous, crc, fc_hash_key, key_of, keyed
 from fastcore.http cimport FC_BODY_LENGTH, Request
 from fastcore.metrics cimport Counter, Metrics
 from fastcore.reactor cimport Reactor
@@ -18,7 +17,7 @@ cdef class Edge:
     cdef readonly Region region
     cdef Metrics metrics
     cdef Counter requests
-    cdef Placement nodes
+    cdef Rendezvous nodes
     cdef char *marks
     cdef object parser
 
@@ -26,7 +25,7 @@ cdef class Edge:
         self.region = Region()
         self.metrics = Metrics(self.region)
         self.requests = self.metrics.counter("requests", "seen by the edge")
-        self.nodes = Maglev(nodes)
+        self.nodes = Rendezvous(nodes)
         self.parser = RequestParser()
         # A raw pointer into the shared region, with one byte per node. Taking it pins the region permanently.
         self.marks = self.region.address("marks", 64, 64)
@@ -36,7 +35,7 @@ cdef class Edge:
         cdef Request request = self.parser.parse_head(data)
         cdef uint32_t number
         cdef bytes path = request.part(request.head.path)
-        number = self.nodes.find(self.nodes.position(path, len(path)), NULL)
+        number = self.nodes.find(path, len(path))
         self.marks[number] += 1
         # Fields that a .pxd declares, such as a counter's cell, can be accessed directly.
         self.metrics.row()[self.requests.cell] += 1
@@ -61,8 +60,3 @@ def run_iterations(Reactor reactor, int n):
 def siphash(bytes data, bytes key):
     cdef fc_hash_key words = key_of(key)
     return keyed(&words, data, len(data))
-
-
-def size_of(Balancer balancer):
-    balancer.check(0)
-    return balancer.length

@@ -4,8 +4,7 @@ import sys
 
 import edge
 
-from fastcore._internal.proxy.balance import Balancer
-from fastcore.hashing import Maglev, crc32c, siphash13
+from fastcore.hashing import Rendezvous, crc32c, siphash13
 from fastcore.reactor import Reactor
 
 HEAD = b"POST /files/7?x=1 HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\n"
@@ -13,7 +12,7 @@ HEAD = b"POST /files/7?x=1 HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\n"
 nodes = ["one", "two", "three"]
 server = edge.Edge(nodes)
 node, length, checksum = server.serve(HEAD + b"abc")
-assert node == Maglev(nodes).lookup("/files/7")
+assert node == Rendezvous(nodes).lookup("/files/7")
 assert (length, checksum) == (3, crc32c(HEAD))
 assert server.serve(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")[1] is None
 assert sum(server.marked()) == server.counted() == 2
@@ -25,7 +24,6 @@ while not fired:
     edge.run_iterations(reactor, 10)
 
 assert edge.siphash(b"data", bytes(range(16))) == siphash13(b"data", bytes(range(16)))
-assert edge.size_of(Balancer("round_robin", {"a": 1, "b": 2})) == 2
 try:
     edge.siphash(b"data", b"short")
 except ValueError:

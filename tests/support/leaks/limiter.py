@@ -1,6 +1,6 @@
 from contextlib import suppress
 
-from fastcore.limiter import AdaptiveLimiter, ConcurrencyLimiter, LimitExceededError, Quota, RateLimiter, RateLimits
+from fastcore.limiter import Quota, RateLimiter, RateLimits
 from fastcore.shm import Region
 from tests.support.leaks.registry import operation
 
@@ -8,8 +8,6 @@ REGION = Region(8 << 20)
 LIMITER = RateLimiter(100, 1.0, capacity=1000)
 SHARED = RateLimiter(100, 60.0, region=REGION, capacity=1000)
 BOTH = RateLimits(LIMITER, SHARED)
-PERMITS = ConcurrencyLimiter(2)
-SHARED_PERMITS = ConcurrencyLimiter(2, REGION)
 
 
 @operation("checks")
@@ -32,23 +30,3 @@ def quotas() -> None:
     RateLimiter(quota.rate, quota.period, quota.burst, capacity=10)
     with suppress(ValueError):
         Quota.parse("a lot")
-
-
-@operation("permits")
-def permits() -> None:
-    with suppress(LimitExceededError), PERMITS, PERMITS, PERMITS:
-        pass
-
-
-@operation("shared permits")
-def shared_permits() -> None:
-    with suppress(LimitExceededError), SHARED_PERMITS, SHARED_PERMITS, SHARED_PERMITS:
-        pass
-    assert SHARED_PERMITS.in_use == 0
-
-
-@operation("adaptive limits", weight=4)
-def adaptive() -> None:
-    limiter = AdaptiveLimiter()
-    if limiter.acquire(1.0):
-        limiter.release(0.1, 1.1)

@@ -1,8 +1,6 @@
 """Simple pure-Python reference implementations of the algorithms in fastcore.hashing."""
 
-import hashlib
 import math
-from bisect import bisect_left
 from collections.abc import Iterator
 
 MASK = 2**64 - 1
@@ -43,10 +41,6 @@ def mix(x: int) -> int:
     return x ^ x >> 31
 
 
-def stream(seed: int, n: int) -> list[int]:
-    return [mix((seed + i * 0x9E3779B97F4A7C15) & MASK) for i in range(1, n + 1)]
-
-
 def crc32c(data: bytes) -> int:
     crc = 0xFFFFFFFF
     for byte in data:
@@ -69,47 +63,6 @@ def slot(key: bytes) -> int:
     _, brace, rest = key.partition(b"{")
     tag, close, _ = rest.partition(b"}")
     return crc16(tag if brace and close and tag else key) % 16384
-
-
-def jump(key: int, buckets: int) -> int:
-    bucket, following = -1, 0
-    while following < buckets:
-        bucket = following
-        key = (key * 2862933555777941757 + 1) & MASK
-        following = int((bucket + 1) * (float(1 << 31) / float((key >> 33) + 1)))
-    return bucket
-
-
-class BaseRing:
-    """A hash ring of (position, name) points. Ties are broken by name."""
-
-    def __init__(self, points: list[tuple[int, bytes]]) -> None:
-        self.points = sorted(points)
-
-    def order(self, position: int) -> list[bytes]:
-        at = bisect_left(self.points, (position, b""))
-        return list(dict.fromkeys(name for _, name in self.points[at:] + self.points[:at]))
-
-
-class Ring(BaseRing):
-    def __init__(self, nodes: dict[bytes, int], points: int = 160) -> None:
-        super().__init__([(p, name) for name, w in nodes.items() for p in stream(siphash13(name), points * w)])
-
-    def nodes_for(self, key: bytes) -> list[bytes]:
-        return self.order(siphash13(key))
-
-
-class Ketama(BaseRing):
-    def __init__(self, nodes: dict[bytes, int]) -> None:
-        found = []
-        for name, weight in nodes.items():
-            for i in range(40 * len(nodes) * weight // sum(nodes.values())):
-                digest = hashlib.md5(name + b"-%d" % i, usedforsecurity=False).digest()
-                found += [(int.from_bytes(digest[at : at + 4], "little"), name) for at in (0, 4, 8, 12)]
-        super().__init__(found)
-
-    def nodes_for(self, key: bytes) -> list[bytes]:
-        return self.order(int.from_bytes(hashlib.md5(key, usedforsecurity=False).digest()[:4], "little"))
 
 
 class Rendezvous:
@@ -146,31 +99,3 @@ class Maglev:
     def nodes_for(self, key: bytes) -> list[bytes]:
         first = self.table[mix(siphash13(key)) % self.size]
         return [first, *(name for name in self.rest.nodes_for(key) if name != first)] if first is not None else []
-
-
-class Jump:
-    def __init__(self, nodes: dict[bytes, int]) -> None:
-        self.names = list(nodes)
-
-    def nodes_for(self, key: bytes) -> list[bytes]:
-        found: dict[bytes, None] = {}
-        position = siphash13(key)
-        for draw in [position, *stream(position, 16 * len(self.names))]:
-            if len(found) < len(self.names):
-                found[self.names[jump(draw, len(self.names))]] = None
-        return [*found, *(name for name in self.names if name not in found)]
-
-
-class Bounded:
-    def __init__(self, nodes_for, weights: dict[bytes, float], factor: float) -> None:
-        self.nodes_for, self.weights, self.factor = nodes_for, weights, factor
-        self.loads = dict.fromkeys(weights, 0)
-
-    def capacity(self, name: bytes) -> int:
-        held = sum(self.loads.values()) + 1
-        return math.ceil(self.factor * held * self.weights[name] / sum(self.weights.values()))
-
-    def acquire(self, key: bytes) -> bytes:
-        node = next(name for name in self.nodes_for(key) if self.loads[name] < self.capacity(name))
-        self.loads[node] += 1
-        return node

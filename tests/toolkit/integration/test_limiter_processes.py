@@ -13,11 +13,9 @@ from collections.abc import Callable
 import pytest
 
 from fastcore.limiter import RateLimiter
-from fastcore.limiter.concurrency import ConcurrencyLimiter
 from fastcore.shm import Region
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.seeds import SEED
-from tests.support.waiting import eventually
 
 RNG = random.Random(SEED)
 
@@ -155,56 +153,3 @@ def test_sliding_window_is_never_exceeded_when_workers_are_killed() -> None:
     assert 5 < max(totals) <= 5 * ((time.monotonic() - begin) // 0.1 + 1)
     later = time.monotonic() + 1
     assert all(limiter.hit(("new", key), 5, later) for key in range(KEYS * 45 // 100)), "no record may have leaked"
-
-
-@pytest.mark.timeout(2 * SOAK_SECONDS + 60)
-def test_permits_of_killed_processes_are_reclaimed() -> None:
-    region = Region(1 << 20)
-    limit = 3
-    inside = region.section("inside", 8 * WORKERS * 8).cast("Q")
-
-    def work(number: int) -> None:
-        limiter = ConcurrencyLimiter(limit, region, reclaim_interval=0.001)
-        inside[8 * number] = 0
-        while True:
-            if limiter.acquire():
-                inside[8 * number] = 1
-                others = sum(inside[8 * i] for i in range(WORKERS))
-                inside[8 * number + 1] = max(inside[8 * number + 1], others)
-                inside[8 * number] = 0
-                inside[8 * number + 2] += 1
-                limiter.release()
-
-    pool = WorkerPool(work)
-    parent_limiter = ConcurrencyLimiter(limit, region)
-    begin = time.monotonic()
-    while time.monotonic() - begin < SOAK_SECONDS:
-        time.sleep(RNG.uniform(0.005, 0.02))
-        dead = pool.kill_one()
-        if RNG.random() < 0.3:
-            parent_limiter.release_dead(dead)
-    served = [inside[8 * i + 2] for i in range(WORKERS)]
-    eventually(lambda: all(inside[8 * i + 2] > served[i] for i in range(WORKERS)), "every worker acquires a permit")
-    last = list(pool.pids)
-    pool.end()
-    for pid in last:
-        parent_limiter.release_dead(pid)
-    assert parent_limiter.in_use == 0
-    assert max(inside[8 * i + 1] for i in range(WORKERS)) >= 1
-    assert all(parent_limiter.acquire() for _ in range(limit)) and not parent_limiter.acquire()
-
-
-def test_failed_acquire_reclaims_permits_of_dead_processes() -> None:
-    region = Region(1 << 20)
-    limiter = ConcurrencyLimiter(2, region)
-
-    def hold(_: int) -> None:
-        limiter.acquire()
-        signal.pause()
-
-    pool = WorkerPool(hold)
-    eventually(lambda: limiter.in_use == 2)
-    assert not limiter.acquire()
-    pool.end()
-    eventually(limiter.acquire, "the once-per-second scan reclaims a permit")
-    assert (limiter.held, limiter.in_use) == (1, 1)

@@ -36,7 +36,6 @@ RESPONSE = b"HTTP/1.0 404 Nope\r\nContent-Length: 0\r\n\r\n"
 
 # Base classes, and helpers that exist only inside a running App, logger or server. They have no value of their own.
 NO_VALUE = {
-    "fastcore.hashing": "Placement",
     "fastcore.http": "Message",
     "fastcore.websocket._websocket": "Message",
     "fastcore.lsm._lsm": "Reader Writer",
@@ -71,9 +70,6 @@ def public_classes():
 def make_values():
     cache = TTLCache(5, 1000, getsizeof=len)
     cache["a"] = "bc"
-    bounded = hashing.BoundedLoad(hashing.Ring(["a", "b", "c"]), 1.5)
-    for key in "abcdefg":
-        bounded.acquire(key)
     index = JobIndex(max_jobs=3)
     index.add_many(["z", 7, b"a"], "mail", 5, 100)
     index.pause("idle")
@@ -87,12 +83,8 @@ def make_values():
     results = limiter.RateLimits.parse("1/s; 5/hour").hit("key")
     return [
         *(quota, limiter.Gcra(quota), results, results[0]),
-        *(cache, LRUCache(2), bounded, index, histogram.value, Protocol(), Handles()),
-        hashing.Ring({"a": 1, b"b": 3}, points=7, key=KEY),
-        hashing.Ring(["a", "b"], ketama=True),
+        *(cache, LRUCache(2), index, histogram.value, Protocol(), Handles()),
         hashing.Rendezvous({"a": 0.5, "b": 2}, key=KEY),
-        hashing.Maglev({"a": 1, "b": 2}, slots=101, key=KEY),
-        hashing.Jump(["b", "a"], key=KEY),
         SkipList({(2, "b"): [1], (1, "a"): None}),
         SkipList(key=float, max_bytes=1 << 20),
         *(*events, events[0].headers, http.ResponseParser().parse_head(RESPONSE)),
@@ -120,7 +112,6 @@ def make_handles(store):
     wheel = TimerWheel()
     return [
         *(limiter.RateLimiter(1), limiter.RateLimits.parse("1/s")),
-        *(limiter.ConcurrencyLimiter(1), limiter.AdaptiveLimiter()),
         *(store, store.keyspace("other"), store.snapshot(), store.write_batch(), store.scan(), store.raw_iterator()),
         *(app, task, task.handle("id"), app.workflow("id"), task.job(1), tasks.Workflow([task.job(1)]), Client()),
         *(region, SharedSkipList(region, "list", 1 << 16, key=int), SharedCache(capacity=1 << 20)),
@@ -148,11 +139,11 @@ def observe(value):
         return value
     names = [name for name in dir(value) if not name.startswith("_") and name != "version"]
     state = {name: observe(found) for name in names if not callable(found := getattr(value, name, None))}
-    for name in ("items", "fields", "buckets", "loads", "frame"):
+    for name in ("items", "fields", "buckets", "frame"):
         if callable(method := getattr(value, name, None)):
-            state[name] = dict(method()) if name == "loads" else list(method())
-    if isinstance(value, hashing.Placement):
-        state["owners"] = [value.lookup(str(key)) for key in range(100)], value.stats()
+            state[name] = list(method())
+    if isinstance(value, hashing.Rendezvous):
+        state["owners"] = [value.lookup(str(key)) for key in range(100)]
     if isinstance(value, JobIndex):
         state = {name: (value.page(name), value.weight(name), value.paused(name)) for name in value.queues()}
     if isinstance(value, BaseException | int | bytes):
@@ -223,7 +214,6 @@ def test_skip_list_that_contains_itself_is_copied_with_its_key_type(copier):
 
 @pytest.mark.parametrize("copier", COPIERS)
 def test_copied_bounded_load_is_independent_and_keeps_the_load_of_a_removed_node(copier):
-    source = hashing.BoundedLoad(hashing.Ring(["a", "b"]))
     node = source.acquire("key")
     source.placement.remove(node)
     other = copier(source)

@@ -17,7 +17,6 @@
 #include <math.h>
 
 #include "fc/base/hash.h"
-#include "fc/ds/bounded.h"
 
 typedef struct fc_rendezvous_nodes {
     const uint64_t *id;   /* fc_hash of each node's name. All users must use the same hash key. */
@@ -44,9 +43,8 @@ static inline double fc_rendezvous_score(uint64_t draw, double weight)
     return -weight / log(fc_rendezvous_uniform(draw));
 }
 
-/* Return the index of the highest-scoring node that is below its load limit in `bounds`, or nodes->n if there is none.
- * Pass NULL for `bounds` to ignore load. */
-uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash, const fc_bounded *bounds);
+/* Return the index of the highest-scoring node, or nodes->n if there is none. */
+uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash);
 
 /* Write the best `max_count` nodes to `out` in descending order, and return their number. Skips the node `excluded`;
  * pass nodes->n to skip none. */

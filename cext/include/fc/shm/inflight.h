@@ -1,6 +1,6 @@
 /* Per-key concurrency limits shared between processes.
  *
- * Unlike in fc/shm/concurrency.h, keys are untrusted and share one table. A permit is a word with 40 bits of the key's
+ * Keys are untrusted and share one table. A permit is a word with 40 bits of the key's
  * fingerprint and the holder's 24-bit PID (Linux needs at most 22). All permits of a key are in one bucket. To acquire
  * one, a process counts the key's permits, claims a free word, counts again, and backs out if the limit is exceeded.
  *

@@ -1,30 +1,24 @@
 """Tests for fastcore.hashing: published test vectors, golden placements and invalid input."""
 
+import collections
 import itertools
 import math
 import subprocess
 import sys
 import threading
-import zlib
 
 import pytest
 
 from fastcore import hashing
 from fastcore._internal.proxy.balance import Balancer
 from fastcore.hashing import (
-    BoundedLoad,
-    Jump,
-    Maglev,
-    Placement,
     Rendezvous,
-    Ring,
     crc16,
     crc16_slot,
     crc32c,
     crc32c_mask,
     crc32c_unmask,
     hash64,
-    jump_hash,
     random_key,
     siphash13,
 )
@@ -33,14 +27,6 @@ from tests.support.models import hashing as model
 
 NODES = ["10.0.0.1:6379", "10.0.0.2:6379", "10.0.0.3:6379", "10.0.0.4:6379", "10.0.0.5:6379"]
 WEIGHTED = {"small": 1, "middle": 2, "large": 5}
-KINDS = [Ring, Rendezvous, Maglev, Jump]
-FACTORIES = {
-    "ring": lambda nodes: Ring(nodes),
-    "ketama": lambda nodes: Ring(nodes, ketama=True),
-    "rendezvous": lambda nodes: Rendezvous(nodes),
-    "maglev": lambda nodes: Maglev(nodes, slots=1021),
-    "jump": lambda nodes: Jump(nodes),
-}
 
 
 # Hashes and checksums
@@ -113,52 +99,17 @@ def test_crc16_slot_matches_redis_cluster():
         crc16_slot(5)
 
 
-def test_jump_hash_matches_published_vectors():
-    cases = [(1, 1, 0), (42, 57, 43), (0xDEAD10CC, 1, 0), (0xDEAD10CC, 666, 361), (256, 1024, 520), (2, 60, 46)]
-    assert [jump_hash(key, buckets) for key, buckets, _ in cases] == [bucket for _, _, bucket in cases]
-    assert jump_hash(-1, 100) == jump_hash(2**64 - 1, 100)
-    for buckets in (0, -1, 2**31 + 1):
-        with pytest.raises(ValueError, match="buckets"):
-            jump_hash(1, buckets)
-    with pytest.raises(TypeError):
-        jump_hash("1", 5)
-
-
 # Key placement
-
-
-def test_ketama_matches_libketama_vectors():
-    """This is libketama's own test case, with two servers of 600 and 400 MB."""
-    ring = Ring({"127.0.0.1:11211": 600, "127.0.0.1:11212": 400}, ketama=True)
-    assert len(ring.ring_points()) == 320
-    assert ring.lookup("test") == "127.0.0.1:11211"
-    assert next(point for point in ring.ring_points() if point[0] >= 3446378249) == (3454255383, "127.0.0.1:11211")
-
-
-@pytest.mark.parametrize("nodes", [dict.fromkeys(NODES, 1), WEIGHTED, {"a": 600, "b": 400}, {"one": 3}])
-def test_ketama_agrees_with_uhashring(nodes):
-    uhashring = pytest.importorskip("uhashring")
-    reference, ring = uhashring.HashRing(nodes=nodes, hash_fn="ketama"), Ring(nodes, ketama=True)
-    assert ring.ring_points() == reference.get_points()
-    for i in range(2000):
-        assert ring.lookup(f"key:{i}") == reference.get_node(f"key:{i}")
 
 
 LONG = "a longer key that fills several words of the hash"
 # The indexes in NODES of each key's first two nodes. These must never change, or users' data would be misplaced.
-GOLDEN = {
-    "ring": {"": [1, 2], "a": [2, 1], "user:42": [0, 2], "{tag}x": [3, 4], "grün": [1, 0], LONG: [0, 3]},
-    "ketama": {"": [0, 4], "a": [2, 0], "user:42": [1, 2], "{tag}x": [4, 0], "grün": [2, 3], LONG: [4, 1]},
-    "rendezvous": {"": [2, 3], "a": [3, 0], "user:42": [3, 2], "{tag}x": [3, 2], "grün": [1, 0], LONG: [3, 1]},
-    "maglev": {"": [0, 2], "a": [3, 0], "user:42": [0, 3], "{tag}x": [0, 3], "grün": [2, 1], LONG: [3, 1]},
-    "jump": {"": [3, 1], "a": [0, 4], "user:42": [1, 4], "{tag}x": [2, 3], "grün": [0, 3], LONG: [2, 1]},
-}
+GOLDEN = {"": [2, 3], "a": [3, 0], "user:42": [3, 2], "{tag}x": [3, 2], "grün": [1, 0], LONG: [3, 1]}
 
 
-@pytest.mark.parametrize("kind", FACTORIES)
-def test_key_placement_matches_golden_values(kind):
-    placement = FACTORIES[kind](NODES)
-    assert {key: [NODES.index(n) for n in placement.lookup_n(key, 2)] for key in GOLDEN[kind]} == GOLDEN[kind]
+def test_key_placement_matches_golden_values():
+    placement = Rendezvous(NODES)
+    assert {key: [NODES.index(n) for n in placement.lookup_n(key, 2)] for key in GOLDEN} == GOLDEN
 
 
 def test_siphash_matches_golden_values():
@@ -166,17 +117,15 @@ def test_siphash_matches_golden_values():
     assert siphash13(b"fastcore", bytes(range(16))) == 0x3D22BC76726243D6
 
 
-@pytest.mark.parametrize("kind", FACTORIES)
-def test_node_order_affects_only_jump_hashing(kind):
+def test_node_order_does_not_affect_placement():
     keys = [f"k{i}" for i in range(500)]
-    one, other = FACTORIES[kind](NODES), FACTORIES[kind](NODES[::-1])
+    one, other = Rendezvous(NODES), Rendezvous(NODES[::-1])
     same = [one.lookup_n(key, 3) == other.lookup_n(key, 3) for key in keys]
-    assert all(same) == (kind != "jump")
+    assert all(same)
 
 
-@pytest.mark.parametrize("kind", FACTORIES)
-def test_keys_and_node_names_accept_str_and_arbitrary_bytes(kind):
-    placement = FACTORIES[kind]([b"\xff\x00", "grün", ""])
+def test_keys_and_node_names_accept_str_and_arbitrary_bytes():
+    placement = Rendezvous([b"\xff\x00", "grün", ""])
     assert set(placement) == {b"\xff\x00", "grün", ""}
     assert placement.lookup("grün") == placement.lookup("grün".encode()) == placement.lookup(bytearray("grün".encode()))
     assert "grün".encode() in placement
@@ -190,16 +139,13 @@ def test_keys_and_node_names_accept_str_and_arbitrary_bytes(kind):
     assert placement.lookup_n("", 99) == placement.lookup_n(b"", 3)
 
 
-@pytest.mark.parametrize("kind", FACTORIES)
-def test_lookup_without_nodes_raises(kind):
-    placement = FACTORIES[kind]([])
+def test_lookup_without_nodes_raises():
+    placement = Rendezvous([])
     with pytest.raises(LookupError, match="no nodes"):
         placement.lookup("a")
     assert placement.lookup_n("a", 3) == []
-    assert placement.shares() == placement.nodes == {}
-    assert placement.stats().nodes == len(placement) == 0
-    with pytest.raises(LookupError):
-        placement.distribution(["a"])
+    assert placement.nodes == {}
+    assert len(placement) == 0
     placement.add("a")
     assert placement.lookup("x") == "a"
     assert placement.lookup_n("x", 0) == []
@@ -207,10 +153,9 @@ def test_lookup_without_nodes_raises(kind):
     assert placement.lookup_n("a", 3) == []
 
 
-@pytest.mark.parametrize("kind", FACTORIES)
-def test_looking_up_n_nodes_returns_the_first_n_of_the_keys_preference_list(kind):
+def test_looking_up_n_nodes_returns_the_first_n_of_the_keys_preference_list():
     names = [f"n{i}" for i in range(100)]
-    placement = FACTORIES[kind](names)
+    placement = Rendezvous(names)
     found = placement.lookup_n("key", 100)
     assert sorted(found) == sorted(names)
     for n in (1, 15, 16, 17, 99):
@@ -218,13 +163,10 @@ def test_looking_up_n_nodes_returns_the_first_n_of_the_keys_preference_list(kind
     assert found[0] == placement.lookup("key")
 
 
-@pytest.mark.parametrize("kind", FACTORIES)
-def test_failure_to_add_or_remove_a_node_leaves_key_placement_unchanged(kind):
-    placement = FACTORIES[kind](["a", "b"])
-    version = placement.version
+def test_failure_to_add_or_remove_a_node_leaves_key_placement_unchanged():
+    placement = Rendezvous(["a", "b"])
     placement.add("c")
     assert placement.nodes == {"a": 1, "b": 1, "c": 1}
-    assert placement.version > version
     for call, error in [
         (lambda: placement.add("a"), ValueError),
         (lambda: placement.add(b"a"), ValueError),
@@ -251,87 +193,63 @@ def test_failure_to_add_or_remove_a_node_leaves_key_placement_unchanged(kind):
 
 def test_out_of_range_arguments_raise_descriptive_errors():
     for match, call in [
-        (r"points .* must be between 1 and \d+, not 0", lambda: Ring(points=0)),
-        ("the ring would have 163840000 points", lambda: Ring({"a": 1024 * 1000})),
-        ("name has 1025 bytes", lambda: Ring(["x" * 1025])),
-        ("weight of b'a' is 1.5; it must be an integer", lambda: Ring({"a": 1.5})),
-        ("weight of b'a' is 65536", lambda: Maglev({"a": 65536})),
-        ("slots must be a prime .* not 65536", lambda: Maglev(slots=65536)),
-        ("slots must be a prime .* not -3", lambda: Maglev(slots=-3)),
-        ("jump hashing does not support weights", lambda: Jump({"a": 2})),
         ("nodes must be at most 65534, not 65535", lambda: Rendezvous(map(str, range(65535)))),
         ("too large for a float", lambda: Rendezvous({"a": 1e308, "b": 1e308})),
-        ("must be 16 bytes, not 5", lambda: Ring(key=b"short")),
+        ("must be 16 bytes, not 5", lambda: Rendezvous(key=b"short")),
         ("duplicate node", lambda: Rendezvous(["a", "a"])),
     ]:
         with pytest.raises(ValueError, match=match):
             call()
-    with pytest.raises(TypeError, match="abstract"):
-        Placement()
     assert Rendezvous({"a": 0.25, "b": 1e300}).lookup("k") == "b"
     assert len(Rendezvous(map(str, range(65534)))) == hashing.NODES_MAX
 
 
-def test_jump_hash_can_only_remove_last_node():
-    placement = Jump(["a", "b", "c"])
-    with pytest.raises(ValueError, match="'a' is not the last node"):
-        placement.remove("a")
-    placement.remove(b"c")
-    assert list(placement) == ["a", "b"]
-
-
 def test_different_hash_seed_maps_keys_to_different_nodes():
     keys = [f"k{i}" for i in range(200)]
-    for kind in KINDS:
-        one, other = kind(NODES), kind(NODES, key=bytes(range(16)))
-        assert [one.lookup(key) for key in keys] != [other.lookup(key) for key in keys]
+    one, other = Rendezvous(NODES), Rendezvous(NODES, key=bytes(range(16)))
+    assert [one.lookup(key) for key in keys] != [other.lookup(key) for key in keys]
 
 
-def test_maglev_table_and_consistent_hash_load_balancer_map_each_key_to_the_same_node():
+def test_consistent_hash_load_balancer_agrees_with_the_maglev_model():
     names = sorted(NODES, key=lambda name: hash64(name.encode()))
-    balancer, table = Balancer("consistent_hash", dict.fromkeys(names, 1)), Maglev(NODES)
+    encoded = [name.encode() for name in names]
+    balancer, table = (
+        Balancer("consistent_hash", dict.fromkeys(names, 1)),
+        model.Maglev(dict.fromkeys(encoded, 1), 65537),
+    )
     for i in range(2000):
-        assert names[balancer.pick(key_hash=hash64(b"k%d" % i))] == table.lookup(b"k%d" % i)
-        first, second = table.lookup_n(b"k%d" % i, 2)
-        without = 31 & ~(1 << names.index(first))
-        assert names[balancer.pick(key_hash=hash64(b"k%d" % i), available=without)] == second
+        first, second, *_ = table.nodes_for(b"k%d" % i)
+        assert encoded[balancer.pick(key_hash=hash64(b"k%d" % i))] == first
+        without = 31 & ~(1 << encoded.index(first))
+        assert encoded[balancer.pick(key_hash=hash64(b"k%d" % i), available=without)] == second
 
 
-def test_hash_ring_is_not_corrupted_if_user_code_changes_its_nodes_in_the_middle_of_a_call():
-    ring = Ring(["a", "b"])
-
-    def keys():
-        yield "x"
-        ring.remove("b")
-        yield "y"
-
-    with pytest.raises(RuntimeError, match="changed while"):
-        ring.distribution(keys())
-    assert ring.lookup("y") == "a"
+def test_table_is_not_corrupted_if_user_code_changes_its_nodes_in_the_middle_of_a_call():
+    placement = Rendezvous(["a", "b"])
 
     class Weight:
         def __float__(self):
-            ring.replace(["z"])
+            placement.replace(["z"])
             return 3.0
 
-    ring.replace({"a": Weight(), "b": 1})
-    assert ring.nodes == {"a": 3, "b": 1}
-    assert set(ring.distribution(f"k{i}" for i in range(100))) == {"a", "b"}
+    placement.replace({"a": Weight(), "b": 1})
+    assert placement.nodes == {"a": 3, "b": 1}
+    assert {placement.lookup(f"k{i}") for i in range(100)} == {"a", "b"}
 
 
 def test_lookups_are_thread_safe_during_node_changes():
-    ring, stop, wrong = Ring(NODES), threading.Event(), []
+    placement, stop, wrong = Rendezvous(NODES), threading.Event(), []
 
     def look_up_repeatedly():
         while not stop.is_set():
-            wrong.extend(node for node in ring.lookup_n("key", 2) if node not in NODES)
+            wrong.extend(node for node in placement.lookup_n("key", 2) if node not in NODES)
 
     threads = [threading.Thread(target=look_up_repeatedly) for _ in range(2)]
     for thread in threads:
         thread.start()
     for _ in range(200):
-        ring.remove(NODES[0])
-        ring.add(NODES[0])
+        placement.remove(NODES[0])
+        placement.add(NODES[0])
     stop.set()
     for thread in threads:
         thread.join()
@@ -341,101 +259,22 @@ def test_lookups_are_thread_safe_during_node_changes():
 # Key distribution
 
 
-@pytest.mark.parametrize("kind", ["ring", "ketama", "rendezvous", "maglev"])
-def test_reported_node_shares_match_observed_key_distribution(kind):
-    placement = FACTORIES[kind](WEIGHTED)
-    shares, stats = placement.shares(), placement.stats()
-    assert sum(shares.values()) == pytest.approx(1)
-    counts = placement.distribution(f"key {i}" for i in range(20_000))
-    for name, share in shares.items():
-        assert abs(counts[name] - 20_000 * share) < 5 * (20_000 * share) ** 0.5
-        assert stats.lowest - 1e-9 <= share * 8 / WEIGHTED[name] <= stats.highest + 1e-9
-    assert stats.nodes == 3
-    assert stats.points == {"ring": 8 * 160, "ketama": 4 * (15 + 30 + 75), "rendezvous": 0, "maglev": 1021}[kind]
-    assert stats.bytes > 0
-
-
-@pytest.mark.parametrize(("kind", "bound"), [(Ring, 0.35), (Rendezvous, 0), (Maglev, 0.01), (Jump, 0)])
-def test_fraction_of_keys_per_node_is_within_documented_bounds(kind, bound):
-    stats = kind(f"10.1.0.{i}:80" for i in range(50)).stats()
-    assert 1 - bound - 1e-9 <= stats.lowest <= 1 <= stats.highest <= 1 + bound + 1e-9
-
-
-# Bounded loads
-
-
-@pytest.mark.parametrize("kind", [Ring, Maglev, Rendezvous])
-def test_bounded_load_hashing_spreads_a_hot_key_so_that_no_node_exceeds_its_load_limit(kind):
-    placement = kind(WEIGHTED)
-    bounded = BoundedLoad(placement, 1.25)
-    preferred = placement.lookup("hot")
-    order = [bounded.acquire("hot") for _ in range(800)]
-    assert order[0] == preferred
+def test_nodes_receive_keys_in_proportion_to_their_weights():
+    placement = Rendezvous(WEIGHTED)
+    counts = collections.Counter(placement.lookup(f"key {i}") for i in range(20_000))
     for name, weight in WEIGHTED.items():
-        assert bounded.load(name) == order.count(name) <= math.ceil(1.25 * 800 * weight / 8)
-    assert bounded.total == 800 == sum(bounded.loads().values())
-    assert bounded.lookup("hot") == bounded.acquire("hot")
-    for name in order[1:]:
-        bounded.release(name)
-    assert bounded.total == 2
-
-
-def test_bounded_load_hashing_keeps_correct_load_counts_when_nodes_are_added_or_removed():
-    ring = Ring(["a", "b"])
-    bounded = BoundedLoad(ring, factor=1)
-    held = [bounded.acquire(f"k{i}") for i in range(10)]
-    assert sorted(held) == ["a"] * 5 + ["b"] * 5
-    ring.remove("a")
-    ring.add("c")
-    assert bounded.total == 5
-    assert bounded.load("a") == 5
-    assert bounded.loads() == {"b": 5, "c": 0}
-    assert {bounded.acquire(f"k{i}") for i in range(5)} == {"c"}
-    bounded.release("a")
-    ring.add("a")
-    assert bounded.loads() == {"b": 5, "c": 5, "a": 4}
-    ring.remove("a")
-    for _ in range(4):
-        bounded.release(b"a")
-    for call in (bounded.load, bounded.release, bounded.capacity):
-        with pytest.raises(KeyError):
-            call("a")
-    assert bounded.capacity("b") == 6
-
-
-def test_bounded_load_rejects_invalid_arguments():
-    for factor in (0.99, math.nan, math.inf, -1):
-        with pytest.raises(ValueError, match="factor must be"):
-            BoundedLoad(Ring(), factor)
-    with pytest.raises(TypeError, match="does not support Jump"):
-        BoundedLoad(Jump(["a"]))
-    with pytest.raises(TypeError):
-        BoundedLoad(None)
-    bounded = BoundedLoad(Ring(["a"]))
-    with pytest.raises(ValueError, match="'a' has no load"):
-        bounded.release("a")
-    with pytest.raises(TypeError):
-        bounded.acquire(5)
-    assert bounded.total == 0
-    with pytest.raises(LookupError):
-        BoundedLoad(Ring()).acquire("k")
-    assert repr(bounded).startswith("<fastcore.hashing.BoundedLoad of 0 over <fastcore.hashing.Ring")
-    assert (bounded.factor, len(bounded.placement)) == (1.25, 1)
+        assert abs(counts[name] - 20_000 * weight / 8) < 5 * (20_000 * weight / 8) ** 0.5
 
 
 @NOT_SANITIZED
 def test_operations_do_not_leak_memory():
     def work():
-        for kind in (Ring, Rendezvous, Maglev, Jump):
-            placement = kind(NODES, **({"slots": 1021} if kind is Maglev else {}))
+        placement = Rendezvous(NODES)
+        placement.add("x")
+        placement.lookup_n("k", 20)
+        with pytest.raises(ValueError, match="already exists"):
             placement.add("x")
-            placement.lookup_n("k", 20)
-            with pytest.raises(ValueError, match="already exists"):
-                placement.add("x")
-            placement.remove("x")
-        bounded = BoundedLoad(Ring(NODES))
-        bounded.release(bounded.acquire("k"))
-        zlib.crc32(b"")
+        placement.remove("x")
 
     for _ in range(50):
         work()

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 import redis
 
-from fastcore.hashing import jump_hash, siphash13
+from fastcore.hashing import siphash13
 from fastcore_services.common.clients.redis import Deployment, Options, address
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError
@@ -79,7 +79,7 @@ class Shards:
             link.close()
 
     def link_for(self, key: bytes) -> Link:
-        return self._links[jump_hash(siphash13(key), len(self._links))]
+        return self._links[siphash13(key) % len(self._links)]
 
     def execute(self, key: bytes, *command: object) -> Any:
         link = self.link_for(key)
