@@ -72,7 +72,6 @@ CONFIGURING_MODULES = {
     "limits",
     "loadgen",
     "proxy",
-    "respload",
     "tls",
 }
 

@@ -8,9 +8,10 @@ usage: python -m perf.load.kv.cluster [--seconds N] [--pairs N] [--clients N] [-
 Both sides have 10,000 keys with 100-byte values, and each client has one request in flight. The clients either have a
 connection each, or share one per leader, as those of etcd's own library do. Requests go to the leader. fastcore runs in
 replicated mode, which has one Raft group like etcd, and in sharded mode, in which every node leads some groups. etcd
-runs with GOGC=800.
+runs with GOGC=800. redis-benchmark refills a shared connection only after all of its replies have arrived. With
+--cluster, version 7.0 uses one slot of each node, and rounds the duration up to a multiple of 250 ms.
 
-All nodes share one core, and the clients use another. The load comes from `fastcore kv bench` or etcd_load.c; the CPU
+All nodes share one core, and the clients use another. The load comes from redis-benchmark or etcd_load.c; the CPU
 use of both is in the raw results. etcd's revision verifies its writes. Sync counts come from the servers' metrics.
 
 Not covered: real networks, separate disks, failures.
@@ -31,6 +32,7 @@ from typing import Any, NamedTuple, Protocol
 
 from fastcore_services.cli.kv.cluster import write_settings
 from fastcore_services.kv.config import checked
+from perf.load.kv import redis_benchmark
 from perf.support import cprogram, loadlib, programs
 from perf.support.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, free_port
 
@@ -66,6 +68,9 @@ class Cluster(Protocol):
 
     def wait(self) -> None: ...
 
+    def prepare(self, workload: Workload) -> None:
+        """Do the work for `load` that must not be measured."""
+
     def load(self, workload: Workload) -> Run: ...
 
     def syncs(self) -> int:
@@ -93,20 +98,34 @@ class Fastcore:
         self._controls = [node.control for node in nodes]
         command = [*fastcore_command(), "kv", "cluster", "--data", str(directory)]
         self.services = [Service(self.name, command, self._ports[0], environ=SOURCES)]
+        self._requests: dict[Workload, int] = {}
 
-    def _bench(self, *options: str) -> Any:
+    def _leader(self) -> int:
         led_groups = self._led_groups()
-        leader = self._ports[led_groups.index(max(led_groups))]
-        command = [*fastcore_command(), "kv", "bench", "--json", "--port", str(leader)]
-        command += ["--cluster"] if self.name == "sharded" else []
-        return json.loads(loadlib.on_load_core([*command, "--keys", str(KEYS), "--value", str(VALUE_BYTES), *options]))
+        return self._ports[led_groups.index(max(led_groups))]
+
+    def _options(self, workload: Workload) -> list[object]:
+        # With --cluster, each connection of redis-benchmark talks to one node.
+        leaders = len(self._ports) if self.name == "sharded" else 1
+        connections = max(workload.connections, leaders)
+        return [
+            "-t", "set" if workload.writes else "get", "-r", KEYS // leaders, "-d", VALUE_BYTES, "-c", connections,
+            "-P", workload.connections * workload.in_flight // connections, *["--cluster"] * (leaders > 1),
+        ]  # fmt: skip
 
     def wait(self) -> None:
         """Wait until leadership is balanced, and populate the keys."""
         until = time.monotonic() + START_SECONDS
-        while not self._is_balanced() or self._bench("--seconds", "0.1")["failed"]:
+        while not (self._is_balanced() and self._fill()):
             assert time.monotonic() < until, "timed out waiting for balanced leadership"
             time.sleep(0.2)
+
+    def _fill(self) -> bool:
+        try:
+            redis_benchmark.run(self._leader(), 10 * KEYS, self._options(Workload(True, 6, 64, seconds=0)))
+        except RuntimeError:  # A leadership transfer causes TRYAGAIN.
+            return False
+        return True
 
     def _led_groups(self) -> list[int]:
         return [counter(fetch(f"http://{at}/metrics"), "fastcore_kv_led_groups") for at in self._controls]
@@ -118,17 +137,13 @@ class Fastcore:
             return False
         return any(led_groups) and max(led_groups) - min(led_groups) <= 2
 
+    def prepare(self, workload: Workload) -> None:
+        if workload not in self._requests:
+            options = self._options(workload)
+            self._requests[workload] = redis_benchmark.count_requests(self._leader(), workload.seconds, options)
+
     def load(self, workload: Workload) -> Run:
-        report = self._bench(
-            "--no-fill", "--warmup", "0", "--ratio", "0:1" if workload.writes else "1:0",
-            "--clients", str(workload.connections), "--pipeline", str(workload.in_flight),
-            "--seconds", str(workload.seconds),
-        )  # fmt: skip
-        # Leadership transfers cause TRYAGAIN. The rate excludes those requests.
-        assert set(report["errors"]) <= {"TRYAGAIN"}, report["errors"]
-        part = report["writes" if workload.writes else "reads"]
-        latency = part["latency_us"]
-        return Run(part["completed"], report["rate"], latency["p50"] / 1e3, latency["p99"] / 1e3, report["cpu_seconds"])
+        return Run(*redis_benchmark.run(self._leader(), self._requests[workload], self._options(workload)))
 
     def syncs(self) -> int:
         return sum(
@@ -177,6 +192,9 @@ class Etcd:
             assert time.monotonic() < until, "timed out waiting for etcd to elect a leader"
         self.load(Workload(True, 1, 64, seconds=0))  # Write each key once.
 
+    def prepare(self, workload: Workload) -> None:
+        pass
+
     def load(self, workload: Workload) -> Run:
         port, method = self._leader(), "Put" if workload.writes else "Range"
         arguments = [port, method, workload.connections, workload.in_flight, KEYS, VALUE_BYTES, workload.seconds]
@@ -197,6 +215,7 @@ def measure(cluster: Cluster, workload: Workload) -> Run:
     def cpu() -> float:
         return sum(loadlib.cpu_seconds(service.pid) for service in cluster.services)
 
+    cluster.prepare(workload)
     syncs, used = cluster.syncs(), cpu()
     run = cluster.load(workload)
     run.server_cpu, run.syncs = cpu() - used, cluster.syncs() - syncs
@@ -253,7 +272,7 @@ def main(argv: list[str] | None = None) -> None:
         "--directory", type=Path, default=ROOT / "build", metavar="DIR", help="parent of the data directories"
     )
     args = parser.parse_args(argv)
-    programs.require("etcd")
+    programs.require("etcd", "redis-benchmark")
     args.directory.mkdir(exist_ok=True)
     print(loadlib.HEADER)
     for mode in args.only:

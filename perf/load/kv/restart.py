@@ -12,9 +12,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from fastcore._internal import respload
 from fastcore_services.common.runtime.progress import readable_bytes
 from perf.support.loadlib import ROOT, SOURCES, Service, cpu_seconds, fastcore_command, free_port, kill, running
+
+FILL_BATCH = 10_000
 
 
 def service(directory: Path) -> Service:
@@ -38,9 +39,15 @@ def execute(port: int, command: bytes) -> bytes:
 
 
 def fill(port: int, keys: int, value_bytes: int) -> None:
-    """Wait until the node serves, and write each key once."""
-    execute(port, b"PING")
-    respload.run("127.0.0.1", port, clients=8, pipeline=128, keys=keys, value_bytes=value_bytes, duration=0.1, warmup=0)
+    """Write each key that `redis-benchmark -r keys` reads. Its own SET test picks keys at random, and misses some."""
+    request = b"SET key:%012d " + b"x" * value_bytes + b"\r\n"
+    with socket.create_connection(("127.0.0.1", port)) as connection, connection.makefile("rb") as replies:
+        for first in range(0, keys, FILL_BATCH):
+            batch = range(first, min(keys, first + FILL_BATCH))
+            connection.sendall(b"".join(request % number for number in batch))
+            expected = b"+OK\r\n" * len(batch)
+            if replies.read(len(expected)) != expected:
+                raise RuntimeError(f"the node refused to write a key from number {first} on")
 
 
 def memory(port: int) -> int:

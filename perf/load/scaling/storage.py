@@ -3,8 +3,7 @@
 import time
 from pathlib import Path
 
-from fastcore._internal import respload
-from perf.load.kv import cluster, restart
+from perf.load.kv import cluster, redis_benchmark, restart
 from perf.load.scaling.gateway import Samples
 from perf.load.tasks import load_client, servers
 from perf.support import loadlib
@@ -35,10 +34,11 @@ def jobs(count: int, directory: Path, seconds: int, runs: int) -> Samples:
 def keys(count: int, directory: Path, seconds: int, runs: int) -> Samples:
     with loadlib.running(restart.service(directory), directory) as node:
         restart.fill(node.port, count, VALUE_BYTES)
+        options = ["-t", "get", "-r", count, "-c", CLIENTS, "-P", 16]
+        reads = redis_benchmark.count_requests(node.port, seconds, options)
         for _ in range(runs):
             cpu = loadlib.cpu_seconds(node.pid)
-            options = {"keys": count, "reads": 1, "pipeline": 16, "fill": False, "duration": seconds, "warmup": 0}
-            reads = respload.run("127.0.0.1", node.port, **options)["reads"]["completed"]
+            redis_benchmark.run(node.port, reads, options)
             yield "CPU time per GET, in pipelines of 16", "µs", 1e6 * (loadlib.cpu_seconds(node.pid) - cpu) / reads
         yield "memory", "MB", loadlib.memory_bytes(node.pid) / 2**20
         loadlib.kill(node)

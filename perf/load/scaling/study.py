@@ -71,7 +71,7 @@ def main(argv: list[str] | None = None) -> None:
         parser.add_argument(f"--{name}", type=sizes, default=default, metavar="N,N", help=f"sizes ({default})")
     parser.add_argument("--directory", type=Path, default=ROOT / "build", help="parent of the data directories")
     args = parser.parse_args(argv)
-    programs.require("nginx", "wrk")
+    programs.require("nginx", "wrk", "redis-benchmark")
     loadlib.raise_file_limit()
     args.directory.mkdir(exist_ok=True)
     print(loadlib.HEADER)

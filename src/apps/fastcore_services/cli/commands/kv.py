@@ -7,7 +7,6 @@ from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
 from fastcore_services.cli.kv import (
     backup,
-    bench,
     bootstrap,
     cluster,
     convert,
@@ -29,7 +28,6 @@ EXAMPLES = """\
   fastcore kv init --host 10.0.0.1         prepare the first node of a cluster; others `join` it
   fastcore kv convert --data /srv/kv       make a stopped standalone node the first node of a cluster
   fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
-  fastcore kv bench                        measure throughput and latency
   fastcore kv backup DIR                   back up a running node or cluster; see also `restore`
   fastcore kv import dump.rdb              import the data of a Redis, from a file or a redis:// URL
   fastcore kv repair --data /srv/kv        recover a stopped node that no longer starts
@@ -59,7 +57,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.set_defaults(run=run)
     add_process_flags(parser)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
-    for subcommand in (setup, convert, bootstrap, status, verify, repair, remove, cluster, bench, backup, importer):
+    for subcommand in (setup, convert, bootstrap, status, verify, repair, remove, cluster, backup, importer):
         subcommand.add(commands)
 
 

@@ -16,7 +16,7 @@ from urllib.parse import unquote, urlsplit
 from fastcore._internal.urls import is_well_formed
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.backup import add_connection_flags, connect, load_tls
-from fastcore_services.cli.kv.bench import read_password
+from fastcore_services.cli.kv.node_directory import read_password
 from fastcore_services.common.process.exits import NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress
 

@@ -25,6 +25,7 @@ from fastcore_services.kv.config import CONFIG_VARIABLE, PREFIX, Flags, Kv, chec
 # These are file names, not secrets.
 PEERS_SECRET = "peers.secret"  # noqa: S105
 CLIENTS_SECRET = "clients.secret"  # noqa: S105
+PASSWORD_VARIABLE = "REDISCLI_AUTH"  # noqa: S105  # redis-cli reads the same variable.
 STAGED = ".staged"
 COMMENT = "# Written by `fastcore kv`; all keys: docs/kv/configuration.md\n"
 
@@ -131,6 +132,11 @@ def write_secret(file: Path, secret: str = "") -> Path:
     ignore_file(file)
     durable.write(file, f"{secret or secrets.token_urlsafe(32)}\n".encode())
     return file.resolve()
+
+
+def read_password(file: str | None) -> str:
+    """Return the password from `file`, or from the environment if `file` is None."""
+    return os.environ.get(PASSWORD_VARIABLE, "") if file is None else read_secret(Path(file))
 
 
 def read_secret(file: Path) -> str:
