@@ -31,7 +31,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 PYTEST_PARALLEL = $(PY) -m pytest --dist loadfile --no-loadscope-reorder -n $(TEST_WORKERS)
 # The tests that exercise our code in the pytest process itself, where sanitizers and coverage can observe it.
-IN_PROCESS_TESTS = tests/*/unit tests/toolkit/integration/test_loadgen.py tests/tasks/integration/client \
+IN_PROCESS_TESTS = tests/*/unit tests/tasks/integration/client \
 	tests/kv/integration/cluster/test_gossip.py tests/kv/integration/operations/test_cluster_cli.py
 CLANG_FORMAT = find cext perf -name '*.[ch]' | xargs -P$(JOBS) -n100 $(VENV)/bin/clang-format
 # The cluster tests mostly wait for timers, so an additional job keeps the CPUs busy.

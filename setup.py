@@ -70,7 +70,6 @@ CONFIGURING_MODULES = {
     "kvserver",
     "kvsnapshot",
     "limits",
-    "loadgen",
     "proxy",
     "tls",
 }

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol, TypeVar
 
+from perf.loadgen.build import load_generator
 from perf.support import programs
 from perf.support.programs import ROOT as ROOT
 from perf.support.programs import version as version
@@ -38,7 +39,7 @@ SERVER_CORE = CORES[0]
 LOAD_CORE = CORES[1 % len(CORES)]
 START_SECONDS = 20
 # Benchmarks measure this source tree, even if another version is installed.
-SOURCES = {"PYTHONPATH": f"{ROOT}/src:{ROOT}/src/apps"}
+SOURCES = {"PYTHONPATH": f"{ROOT}/src:{ROOT}/src/apps:{ROOT}"}
 _T = TypeVar("_T")
 
 
@@ -297,9 +298,15 @@ def h2load(url: str, connections: int, streams: int, seconds: float) -> Load:
     return parse_h2load(on_load_core(command))
 
 
+def loadgen_command() -> list[str]:
+    """Return the command line of the HTTP load generator. It is compiled here, so that this is never measured."""
+    load_generator()
+    return [sys.executable, "-m", "perf.loadgen"]
+
+
 def bench(url: str, *options: str) -> Load:
-    """Run `fastcore bench`. With the option -R, the test is open-loop."""
-    report = json.loads(on_load_core([*fastcore_command(), "bench", url, "--json", *options]))
+    """Run `perf.loadgen`. With the option -R, the test is open-loop."""
+    report = json.loads(on_load_core([*loadgen_command(), url, "--json", *options]))
     refused = report["status_classes"]["4xx"] + report["status_classes"]["5xx"]
     latency = report["latency_us"] or {"p50": 0.0, "p99": 0.0}
     failed = report["failed"] + refused + report["unsent"]

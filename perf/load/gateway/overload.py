@@ -81,7 +81,7 @@ def start_load(service: Service, path: str, rate: int, seconds: float, connectio
         "--json",
     ]
     return subprocess.Popen(
-        ["taskset", "-c", str(LOAD_CORE), *loadlib.fastcore_command(), "bench", url, "--json", *options],
+        ["taskset", "-c", str(LOAD_CORE), *loadlib.loadgen_command(), url, "--json", *options],
         env={**SOURCES, "PATH": "/usr/bin:/bin"},
         cwd=ROOT,
         stdout=subprocess.PIPE,

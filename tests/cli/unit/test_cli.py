@@ -43,7 +43,7 @@ def test_version_flag_prints_the_version(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.parametrize(
-    "args", [["--help"], ["gateway", "--help"], ["up", "-h"], ["check", "-h"], ["bench", "-h"], ["demo", "-h"]]
+    "args", [["--help"], ["gateway", "--help"], ["up", "-h"], ["check", "-h"], ["store", "-h"], ["demo", "-h"]]
 )
 def test_help_lists_examples_and_exit_statuses(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
@@ -55,7 +55,7 @@ def test_help_lists_examples_and_exit_statuses(args: list[str], capsys: pytest.C
 
 
 @pytest.mark.parametrize(
-    "args", [[], ["nonsense"], ["gateway", "--nope"], ["bench"], ["bench", "http://x/", "-c", "0"]]
+    "args", [[], ["nonsense"], ["gateway", "--nope"], ["worker"], ["worker", "a:b", "--concurrency", "0"]]
 )
 def test_invalid_usage_exits_with_status_2(args: list[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
@@ -193,22 +193,6 @@ def test_port_in_use_exits_with_status_69_and_names_the_process(
 def test_invalid_flag_value_exits_with_status_78(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["gateway", "--listen", "8080"]) == 78
     assert "flag --listen: listen[0]: '8080' has no port" in capsys.readouterr().err
-
-
-def test_bench_rejects_a_non_http_url(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["bench", "ftp://x"]) == 2
-    assert "http://host:port/path" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize(
-    "args", [["https://ann:hunter2@x/"], ["https://x/?key=hunter2"], ["http://x/", "-H", "Authorization hunter2"]]
-)
-def test_bench_usage_error_does_not_echo_an_argument_that_may_contain_a_secret(
-    args: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
-    with pytest.raises(SystemExit, match="2"):
-        raise SystemExit(main(["bench", *args]))
-    assert "hunter2" not in capsys.readouterr().err
 
 
 class TestProbe:

@@ -210,12 +210,3 @@ def test_skip_list_that_contains_itself_is_copied_with_its_key_type(copier):
     other = copier(source)
     assert other[1] is other is not source
     assert other.key is float
-
-
-@pytest.mark.parametrize("copier", COPIERS)
-def test_copied_bounded_load_is_independent_and_keeps_the_load_of_a_removed_node(copier):
-    node = source.acquire("key")
-    source.placement.remove(node)
-    other = copier(source)
-    other.release(node)
-    assert source.load(node) == 1

@@ -46,7 +46,6 @@ COMMANDS = (
     "up",
     "check",
     "api-key",
-    "bench",
     "demo",
     "store",
 )

@@ -1,6 +1,6 @@
 """Reloads, binary upgrades and worker kills under constant load.
 
-Two `fastcore bench` processes generate the load, one with keep-alive and one without. A connection that closes during a
+Two `perf.loadgen` processes generate the load, one with keep-alive and one without. A connection that closes during a
 request is an error; one that closes between requests is not. FASTCORE_SIGNALS=full uses the counts reported in
 docs/benchmarks.md: 50 reloads, 5 upgrades and 20 kills.
 """
@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from perf.loadgen.build import load_generator
 from tests.gateway.support.process import Gateway
 from tests.support.processes import children
 from tests.support.upstream import RawUpstream
@@ -33,6 +34,7 @@ class Load:
     """Two load generators that run until they are stopped."""
 
     def __init__(self, port: int):
+        load_generator()  # Compile it before the test waits for its connections.
         url = f"http://127.0.0.1:{port}/"
         self.processes = [
             self._start(url, "-c", "32", "-R", "1500"),
@@ -42,7 +44,7 @@ class Load:
     @staticmethod
     def _start(url: str, *options: str) -> "subprocess.Popen[str]":
         return subprocess.Popen(
-            [sys.executable, "-m", "fastcore_services.cli.main", "bench", url, "-d", "3600", "--json", *options],
+            [sys.executable, "-m", "perf.loadgen", url, "-d", "3600", "--json", *options],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,

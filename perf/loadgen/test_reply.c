@@ -1,4 +1,4 @@
-#include "loadgen/http/reply.h"
+#include "reply.h"
 
 #include <string.h>
 

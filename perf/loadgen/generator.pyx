@@ -1,4 +1,4 @@
-"""An HTTP load generator for one URL. fc/loadgen/loadgen.h defines the failure categories.
+"""An HTTP load generator for one URL. loadgen.h defines the failure categories.
 
     report = run("http://127.0.0.1:8080/", connections=64, duration=10, rate=20_000)
     report["rate"], report["latency_us"]["p99"], report["errors"]
@@ -49,7 +49,7 @@ cdef extern from "fc/proto/http1.h" nogil:
     fc_http_method fc_http_method_id(const char *name, size_t len)
 
 
-cdef extern from "fc/loadgen/loadgen.h" nogil:
+cdef extern from "loadgen.h" nogil:
     fc_hist_layout FC_LOAD_LATENCY
     enum:
         FC_LOAD_PIPELINE_MAX

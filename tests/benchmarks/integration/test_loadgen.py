@@ -9,13 +9,14 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from fastcore._internal.loadgen import Generator, UnreachableError, run
-from fastcore_services.cli.main import main
+from perf.loadgen.__main__ import main
+from perf.loadgen.build import COMPILE, HERE, LIBRARY, ROOT, load_generator
 from tests.support.ports import free_ports
 from tests.support.short_runs import runs
 
@@ -24,6 +25,10 @@ OK_CLOSE = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhe
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n"
 
 Responder = Callable[[int, bytes], bytes | None]
+
+
+def run(url: str, **options: object) -> dict:
+    return load_generator().run(url, **options)
 
 
 class Server:
@@ -200,7 +205,7 @@ def test_server_closing_an_idle_connection_is_not_counted_as_a_failure() -> None
 def test_idle_connection_closed_just_before_a_write_is_not_counted_as_a_failure() -> None:
     """The request timer and the server's FIN arrive in one event batch, with the timer first."""
     with serving(always(OK)) as server:
-        generator = Generator(server.url, connections=1, rate=1, requests=2)
+        generator = load_generator().Generator(server.url, connections=1, rate=1, requests=2)
         while generator.progress()[1] == 0:
             generator.step(0.01)
         time.sleep(1.05)
@@ -482,7 +487,7 @@ def test_stop_reports_in_flight_requests_as_unfinished() -> None:
         return OK
 
     with serving(respond) as server:
-        generator = Generator(server.url, connections=3, duration=60)
+        generator = load_generator().Generator(server.url, connections=3, duration=60)
         while len(server.requests) < 3:
             assert not generator.step(0.01)
         assert generator.progress()[1:] == (0, 0, 3)
@@ -536,14 +541,24 @@ def test_unsupported_urls_raise_value_error(url: str) -> None:
 
 def test_closed_port_raises_unreachable_error() -> None:
     port = free_ports(1)[0]
-    with pytest.raises(UnreachableError, match=f"cannot reach 127.0.0.1:{port}: Connection refused"):
+    with pytest.raises(load_generator().UnreachableError, match=f"cannot reach 127.0.0.1:{port}: Connection refused"):
         run(f"http://127.0.0.1:{port}/", duration=1)
 
 
-class TestBenchCommand:
+def test_reply_parser_passes_its_c_tests(tmp_path: Path) -> None:
+    program, sources = tmp_path / "test_reply", [HERE / "test_reply.c", HERE / "reply.c", LIBRARY]
+    subprocess.run([*COMPILE, f"-I{ROOT}/cext", "-fsanitize=address,undefined", *sources, "-o", program], check=True)
+    subprocess.run([program], check=True)
+
+
+class TestCommand:
+    def test_non_http_url_is_rejected(self, capsys: pytest.CaptureFixture[str]) -> None:
+        assert main(["ftp://x"]) == 2
+        assert "http://host:port/path" in capsys.readouterr().err
+
     def test_text_output_lists_statuses_and_failures(self, capsys: pytest.CaptureFixture[str]) -> None:
         with serving(lambda n, head: pattern(n, 10, None)) as server:
-            assert main(["bench", server.url, "-n", "20", "-c", "1"]) == 1
+            assert main([server.url, "-n", "20", "-c", "1"]) == 1
         out = capsys.readouterr().out
         assert "requests   20 in" in out
         assert "200: 18" in out
@@ -551,7 +566,7 @@ class TestBenchCommand:
 
     def test_json_flag_prints_report_as_json(self, capsys: pytest.CaptureFixture[str]) -> None:
         with serving(always(OK)) as server:
-            assert main(["bench", server.url, "-n", "20", "-c", "2", "--json", "-b", "x", "-H", "A: b"]) == 0
+            assert main([server.url, "-n", "20", "-c", "2", "--json", "-b", "x", "-H", "A: b"]) == 0
         report = json.loads(capsys.readouterr().out)
         assert report["responses"] == 20
         assert server.requests[0].startswith(b"POST / HTTP/1.1\r\n")
@@ -559,11 +574,11 @@ class TestBenchCommand:
 
     def test_command_exits_with_status_1_after_5xx_responses(self, capsys: pytest.CaptureFixture[str]) -> None:
         with serving(always(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")) as server:
-            assert main(["bench", server.url, "-n", "5", "-c", "1"]) == 1
+            assert main([server.url, "-n", "5", "-c", "1"]) == 1
         assert "502: 5" in capsys.readouterr().out
 
     def test_unreachable_target_exits_with_status_69(self, capsys: pytest.CaptureFixture[str]) -> None:
-        assert main(["bench", f"http://127.0.0.1:{free_ports(1)[0]}/"]) == 69
+        assert main([f"http://127.0.0.1:{free_ports(1)[0]}/"]) == 69
         assert "Connection refused" in capsys.readouterr().err
 
     def test_ctrl_c_prints_partial_results(self) -> None:
@@ -578,8 +593,7 @@ class TestBenchCommand:
             command = [
                 sys.executable,
                 "-m",
-                "fastcore_services.cli.main",
-                "bench",
+                "perf.loadgen",
                 server.url,
                 "-d",
                 "60s",

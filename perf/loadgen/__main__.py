@@ -1,23 +1,22 @@
-"""`fastcore bench`: an HTTP load generator. It is written in C, so that the client is not the bottleneck."""
+"""The command line of the HTTP load generator, which is written in C, so that the client is not the bottleneck."""
 
 import argparse
 import json
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Any
 
-from fastcore_services.cli.commands.common import command, parse_argument, positive
+from fastcore_services.cli.commands.common import parse_argument, positive
 from fastcore_services.common.config.units import parse_duration
 from fastcore_services.common.process.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
-
-if TYPE_CHECKING:
-    from fastcore._internal.loadgen import Report
+from perf.loadgen.build import load_generator
 
 EXAMPLES = """\
-  fastcore bench http://127.0.0.1:8080/              64 connections for 10 s, at maximum throughput
-  fastcore bench http://127.0.0.1:8080/ -c 256 -d 30s -R 20000   measure latency at a fixed request rate
-  fastcore bench http://127.0.0.1:8080/ -n 100000 --no-keepalive --json
-  fastcore bench http://127.0.0.1:8080/api -X POST -H 'Content-Type: application/json' -b @order.json
+examples:
+  python -m perf.loadgen http://127.0.0.1:8080/              64 connections for 10 s, at maximum throughput
+  python -m perf.loadgen http://127.0.0.1:8080/ -c 256 -d 30s -R 20000   measure latency at a fixed request rate
+  python -m perf.loadgen http://127.0.0.1:8080/ -n 100000 --no-keepalive --json
+  python -m perf.loadgen http://127.0.0.1:8080/api -X POST -H 'Content-Type: text/xml' -b @order.xml
 
 The exit status is 1 if any request fails or gets a 4xx or 5xx response. Ctrl-C prints the results so far."""
 
@@ -35,9 +34,13 @@ CONNECTION_LABELS = {
 }
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    """Register the `bench` command."""
-    parser = command(subparsers, "bench", "Load-test a URL and print throughput and latencies.", EXAMPLES)
+def make_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="python -m perf.loadgen",
+        description="Load-test a URL and print throughput and latencies.",
+        epilog=EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("url", metavar="URL", help="http://host:port/path")
     parser.add_argument(
         "-c", "--connections", type=positive, default=64, metavar="N", help="number of connections (default: 64)"
@@ -66,7 +69,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         "--connect-timeout", type=duration, default=3000, metavar="TIME", help="connect timeout (default: 3s)"
     )
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
-    parser.set_defaults(run=run)
+    return parser
 
 
 def duration(text: str) -> int:
@@ -97,8 +100,7 @@ def read_body(text: str) -> bytes:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the load test, print the report and return the exit status."""
-    from fastcore._internal import loadgen  # Imported late, because only this command needs the extension.
-
+    loadgen = load_generator()
     body = read_body(arguments.body)
     seconds = arguments.duration / 1000 if arguments.duration else None if arguments.requests else 10.0
     on_terminal = sys.stderr.isatty()
@@ -139,7 +141,7 @@ def show_progress(seconds: float, responses: int, failures: int, in_flight: int)
     print(f"\r\033[K{line}", end="", file=sys.stderr, flush=True)
 
 
-def format_report(report: "Report") -> str:
+def format_report(report: dict[str, Any]) -> str:
     """Format `report` as text, omitting the error categories that did not occur."""
     target_rate = report["options"]["rate"]
     target_note = f" (target {target_rate})" if target_rate else ""
@@ -172,3 +174,15 @@ def readable_us(microseconds: float) -> str:
         if microseconds < limit:
             return f"{microseconds / factor:.3g}{unit}"
     return f"{microseconds / 1e6:.3g}s"
+
+
+def main(argv: list[str] | None = None) -> int:
+    try:
+        return run(make_parser().parse_args(argv))
+    except CommandError as error:
+        print(error, file=sys.stderr)
+        return error.status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

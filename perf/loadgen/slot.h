@@ -2,7 +2,7 @@
 #ifndef FC_LOADGEN_HTTP_SLOT_H
 #define FC_LOADGEN_HTTP_SLOT_H
 
-#include "fc/loadgen/loadgen.h"
+#include "loadgen.h"
 #include "fc/net/conn.h"
 #include "reply.h"
 

@@ -1,4 +1,4 @@
-#include "fc/loadgen/loadgen.h"
+#include "loadgen.h"
 
 #include <errno.h>
 #include <math.h>
