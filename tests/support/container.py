@@ -35,7 +35,7 @@ AS_UNKNOWN_USER = ["unshare", f"--map-user={UNKNOWN_ID}", f"--map-group={UNKNOWN
 def kubernetes_variables() -> dict[str, str]:
     """Return the variables that Kubernetes injects for Services named `fastcore`, `fastcore-kv` and so on."""
     variables = {}
-    for suffix in ("", "_GATEWAY", "_TASKS", "_TASKS_GRPC", "_REALTIME", "_KV", "_WORKER", "_DEMO"):
+    for suffix in ("", "_GATEWAY", "_TASKS", "_REALTIME", "_KV", "_WORKER", "_DEMO"):
         service, port = f"FASTCORE{suffix}", f"FASTCORE{suffix}_PORT_6380_TCP"
         variables |= {
             f"{service}_SERVICE_HOST": "10.0.0.11",

@@ -180,19 +180,9 @@ def test_fastcore_up_in_a_container_handles_crash_restart_and_orphans_and_log_ro
     assert_stops_cleanly(container)
 
 
-@pytest.mark.parametrize(
-    ("arguments", "ready"),
-    [
-        ("kv cluster --nodes=1 --data={volume}", "grep 'Ctrl-C to stop' {volume}/../container.log"),
-        ("tasks-grpc", port_open(7421)),
-    ],
-    ids=["kv-cluster", "tasks-grpc"],
-)
-def test_kv_cluster_and_tasks_grpc_commands_reap_orphans_and_survive_sigusr1_and_stop_cleanly(
-    container: Container, arguments: str, ready: str
-) -> None:
-    command = [FASTCORE, *arguments.format(volume=container.volume).split()]
-    start(container, command, ready.format(volume=container.volume))
+def test_kv_cluster_command_reaps_orphans_and_survives_sigusr1_and_stops_cleanly(container: Container) -> None:
+    command = [FASTCORE, "kv", "cluster", "--nodes=1", f"--data={container.volume}"]
+    start(container, command, f"grep 'Ctrl-C to stop' {container.volume}/../container.log")
     container.leave_orphans(0, 1, 3, 4)
     container.send_signal(signal.SIGUSR1)
     assert_stops_cleanly(container)

@@ -83,10 +83,10 @@ def faktory(service: Service, secret: str) -> bool:
         return replies.readline() == b"+OK\r\n"
 
 
-def grpc_admin(service: Service, secret: str) -> bool:
+def grpc_queue(service: Service, secret: str) -> bool:
     options = [("grpc.initial_reconnect_backoff_ms", 100)]
     with grpc.insecure_channel(f"127.0.0.1:{service.grpc_port}", options) as channel:
-        call = channel.unary_unary(f"/{pb.services['Admin'].full_name}/ListQueues")
+        call = channel.unary_unary(f"/{pb.services['Queue'].full_name}/EnqueueMany")
         return call.future(b"", SECONDS, [("authorization", f"Bearer {secret}")], wait_for_ready=True).code() == (
             grpc.StatusCode.OK
         )
@@ -97,10 +97,10 @@ CREDENTIALS = pytest.mark.parametrize(
     ("name", "secret", "logins"),
     [
         ("gateway", "control_token", [admin]),
-        ("tasks", "password", [faktory, admin, grpc_admin]),
+        ("tasks", "password", [faktory, admin, grpc_queue]),
         ("realtime", "api_key", [server_api, admin]),
         ("kv", "password", [resp_auth, resp_hello, admin, key_browser]),
-        pytest.param("tasks", "control_token", [admin, grpc_admin], marks=pytest.mark.full),
+        pytest.param("tasks", "control_token", [admin], marks=pytest.mark.full),
         pytest.param("realtime", "control_token", [admin], marks=pytest.mark.full),
         pytest.param("kv", "control_token", [admin], marks=pytest.mark.full),
     ],

@@ -123,7 +123,7 @@ def test_workflow_longer_than_a_request_line_is_enqueued_and_cancelled(client: C
             client.call(f"Queue/{method}", id="never enqueued")
 
 
-def test_all_job_options_reach_the_broker(client: Client) -> None:
+def test_all_job_options_reach_the_broker(client: Client, broker: BrokerProcess) -> None:
     job: dict[str, Any] = {
         "args_list": [1, 2.5, "x", None, True, {"a": [2**53 - 1]}],
         "run_at": {"seconds": 4_000_000_000, "nanos": 5_000_000},
@@ -143,9 +143,9 @@ def test_all_job_options_reach_the_broker(client: Client) -> None:
         "custom": b'{"mine": 1}',
     }
     client.enqueue("a", **job)
-    response = client.call("Admin/ExplainJob", id="a")
-    assert response["args"] == b'[1,2.5,"x",null,true,{"a":[9007199254740991]}]'
-    custom = json.loads(response["custom"])
+    response = broker.get("/jobs/a")
+    assert json.dumps(response["args"]) == '[1, 2.5, "x", null, true, {"a": [9007199254740991]}]'
+    custom = response["custom"]
     del custom["enqueue_token"], custom["enqueue_token_ttl"]
     assert custom == {
         "mine": 1,
@@ -160,8 +160,8 @@ def test_all_job_options_reach_the_broker(client: Client) -> None:
         "track": 2,
         "then": [{"jobtype": "next", "args": [], "custom": {"takes_result": True}}],
     }
-    assert response["status"]["state"] == "JOB_STATE_SCHEDULED"
-    assert response["status"]["run_at"] == job["run_at"] and "not due" in response["reasons"][0]
+    assert response["state"] == "scheduled"
+    assert response["run_at"] == "2096-10-02T07:06:40.005Z" and "not due" in response["reasons"][0]
 
 
 @pytest.mark.parametrize(
@@ -173,9 +173,11 @@ def test_all_job_options_reach_the_broker(client: Client) -> None:
         ({"exponential": {"base": 3}}, {"kind": "exponential", "base": 3, "jitter": True}),
     ],
 )
-def test_backoff_policy_is_converted_to_json(client: Client, backoff: dict[str, Any], kept: dict[str, Any]) -> None:
+def test_backoff_policy_is_converted_to_json(
+    client: Client, broker: BrokerProcess, backoff: dict[str, Any], kept: dict[str, Any]
+) -> None:
     client.enqueue("a", backoff=backoff)
-    assert json.loads(client.call("Admin/ExplainJob", id="a")["custom"])["backoff"] == kept
+    assert broker.get("/jobs/a")["custom"]["backoff"] == kept
 
 
 @pytest.mark.parametrize(
@@ -340,29 +342,26 @@ def test_cancel_removes_waiting_job_and_notifies_worker_of_running_job(client: C
         client.call("Queue/GetJob", id="runs")
 
 
-def test_admin_lists_quiets_and_terminates_worker(client: Client) -> None:
+def test_grpc_worker_is_listed_and_receives_the_operators_directives(client: Client, broker: BrokerProcess) -> None:
     client.enqueue("a")
     work = client.work(capacity=5, id="w", hostname="h", pid=7, labels=["x"], queues=["default", "other"])
     job = work.job()
-    [response] = [worker for worker in client.call("Admin/ListWorkers")["workers"] if worker["id"] == "w"]
+    [response] = [worker for worker in broker.get("/workers") if worker["wid"] == "w"]
     assert (response["hostname"], response["pid"], response["labels"], response["jobs"]) == (
         "h",
         7,
         ["grpc", "x"],
         ["a"],
     )
-    client.call("Admin/DirectWorker", id="w", directive="DIRECTIVE_QUIET")
+    broker.post("/workers/w/quiet", {})
     assert work.next("directive") == "DIRECTIVE_QUIET"
     client.enqueue("b")
-    client.call("Admin/DirectWorker", id="w", directive="DIRECTIVE_TERMINATE")
+    broker.post("/workers/w/terminate", {})
     assert work.next("directive") == "DIRECTIVE_TERMINATE"
     work.send(done=[lease(job)])
     assert work.end() == "OK"
     assert client.call("Queue/GetJob", id="b")["state"] == "JOB_STATE_READY"
-    with pytest.raises(RpcError, match="NOT_FOUND"):
-        client.call("Admin/DirectWorker", id="w", directive="DIRECTIVE_QUIET")
-    with pytest.raises(RpcError, match="INVALID_ARGUMENT"):
-        client.call("Admin/DirectWorker", id="w")
+    assert "w" not in [worker["wid"] for worker in broker.get("/workers")]
 
 
 def test_batch_callback_receives_member_results(client: Client) -> None:
@@ -389,78 +388,11 @@ def test_batch_callback_receives_member_results(client: Client) -> None:
     work.end()
 
 
-def test_admin_pauses_limits_and_removes_queue(client: Client) -> None:
-    client.enqueue("a", queue="a/b c")
-    client.call("Admin/PauseQueue", name="a/b c")
-    client.call("Admin/LimitQueue", name="a/b c", limit={"rate": 5, "per": {"seconds": 60}})
-
-    def get_queue() -> dict[str, Any]:
-        [found] = [queue for queue in client.call("Admin/ListQueues")["queues"] if queue["name"] == "a/b c"]
-        return dict(found)
-
-    assert get_queue()["paused"] and get_queue()["ready"] == 1
-    assert get_queue()["limit"] == {"key": "a/b c", "rate": 5, "per": {"seconds": 60}}
-    assert "paused" in client.call("Admin/ExplainJob", id="a")["reasons"][0]
-    client.call("Admin/ResumeQueue", name="a/b c")
-    client.call("Admin/LimitQueue", name="a/b c")
-    assert "paused" not in get_queue() and "limit" not in get_queue()
-    client.call("Admin/RemoveQueue", name="a/b c")
-    with pytest.raises(RpcError, match="NOT_FOUND"):
-        client.call("Queue/GetJob", id="a")
-
-
-def test_admin_lists_retries_and_discards_dead_jobs(client: Client) -> None:
-    work = client.work(capacity=10)
-    for number in range(5):
-        client.enqueue(f"j{number}", queue="default", job_type="even" if number % 2 == 0 else "odd")
-        work.send(failed=[{**lease(work.job()), "final": True, "message": "broken"}])
-    eventually(lambda: len(client.call("Admin/ListJobs", state="JOB_STATE_DEAD").get("jobs", ())) == 5)
-    work.end()
-    seen, token = [], ""
-    while True:
-        page = client.call("Admin/ListJobs", state="JOB_STATE_DEAD", page_size=2, page_token=token)
-        seen += page.get("jobs", ())
-        if not (token := page.get("next_page_token", "")):
-            break
-    assert [job["id"] for job in seen] == [f"j{number}" for number in range(5)]
-    assert seen[0]["failure"]["message"] == "broken"
-    dead = {"state": "JOB_STATE_DEAD"}
-    assert client.call("Admin/RetryJobs", **dead, filter={"job_type": "odd"}) == {"count": 2}
-    assert client.call("Admin/RetryJobs", **dead, filter={"ids": ["j0", "j1"]}) == {"count": 1}
-    assert client.call("Admin/DiscardJobs", **dead) == {"count": 2}
-    assert client.call("Admin/ListJobs", **dead) == {}
-    assert len(client.call("Admin/ListJobs", state="JOB_STATE_READY")["jobs"]) == 3
-    for wrong in ({}, {"state": "JOB_STATE_SUCCEEDED"}):
-        with pytest.raises(RpcError, match="INVALID_ARGUMENT"):
-            client.call("Admin/ListJobs", **wrong)
-
-
-def test_admin_sets_lists_and_removes_schedules(client: Client) -> None:
-    job = {"job_type": "t", "queue": "q", "args": b"[12345678901234567890]", "retries": 2, "priority": 9}
-    client.call(
-        "Admin/SetSchedule", schedule={"name": "n", "cron": "30 2 * * *", "time_zone": "Europe/Berlin", "job": job}
-    )
-    client.call("Admin/SetSchedule", schedule={"name": "m", "every": {"seconds": 3600}, "missed": 0, "job": job})
-    every, cron = client.call("Admin/ListSchedules")["schedules"]
-    assert (every["every"], cron["cron"], cron["time_zone"]) == ({"seconds": 3600}, "30 2 * * *", "Europe/Berlin")
-    assert cron["next_at"]["seconds"] % 3600 == 1800 and json.loads(cron["job"]["custom"]) == {"priority": 9}
-    assert cron["job"]["args"] == job["args"]
-    client.call("Admin/SetSchedule", schedule={**cron, "paused": True})  # A listed schedule is valid input.
-    again = client.call("Admin/ListSchedules")["schedules"][1]
-    assert again["paused"] and again["job"] == cron["job"]
-    for name in "nm":
-        client.call("Admin/RemoveSchedule", name=name)
-    with pytest.raises(RpcError, match="NOT_FOUND"):
-        client.call("Admin/RemoveSchedule", name="n")
-    with pytest.raises(RpcError, match="INVALID_ARGUMENT"):
-        client.call("Admin/SetSchedule", schedule={"name": "n", "cron": "never", "job": job})
-
-
 def test_health_and_reflection_services_are_available(client: Client) -> None:
     assert eventually(lambda: client.result(client.submit("health")) == "SERVING")
     services, found = client.result(client.submit("reflection"))
-    assert found == ["Queue", "Admin"]
-    assert set(services) >= {"fastcore.tasks.v1.Queue", "fastcore.tasks.v1.Admin", "grpc.health.v1.Health"}
+    assert found == ["Queue"]
+    assert set(services) >= {"fastcore.tasks.v1.Queue", "grpc.health.v1.Health"}
 
 
 def test_documented_grpc_worker_example_runs_jobs(broker: BrokerProcess, client: Client, generated: Path) -> None:

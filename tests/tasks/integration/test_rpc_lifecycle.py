@@ -1,4 +1,4 @@
-"""The gRPC server's handling of client failures, broker restarts, shutdown and authentication."""
+"""The gRPC server's handling of client failures, broker restarts and authentication."""
 
 import os
 import signal
@@ -8,13 +8,12 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.fragmenting import FragmentingRelay, Pki
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import children
-from tests.support.waiting import SECONDS, eventually
+from tests.support.waiting import eventually
 from tests.tasks.support.broker_process import BrokerProcess
-from tests.tasks.support.rpc import Client, RpcError, RpcServer, generate, lease
+from tests.tasks.support.rpc import Client, RpcError, generate, lease
 
 
 @pytest.fixture(scope="module")
@@ -48,84 +47,25 @@ def start(tmp_path: Path) -> Iterator[Callable[..., BrokerProcess]]:
         broker.stop()
 
 
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    process = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs")
-    yield process
-    process.stop()
-
-
-@pytest.fixture
-def broker(shared: BrokerProcess) -> BrokerProcess:
-    with shared.connect() as peer:
-        assert peer.call("FLUSH") == "OK"
-    return shared
-
-
-@pytest.fixture
-def serve(broker: BrokerProcess) -> Iterator[Callable[..., RpcServer]]:
-    """Yield a function that starts a standalone gRPC server for the broker."""
-    servers: list[RpcServer] = []
-
-    def create(*args: str) -> RpcServer:
-        control = ("--control", f"127.0.0.1:{broker.control}")
-        servers.append(RpcServer(*control, *args, FASTCORE_TASKS_URL=f"tcp://127.0.0.1:{broker.port}"))
-        return servers[-1]
-
-    yield create
-    for server in servers:
-        server.process.kill()
-        server.process.wait()
-
-
 def test_killing_a_grpc_worker_requeues_its_job_and_increments_the_jobs_crash_count(
-    broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
+    start: Callable[..., BrokerProcess], connect: Callable[..., Client]
 ) -> None:
-    server = serve()
-    client = connect(server.port)
+    [port] = free_ports(1)
+    broker = start(f"grpc: 127.0.0.1:{port}\n")
+    client = connect(port)
     client.enqueue("a")
     for number in range(4):  # Repeat, because gRPC reports end of stream and cancellation in either order.
-        dying = connect(server.port)
+        dying = connect(port)
         assert dying.work().job()["attempt"] == min(number + 1, 2)
         dying.process.kill()
-        status = eventually(lambda: client.call("Admin/ExplainJob", id="a")["status"])
-        status = eventually(
-            lambda: (found := client.call("Admin/ExplainJob", id="a")["status"])["state"] == "JOB_STATE_READY" and found
-        )
-        assert (status["crashes"], status["failure"]["error_type"]) == (number + 1, "WorkerLost")
+        status = eventually(lambda: (found := broker.get("/jobs/a"))["state"] == "ready" and found)
+        assert (status["crashes"], status["failure"]["errtype"]) == (number + 1, "WorkerLost")
     broken = client.work()
     broken.job()
     broken.cancel()
     with pytest.raises(RpcError, match="CANCELLED"):
         broken.next("jobs")
     eventually(lambda: client.call("Queue/GetJob", id="a")["state"] == "JOB_STATE_DEAD")
-
-
-@pytest.mark.full
-def test_work_stream_survives_broker_restart(
-    broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
-) -> None:
-    client = connect(serve().port)
-    for jid in "abc":
-        client.enqueue(jid)
-    work = client.work(capacity=2)
-    first, second = work.job(), work.job()
-    broker.kill()
-    work.send(done=[lease(first)])
-    with pytest.raises(RpcError, match="UNAVAILABLE REASON_UNAVAILABLE"):
-        client.enqueue("d")
-    with pytest.raises(RpcError, match="UNAVAILABLE REASON_UNAVAILABLE"):
-        client.call("Admin/ListQueues")
-    with pytest.raises(RpcError, match="UNAVAILABLE REASON_UNAVAILABLE"):
-        client.work().job()
-    eventually(lambda: client.result(client.submit("health")) == "NOT_SERVING")
-    broker.start()
-    third = work.job()
-    assert third["id"] == "c"
-    work.send(done=[lease(second), lease(third)])
-    assert work.end() == "OK"
-    assert broker.counts() == {}
-    eventually(lambda: client.result(client.submit("health")) == "SERVING")
 
 
 @pytest.mark.full
@@ -207,43 +147,6 @@ def test_work_stream_survives_database_outage(
         database.close()
 
 
-@pytest.mark.full
-def test_shutdown_sends_reconnect_directive_to_workers(
-    broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
-) -> None:
-    server = serve()
-    client = connect(server.port)
-    client.enqueue("a")
-    client.enqueue("b")
-    work = client.work()
-    job = work.job()
-    server.process.terminate()
-    assert work.next("directive") == "DIRECTIVE_RECONNECT"
-    work.send(done=[lease(job)])
-    assert work.end() == "OK"
-    assert server.process.wait(SECONDS) == 0
-    assert broker.counts() == {"ready": 1}
-
-
-@pytest.mark.full
-def test_shutdown_closes_streams_after_drain_timeout(
-    broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client], tmp_path: Path
-) -> None:
-    settings = tmp_path / "grpc.yaml"
-    settings.write_text("drain: 100ms\n")
-    server = serve("-c", str(settings))
-    client = connect(server.port)
-    client.enqueue("a")
-    work = client.work()
-    work.job()
-    server.process.terminate()
-    with pytest.raises(RpcError, match=r"UNAVAILABLE REASON_UNAVAILABLE: .*shutting down; reconnect"):
-        work.next("jobs")
-    assert server.process.wait(SECONDS) == 0
-    [status] = broker.get("/jobs?state=ready")
-    assert status["crashes"] == 0
-
-
 def test_grpc_over_tls_requires_password_and_reloads_certificate(
     start: Callable[..., BrokerProcess], connect: Callable[..., Client], tmp_path: Path
 ) -> None:
@@ -258,7 +161,7 @@ def test_grpc_over_tls_requires_password_and_reloads_certificate(
     write(authority)
     [port] = free_ports(1)
     tls = f"{{certificate: {tmp_path}/server.pem, key: {tmp_path}/server.key}}"
-    broker = start(f"password: open/sesame\ntls: {tls}\ngrpc: {{listen: '127.0.0.1:{port}', tls: {tls}}}\n")
+    start(f"password: open/sesame\ntls: {tls}\ngrpc: {{listen: '127.0.0.1:{port}', tls: {tls}}}\n")
     connect(port, authority=tmp_path / "authority.pem", password="open/sesame").enqueue("a")
     for wrong in ({}, {"password": "sesame"}):
         client = connect(port, authority=tmp_path / "authority.pem", **wrong)
@@ -267,35 +170,11 @@ def test_grpc_over_tls_requires_password_and_reloads_certificate(
         with pytest.raises(RpcError, match="UNAUTHENTICATED REASON_WRONG_PASSWORD"):
             client.work().job()
         assert client.result(client.submit("health")) == "SERVING"
-    # A standalone gRPC server connects to the broker over TLS.
-    url = f"tls://:open%2Fsesame@localhost:{broker.port}"
-    standalone = RpcServer(FASTCORE_TASKS_URL=url, SSL_CERT_FILE=str(tmp_path / "authority.pem"))
-    try:
-        work = connect(standalone.port, password="open/sesame").work()
-        work.send(done=[lease(work.job())])
-        assert work.end() == "OK"
-    finally:
-        standalone.process.kill()
-        standalone.process.wait()
+    work = connect(port, authority=tmp_path / "authority.pem", password="open/sesame").work()
+    work.send(done=[lease(work.job())])
+    assert work.end() == "OK"
     # The running server picks up a new certificate.
     another = trustme.CA()
     another.cert_pem.write_to_path(tmp_path / "another.pem")
     write(another)
     connect(port, authority=tmp_path / "another.pem", password="open/sesame").enqueue("b")
-
-
-@pytest.mark.full
-def test_admin_calls_reach_a_control_plane_that_requires_tls(
-    broker: BrokerProcess, connect: Callable[..., Client], tmp_path: Path
-) -> None:
-    pki = Pki(tmp_path)
-    with FragmentingRelay(broker.control, pki.server()) as https:
-        server = RpcServer(
-            *("--broker", f"tcp://127.0.0.1:{broker.port}", "--control", f"127.0.0.1:{https.port}"),
-            FASTCORE_TASKS_GRPC_CONTROL_TLS=f"{{ca_file: {pki.ca_file}}}",
-        )
-        try:
-            assert connect(server.port).call("Admin/ListWorkers") is not None
-        finally:
-            server.process.kill()
-            server.process.wait()

@@ -1,7 +1,6 @@
-"""Helpers for gRPC tests: a client that runs in a subprocess, and a standalone server."""
+"""Helpers for gRPC tests: a client that runs in a subprocess."""
 
 import itertools
-import os
 import pickle
 import queue
 import subprocess
@@ -10,7 +9,6 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS
 
@@ -155,25 +153,6 @@ class WorkStream:
 
     def cancel(self) -> None:
         self._client.send(self._number, "cancel")
-
-
-class RpcServer:
-    """A `fastcore tasks-grpc` subprocess."""
-
-    def __init__(self, *args: str, **environment: str):
-        [self.port] = free_ports(1)
-        self.process = subprocess.Popen(
-            [
-                sys.executable,
-                "-m",
-                "fastcore_services.cli.main",
-                "tasks-grpc",
-                "--listen",
-                f"127.0.0.1:{self.port}",
-                *args,
-            ],
-            env={**os.environ, **environment},
-        )
 
 
 def lease(job: dict[str, Any]) -> dict[str, Any]:

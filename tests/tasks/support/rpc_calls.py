@@ -66,7 +66,7 @@ class Calls:
             self.channel = grpc.secure_channel(address, credentials)
         else:
             self.channel = grpc.insecure_channel(address)
-        self.services = {"Queue": stubs.QueueStub(self.channel), "Admin": stubs.AdminStub(self.channel)}
+        self.services = {"Queue": stubs.QueueStub(self.channel)}
         self.metadata = [("authorization", f"Bearer {options['password']}")] if "password" in options else []
         self.metadata += [(name, options[name]) for name in ("traceparent", "baggage") if name in options]
         self.sent: dict[int, queue.Queue[Any]] = {}

@@ -32,7 +32,7 @@ def test_checked_in_descriptors_match_proto_file(tmp_path: Path) -> None:
 
 
 def test_proto_flag_prints_proto_file() -> None:
-    command = [sys.executable, "-m", "fastcore_services.cli.main", "tasks-grpc", "--proto"]
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "tasks", "--proto"]
     done = subprocess.run(
         command,
         capture_output=True,
@@ -70,12 +70,12 @@ def test_invalid_grpc_settings_are_reported(text: str, message: str) -> None:
 
 
 def test_grpc_server_settings_are_derived_from_broker_settings() -> None:
-    text = "control: '[::]:6'\npassword: 'a/b:c@d'\ncontrol_token: t\ngrpc: :7\n"
+    text = "password: 'a/b:c@d'\npassword_alternate: e\ngrpc: :7\n"
     settings = load_settings(text=text, environ={}).settings
     assert settings is not None
-    derived = server_settings(settings, "/run/x y/broker", "/run/x y/http")
-    assert (derived["broker"], derived["control"]) == ("unix://:a%2Fb%3Ac%40d@/run/x%20y/broker", "unix:/run/x y/http")
-    assert (derived["listen"], derived["control_token"], derived["line_bytes"]) == (["0.0.0.0:7"], "t", 1 << 20)
+    derived = server_settings(settings, "/run/x y/broker")
+    assert (derived["broker_path"], derived["passwords"]) == ("/run/x y/broker", ["a/b:c@d", "e"])
+    assert (derived["listen"], derived["line_bytes"]) == (["0.0.0.0:7"], 1 << 20)
 
 
 def test_put_into_a_full_message_queue_waits_until_the_consumer_takes_the_messages() -> None:

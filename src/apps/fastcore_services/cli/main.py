@@ -39,7 +39,6 @@ PARTIAL_BUILD = (
 COMMANDS = (
     "gateway",
     "tasks",
-    "tasks-grpc",
     "worker",
     "realtime",
     "kv",

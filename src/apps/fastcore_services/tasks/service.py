@@ -10,7 +10,7 @@ from gunicorn.arbiter import Arbiter
 
 from fastcore import lsm
 from fastcore.reactor import Reactor, connection_limit
-from fastcore.worker import FastcoreWorker, wsgi_server
+from fastcore.worker import FastcoreWorker
 from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.process.service_app import DIRECTORY_IN_USE, ServiceApp
@@ -84,7 +84,7 @@ class TaskService:
         assigned = assign_addresses(listeners, settings.addresses())
         data_listeners = [sock for sock, address in assigned.items() if address in settings.listen]
         if settings.grpc.listen:
-            self.grpc = GrpcProcess(settings, worker.metrics, wsgi_server(worker, reactor))
+            self.grpc = GrpcProcess(settings, worker.metrics)
         self.server.start(reactor, [*data_listeners, self.grpc.socket] if self.grpc is not None else data_listeners)
         self.history = History(self._store, self.server.demand, self.server.executor.lock, self.server.clock)
         self.history.start()

@@ -57,19 +57,6 @@ def read_addresses(brokers: Brokers, tls: ssl.SSLContext | None = None) -> tuple
     return tuple(addresses)
 
 
-def read_address(url: str | None) -> Address:
-    """Parse a single broker URL, with the defaults of `read_addresses`. Raises ValueError if it is invalid or a
-    list.
-    """
-    address, *others = read_addresses(url)
-    if others:
-        raise ValueError(
-            f"exactly one broker URL is required, not {len(others) + 1}; to use several brokers, put a load balancer "
-            "in front of them"
-        )
-    return address
-
-
 def describe(addresses: Sequence[Address]) -> str:
     """Format the addresses for log and error messages, without their passwords."""
     return ", ".join(map(str, addresses))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.tasks._internal.address import read_address
+from fastcore.tasks._internal.address import read_addresses
 from fastcore.tasks._worker.fetcher import Fetcher
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import JobTable
@@ -172,7 +172,7 @@ def test_child_process_that_stops_fetching_jobs_is_replaced(start: Start) -> Non
 def test_jobs_in_lost_fetch_reply_are_delivered_again(broker: BrokerProcess) -> None:
     ends = os.pipe()
     inflight = InFlightJobs(JobTable.create(), ends, 1, lambda: None)
-    address = read_address(f"tcp://127.0.0.1:{broker.port}")
+    [address] = read_addresses(f"tcp://127.0.0.1:{broker.port}")
     with Client(address, wid="lossy") as other:  # This connection keeps the worker registered.
         other.beat()
         fetcher = Fetcher(

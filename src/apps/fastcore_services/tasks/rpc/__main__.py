@@ -1,7 +1,7 @@
 """Entry point of the gRPC child process of `fastcore tasks` (see `process.py`).
 
 The first line of standard input holds the settings, and the second the TLS files that only root can read. End of input
-means that the broker has exited. Each line of standard output reports a failed login, for the broker to log and count.
+means that the broker has exited. Each line of standard output is the address of a failed login, for the broker to log.
 """
 
 import asyncio
@@ -12,17 +12,16 @@ import sys
 
 from fastcore_services.common.config.referenced_files import root_only_files
 from fastcore_services.common.process.helper_process import configure_helper_logging
-from fastcore_services.tasks.rpc.server import Server
-from fastcore_services.tasks.rpc.server_config import ServerSettings
+from fastcore_services.tasks.rpc.server import Server, ServerSettings
 
 
 async def serve(settings: ServerSettings) -> None:
     stopping = asyncio.Event()
-    server = Server(settings, lambda credential, address: print(credential, address, flush=True))
+    server = Server(settings, lambda address: print(address, flush=True))
     asyncio.get_running_loop().add_reader(0, lambda: None if os.read(0, 1) else stopping.set())
     await server.start()
     await stopping.wait()
-    await server.stop(0)
+    await server.stop()
 
 
 def main() -> None:

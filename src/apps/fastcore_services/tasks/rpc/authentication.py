@@ -13,30 +13,26 @@ from fastcore_services.tasks.rpc.errors import CallError, abort
 from fastcore_services.tasks.rpc.messages import pb
 
 PUBLIC_PREFIXES = ("/grpc.health.v1.", "/grpc.reflection.")
-ADMIN_PREFIX = f"/{pb.services['Admin'].full_name}/"
 
-Reporter = Callable[[str, str], None]
+Reporter = Callable[[str], None]
 
 
 class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
     """Requires the broker's password on all gRPC calls except health checks and reflection.
 
     Args:
-        control_tokens: The tokens of the broker's HTTP API. Without `passwords`, Admin calls must send one of these.
-        report: Called with the name of the credential and the client's address after a failed login.
+        report: Called with the client's address after a failed login.
         public_calls: Maximum number of concurrent unauthenticated health check and reflection calls.
     """
 
-    def __init__(self, passwords: Sequence[str], control_tokens: Sequence[str], report: Reporter, public_calls: int):
-        self._passwords, self._admin_secrets, self._report = passwords, passwords or control_tokens, report
+    def __init__(self, passwords: Sequence[str], report: Reporter, public_calls: int):
+        self._passwords, self._report = passwords, report
         self._public_calls_max = public_calls
         self._public_calls: set[asyncio.Task[Any]] = set()
 
     async def intercept_service(self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: Any) -> Any:
-        method = handler_call_details.method
-        secrets = self._admin_secrets if method.startswith(ADMIN_PREFIX) else self._passwords
-        if secrets and not _has_bearer_token(handler_call_details.invocation_metadata, secrets):
-            if not method.startswith(PUBLIC_PREFIXES):
+        if self._passwords and not _has_bearer_token(handler_call_details.invocation_metadata, self._passwords):
+            if not handler_call_details.method.startswith(PUBLIC_PREFIXES):
                 return grpc.stream_stream_rpc_method_handler(self._reject_unauthenticated)
             if len(self._public_calls) >= self._public_calls_max:
                 return grpc.stream_stream_rpc_method_handler(self._reject_overload)
@@ -49,13 +45,8 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
 
     async def _reject_unauthenticated(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
         self._report_failure(context)
-        name = "the broker's password" if self._passwords else "the control token"
-        await abort(
-            context,
-            CallError(
-                pb.REASON_WRONG_PASSWORD, f"authentication failed; send {name} as metadata: authorization: Bearer ..."
-            ),
-        )
+        message = "authentication failed; send the broker's password as metadata: authorization: Bearer ..."
+        await abort(context, CallError(pb.REASON_WRONG_PASSWORD, message))
 
     async def _reject_overload(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
         self._report_failure(context)  # This reply also tells the client that its password is wrong.
@@ -68,7 +59,7 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
         if any(name == "authorization" for name, _ in context.invocation_metadata() or ()):
             scheme, _, peer = unquote(context.peer()).partition(":")  # For example, ipv6:[::1]:50000.
             address = peer.rpartition(":")[0].strip("[]") if scheme.startswith("ip") else ""
-            self._report("password" if self._passwords else "control_token", address)
+            self._report(address)
 
 
 def _has_bearer_token(metadata: Any, secrets: Sequence[str]) -> bool:

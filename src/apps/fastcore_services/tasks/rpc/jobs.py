@@ -1,9 +1,6 @@
-"""Conversion between `pb.Job` and the JSON that PUSH accepts."""
+"""Conversion of `pb.Job` to the JSON that PUSH accepts."""
 
 from typing import Any
-
-import msgspec
-from msgspec import Raw, Struct
 
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.values import (
@@ -11,7 +8,6 @@ from fastcore_services.tasks.rpc.values import (
     format_timestamp,
     invalid,
     parse_object,
-    to_duration,
     to_seconds,
     to_whole_seconds,
     value_to_python,
@@ -73,7 +69,7 @@ def _options(job: Any) -> dict[str, Any]:
     if job.HasField("dedupe_for"):
         fields["dedupe_for"] = to_whole_seconds(job.dedupe_for)
     if job.HasField("limit"):
-        fields["limit"] = {"key": job.limit.key, **limit_members(job.limit)}
+        fields["limit"] = {"key": job.limit.key, **_limit(job.limit)}
     if job.HasField("track"):
         fields["track"] = max(TRACK_SECONDS_MIN, to_whole_seconds(job.track))
     if job.then:
@@ -85,7 +81,7 @@ def _options(job: Any) -> dict[str, Any]:
     return fields
 
 
-def limit_members(limit: Any) -> dict[str, Any]:
+def _limit(limit: Any) -> dict[str, Any]:
     """Return the `concurrency`, `rate` and `per` fields of a protobuf `Limit` as a dict, omitting unset ones."""
     fields = {name: getattr(limit, name) for name in ("concurrency", "rate") if getattr(limit, name)}
     return fields | ({"per": to_seconds(limit.per)} if limit.HasField("per") else {})
@@ -115,33 +111,3 @@ def _backoff(backoff: Any) -> dict[str, Any]:
     if backoff.HasField("max_age"):
         fields["max_age"] = to_seconds(backoff.max_age)
     return fields
-
-
-class _Scheduled(Struct):
-    """The job template of a schedule."""
-
-    jobtype: str
-    args: Raw
-    queue: str = ""
-    reserve_for: float | None = None
-    retry: int | None = None
-    custom: Raw = Raw()
-
-
-_read_scheduled = msgspec.json.Decoder(_Scheduled).decode
-
-
-def job_from_json(text: bytes) -> Any:
-    """Convert the JSON job template of a schedule to a protobuf `Job`.
-
-    The job's options stay in its `custom` metadata, so that a client can submit the message again unchanged.
-    """
-    template = _read_scheduled(text)
-    return pb.Job(
-        job_type=template.jobtype,
-        queue=template.queue,
-        args=bytes(template.args),
-        retries=template.retry,
-        custom=bytes(template.custom),
-        reserve_for=to_duration(template.reserve_for) if template.reserve_for else None,
-    )

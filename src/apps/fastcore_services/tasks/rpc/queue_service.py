@@ -76,7 +76,6 @@ class QueueService(WorkflowCalls):
 
     def __init__(self, broker: BrokerClient):
         self._broker = broker
-        self.streams: set[WorkStream] = set()
 
     async def enqueue(self, request: Any) -> Any:
         jid = request.job.id or new_jid()
@@ -145,12 +144,7 @@ class QueueService(WorkflowCalls):
             return
         if not first.HasField("worker"):
             raise invalid("the first message must set `worker`, which identifies the worker that opens the Work stream")
-        stream = WorkStream(self._broker.endpoint, first.worker, context)
-        self.streams.add(stream)
-        try:
-            await stream.run(first, requests)
-        finally:
-            self.streams.remove(stream)
+        await WorkStream(self._broker.endpoint, first.worker, context).run(first, requests)
 
     # --- batches ---
 

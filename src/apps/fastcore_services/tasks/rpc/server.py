@@ -1,8 +1,7 @@
-"""The gRPC server: service registration, health checks, reflection and shutdown."""
+"""The gRPC server: service registration, health checks and reflection."""
 
 import asyncio
 import logging
-import signal
 from typing import Any
 
 import grpc
@@ -12,28 +11,22 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from fastcore._internal.descriptors import raise_file_limit
-from fastcore.tasks._internal.address import read_address
-from fastcore_services.common.config.credentials import accepted_values
-from fastcore_services.common.config.units import Address
+from fastcore.tasks._internal.address import Address
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.failed_logins import failed_logins
-from fastcore_services.tasks.rpc.admin_service import AdminService
 from fastcore_services.tasks.rpc.authentication import Authenticator, Reporter
 from fastcore_services.tasks.rpc.broker_client import BrokerClient
+from fastcore_services.tasks.rpc.config import Grpc
 from fastcore_services.tasks.rpc.connection import BrokerEndpoint
-from fastcore_services.tasks.rpc.control_client import ControlClient
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.handlers import service_handler
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.queue_service import QueueService
-from fastcore_services.tasks.rpc.server_config import ServerSettings
 from fastcore_services.tasks.rpc.tls import credentials
 
 log = logging.getLogger("fastcore.tasks.grpc")
 
-CONTROL_PORT = 7420
+SERVICE = pb.services["Queue"]
 PROBE_SECONDS = 1.0  # Interval between health probes of the broker.
-FINAL_STATUS_SECONDS = 2.0  # Extra time at shutdown for streams to send their final status.
 
 OPTIONS = {
     # Detect a dead client within 15 s, so that its jobs are requeued.
@@ -57,37 +50,37 @@ def _is_server_fault(record: logging.LogRecord) -> bool:
     return not (record.exc_info and isinstance(record.exc_info[1], DecodeError))
 
 
-class Server:
-    """Serves the Queue and Admin services. The constructor raises OSError if an address cannot be bound."""
+class ServerSettings(Grpc):
+    """The settings that the broker sends to the gRPC process."""
 
-    def __init__(self, settings: ServerSettings, report: Reporter = failed_logins.record):
+    broker_path: str
+    """The broker's Unix socket."""
+    passwords: tuple[str, ...]
+    """The broker's password and its alternate, if they are set."""
+    line_bytes: int
+
+
+class Server:
+    """Serves the Queue service. The constructor raises OSError if an address cannot be bound."""
+
+    def __init__(self, settings: ServerSettings, report: Reporter):
         logging.getLogger("grpc._cython.cygrpc").addFilter(_is_server_fault)
         self._settings = settings
-        address = read_address(settings.broker_url)
+        address = Address("", 0, settings.broker_path, settings.passwords[0] if settings.passwords else "", None)
         self._broker = BrokerClient(BrokerEndpoint(address, settings.line_bytes))
-        self._queue = QueueService(self._broker)
-        token = settings.control_token.get_secret_value() if settings.control_token else ""
-        control = settings.control or Address(address.host or "127.0.0.1", CONTROL_PORT)
-        # Without a control_token, the broker's control API accepts the broker password as the token.
-        if not token and control.is_loopback:
-            token = address.password
-        services = {"Queue": self._queue, "Admin": AdminService(ControlClient(control, token, settings.control_tls))}
         options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}
         # Allow client connections 3/8 of the open file limit. The rest is for their broker connections and other files.
         options["grpc.max_allowed_incoming_connections"] = raise_file_limit() * 3 // 8 // len(settings.listen)
-        passwords = [address.password, *accepted_values(settings, "password")] if address.password else []
-        tokens = accepted_values(settings, "control_token")
-        authenticator = Authenticator(passwords, tokens, report, public_calls=max(1, settings.calls // 10))
+        authenticator = Authenticator(settings.passwords, report, public_calls=max(1, settings.calls // 10))
         self._server = grpc.aio.server(
             interceptors=[authenticator], options=list(options.items()), maximum_concurrent_rpcs=settings.calls
         )
-        self._server.add_generic_rpc_handlers(
-            [service_handler(pb.services[name], service) for name, service in services.items()]
-        )
-        self._names = [pb.services[name].full_name for name in services]
+        self._server.add_generic_rpc_handlers([service_handler(SERVICE, QueueService(self._broker))])
         self._health = health.aio.HealthServicer()
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
-        reflection.enable_server_reflection([*self._names, health.SERVICE_NAME, reflection.SERVICE_NAME], self._server)
+        reflection.enable_server_reflection(
+            [SERVICE.full_name, health.SERVICE_NAME, reflection.SERVICE_NAME], self._server
+        )
         for listen in settings.listen:
             self._bind(str(listen))
 
@@ -103,7 +96,7 @@ class Server:
     async def start(self) -> None:
         await self._server.start()
         addresses = ", ".join(map(str, self._settings.listen))
-        log.info("serving gRPC on %s for the broker at %s", addresses, self._broker.endpoint.address)
+        log.info("serving gRPC on %s", addresses)
         self._watching = asyncio.create_task(self._watch())
         self._watching.add_done_callback(background.exit_if_failed)
 
@@ -125,42 +118,10 @@ class Server:
             await asyncio.sleep(PROBE_SECONDS)
 
     async def _set_health(self, status: Any) -> None:
-        for name in ("", *self._names):
+        for name in ("", SERVICE.full_name):
             await self._health.set(name, status)
 
-    async def stop(self, seconds: float) -> None:
-        """Stop the gRPC server, after giving connected workers up to `seconds` to finish their jobs.
-
-        Pass 0 if the broker has already stopped. All calls are then aborted at once, and no jobs are requeued.
-        """
+    async def stop(self) -> None:
+        """Abort all calls. The broker has already stopped, so it requeues none of the workers' jobs."""
         self._watching.cancel()
-        if not seconds:
-            await self._server.stop(None)
-            return
-        await self._health.enter_graceful_shutdown()
-        streams = self._queue.streams
-        leaving = [asyncio.create_task(stream.drain()) for stream in streams]
-
-        def end() -> None:
-            for stream in streams:
-                stream.end()
-
-        ending = asyncio.get_running_loop().call_later(seconds, end)
-        await self._server.stop(seconds + FINAL_STATUS_SECONDS)
-        ending.cancel()
-        await asyncio.gather(*leaving, return_exceptions=True)
-
-
-def serve(settings: ServerSettings) -> None:
-    """Run the server until SIGINT or SIGTERM. Raises OSError if an address cannot be bound."""
-
-    async def run_until_signal() -> None:
-        stopping = asyncio.Event()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, stopping.set)
-        server = Server(settings)
-        await server.start()
-        await stopping.wait()
-        await server.stop(settings.drain / 1000)
-
-    asyncio.run(run_until_signal())
+        await self._server.stop(None)

@@ -87,7 +87,6 @@ class WorkStream:
         """Serializes writes, because gRPC allows only one at a time."""
         self._finished = False
         """Whether the stream has finished. No more messages may be written then, only the final gRPC status code."""
-        self._shutdown = asyncio.Event()
 
     async def run(self, first: Any, requests: AsyncIterator[Any]) -> None:
         """Send jobs to the worker and process its reports until it closes the stream. May raise CallError.
@@ -100,16 +99,13 @@ class WorkStream:
             for connection in (self._command_connection, self._fetch_connection):
                 await connection.ensure_open()
             fetching = asyncio.create_task(self._fetch())
-            others = (self._read(first, requests), self._report(), self._beat(), self._shutdown.wait())
+            others = (self._read(first, requests), self._report(), self._beat())
             tasks = [fetching, *map(asyncio.create_task, others)]
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
             fetching.cancel()
             await self._fetch_connection.close()
-            if self._shutdown.is_set():
-                await self._command_connection.request("BYE")
-                raise CallError(pb.REASON_UNAVAILABLE, "the server is shutting down; reconnect")
             await self._inbox.all_done()
             # The request stream ends in the same way whether the client closed it or crashed. Send a response to tell
             # the two apart: after a crash the write raises, so no clean exit (BYE) is reported to the broker.
@@ -123,14 +119,6 @@ class WorkStream:
             await asyncio.gather(*tasks, return_exceptions=True)
             async with self._writing:
                 self._finished = True
-
-    async def drain(self) -> None:
-        """Stop fetching jobs for this worker, and instruct it to reconnect after it finishes its current jobs."""
-        await self._send_directive(pb.DIRECTIVE_RECONNECT)
-
-    def end(self) -> None:
-        """End the stream because the shutdown grace period has expired."""
-        self._shutdown.set()
 
     async def _respond(self, **members: Any) -> None:
         """Send a `WorkResponse` with the given fields to the worker.
