@@ -12,7 +12,7 @@ import pytest
 import trustme
 
 from fastcore_services.common.clients import http as http_client
-from fastcore_services.common.clients.http import ConnectionPool
+from fastcore_services.common.clients.http import ConnectionPool, tls_context
 from tests.support.waiting import SECONDS
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -49,13 +49,15 @@ class Server:
 
 @contextlib.contextmanager
 def pool_for(server: Server, *, is_idempotent: bool = False) -> Iterator[ConnectionPool]:
-    with contextlib.closing(ConnectionPool(server.url, is_idempotent=is_idempotent)) as pool:
+    with contextlib.closing(
+        ConnectionPool(server.url, tls_context(server.url, None), is_idempotent=is_idempotent)
+    ) as pool:
         yield pool
     server.thread.join()
 
 
 def post(pool: ConnectionPool) -> bytes:
-    return pool.post(b"{}", {}, SECONDS, 100)[1]
+    return pool.request("POST", [], b"{}", SECONDS, 100).body
 
 
 @pytest.fixture(autouse=True)
@@ -105,8 +107,9 @@ def test_interim_responses_are_skipped() -> None:
     assert server.requests == [0, 0]
 
 
-def test_truncated_response_is_an_error() -> None:
-    with pool_for(Server([OK[:-1]])) as pool, pytest.raises(OSError, match="IncompleteRead"):
+@pytest.mark.parametrize("response", [OK[:-1], b"HTTP/1.1 200 OK\r\nX-User: adm"], ids=["body", "header"])
+def test_truncated_response_is_an_error(response: bytes) -> None:
+    with pool_for(Server([response])) as pool, pytest.raises(OSError, match="incomplete"):
         post(pool)
 
 
@@ -118,6 +121,7 @@ def test_certificate_must_be_signed_by_a_trusted_ca(tmp_path: Path) -> None:
     with pool_for(server) as distrustful:
         with pytest.raises(ssl.SSLCertVerificationError):
             post(distrustful)
-        with contextlib.closing(ConnectionPool(server.url, str(tmp_path / "ca.pem"), is_idempotent=False)) as pool:
+        tls = tls_context(server.url, str(tmp_path / "ca.pem"))
+        with contextlib.closing(ConnectionPool(server.url, tls, is_idempotent=False)) as pool:
             assert post(pool) == post(pool) == b"ok"
     assert server.requests == [1, 1]

@@ -25,7 +25,10 @@ def test_flood_outside_the_body_is_rejected(start: bytes, repeated: bytes) -> No
         with contextlib.suppress(OSError):
             wire.send(start + repeated * 90)
 
-    with contextlib.closing(RawUpstream().serve(flood)) as issuer, pytest.raises(OSError, match="longer than"):
+    with (
+        contextlib.closing(RawUpstream().serve(flood)) as issuer,
+        pytest.raises(OSError, match=r"longer than|not valid"),
+    ):
         issuer_http.fetcher(f"http://{issuer.address}/", SECONDS)()
 
 

@@ -1,20 +1,20 @@
 """The HTTP client with which subcommands call a running service's control plane."""
 
 import argparse
-import http.client
+import io
 import json
+import math
 import ssl
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 from pydantic import SecretStr
 
-from fastcore_services.common.config.referenced_files import describe_error
+from fastcore_services.common.clients.http import Connection, Response
+from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.control.client import connect, pinned_context
-from fastcore_services.common.control.guard import bearer_header
 from fastcore_services.common.process.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
 
 TIMEOUT = 15.0
@@ -64,30 +64,29 @@ class ControlClient:
     @contextmanager
     def open(
         self, method: str, path: str, payload: Any = None, timeout: float = TIMEOUT
-    ) -> Iterator[http.client.HTTPResponse]:
-        """Send a request, and yield the response with its body unread. `timeout` is in seconds.
+    ) -> Iterator[io.BufferedReader]:
+        """Send a request, and yield the body of the response as a stream. `timeout` is in seconds.
 
         Raises CommandError if the service is unreachable or responds with an error.
         """
         headers = {"Content-Type": "application/json", "Host": "localhost"}
         if self._token:
-            headers["Authorization"] = bearer_header(self._token.get_secret_value())
+            headers["Authorization"] = f"Bearer {self._token.get_secret_value().encode().strip().decode('latin-1')}"
         with self._reaching():
-            connection = connect(self._address, timeout, self._tls)
-        with closing(connection):
+            connection = Connection(self._address, timeout, self._tls, wire_bytes_max=math.inf)
+        with io.BufferedReader(connection) as stream:
             with self._reaching():
-                connection.request(method, path, json.dumps(payload or {}) if method == "POST" else None, headers)
-                response = connection.getresponse()
+                body = json.dumps(payload or {}).encode() if method == "POST" else b""
+                response = connection.request(method, path, headers.items(), body)
                 if response.status >= 400:
-                    raise self._error(path, response)
-            with response:
-                yield response
+                    raise self._error(path, response._replace(body=stream.read()))
+            yield stream
 
     @contextmanager
     def _reaching(self) -> Iterator[None]:
         try:
             yield
-        except (OSError, http.client.HTTPException) as error:
+        except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or error
             raise CommandError(
                 f"cannot reach the control plane at {self._address}: {reason}; select a running {self._noun} with "
@@ -95,15 +94,15 @@ class ControlClient:
                 UNAVAILABLE,
             ) from None
 
-    def _error(self, path: str, response: http.client.HTTPResponse) -> CommandError:
-        body = response.read()
+    def _error(self, path: str, response: Response) -> CommandError:
+        body = response.body
         if response.status == 400 and b"HTTPS" in body and self._tls is None:
             return CommandError(
                 f"{self._address} requires HTTPS: pass --tls, --ca FILE, or the {self._noun}'s config file with -c",
                 UNAVAILABLE,
             )
-        document = json.loads(body) if "json" in (response.getheader("Content-Type") or "") else {}
-        detail = document.get("detail") or f"{self._address}: {response.status} {response.reason}"
+        document = json.loads(body) if "json" in response.joined("Content-Type") else {}
+        detail = document.get("detail") or f"{self._address}: the response has status {response.status}"
         if response.status == 401:
             detail += f"; pass the {self._noun}'s config file with -c, or set its variables in the environment"
         return CommandError(detail, UNAVAILABLE if response.status == 503 else FAILED)
@@ -117,10 +116,24 @@ def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLCo
     """
     if server is None and not (arguments.tls or arguments.ca or arguments.cert):
         return None
-    context = pinned_context(server) if server and not arguments.ca else ssl.create_default_context(cafile=arguments.ca)
+    context = (
+        _pinned_context(server) if server and not arguments.ca else ssl.create_default_context(cafile=arguments.ca)
+    )
     if arguments.cert:
         context.load_cert_chain(arguments.cert)
     elif server and server.requires_client_certificate():
         own = server.all_certificates()[0]
         context.load_cert_chain(own.file, own.key)
+    return context
+
+
+def _pinned_context(server: Tls) -> ssl.SSLContext:
+    """Return a context that trusts exactly the certificates of `server`, whatever their host names."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    for item in server.all_certificates():
+        chain = read(item.file).decode("ascii", "ignore")
+        leaf = chain.partition(ssl.PEM_HEADER)[2].partition(ssl.PEM_FOOTER)[0]
+        context.load_verify_locations(cadata=ssl.PEM_HEADER + leaf + ssl.PEM_FOOTER)
     return context

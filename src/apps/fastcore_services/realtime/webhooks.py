@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import msgspec
 
-from fastcore_services.common.clients.http import ConnectionPool
+from fastcore_services.common.clients.http import ConnectionPool, tls_context
 from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.budget import Permits, account_of
 from fastcore_services.realtime.call_monitor import CallMonitor, admit_call
@@ -174,7 +174,8 @@ class _Endpoint:
 
     def __init__(self, name: str, webhook: Webhook, settings: Webhooks, metrics: RealtimeMetrics):
         self._name, self.settings, self._refusal_statuses = name, webhook, settings.refusal_statuses
-        self.connections = ConnectionPool(webhook.url, settings.ca_file, is_idempotent=name not in NOT_IDEMPOTENT)
+        tls = tls_context(webhook.url, settings.ca_file)
+        self.connections = ConnectionPool(webhook.url, tls, is_idempotent=name not in NOT_IDEMPOTENT)
         self._permits = Permits(settings.max_concurrent, settings.max_pending)
         self.monitor = CallMonitor(metrics, "webhook", name, f"the {name} webhook {masking.dump(webhook)['url']}")
         self._has_succeeded = False
@@ -224,7 +225,8 @@ class _Endpoint:
         admit_call(self._permits, key, seconds)
         try:
             seconds = max(0.001, deadline - time.monotonic())
-            status, body = self.connections.post(msgspec.json.encode(payload), sent, seconds, RESPONSE_BYTES_MAX)
+            request = msgspec.json.encode(payload)
+            status, _, body = self.connections.request("POST", sent.items(), request, seconds, RESPONSE_BYTES_MAX)
         finally:
             self._permits.release(key)
         if status in self._refusal_statuses:

@@ -1,7 +1,6 @@
 """The HTTP client with which `fastcore kv` subcommands call a node's control plane."""
 
 import argparse
-import http.client
 import json
 from typing import Any
 
@@ -10,6 +9,7 @@ import msgspec
 from fastcore_services.cli import control_client
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.kv.node_directory import read_settings
+from fastcore_services.common.clients.http import Response
 from fastcore_services.common.process.exits import FAILED, CommandError
 from fastcore_services.kv.cluster.view import ClusterView
 
@@ -41,11 +41,10 @@ class ControlClient(control_client.ControlClient):
 
         Raises CommandError if the node is unreachable or responds with an error.
         """
-        with self.open(method, path, payload) as response, self._reaching():
-            body = response.read()
-        return json.loads(body) if "json" in (response.getheader("Content-Type") or "") else {}
+        with self.open(method, path, payload) as stream, self._reaching():
+            return json.loads(stream.read() or "{}")
 
-    def _error(self, path: str, response: http.client.HTTPResponse) -> CommandError:
+    def _error(self, path: str, response: Response) -> CommandError:
         if response.status == 404 and path in ("/cluster", "/cluster/bootstrap"):
             return CommandError(f"{self._address}: this node is standalone, but the command requires a cluster", FAILED)
         return super()._error(path, response)

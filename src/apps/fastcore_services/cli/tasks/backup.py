@@ -2,7 +2,6 @@
 
 import argparse
 import errno
-import http.client
 import os
 import tempfile
 from collections.abc import Iterator
@@ -125,7 +124,7 @@ def _translate_errors() -> Iterator[None]:
     """Convert file and network errors to a CommandError."""
     try:
         yield
-    except (http.client.HTTPException, ConnectionError, TimeoutError) as error:
+    except (ConnectionError, TimeoutError) as error:
         raise CommandError(f"the connection to the broker was lost ({error}); run the backup again") from None
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""

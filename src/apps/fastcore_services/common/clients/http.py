@@ -1,183 +1,258 @@
-"""An HTTP client for worker greenlets. It limits time and response size, and ignores redirects and proxies."""
+"""The HTTP/1.1 client of all services. It limits time and response size, and ignores redirects and proxies.
+
+It uses h11, because http.client and urllib3 accept a response that is cut off in a header, such as the user's name.
+"""
 
 import io
 import select
+import socket
 import ssl
 import time
-import urllib.request
 from collections import deque
-from collections.abc import Mapping
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit, urlunsplit
 
 import gevent
 import gevent.monkey
+import h11
 
+from fastcore_services.common.config.units import Address
+
+HEAD_BYTES_MAX = 64 * 1024
 WIRE_BYTES_MAX = 4 << 20  # Limit for a response including its headers and framing.
 IDLE_SECONDS = 30.0  # Pooled connections are not used after this idle time, because firewalls drop them silently.
 SAFE_IDLE_SECONDS = 1.0  # This is below the shortest common keep-alive timeout, which is gunicorn's 2 s.
 
-_native_poll = gevent.monkey.get_original("select", "poll")
+HeaderList = list[tuple[str, str]]
+
+_native_poll = gevent.monkey.get_original("select", "poll")  # The version of gevent waits for at least a millisecond.
 
 
-class _BoundedStream(io.RawIOBase):
-    """Limits the bytes read from a socket, and yields to the event loop between reads.
+class Response(NamedTuple):
+    """A final response. Header values are Latin-1."""
 
-    http.client reads interim responses, trailers and a chunk of negative size without any limit.
+    status: int
+    headers: HeaderList
+    body: bytes = b""
+
+    def select(self, *names: str) -> HeaderList:
+        """Return the headers with these names."""
+        wanted = {name.lower() for name in names}
+        return [header for header in self.headers if header[0].lower() in wanted]
+
+    def joined(self, name: str) -> str:
+        """Return all values of a header, separated by commas."""
+        return ", ".join(value for _, value in self.select(name))
+
+
+class BodyTooLongError(ValueError):
+    """The body of a response exceeds the caller's limit. `response` has its status and headers."""
+
+    def __init__(self, response: Response, bytes_max: int):
+        super().__init__(f"the response is longer than {bytes_max} bytes")
+        self.response = response
+
+
+class Connection(io.RawIOBase):
+    """A connection to a server. After `request`, it is a readable stream of the response's body.
+
+    Its methods raise OSError if the connection fails or the response is invalid.
+
+    Args:
+        timeout: Seconds that each socket operation may take, or None.
+        server_name: The host name for the TLS handshake, by default the address's host.
+        wire_bytes_max: The limit for each response, including its headers and framing.
     """
 
-    def __init__(self, stream: Any):
-        self._stream, self._received = stream, 0
+    _socket: socket.socket | None = None
+
+    def __init__(
+        self,
+        address: Address,
+        timeout: float | None = None,
+        tls: ssl.SSLContext | None = None,
+        server_name: str | None = None,
+        wire_bytes_max: float = WIRE_BYTES_MAX,
+    ):
+        self._parser, self._unread = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX), memoryview(b"")
+        self._is_tcp, self._received, self._wire_bytes_max = not address.path, 0, wire_bytes_max
+        self._socket = _open_socket(address, timeout, tls, server_name)
+
+    def request(self, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes = b"") -> Response:
+        """Send a request, and return the response without its body. `headers` must include Host.
+
+        Raises ValueError if the target or a header is invalid.
+        """
+        assert self._socket is not None
+        if self._parser.our_state is h11.DONE:
+            self._parser.start_next_cycle()
+        self._received = 0
+        framing = [("Content-Length", str(len(body)))] if body or method in ("POST", "PUT") else []
+        try:
+            encoded = [(name.encode(), value.encode("latin-1").strip(b" \t")) for name, value in (*headers, *framing)]
+            events = h11.Request(method=method, target=target, headers=encoded), h11.Data(body), h11.EndOfMessage()
+            data = b"".join(self._parser.send(event) or b"" for event in events)
+        except (h11.LocalProtocolError, UnicodeEncodeError):
+            # The messages of h11 can quote a header, which may hold a secret.
+            raise ValueError("the request's target or one of its headers has an invalid character") from None
+        self._socket.sendall(data)
+        while not isinstance(head := self._next_event(), h11.Response):
+            pass  # It is an interim response.
+        return Response(head.status_code, [(n.decode(), v.decode("latin-1")) for n, v in head.headers.raw_items()])
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        gevent.sleep()
-        count: int = self._stream.readinto(buffer)
-        self._received += count
-        if self._received > WIRE_BYTES_MAX:
-            raise OSError(f"the response is longer than {WIRE_BYTES_MAX} bytes")
+        while not self._unread and self._parser.their_state is h11.SEND_BODY:
+            if isinstance(event := self._next_event(), h11.Data):
+                self._unread = memoryview(event.data)
+        count = min(len(buffer), len(self._unread))
+        buffer[:count], self._unread = self._unread[:count], self._unread[count:]
         return count
 
+    def is_reusable(self) -> bool:
+        """Return whether the last exchange is complete, and the server has neither closed nor sent surplus bytes."""
+        parser = self._parser
+        if self._socket is None or {parser.our_state, parser.their_state} != {h11.DONE} or any(parser.trailing_data):
+            return False
+        poller = _native_poll()
+        poller.register(self._socket, select.POLLIN)
+        return not poller.poll(0)
+
     def close(self) -> None:
-        self._stream.close()
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
         super().close()
 
+    def _next_event(self) -> object:
+        while True:
+            unparsed = self._parser.trailing_data[0] if self._parser.their_state is h11.SEND_RESPONSE else b""
+            try:
+                event = self._parser.next_event()
+            except h11.RemoteProtocolError:
+                if not self._received:
+                    raise ConnectionResetError("the server closed the connection without response") from None
+                raise ConnectionError("the response is incomplete or is not valid HTTP/1.1") from None
+            if isinstance(event, h11.Response):
+                _check_line_endings(unparsed.removesuffix(self._parser.trailing_data[0]))
+            if event is not h11.NEED_DATA:
+                return event
+            self._parser.receive_data(self._receive())
 
-class BoundedResponse(HTTPResponse):
-    """A response that skips interim responses, and raises OSError once it exceeds WIRE_BYTES_MAX."""
-
-    def begin(self) -> None:
-        self.fp = io.BufferedReader(_BoundedStream(self.fp.detach()))
-        super().begin()
-        while 101 < self.status < 200:  # http.client skips only 100 Continue.
-            self.headers = None  # type: ignore[assignment]  # Otherwise `begin` does nothing.
-            super().begin()
-
-
-class _BoundedHandler(urllib.request.HTTPSHandler, urllib.request.HTTPHandler):
-    def do_open(self, http_class: Any, req: urllib.request.Request, **options: Any) -> HTTPResponse:
-        def connect(*args: Any, **kwargs: Any) -> Any:
-            connection = http_class(*args, **kwargs)
-            connection.response_class = BoundedResponse
-            return connection
-
-        return super().do_open(connect, req, **options)
-
-
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Rejects redirects, which would let an attacker substitute another server for the trusted one."""
-
-    def redirect_request(self, *args: Any, **kwargs: Any) -> None:
-        return None
+    def _receive(self) -> bytes:
+        assert self._socket is not None
+        if self._is_tcp:  # Without an immediate ACK, a server that writes its head and body separately waits for 40 ms.
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+        gevent.sleep()  # A server that sends endlessly must not block the event loop and the timeouts.
+        data = self._socket.recv(HEAD_BYTES_MAX)
+        self._received += len(data)
+        if self._received > self._wire_bytes_max:
+            raise OSError(f"the response is longer than {self._wire_bytes_max} bytes")
+        return data
 
 
-def opener(url: str, ca_file: str | None = None) -> urllib.request.OpenerDirector:
-    """Return an opener for `url` that follows no redirects and ignores HTTP_PROXY and related variables."""
-    context = ssl.create_default_context(cafile=ca_file) if url.lower().startswith("https:") else None
-    return urllib.request.build_opener(
-        urllib.request.ProxyHandler({}), _NoRedirects(), _BoundedHandler(context=context)
-    )
-
-
-def read(
-    opener: urllib.request.OpenerDirector, request: urllib.request.Request, timeout: float, bytes_max: int
-) -> bytes:
-    """Send `request` and return the response body.
-
-    Raises:
-        OSError: The request failed, took more than `timeout` seconds in total, or got a status other than 2xx.
-        ValueError: The body is longer than `bytes_max`.
-    """
-    # The socket timeout restarts with every byte received, so a separate timer limits the total time.
-    timeout_error = TimeoutError(f"the response was not complete after {timeout:g} s")
+def _open_socket(
+    address: Address, timeout: float | None, tls: ssl.SSLContext | None, server_name: str | None
+) -> socket.socket:
+    host = ("::1" if ":" in address.host else "127.0.0.1") if address.is_any else address.host
+    sock = socket.socket(socket.AF_UNIX) if address.path else socket.create_connection((host, address.port), timeout)
     try:
-        with gevent.Timeout(timeout, timeout_error), opener.open(request, timeout=timeout) as response:
-            data: bytes = response.read(bytes_max + 1)
-    except HTTPException as error:
-        raise OSError(f"invalid HTTP response: {error!r}") from error
-    if len(data) > bytes_max:
-        raise ValueError(f"the response is longer than {bytes_max} bytes")
-    return data
+        if address.path:
+            sock.settimeout(timeout)
+            sock.connect(address.path)
+        else:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return tls.wrap_socket(sock, server_hostname=server_name or host or "localhost") if tls else sock
+    except BaseException:
+        sock.close()
+        raise
+
+
+def _check_line_endings(head: bytes) -> None:
+    """Raise OSError for a bare LF among CRLFs. It may be part of a user's name, but h11 takes it for a line ending."""
+    if 0 < head.count(b"\r\n") < head.count(b"\n"):
+        raise OSError("a response header contains a line feed")
+
+
+def tls_context(url: str, ca_file: str | None) -> ssl.SSLContext | None:
+    """Return the context for an https `url`, which trusts `ca_file` or else the system's CAs. Return None for http."""
+    return ssl.create_default_context(cafile=ca_file) if url.lower().startswith("https:") else None
 
 
 class ConnectionPool:
-    """Sends POST requests to one URL over keep-alive connections. The caller must limit the concurrent requests.
+    """Sends requests to one URL over keep-alive connections. The caller must limit the concurrent requests.
 
     A server can close an idle connection just as a request is sent, and the client cannot tell whether that request was
     executed. An idempotent request is then repeated on a new connection. Other requests are never repeated; they avoid
     the race by not using connections that have been idle for long.
+
+    Args:
+        tls: The context to use if the URL is https; see `tls_context`.
     """
 
-    def __init__(self, url: str, ca_file: str | None = None, *, is_idempotent: bool):
+    def __init__(self, url: str, tls: ssl.SSLContext | None, *, is_idempotent: bool):
         parts = urlsplit(url)
+        assert tls is not None or parts.scheme == "http"
+        self._tls = tls if parts.scheme == "https" else None
+        self._address = Address(parts.hostname or "", parts.port or (443 if self._tls else 80))
         self._target = urlunsplit(("", "", parts.path or "/", parts.query, ""))
-        self._host, self._is_idempotent = parts.netloc, is_idempotent
-        self._context = ssl.create_default_context(cafile=ca_file) if parts.scheme == "https" else None
-        self._idle: deque[tuple[float, HTTPConnection]] = deque()
+        self._authority, self._is_idempotent = parts.netloc, is_idempotent
+        self._idle: deque[tuple[float, Connection]] = deque()
         """The unused connections and the times of their last use, oldest first."""
 
-    def post(self, body: bytes, headers: Mapping[str, str], timeout: float, bytes_max: int) -> tuple[int, bytes]:
-        """Send a request, and return the status and body of the response.
+    def request(
+        self, method: str, headers: Iterable[tuple[str, str]], body: bytes, timeout: float, bytes_max: int
+    ) -> Response:
+        """Send a request, and return the response.
 
         Raises:
             OSError: The request failed or took more than `timeout` seconds in total.
-            ValueError: The body of the response is longer than `bytes_max`, or a header is invalid.
+            BodyTooLongError: The body of the response is longer than `bytes_max`.
+            ValueError: A header is invalid.
         """
-        try:
-            with gevent.Timeout(timeout, TimeoutError(f"the response was not complete after {timeout:.3g} s")):
-                if (connection := self._take_idle()) is not None:
-                    try:
-                        return self._exchange(connection, body, headers, bytes_max)
-                    except (ConnectionError, ssl.SSLEOFError):
-                        if not self._is_idempotent:
-                            raise
-                return self._exchange(self._create_connection(), body, headers, bytes_max)
-        except HTTPException as error:
-            raise OSError(f"invalid HTTP response: {error!r}") from error
+        headers = [("Host", self._authority), *headers]
+        # A TimeoutError raised inside create_connection would only make it try the host's next address.
+        with gevent.Timeout(timeout, False):  # type: ignore[arg-type]
+            if (connection := self._take_idle()) is not None:
+                try:
+                    return self._exchange(connection, method, headers, body, bytes_max)
+                except (ConnectionError, ssl.SSLEOFError):
+                    if not self._is_idempotent:
+                        raise
+            return self._exchange(Connection(self._address, tls=self._tls), method, headers, body, bytes_max)
+        raise TimeoutError(f"the response was not complete after {timeout:.3g} s")
 
     def close(self) -> None:
         while self._idle:
             self._idle.pop()[1].close()
 
-    def _create_connection(self) -> HTTPConnection:
-        context = self._context
-        connection = HTTPSConnection(self._host, context=context) if context else HTTPConnection(self._host)
-        connection.response_class = BoundedResponse
-        return connection
-
-    def _take_idle(self) -> HTTPConnection | None:
+    def _take_idle(self) -> Connection | None:
         oldest = time.monotonic() - (IDLE_SECONDS if self._is_idempotent else SAFE_IDLE_SECONDS)
         while self._idle and self._idle[0][0] < oldest:
             self._idle.popleft()[1].close()
         while self._idle:
-            _, connection = self._idle.pop()
-            poller = _native_poll()
-            poller.register(connection.sock, select.POLLIN)
-            if not poller.poll(0):
+            if (connection := self._idle.pop()[1]).is_reusable():
                 return connection
-            connection.close()  # The server has closed it, or has sent something that answers no request.
+            connection.close()
         return None
 
     def _exchange(
-        self, connection: HTTPConnection, body: bytes, headers: Mapping[str, str], bytes_max: int
-    ) -> tuple[int, bytes]:
-        is_reusable = False
+        self, connection: Connection, method: str, headers: HeaderList, body: bytes, bytes_max: int
+    ) -> Response:
         try:
-            connection.request("POST", self._target, body, headers)
-            with connection.getresponse() as response:
-                data = response.read(bytes_max + 1)
+            response, data = connection.request(method, self._target, headers, body), bytearray()
+            while chunk := connection.read(io.DEFAULT_BUFFER_SIZE):
+                data += chunk
                 if len(data) > bytes_max:
-                    raise ValueError(f"the response is longer than {bytes_max} bytes")
-                if response.length:
-                    raise IncompleteRead(b"", response.length)
-                # After status 101, the connection no longer carries HTTP.
-                is_reusable = response.isclosed() and not response.will_close and response.status >= 200
-                return response.status, data
-        finally:
-            if is_reusable:
-                self._idle.append((time.monotonic(), connection))
-            else:
-                connection.close()
+                    raise BodyTooLongError(response, bytes_max)
+        except BaseException:
+            connection.close()
+            raise
+        if connection.is_reusable():
+            self._idle.append((time.monotonic(), connection))
+        else:
+            connection.close()
+        return response._replace(body=bytes(data))

@@ -143,14 +143,6 @@ def _has_bearer_token(req: falcon.Request, tokens: Sequence[str]) -> bool:
     return scheme.lower() == "bearer" and is_accepted(given.encode("latin-1"), tokens)
 
 
-def bearer_header(token: str) -> str:
-    """Return the Authorization header value "Bearer <token>" for use with `http.client`.
-
-    That module encodes headers as Latin-1, so the token is re-encoded here to reach the server as UTF-8.
-    """
-    return f"Bearer {token.encode().strip().decode('latin-1')}"
-
-
 def host_name(authority: str) -> str:
     """Return the host name in a Host header, in lower case and without the port or brackets."""
     if authority.startswith("["):

@@ -1,14 +1,16 @@
 """HTTP requests to token issuers, for JWK Sets, OpenID Connect discovery and token introspection."""
 
-import urllib.request
+import ssl
 from collections.abc import Callable
+from contextlib import closing
 from urllib.parse import urlsplit
 
-from fastcore_services.common.clients import http as http_client
+from fastcore_services.common.clients.http import ConnectionPool, Response, tls_context
 from fastcore_services.common.jwt.config import check_https, issuer_url
 from fastcore_services.common.jwt.parser import json_object
 
 BYTES_MAX = 256 * 1024
+USER_AGENT = ("User-Agent", "fastcore")  # The firewalls in front of some issuers refuse requests without one.
 
 Fetch = Callable[[], bytes]
 PostForm = Callable[[bytes], bytes]
@@ -19,8 +21,8 @@ def fetcher(url: str, timeout: float, ca_file: str | None = None) -> Fetch:
 
     The function raises OSError for any response other than 2xx, including a redirect.
     """
-    opener = http_client.opener(url, ca_file)
-    return lambda: _get(opener, url, timeout)
+    tls = tls_context(url, ca_file)
+    return lambda: _get(tls, url, timeout)
 
 
 def discovering_fetcher(issuer: str, timeout: float, ca_file: str | None, allow_http: bool) -> Fetch:
@@ -28,10 +30,10 @@ def discovering_fetcher(issuer: str, timeout: float, ca_file: str | None, allow_
 
     Each of the two requests may take `timeout` seconds. The function raises ValueError for untrustworthy metadata.
     """
-    opener = http_client.opener("https:", ca_file)  # The keys may use https even if the issuer does not.
+    tls = tls_context("https:", ca_file)  # The keys may use https even if the issuer does not.
 
     def fetch() -> bytes:
-        metadata = json_object(_get(opener, f"{issuer.removesuffix('/')}/.well-known/openid-configuration", timeout))
+        metadata = json_object(_get(tls, f"{issuer.removesuffix('/')}/.well-known/openid-configuration", timeout))
         if metadata.get("issuer") != issuer:
             raise ValueError(f"the discovered issuer must be {issuer!r}, not {metadata.get('issuer')!r:.200}")
         url = issuer_url(str(metadata.get("jwks_uri")))
@@ -40,27 +42,31 @@ def discovering_fetcher(issuer: str, timeout: float, ca_file: str | None, allow_
             raise ValueError("the discovered jwks_uri must use https, as the issuer does")
         for _, problem in check_https((), url, allow_http):
             raise ValueError(f"the discovered jwks_uri {problem}")
-        return _get(opener, url, timeout)
+        return _get(tls, url, timeout)
 
     return fetch
 
 
-def _get(opener: urllib.request.OpenerDirector, url: str, timeout: float) -> bytes:
-    headers = {"Accept": "application/jwk-set+json, application/json"}
-    return http_client.read(opener, urllib.request.Request(url, headers=headers), timeout, BYTES_MAX)  # noqa: S310
+def _get(tls: ssl.SSLContext | None, url: str, timeout: float) -> bytes:
+    headers = [USER_AGENT, ("Accept", "application/jwk-set+json, application/json")]
+    with closing(ConnectionPool(url, tls, is_idempotent=True)) as pool:
+        return _body(pool.request("GET", headers, b"", timeout, BYTES_MAX))
+
+
+def _body(response: Response) -> bytes:
+    # Following a redirect would let an attacker substitute another server for the trusted one.
+    if not 200 <= response.status < 300:
+        raise OSError(f"the response has status {response.status}")
+    return response.body
 
 
 def form_poster(url: str, timeout: float, authorization: str, ca_file: str | None = None) -> PostForm:
     """Return a function that posts an encoded form to `url` and returns the response body within `timeout` seconds."""
-    opener = http_client.opener(url, ca_file)
-    headers = {
-        "Accept": "application/json",
-        "Authorization": authorization,
-        "Content-Type": "application/x-www-form-urlencoded",
-    }
-
-    def post(form: bytes) -> bytes:
-        request = urllib.request.Request(url, data=form, headers=headers)  # noqa: S310
-        return http_client.read(opener, request, timeout, BYTES_MAX)
-
-    return post
+    pool = ConnectionPool(url, tls_context(url, ca_file), is_idempotent=True)
+    headers = [
+        USER_AGENT,
+        ("Accept", "application/json"),
+        ("Authorization", authorization),
+        ("Content-Type", "application/x-www-form-urlencoded"),
+    ]
+    return lambda form: _body(pool.request("POST", headers, form, timeout, BYTES_MAX))

@@ -8,9 +8,7 @@ data is passed back, never anything that a browser would execute or follow.
 import re
 import socket
 import ssl
-from contextlib import closing
 from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 from typing import Any
 from urllib.parse import unquote
 
@@ -18,10 +16,9 @@ import falcon
 import gevent
 import gevent.lock
 
-from fastcore_services.common.clients.http import WIRE_BYTES_MAX, BoundedResponse
+from fastcore_services.common.clients.http import WIRE_BYTES_MAX, Connection, Response
 from fastcore_services.common.config.console import Instance
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.control.client import connect
 from fastcore_services.common.control.guard import CLIENT_HEADER, LOCAL_NAMES, host_name
 from fastcore_services.common.runtime.threads import in_thread
 
@@ -76,7 +73,7 @@ class Forwarder:
             raise falcon.HTTPGatewayTimeout(
                 description=f"{subject} did not respond within {seconds:g} s{caution}"
             ) from None
-        except (OSError, HTTPException, ValueError) as error:
+        except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or str(error)
             raise falcon.HTTPBadGateway(description=f"the request to {subject} failed: {reason:.300}") from None
         finally:
@@ -102,19 +99,17 @@ class Forwarder:
         # A console with a token may be exposed through a tunnel, which no header reveals.
         if self._has_token or host_name(req.get_header("Host", default="localhost")) not in LOCAL_NAMES:
             headers.setdefault("Forwarded", "for=unknown")
-        if not all(map(_is_header_safe, headers.values())):  # http.client's error would quote the token.
+        if not all(map(_is_header_safe, headers.values())):
             raise falcon.HTTPBadRequest(description="header values must not contain control characters")
         headers["Host"] = "localhost" if self._address.path else str(self._address)
         headers[CLIENT_HEADER] = req.env.get("REMOTE_ADDR") or "unix"
-        with closing(self._connect(seconds)) as connection:
-            connection.response_class = BoundedResponse
-            connection.request(req.method, target, body or None, headers)
-            with connection.getresponse() as response:
-                self._copy_response(response, resp)
+        with self._connect(seconds) as connection:
+            response = connection.request(req.method, target, headers.items(), body)
+            self._copy_response(response, connection, resp)
 
-    def _connect(self, seconds: float) -> HTTPConnection:
+    def _connect(self, seconds: float) -> Connection:
         if self._address.path:
-            return connect(self._address, seconds)
+            return Connection(self._address, seconds)
         if self._instance.uses_tls and self._tls is None:
             self._tls = in_thread(lambda: ssl.create_default_context(cafile=self._instance.ca_file))
         # A timeout does not stop a DNS lookup. Requests share one, so that they cannot fill the worker's thread pool.
@@ -125,14 +120,14 @@ class Forwarder:
             raise found
         for address in found[:-1]:
             try:
-                return connect(address, seconds, self._tls, self._address.host)
+                return Connection(address, seconds, self._tls, self._address.host)
             except ssl.SSLError:
                 raise
             except OSError:
                 continue
-        return connect(found[-1], seconds, self._tls, self._address.host)
+        return Connection(found[-1], seconds, self._tls, self._address.host)
 
-    def _copy_response(self, response: HTTPResponse, resp: falcon.Response) -> None:
+    def _copy_response(self, response: Response, body: Connection, resp: falcon.Response) -> None:
         if response.status == HTTPStatus.UNAUTHORIZED and self._has_token:
             # The console has accepted this token, so asking the user to sign in again would not help.
             raise falcon.HTTPForbidden(
@@ -140,23 +135,20 @@ class Forwarder:
             )
         if response.status not in _STATUSES:
             raise ValueError(f"the console does not pass on status {response.status}; check the instance's url")
-        media_type = response.getheader("Content-Type", "").partition(";")[0].strip().lower()
-        if media_type not in DATA_TYPES and response.length != 0:
+        media_type = response.joined("Content-Type").partition(";")[0].strip().lower()
+        if media_type not in DATA_TYPES and body.read(1):
             raise ValueError(
                 f"the console passes on only JSON and text, but the response has status {response.status} and type "
                 f"{media_type!r:.60}; check the instance's url, or send this request to it directly"
             )
-        data = response.read(WIRE_BYTES_MAX + 1)  # BoundedResponse raises an error before this size is reached.
-        if response.length:
-            raise IncompleteRead(b"", response.length)
-        resp.status, resp.data = response.status, data
+        resp.status, resp.data = response.status, body.readall()
         if media_type in DATA_TYPES:
             # The instance's parameters are dropped, because a browser would use a second type that follows them.
             resp.content_type = f"{media_type}; charset=utf-8"
         for name in RESPONSE_HEADERS:
-            if (value := response.getheader(name)) and _is_header_safe(value):
+            if (value := response.joined(name)) and _is_header_safe(value):
                 resp.set_header(name, value)
-        if (link := _NEXT_LINK.fullmatch(response.getheader("Link", ""))) and _is_header_safe(link[1]):
+        if (link := _NEXT_LINK.fullmatch(response.joined("Link"))) and _is_header_safe(link[1]):
             resp.set_header("Link", f"<{self._prefix}{link[1]}>; rel=next")
 
 

@@ -9,15 +9,16 @@ from urllib.parse import quote
 
 from fastcore._internal.proxy import pack_auth_result
 from fastcore.hooks import FRAMING, fold_header_name
+from fastcore_services.common.clients.http import BodyTooLongError, ConnectionPool, HeaderList, Response, tls_context
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.request_variants import request_variants
-from fastcore_services.gateway.auth.service_response import HeaderList, Response
 from fastcore_services.gateway.auth.verifiers import DenialError, Identity
 from fastcore_services.gateway.config.auth import Provider
 
 log = logging.getLogger("fastcore.gateway")
 
 HEADER_BYTES_MAX = 24 * 1024
+BODY_BYTES_MAX = 32 * 1024
 LOG_INTERVAL_SECONDS = 10.0
 # Headers from which auth services learn about the request. Even a trusted proxy may pass on forged ones.
 _NOT_SENT = re.compile(r"x-forwarded-.*|x-original-.*|forwarded|x-real-ip|accept-encoding|content-encoding")
@@ -39,14 +40,11 @@ class ForwardVerifier:
     """Calls one provider's auth service."""
 
     def __init__(self, name: str, provider: Provider):
-        # Imported only when forward auth is configured, because h11 takes a third of a worker's import time.
-        from fastcore_services.gateway.auth.service_client import ServiceClient
-
         assert provider.forward_auth is not None
         self._name, self._settings = name, (settings := provider.forward_auth)
         self._claim_headers = {claim: claim for claim in provider.headers.values()}
         self._claim_headers["sub"] = settings.subject_header or ""
-        self._client = ServiceClient(settings.url, settings.timeout / 1000, settings.ca_file)
+        self._client = ConnectionPool(settings.url, tls_context(settings.url, settings.ca_file), is_idempotent=True)
         self._next_log = 0.0
 
     def verify(self, credential: bytes, now: float) -> Identity:
@@ -73,7 +71,7 @@ class ForwardVerifier:
         path, mark, query = request.target.partition("?")
         results = []
         for method, variant in request_variants(request.method, path, request.headers):
-            response = self._client.get(_service_headers(request, method, variant + mark + query))
+            response = self._ask(_service_headers(request, method, variant + mark + query))
             if response.status >= 500 or response.status == 304:
                 raise ValueError(f"the response has status {response.status}")
             results.append(response)
@@ -82,6 +80,13 @@ class ForwardVerifier:
         strictest = max(results, key=lambda each: (_is_forbidden(each.status), each.status >= 300), default=_AMBIGUOUS)
         cookies = dict.fromkeys(cookie for each in results for cookie in each.select("Set-Cookie"))
         return strictest._replace(headers=[*(each for each in strictest.headers if each not in cookies), *cookies])
+
+    def _ask(self, headers: HeaderList) -> Response:
+        """Return the service's response. Its body is empty if it exceeds BODY_BYTES_MAX."""
+        try:
+            return self._client.request("GET", headers, b"", self._settings.timeout / 1000, BODY_BYTES_MAX)
+        except BodyTooLongError as error:
+            return error.response
 
     def _identity(self, response: Response) -> Identity:
         claims = {

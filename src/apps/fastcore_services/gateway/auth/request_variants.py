@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from fastcore._internal.proxy.path import normalise
 from fastcore.hooks import fold_header_name
-from fastcore_services.gateway.auth.service_response import HeaderList
+from fastcore_services.common.clients.http import HeaderList
 
 VARIANTS_MAX = 8
 EXTRA_BYTES_MAX = 8192  # Total size of the paths after the first. It limits the time spent on decoding.
