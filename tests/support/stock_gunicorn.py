@@ -49,12 +49,11 @@ class StockGunicorn(ServiceProcess):
         eventually(lambda: not old & children(self.process.pid), "the old workers have exited")
 
     def refuse_reload(self, reason: str) -> None:
-        """Send HUP, and verify that the reload is refused for `reason` and that the workers stay."""
-        old, start = self.workers(), len(self.log)
-        self.process.send_signal(signal.SIGHUP)
+        """Send HUP, and verify that the settings are refused for `reason` and that new workers serve nevertheless."""
+        start = len(self.log)
+        self.reload()
         eventually(lambda: reason in "".join(self.log[start:]).partition("reload refused")[2], "the refusal")
-        eventually(lambda: self.workers() == old, "only the old workers are left")
-        assert self.ready() and self.workers() == old
+        eventually(self.ready, "a new worker serves")
 
     @contextlib.contextmanager
     def only(self, worker: int) -> Iterator[None]:

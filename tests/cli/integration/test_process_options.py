@@ -136,8 +136,8 @@ def test_kv_shutdown_command_stops_the_root_master(home: Path) -> None:
 
 @needs_root
 @pytest.mark.full
-@pytest.mark.parametrize(("options", "status"), [(["--preload"], 0), ([], 3)])
-def test_kv_shutdown_command_stops_a_stock_gunicorn_master_of_root(home: Path, options: list[str], status: int) -> None:
+@pytest.mark.parametrize("options", [["--preload"], []])
+def test_kv_shutdown_command_stops_a_stock_gunicorn_master_of_root(home: Path, options: list[str]) -> None:
     (port, control), file = free_ports(2), home / "settings.yaml"
     file.write_text(json.dumps({"listen": f"127.0.0.1:{port}", "data": str(home / "own/data"), **SMALL_KV}))
     service = ServiceProcess("kv", file, control, start=False)
@@ -149,7 +149,7 @@ def test_kv_shutdown_command_stops_a_stock_gunicorn_master_of_root(home: Path, o
         with socket.create_connection(("127.0.0.1", port), SECONDS) as client:
             client.sendall(b"SHUTDOWN\r\n")
             assert client.recv(100) == b""
-        assert service.process.wait(SECONDS) == status
+        assert service.process.wait(SECONDS) == 3
     finally:
         service.kill()
 

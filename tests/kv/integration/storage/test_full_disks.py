@@ -82,19 +82,16 @@ def test_unsaved_keys_refuse_a_reload_and_fail_a_shutdown(tmp_path: Path, disk: 
 
 
 @pytest.mark.full
-def test_unsaved_keys_refuse_a_reload_of_stock_gunicorn(tmp_path: Path, disk: SmallDisk) -> None:
+def test_unsaved_keys_make_stock_gunicorn_fail_on_a_reload(tmp_path: Path, disk: SmallDisk) -> None:
     node = KvProcess(tmp_path, SMALL + "write: memory\n", data=disk.path, start=False)
     server = StockGunicorn("kv", node.file, node.control, ["--preload", "-b", f"127.0.0.1:{node.control}"])
     try:
         with node.client() as client:
             client.set("key", VALUE)
-            disk.fill()
-            server.refuse_reload(REFUSAL)
-            assert client.get("key") == VALUE and client.set("key", VALUE)
-        disk.free()
-        server.reload()
-        with node.client() as client:
-            assert client.get("key") == VALUE
+        disk.fill()
+        server.process.send_signal(signal.SIGHUP)
+        assert server.process.wait(SECONDS) != 0
+        server.wait_log("stopped without writing all its data")
     finally:
         server.kill()
 

@@ -146,11 +146,6 @@ def _describe_owner(address: Address) -> str:
     return ""
 
 
-def is_listening(address: Address, inode: int) -> bool:
-    """Return whether the socket with this inode number is still listening on `address`, in any process."""
-    return str(inode) in _listening_inodes(address)
-
-
 def _listening_inodes(address: Address) -> set[str]:
     """Return the inodes of the sockets that listen on this port or path. State 0A in /proc/net/tcp is LISTEN."""
     inodes = set()

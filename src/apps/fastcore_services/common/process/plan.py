@@ -57,9 +57,8 @@ class Plan:
     start.
     """
     saves_before_reload: bool = False
-    """Whether the worker has data only in memory. If so, a reload is refused unless the worker can save it first, and
-    the service must have two methods: `save_data` pauses writes, saves and returns whether that succeeded, and
-    `resume_writes` ends the pause.
+    """Whether the worker has data only in memory. If so, a reload is refused unless the worker can save it first
+    (see `unsaved_data`). Stock gunicorn cannot refuse a reload.
     """
     on_commit: Callable[[], None] = _ignore
     """Called when a reload to this plan has succeeded. May raise InvalidSettingsError."""

@@ -5,7 +5,7 @@ import os
 import signal
 
 _flag: mmap.mmap | bytearray = bytearray(1)
-"""One byte that the master shares with its workers. It is private under stock gunicorn without --preload."""
+"""One byte that the master shares with its workers. It is private under stock gunicorn."""
 
 
 def accept_shutdown_requests() -> None:

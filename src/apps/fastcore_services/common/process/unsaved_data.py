@@ -26,7 +26,7 @@ SAVE, AT_RISK = range(2)
 SAVE_FAILED = "the running worker cannot save its data, which a reload would lose; see the server log for the cause"
 
 _shared: mmap.mmap | bytearray = bytearray(2)
-"""The state, which is private under stock gunicorn without --preload, because that master does not take part."""
+"""The state, which is private under stock gunicorn, because that master does not take part."""
 
 
 def share_with_workers() -> None:

@@ -7,7 +7,9 @@ divided as follows:
     entry_point   the `app` object that gunicorn imports; it takes over the gevent worker's main loop
     worker        that main loop; the first worker after a start or reload does the master's work for the others
     fd_store      a small process that holds the result for as long as the master lives
-    master        with `--preload`, keeps the master from exiting when its own options cannot be reloaded
+
+The master is never patched, so its signals keep their meaning: a worker that gets SIGTERM drains and exits. If the
+settings of a reload are unusable, the new workers run with the last valid ones.
 """
 
 import importlib

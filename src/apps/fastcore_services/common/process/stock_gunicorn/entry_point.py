@@ -20,7 +20,6 @@ from gunicorn.workers.ggevent import GeventWorker
 from fastcore._internal import logstream
 from fastcore_services.common.process.container_init import remove_stale_pid_file
 from fastcore_services.common.process.service_descriptor import ServiceDescriptor
-from fastcore_services.common.process.stock_gunicorn.master import reload_master, watch_single_worker
 from fastcore_services.common.process.stock_gunicorn.worker import StockWorker
 
 Caller = TypeVar("Caller")
@@ -51,10 +50,7 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
         if not application.cfg.preload_app:
             logstream.reserve_capacity()
         _replace_main_loop()
-        if application.cfg.preload_app and (master := _find_caller(Arbiter)) is not None:
-            master.reload = functools.partial(reload_master, master)
-            if service.single_worker:
-                watch_single_worker(master)
+        if application.cfg.preload_app and _find_caller(Arbiter) is not None:
             remove_stale_pid_file(application.cfg.pidfile)
     return EntryPoint(service)
 
@@ -75,7 +71,7 @@ def _replace_main_loop() -> None:
         while not master.SIG_QUEUE.empty():
             if master.SIG_QUEUE.get_nowait() in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
                 worker.alive = False
-        return StockWorker.take_over(worker, worker.wsgi.service, reloads, master.num_workers)
+        return StockWorker.take_over(worker, worker.wsgi.service, reloads)
 
     GeventWorker.run = run
 

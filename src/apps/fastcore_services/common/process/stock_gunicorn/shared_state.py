@@ -50,11 +50,7 @@ class SharedState:
     start.
     """
     workers: list[int] = field(default_factory=list)
-    """The PIDs of the workers forked since the last reload or, if that reload failed, of the old workers still
-    serving.
-    """
-    previous_workers: list[int] = field(default_factory=list)
-    """The process IDs of the workers that keep serving if the pending reload is refused."""
+    """The PIDs of the workers forked since the last reload."""
     helper_addresses: Sequence[Address] = ()
     """The addresses on which the service's helper processes currently listen."""
     restart_only: Mapping[str, Any] = field(default_factory=dict)
@@ -65,10 +61,6 @@ class SharedState:
     """The descriptor of the shared memory region."""
     listeners: dict[str, int] = field(default_factory=dict)
     """The descriptors of the listeners that gunicorn does not own, by address."""
-    borrowed: set[str] = field(default_factory=set)
-    """Addresses that gunicorn stopped listening on during a reload, and that the workers reopened because the reload
-    failed.
-    """
 
     @classmethod
     def from_contents(cls, contents: StoreContents) -> Self:
@@ -96,19 +88,6 @@ class SharedState:
         """Return the Plan (gunicorn options and callbacks) that the most recently started workers run with."""
         plan: Plan = pickle.loads(self.pending_plan or self.plan)  # noqa: S301
         return plan
-
-    def begin_generation(self, reloads: int, bound: Sequence[Address]) -> None:
-        """Start tracking a new generation: the workers that gunicorn forks from now until its next reload.
-
-        Args:
-            reloads: The number of reloads that the master has performed.
-            bound: The addresses that gunicorn listens on.
-        """
-        # Remember the old workers, so that they can keep serving if the reload fails. Do not do this if --bind has a
-        # new address: the old workers would keep the previous address open, and gunicorn could not bind it again.
-        may_stay = self.plan and not self.pending_plan and set(bound) <= set(self.load_plan().addresses)
-        self.previous_workers = self.workers if may_stay else []
-        self.reloads, self.workers = reloads, []
 
     def forget_dead_workers(self, reloads: int) -> None:
         """Remove exited processes from `workers`. If a new worker of a reload in progress has exited, cancel that
@@ -152,14 +131,13 @@ class SharedState:
         use.
         """
         plan = self.load_plan()
-        self.plan, self.pending_plan, self.previous_workers = self.pending_plan, b"", []
+        self.plan, self.pending_plan = self.pending_plan, b""
         self.helper_addresses, self.restart_only = plan.helper_addresses, plan.restart_only
         self.close_unused_listeners()
 
     def roll_back(self, reason: str) -> None:
         """Abandon a reload: discard its settings, close the listeners bound for it, and log `reason`."""
-        self.pending_plan = b""
-        self.workers, self.previous_workers = [pid for pid in self.previous_workers if is_alive(pid)], []
+        self.pending_plan, self.workers = b"", []
         self.close_unused_listeners()
         self.load_plan().refuse_reload(reason)
 
@@ -177,16 +155,6 @@ class SharedState:
             if str(address) not in self.listeners and address not in bound:
                 probe([address])
                 self._bind(address, cfg)
-                self.borrowed.add(str(address))
-
-    def return_borrowed(self) -> None:
-        """Close the listeners that were opened in place of gunicorn's own after a rejected reload.
-
-        This frees their addresses, so that gunicorn can bind them again. See `bind_missing`.
-        """
-        for address in self.borrowed & self.listeners.keys():
-            os.close(self.listeners.pop(address))
-        self.borrowed = set()
 
     def _bind(self, address: Address, cfg: Config) -> None:
         descriptor = self.listeners[str(address)] = bind(address, cfg).sock.detach()

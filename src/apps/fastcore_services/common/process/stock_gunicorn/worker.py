@@ -4,7 +4,6 @@ import contextlib
 import fcntl
 import logging
 import os
-import signal
 import socket
 import sys
 import time
@@ -12,7 +11,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import gevent
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
@@ -21,17 +19,14 @@ from fastcore._internal.descriptors import RejectionReporter
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore.worker.logger import Logger, use_formatter
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.process import process_log, unsaved_data
 from fastcore_services.common.process.exits import CommandError
-from fastcore_services.common.process.listeners import bound_address, is_listening
+from fastcore_services.common.process.listeners import bound_address
 from fastcore_services.common.process.plan import START_ERRORS, WORKER_FAILED, LogSettings
 from fastcore_services.common.process.process_directory import (
     create_process_directory,
     is_alive,
     memory_directory,
-    process_stat,
-    start_ticks,
 )
 from fastcore_services.common.process.service_descriptor import ServiceDescriptor
 from fastcore_services.common.process.shutdown_request import is_shutdown_requested
@@ -42,13 +37,8 @@ from fastcore_services.common.runtime import background
 log = logging.getLogger("fastcore")
 
 STORE_POLL_SECONDS = 1.0
-MASTER_POLL_SECONDS = 0.25
-RELOAD_POLL_SECONDS = 0.05
-# How long a new worker waits for a running worker to restore the shared state after the helper process that held it
-# (the fd store) was killed.
-RESTORE_SECONDS = 10.0
-# The longest time that a gunicorn reload is assumed to take between forking new workers and signalling the old ones.
-FORK_SECONDS = 5.0
+# How long a new worker waits for a running worker to restore the shared state after the fd store was killed.
+RESTORE_SECONDS = 3 * STORE_POLL_SECONDS
 
 
 class StockWorker(FastcoreWorker):
@@ -60,15 +50,12 @@ class StockWorker(FastcoreWorker):
     _state: SharedState
     _store_pid: int
     _reloads: int
-    _worker_count: int
-    _is_replaced = False
-    """Whether the latest stop signal came from a reload."""
 
     @classmethod
-    def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
+    def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int) -> None:
         """Run `service` in gunicorn's plain gevent `worker` until it is stopped. This sets `worker.__class__` to `cls`.
 
-        `reloads` and `workers` are the master's reload count and worker count at the time of the fork.
+        `reloads` is the master's reload count at the time of the fork.
         """
         process_log.install()
         logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
@@ -78,10 +65,10 @@ class StockWorker(FastcoreWorker):
         worker.sockets = [_vacate_standard_descriptor(listener) for listener in worker.sockets]
         worker.prepare()
         worker.init_signals()
-        worker._serve(service, reloads, workers)
+        worker._serve(service, reloads)
 
-    def _serve(self, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
-        self._reloads, self._worker_count = reloads, workers
+    def _serve(self, service: ServiceDescriptor[Any], reloads: int) -> None:
+        self._reloads = reloads
         try:
             if not self._join(service, reloads):
                 return
@@ -95,20 +82,19 @@ class StockWorker(FastcoreWorker):
                 raise
             self._abandon_reload()
         finally:
-            if not self.cfg.preload_app:
-                self._stop_master_if_needed()
+            self._stop_master_if_needed()
         # The worker frees its own metrics slot, because an unmodified master does not run fastcore's child_exit hook.
         self.metrics.release(os.getpid())
 
     def _stop_master_if_needed(self) -> None:
         """Exit with a boot error after a shutdown request, or if a shutdown has lost data.
 
-        Without --preload, no other exit status stops the master or changes the master's own status.
+        No other exit status stops the master or changes the master's own status.
         """
-        has_lost_data = unsaved_data.is_at_risk() and not self._is_replaced
+        has_lost_data = unsaved_data.is_at_risk()
         if has_lost_data or is_shutdown_requested():
             log.warning(
-                "%s; gunicorn will report that as a boot error, because it runs without --preload",
+                "%s; gunicorn will report that as a boot error",
                 "the worker stopped without writing all its data to disk" if has_lost_data else "the service stops",
             )
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
@@ -139,9 +125,7 @@ class StockWorker(FastcoreWorker):
         self.sockets: list[socket.socket] = [listeners.pop(address) for address in plan.options["bind"]]
         # Close the remaining listeners. The master opened them for a new --bind value, but that reload was refused.
         for unserved in listeners.values():
-            with unserved:
-                inode = os.fstat(unserved.fileno()).st_ino
-                background.spawn(self._watch_master_listener, bound_address(unserved), inode)
+            unserved.close()
         for name in ("worker_connections", "graceful_timeout"):
             self.cfg.set(name, plan.options[name])
         for name in plan.options.keys() & {"keepalive", "limit_request_line"}:
@@ -178,7 +162,7 @@ class StockWorker(FastcoreWorker):
             super()._announce_start()
 
     def _abandon_reload(self) -> None:
-        """Roll back the reload whose settings this worker failed to start with."""
+        """Make the workers that replace this one use the last valid settings, because it cannot start with the new."""
         if not isinstance(sys.exception(), SystemExit):  # With SystemExit, the service has already logged the cause.
             log.error(
                 "a new worker cannot start with the new settings, so the reload is abandoned: %r", sys.exception()
@@ -187,27 +171,14 @@ class StockWorker(FastcoreWorker):
             if state.pending_plan == self._state.pending_plan:
                 state.roll_back(WORKER_FAILED)
 
-    def _watch_master_listener(self, address: Address, inode: int) -> None:
-        """Stop this worker once the gunicorn master closes its listening socket `inode` on `address`.
-
-        After a failed reload that changed --bind, the master holds the new address while this worker serves the old
-        one. If the master closes its socket, --bind has changed again, perhaps back to the old address. This worker
-        must then release that address, because the master exits unless it can bind within five seconds.
-        """
-        while not self._stopping.wait(MASTER_POLL_SECONDS):
-            if not is_listening(address, inode):
-                with self._edit_state() as state:
-                    state.return_borrowed()
-                self.alive = False
-                self._stopping.set()
-
     def _join(self, service: ServiceDescriptor[Any], reloads: int) -> bool:
         """Register this worker in the shared state. Return False if the worker must stop instead.
 
         The first worker after a start or a reload also loads the settings for the others.
         """
         announced = ""
-        restore_deadline = time.monotonic() + RESTORE_SECONDS
+        is_initial = reloads == 0 and self.age <= self.cfg.workers
+        restore_deadline = 0 if is_initial else time.monotonic() + RESTORE_SECONDS
         while self.alive:
             with StoreLock(self.ppid) as lock:
                 state = SharedState.from_contents(lock.contents)
@@ -218,7 +189,7 @@ class StockWorker(FastcoreWorker):
                     # Another worker failed to start and has already logged why, so this worker waits without a log
                     # message.
                     obstacle = ""
-                elif not state.plan and time.monotonic() < restore_deadline and self._may_have_predecessor():
+                elif not state.plan and time.monotonic() < restore_deadline:
                     obstacle = (
                         "the helper process that holds the workers' shared state (the fd store) is empty; "
                         "waiting for a running worker to restore it"
@@ -226,11 +197,6 @@ class StockWorker(FastcoreWorker):
                 else:
                     if reloads > state.reloads:
                         self._begin_generation(lock, state, service, reloads)
-                    # Exit if the configured number of workers is already running. This happens when a reload has failed
-                    # and the old workers keep serving.
-                    if len(state.workers) >= self._worker_count:
-                        lock.replace(state.to_contents())
-                        return False
                     obstacle = self._try_to_enter(state, service)
                     lock.replace(state.to_contents())
                     if not obstacle:
@@ -242,13 +208,6 @@ class StockWorker(FastcoreWorker):
             self.notify()
             self._stopping.wait(STORE_POLL_SECONDS)
         return False
-
-    def _may_have_predecessor(self) -> bool:
-        """Return whether an older worker of the same master may be running. If the workers' shared state was lost, that
-        worker can restore it from its own copy.
-        """
-        is_initial = self._reloads == 0 and self.age <= self.cfg.workers
-        return not is_initial and any(started <= start_ticks(os.getpid()) for started in self._siblings().values())
 
     def _try_to_enter(self, state: SharedState, service: ServiceDescriptor[Any]) -> str:
         """Add this worker to `state`. Return the reason if it must wait, and otherwise an empty string."""
@@ -270,7 +229,7 @@ class StockWorker(FastcoreWorker):
             state.directory = str(create_process_directory("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
             _inherit_from_previous_master(state)
         bound = [bound_address(listener) for listener in self.sockets]
-        state.begin_generation(reloads, bound)
+        state.reloads, state.workers = reloads, []
         try:
             state.configure(service, self.cfg, bound)
         except Exception as error:
@@ -335,113 +294,12 @@ class StockWorker(FastcoreWorker):
         return self._state
 
     def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
-        """Serve until SIGTERM. If the signal came from a reload that is then refused, resume serving.
-
-        gunicorn sends SIGTERM before any worker has read the new settings. If the new workers exit, gunicorn keeps the
-        old ones.
-        """
-        while True:
-            watcher = background.spawn(self._watch_store)
-            super()._serve_until_stopped(rejections)
-            self._stopping.set()
-            watcher.join()
-            reloads = self._reloads
-            if not self.has_started or not self._await_refusal():
-                return
-            self.alive = True
-            self._stopping.clear()
-            # gunicorn sends this worker one SIGTERM per reload. Subtract one signal for each reload that failed. If any
-            # signals remain, the worker really has been told to stop.
-            self._stop_signals = max(0, self._stop_signals - (self._reloads - reloads))
-            if self._stop_signals:
-                self.alive = False
-            self.generation = self.handoff.current()
-            self.handoff.mark_serving(self.generation)
-
-    def _await_refusal(self) -> bool:
-        """Wait for the outcome of a reload. Return True if it failed, in which case this old worker keeps serving."""
-        successors = self._find_successors()
-        service: Any = self.service
-        self._is_replaced = bool(successors)
-        saves = self._is_replaced and self._state.load_plan().saves_before_reload
-        is_saved = None
-        while True:
-            is_starting = any(is_alive(pid) and not self._is_new_master(pid) for pid in successors)
-            if not is_alive(self._store_pid):
-                self._refresh_state()
-            try:
-                with self._edit_state() as state:
-                    # Saving pauses writes, so it waits until a new worker has accepted the settings.
-                    needs_save = saves and not is_saved and state.pending_plan and self.pid in state.previous_workers
-                    if needs_save and is_saved is False:
-                        for pid in state.workers:  # The new worker is waiting for the data directory.
-                            with contextlib.suppress(ProcessLookupError):
-                                os.kill(pid, signal.SIGTERM)
-                        state.roll_back(unsaved_data.SAVE_FAILED)
-                        needs_save = False
-                    is_refused = None if needs_save else self._check_refusal(state, is_starting)
-            except OSError:
-                # The helper process that holds the workers' shared state has died. The outcome of the reload is
-                # therefore unknown, so let this worker stop.
-                return False
-            if needs_save:
-                is_saved = service.save_data()
-                continue
-            if is_refused and is_saved:
-                service.resume_writes()
-            if is_refused is not None:
-                return is_refused
-            self.notify()
-            gevent.sleep(RELOAD_POLL_SECONDS)
-
-    def _check_refusal(self, state: SharedState, is_starting: bool) -> bool | None:
-        """Decide whether this old worker keeps serving after gunicorn sent it SIGTERM, possibly for a reload.
-
-        Args:
-            is_starting: The master has just forked a worker that may not have read the settings yet.
-
-        Returns:
-            True if the reload failed, so this worker continues. False if it must stop, in which case it is removed from
-            `state`. None if the outcome is not yet known.
-        """
-        if reloads := max(0, state.reloads - self._reloads):
-            state.forget_dead_workers(state.reloads)
-            if self.pid in state.workers:
-                self._reloads = self._state.reloads = state.reloads
-                self._state.workers = state.workers
-                return True
-            is_starting = self.pid in state.previous_workers and not (self.service and self.service.exclusive)
-        # Keep waiting for the new workers, unless there were more SIGTERMs than reloads. Each reload sends only one, so
-        # an extra one means that the master wants this worker to stop now.
-        if is_starting and self._stop_signals <= max(1, reloads):
-            return None
-        for workers in (state.workers, state.previous_workers):
-            if self.pid in workers:
-                workers.remove(self.pid)
-        return False
-
-    def _find_successors(self) -> list[int]:
-        """Return the PIDs of workers that the master has just forked, which indicate that a reload is in progress."""
-        known = {*self._refresh_state().workers, *self._state.workers, self._store_pid}
-        recently = (time.clock_gettime(time.CLOCK_BOOTTIME) - FORK_SECONDS) * os.sysconf("SC_CLK_TCK")
-        since = max(recently, start_ticks(os.getpid()))
-        return [pid for pid, started in self._siblings().items() if pid not in known and started >= since]
-
-    def _is_new_master(self, pid: int) -> bool:
-        """Return whether a child of the master is the new master of a USR2 upgrade, and not a worker."""
-        with contextlib.suppress(OSError):
-            return b"GUNICORN_PID=%d" % self.ppid in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-        return False
-
-    def _siblings(self) -> dict[int, int]:
-        """Return the start time, in clock ticks, of each of the master's other children."""
-        found = {}
-        for process in Path("/proc").glob("[0-9]*"):
-            with contextlib.suppress(OSError):
-                pid = int(process.name)
-                if int(process_stat(pid)[1]) == self.ppid and pid != os.getpid() and is_alive(pid):
-                    found[pid] = start_ticks(pid)
-        return found
+        watcher = background.spawn(self._watch_store)
+        super()._serve_until_stopped(rejections)
+        self._stopping.set()
+        watcher.join()
+        if not is_alive(self._store_pid):  # The workers of a reload need the state.
+            self._refresh_state()
 
 
 def _vacate_standard_descriptor(listener: socket.socket) -> socket.socket:
