@@ -18,6 +18,7 @@ import sys
 import weakref
 from collections import namedtuple
 
+from fastcore._compat.gevent import hub_finder
 from fastcore._internal import directories
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_CheckBuffer, PyObject_GetBuffer
@@ -199,8 +200,7 @@ cdef object current_hub():
     if get_hub_if_exists is None:
         if "gevent" not in sys.modules:
             return None
-        from gevent._hub_local import get_hub_if_exists as found
-        get_hub_if_exists = found
+        get_hub_if_exists = hub_finder()
     return get_hub_if_exists()
 
 

@@ -11,6 +11,7 @@ import re
 import sys
 import traceback
 
+from fastcore._compat.opentelemetry import EXPORT_LOGGERS, HEADER_LOGGER
 from fastcore._internal import urls
 
 VARIABLE = "FASTCORE_OTEL_INSTRUMENT"
@@ -19,17 +20,6 @@ SDK_MODULE = "opentelemetry.sdk.trace"
 
 _HEADER_OR_PASSWORD = re.compile(r"(header value:? |can't encode character )(?:b?['\"].*|\S+)")
 _URL = re.compile(r"(?<!\S)[^\s?@]*[?@]\S+")
-# The loggers that can quote the endpoint. urllib3 logs the target of each request at the debug level.
-_EXPORT_LOGGERS = (
-    *(f"opentelemetry.exporter.otlp.proto.http.{name}_exporter" for name in ("trace", "metric", "_log")),
-    "opentelemetry.exporter.otlp.proto.grpc.exporter",
-    "opentelemetry.sdk._shared_internal",
-    "opentelemetry.sdk.trace.export",
-    "opentelemetry.sdk.metrics._internal.export",
-    MODULE,
-    f"{MODULE}._load",
-    *(f"urllib3.{name}" for name in ("connection", "connectionpool", "poolmanager", "util.retry")),
-)
 
 log = logging.getLogger("fastcore")
 
@@ -83,8 +73,8 @@ def _disable_malformed_exporters() -> None:
 
 def hide_exporter_credentials() -> None:
     """Keep the SDK and its HTTP client from logging an invalid header, or a URL's user information or query."""
-    logging.getLogger("opentelemetry.util.re").addFilter(_hide_arguments)
-    for name in _EXPORT_LOGGERS:
+    logging.getLogger(HEADER_LOGGER).addFilter(_hide_arguments)
+    for name in EXPORT_LOGGERS:
         logging.getLogger(name).addFilter(_hide_credentials)
 
 

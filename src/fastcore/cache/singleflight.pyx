@@ -11,6 +11,8 @@ import sys
 import weakref
 from contextvars import ContextVar
 
+from fastcore._compat.gevent import hub_finder
+
 from cpython.exc cimport PyErr_CheckSignals, PyErr_SetObject, PyErr_WriteUnraisable
 from cpython.pythread cimport (
     WAIT_LOCK, PyThread_acquire_lock, PyThread_allocate_lock, PyThread_free_lock, PyThread_get_thread_ident,
@@ -48,14 +50,6 @@ cdef object current():
     """Return the current greenlet if the greenlet module is loaded, or else the thread ID."""
     greenlet = sys.modules.get("greenlet")
     return PyThread_get_thread_ident() if greenlet is None else greenlet.getcurrent()
-
-
-cdef object current_hub():
-    """Return this thread's gevent hub, or None."""
-    if "gevent" not in sys.modules:
-        return None
-    from gevent._hub_local import get_hub_if_exists
-    return get_hub_if_exists()
 
 
 cdef class _ThreadWaiter:
@@ -242,7 +236,7 @@ cdef class Flight:
 
     cdef bint wait(self) except -1:
         """Block until the computation finishes. See `succeeded` for the result."""
-        hub = current_hub()
+        hub = hub_finder()() if "gevent" in sys.modules else None
         waiter = _ThreadWaiter() if hub is None else _HubWaiter(hub)
         enclosing = self.add_waiter(waiter)
         try:

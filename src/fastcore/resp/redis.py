@@ -5,49 +5,17 @@
 
 With any other redis-py connection class, pass `parser_class=Parser, command_packer=Packer()`. RESP2, RESP3, pub/sub and
 client tracking are supported.
-
-Parser subclasses redis-py's hiredis parser, because redis-py checks for that type when handling maintenance
-notifications and timeouts. redis-py still reads the socket and handles pushes. hiredis need not be installed.
 """
 
 from typing import Any
 
 import redis
-from redis._parsers.hiredis import NOT_ENOUGH_DATA, _HiredisParser
-from redis.exceptions import DataError, InvalidResponse
+from redis.exceptions import DataError
 
-from fastcore.resp import PushNotification, Reader, pack_command
+from fastcore._compat.redis import Parser
+from fastcore.resp import pack_command
 
 __all__ = ["Connection", "Packer", "Parser"]
-
-
-class Parser(_HiredisParser):
-    """A redis-py `parser_class` backed by `fastcore.resp.Reader`."""
-
-    def __init__(self, socket_read_size: int) -> None:
-        self.socket_read_size = socket_read_size
-        self._buffer = bytearray(socket_read_size)
-        self._sock = None
-        self._reader = None  # type: ignore[assignment]
-        self.pubsub_push_handler_func = self.handle_pubsub_push_response
-        self.node_moving_push_handler_func = None
-        self.maintenance_push_handler_func = None
-        self.oss_cluster_maint_push_handler_func = None
-        self.invalidation_push_handler_func = None
-        self._hiredis_PushNotificationType = PushNotification
-
-    def on_connect(self, connection: Any, **kwargs: Any) -> None:
-        """Reset the parser for a newly established connection."""
-        encoder = connection.encoder
-        self._sock = connection._sock
-        self._socket_timeout = connection.socket_timeout
-        self._reader = Reader(  # type: ignore[assignment]
-            protocolError=InvalidResponse,
-            replyError=self.parse_error,
-            encoding=encoder.encoding if encoder.decode_responses else None,
-            errors=encoder.encoding_errors,
-            notEnoughData=NOT_ENOUGH_DATA,
-        )
 
 
 class Packer:

@@ -13,7 +13,6 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
-from importlib import metadata
 from pathlib import Path
 from typing import Any, ClassVar, Protocol
 
@@ -24,6 +23,7 @@ from gunicorn.arbiter import Arbiter
 from gunicorn.config import Config
 from gunicorn.workers.ggevent import GeventWorker
 
+from fastcore._compat.gevent import scanning_plugins_once
 from fastcore._internal import logstream, stackchunks
 from fastcore._internal.descriptors import RejectionReporter, grow_file_table, raise_file_limit
 from fastcore._internal.tls import ServerContext, TlsError
@@ -193,14 +193,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         super().init_process()
 
     def patch(self) -> None:
-        # gevent searches every installed package for plugins 25 times while it patches the standard library. With 170
-        # packages, that delays each worker's start by 0.4 s, so all searches use the result of one scan.
-        original = metadata.entry_points
-        metadata.entry_points = functools.cache(original().select)  # type: ignore[assignment]
-        try:
+        with scanning_plugins_once():
             super().patch()
-        finally:
-            metadata.entry_points = original
 
     def init_signals(self) -> None:
         super().init_signals()

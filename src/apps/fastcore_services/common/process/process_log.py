@@ -6,8 +6,7 @@ import threading
 from contextvars import ContextVar
 from typing import Any
 
-from gevent.hub import Hub
-
+from fastcore._compat.gevent import report_uncaught_exceptions
 from fastcore._internal import logformat
 from fastcore_services.common.config import masking
 
@@ -30,7 +29,7 @@ def install() -> None:
     sys.excepthook = _log_uncaught
     threading.excepthook = lambda raised: _log_uncaught(raised.exc_type, raised.exc_value, raised.exc_traceback)
     # gevent's own report would show each greenlet's arguments, which may contain secrets.
-    Hub.print_exception = lambda hub, context, *exc_info: _log_uncaught(*exc_info)  # type: ignore[method-assign]
+    report_uncaught_exceptions(_log_uncaught)
 
 
 class RequestLogContext:

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 from gunicorn.arbiter import Arbiter
-from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore._internal import logformat, stackchunks
 from fastcore._internal.descriptors import RejectionReporter
@@ -50,22 +49,19 @@ class StockWorker(FastcoreWorker):
     _state: SharedState
     _store_pid: int
     _reloads: int
+    wsgi: Any
 
-    @classmethod
-    def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int) -> None:
-        """Run `service` in gunicorn's plain gevent `worker` until it is stopped. This sets `worker.__class__` to `cls`.
+    def take_over(self, reloads: int) -> None:
+        """Run the service in what has so far been gunicorn's plain gevent worker, until it is stopped.
 
         `reloads` is the master's reload count at the time of the fork.
         """
         process_log.install()
-        logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
-        # Change the class of the existing worker object. A new object would not work, because gunicorn and the user's
-        # hooks hold references to this one.
-        worker.__class__ = cls
-        worker.sockets = [_vacate_standard_descriptor(listener) for listener in worker.sockets]
-        worker.prepare()
-        worker.init_signals()
-        worker._serve(service, reloads)
+        logging.basicConfig(level=self.log.error_log.level, handlers=self.log.error_log.handlers)
+        self.sockets: list[socket.socket] = [_vacate_standard_descriptor(listener) for listener in self.sockets]
+        self.prepare()
+        self.init_signals()
+        self._serve(self.wsgi.service, reloads)
 
     def _serve(self, service: ServiceDescriptor[Any], reloads: int) -> None:
         self._reloads = reloads
@@ -122,7 +118,7 @@ class StockWorker(FastcoreWorker):
         self._state.close_unused_listeners()
         listeners = {str(bound_address(listener)): listener for listener in self.sockets}
         listeners |= {address: socket.socket(fileno=fd) for address, fd in self._state.listeners.items()}
-        self.sockets: list[socket.socket] = [listeners.pop(address) for address in plan.options["bind"]]
+        self.sockets = [listeners.pop(address) for address in plan.options["bind"]]
         # Close the remaining listeners. The master opened them for a new --bind value, but that reload was refused.
         for unserved in listeners.values():
             unserved.close()
