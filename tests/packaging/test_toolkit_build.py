@@ -65,7 +65,7 @@ def test_library_only_build_has_working_modules_and_refuses_to_start_services(so
     assert not {"proxy", "reactor", "tls", "websocket"} & modules
     installation.run("-c", IMPORT, *modules)
     assert installation.run("-c", USE_CACHE) == "7\n"
-    assert "not available in a toolkit-only build" in installation.fastcore("--help")
+    assert installation.fastcore("--help").startswith("usage: fastcore")
     assert installation.fastcore("store", "--help").startswith("usage: fastcore store")
 
     for service in ("gateway", "tasks", "realtime", "kv", "up"):

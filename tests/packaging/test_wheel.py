@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.cli.main import COMMANDS
+from fastcore_services.cli.commands import SUMMARIES
 from tests.support.installation import BUILD_SECONDS, SERVICE_CHECKS, Installation, toolkit_modules
 from tests.support.processes import ROOT
 
@@ -81,7 +81,7 @@ def test_wheel_installs_only_fastcore_and_fastcore_services(built: Path) -> None
     assert top_level == {"fastcore", "fastcore_services"}
 
 
-@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize("command", SUMMARIES)
 def test_subcommand_prints_help_when_installed_from_the_wheel(installed: Installation, command: str) -> None:
     assert installed.fastcore(command, "--help").startswith(f"usage: fastcore {command}")
 

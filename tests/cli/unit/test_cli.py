@@ -264,3 +264,19 @@ def test_cli_runs_as_a_module() -> None:
         [sys.executable, "-m", "fastcore_services.cli.main", "--version"], capture_output=True, text=True, check=True
     )
     assert out.stdout == f"fastcore {__version__}\n"
+
+
+@pytest.mark.parametrize(
+    ("args", "expected"),
+    [
+        (["--version"], set()),
+        (["--help"], set()),
+        (["worker", "--help"], set()),
+        *(([name, "--help"], {name}) for name in ("gateway", "tasks", "realtime", "kv")),
+    ],
+)
+def test_command_imports_only_its_own_service(args: list[str], expected: set[str]) -> None:
+    command = [sys.executable, "-X", "importtime", "-m", "fastcore_services.cli.main", *args]
+    imports = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+    assert set(re.findall(r"\| +fastcore_services\.(gateway|tasks|realtime|kv)\.", imports)) == expected
+    assert ("pydantic" in imports) == (len(args) > 1)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.cli.main import COMMANDS
+from fastcore_services.cli.commands import SUMMARIES
 from tests.support.installation import SERVICE_CHECKS, Installation, request
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
@@ -30,7 +30,7 @@ def test_extras_and_development_packages_are_not_importable_in_a_core_install(in
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize("command", SUMMARIES)
 def test_subcommand_prints_help_with_only_core_dependencies(installation: Installation, command: str) -> None:
     assert installation.fastcore(command, "--help").startswith(f"usage: fastcore {command}")
 

@@ -7,9 +7,10 @@ import importlib.util
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from fastcore import __version__
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.process_flags import reject_unused_process_flags
 from fastcore_services.common.process.container_init import discard_signal, run_under_init
 from fastcore_services.common.process.exits import CONFIG, EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
@@ -36,25 +37,9 @@ PARTIAL_BUILD = (
     "reinstall without FASTCORE_BUILD and FASTCORE_MODULES, or run `make build`"
 )
 
-COMMANDS = (
-    "gateway",
-    "tasks",
-    "worker",
-    "realtime",
-    "kv",
-    "up",
-    "check",
-    "api-key",
-    "demo",
-    "store",
-)
 
-
-def parser(args: Sequence[str] = ()) -> argparse.ArgumentParser:
-    """Build the argument parser for the command line `args`.
-
-    Only the selected subcommand is imported. Importing all takes 0.8 s and 30 MB, while some need only 0.1 s.
-    """
+def parser(commands: Collection[str] = SUMMARIES) -> argparse.ArgumentParser:
+    """Build the argument parser. Only `commands` can be parsed, because importing a command loads its service."""
     root = argparse.ArgumentParser(
         prog="fastcore",
         description="API gateway, task queue, real-time server and key-value store for Python teams.",
@@ -63,14 +48,11 @@ def parser(args: Sequence[str] = ()) -> argparse.ArgumentParser:
     )
     root.add_argument("--version", action="version", version=f"fastcore {__version__}")
     subparsers = root.add_subparsers(metavar="COMMAND", required=True)
-    is_named = bool(args) and args[0] in COMMANDS
-    for name in args[:1] if is_named else COMMANDS:
-        try:
+    for name, summary in SUMMARIES.items():
+        if name in commands:
             importlib.import_module(f"fastcore_services.cli.commands.{name.replace('-', '_')}").add(subparsers)
-        except ImportError as error:
-            if is_named or not _is_caused_by_partial_build(error):
-                raise
-            subparsers.add_parser(name, help="not available in a toolkit-only build")
+        else:
+            subparsers.add_parser(name, help=summary)
     return root
 
 
@@ -119,7 +101,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         gc.disable()
     args = sys.argv[1:] if argv is None else argv
     try:
-        arguments = parser(args).parse_args(args)
+        arguments = parser([word for word in args if word in SUMMARIES][:1]).parse_args(args)
         reject_unused_process_flags(arguments)
         if argv is None:
             gc.freeze()

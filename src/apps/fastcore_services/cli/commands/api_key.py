@@ -5,6 +5,7 @@ import hashlib
 import secrets
 import sys
 
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
 from fastcore_services.common.process.exits import OK
 
@@ -17,7 +18,7 @@ KEY_BYTES = 32
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "api-key", "Generate an API key and its gateway config entry.", EXAMPLES)
+    parser = command(subparsers, "api-key", SUMMARIES["api-key"], EXAMPLES)
     parser.add_argument("subject", help="user or service that owns the key")
     parser.add_argument("--scope", action="append", default=[], help="scope to grant; may be repeated")
     parser.add_argument("--from-stdin", action="store_true", help="read an existing key from standard input")

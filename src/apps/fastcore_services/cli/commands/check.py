@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.loader import Loaded
@@ -23,7 +24,7 @@ EXAMPLES = """\
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `check` command."""
-    parser = command(subparsers, "check", "Check a settings file and print every error with its line.", EXAMPLES)
+    parser = command(subparsers, "check", SUMMARIES["check"], EXAMPLES)
     parser.add_argument(
         "-c", "--config", metavar="FILE", help="the config file (or environment FASTCORE_<SERVICE>_CONFIG)"
     )

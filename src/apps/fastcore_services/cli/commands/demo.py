@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from fastcore._internal.urls import mask_url
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
 from fastcore_services.common.config.units import parse_address
 from fastcore_services.common.process import listeners
@@ -32,7 +33,7 @@ To use the demos offline, download their npm packages once: python -m fastcore_s
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `demo` command."""
-    parser = command(subparsers, "demo", "Run the demo application (Falcon, served by FastcoreWorker).", EXAMPLES)
+    parser = command(subparsers, "demo", SUMMARIES["demo"], EXAMPLES)
     parser.add_argument("--listen", metavar="ADDRESS", default="127.0.0.1:9100", help="host:port (127.0.0.1:9100)")
     parser.add_argument("--realtime", metavar="URL", help="the real-time backend, which pages connect to directly")
     parser.add_argument(

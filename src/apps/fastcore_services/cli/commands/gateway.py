@@ -2,7 +2,7 @@
 
 import argparse
 
-from fastcore_services.cli.commands import gateway_explain
+from fastcore_services.cli.commands import SUMMARIES, gateway_explain
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
@@ -19,7 +19,7 @@ EXAMPLES = """\
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "gateway", "Run the API gateway.", EXAMPLES)
+    parser = command(subparsers, "gateway", SUMMARIES["gateway"], EXAMPLES)
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)
     add_process_flags(parser)

@@ -2,6 +2,7 @@
 
 import argparse
 
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
@@ -39,7 +40,7 @@ EXAMPLES = """\
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `kv` subcommand."""
-    parser = command(subparsers, "kv", "Run the Redis-compatible key-value store.", EXAMPLES)
+    parser = command(subparsers, "kv", SUMMARIES["kv"], EXAMPLES)
     parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (${CONFIG_VARIABLE})")
     parser.add_argument("--data", metavar="DIR", help="data directory (var/kv)")
     parser.add_argument(

@@ -2,7 +2,7 @@
 
 import argparse
 
-from fastcore_services.cli.commands import realtime_migrate
+from fastcore_services.cli.commands import SUMMARIES, realtime_migrate
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
@@ -21,7 +21,7 @@ EXAMPLES = """\
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "realtime", "Run the real-time server (Centrifugo and Yjs protocols).", EXAMPLES)
+    parser = command(subparsers, "realtime", SUMMARIES["realtime"], EXAMPLES)
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)
     add_process_flags(parser)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fastcore._internal import directories
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command, format_table, parse_argument, positive
 from fastcore_services.cli.directory_owner import become_owner, find_other_owner
 from fastcore_services.cli.dump_format import json_line, text_line, unescaped
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
 EXIT_STATUSES = "exit status: 0 ok; 1 damage was found; 2 invalid arguments, not a store, locked, or disk full"
 
-SUMMARY = "Inspect, repair, copy and back up a fastcore.lsm store, such as the data directory of `fastcore tasks`."
 EXAMPLES = """\
   fastcore store verify /var/lib/app/store           check for corruption
   fastcore store repair /var/lib/app/store           repair the store; damaged files go to lost/
@@ -46,7 +46,7 @@ next steps:
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `store` command and its actions."""
-    parser = command(subparsers, "store", SUMMARY, EXAMPLES, EXIT_STATUSES)
+    parser = command(subparsers, "store", SUMMARIES["store"], EXAMPLES, EXIT_STATUSES)
     actions = parser.add_subparsers(metavar="ACTION", required=True)
     _add_verify(actions)
     _add_stats(actions)

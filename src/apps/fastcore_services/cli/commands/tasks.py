@@ -3,6 +3,7 @@
 import argparse
 import sys
 
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
@@ -27,7 +28,7 @@ EXAMPLES = """\
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "tasks", "Run the Faktory-compatible task queue broker.", EXAMPLES)
+    parser = command(subparsers, "tasks", SUMMARIES["tasks"], EXAMPLES)
     parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (env: {CONFIG_VARIABLE})")
     parser.add_argument("--data", metavar="DIR", help="data directory of the embedded store (default: var/tasks)")
     parser.add_argument("--store", metavar="URL", help="store jobs in PostgreSQL: postgresql://user@host/database")

@@ -7,6 +7,7 @@ import shlex
 from pathlib import Path
 
 from fastcore._internal.descriptors import INHERITED_FILES_MAX, raise_file_limit
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import (
     add_service_flags,
     command,
@@ -39,7 +40,7 @@ FASTCORE_REALTIME_API_KEY and FASTCORE_REALTIME_TOKEN_SECRET."""
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `up` command."""
-    parser = command(subparsers, "up", "Run all services on this machine, with your application or demos.", EXAMPLES)
+    parser = command(subparsers, "up", SUMMARIES["up"], EXAMPLES)
     app = parser.add_argument_group("your application")
     app.add_argument("--app", metavar="MODULE:APP", help="the WSGI or ASGI application to run behind the gateway")
     app.add_argument(

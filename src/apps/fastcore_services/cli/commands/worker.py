@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from fastcore._internal.logformat import LogFormat, LogLevel
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command, parse_argument, positive
 from fastcore_services.common.config.units import parse_address, parse_duration, parse_size
 from fastcore_services.common.process.exits import CONFIG, OK, UNAVAILABLE, USAGE, CommandError
@@ -45,7 +46,7 @@ are also environment variables, as in {ENV_PREFIX}CONCURRENCY=4."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "worker", "Run the jobs of a fastcore.tasks App.", EXAMPLES)
+    parser = command(subparsers, "worker", SUMMARIES["worker"], EXAMPLES)
     parser.add_argument("app", metavar="MODULE:APP", help="import path of the App, such as shop.jobs:app")
     parser.add_argument(
         "--check", action="store_true", help="load the App, list its tasks, test the broker connection and exit"
