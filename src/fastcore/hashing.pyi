@@ -71,14 +71,14 @@ def crc16_slot(key: str | Buffer) -> int:
 
 @final
 class Rendezvous:
-    """Abstract base class for mapping keys to nodes. Use Ring, Rendezvous, Maglev or Jump.
+    """Maps keys to nodes by rendezvous (highest random weight) hashing (Thaler and Ravishankar 1996).
 
-    Changing the nodes rebuilds the lookup table and replaces it atomically, so a failed change has no effect. Lookups
-    are thread-safe.
+    Shares match any positive weights exactly, replicas from `lookup_n` are spread evenly, and adding or removing a node
+    moves only that node's keys. Lookups take O(nodes), which suits up to a few hundred nodes. They are thread-safe, and
+    a failed change of the nodes has no effect.
 
     Args:
-        nodes: An iterable of node names, or a mapping of names to positive weights. Nodes receive keys in proportion to
-            their weights.
+        nodes: An iterable of node names, or a mapping of names to positive weights.
         key: A 16-byte hash key. The default is fixed so that all machines agree. If lookup keys are untrusted, share
             one `random_key()` among the machines.
     """
@@ -95,7 +95,7 @@ class Rendezvous:
     def remove(self, node: _Node) -> None:
         """Remove a node. Raises KeyError if it does not exist."""
     def replace(self, nodes: _Nodes) -> None:
-        """Replace all nodes and weights, rebuilding the lookup table only once."""
+        """Replace all nodes and weights."""
     def __len__(self) -> int: ...
     def __contains__(self, node: object, /) -> bool: ...
     def __iter__(self) -> Iterator[_Node]: ...
