@@ -12,9 +12,11 @@ FUZZ_SECONDS ?= 60
 FUZZ_TARGETS ?= gateway wsgi realtime broker kv
 # Build only these modules and the ones they import: make build MODULES=cache,limiter
 MODULES ?=
+# Test only one directory of tests/ and the C code under it: make test SERVICE=kv
+SERVICE ?=
 # The exact versions of all Python packages. `make CONSTRAINTS=` takes the newest that pyproject.toml allows instead.
 CONSTRAINTS ?= constraints.txt
-PIP_INSTALL = $(PY) -m pip install -q --disable-pip-version-check --no-compile
+PIP_INSTALL = tools/quietly pip $(PY) -m pip install --disable-pip-version-check --no-compile
 COMPILE = $(PY) setup.py -q build_ext --inplace --build-temp build/cext/release
 
 C_FILES := $(shell find cext -name '*.[ch]' -not -path 'cext/test/*' -not -path 'cext/fuzz/*')
@@ -30,12 +32,22 @@ ASAN := LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=
 unexport PYTHONDONTWRITEBYTECODE
 
 PYTEST_PARALLEL = $(PY) -m pytest --dist loadfile --no-loadscope-reorder -n $(TEST_WORKERS)
+SERVICES := gateway tasks realtime kv toolkit common cli deploy
+$(if $(filter-out $(SERVICES),$(SERVICE))$(word 2,$(SERVICE)),$(error SERVICE must be one of: $(SERVICES)))
+TEST_ROOTS = tests/$(or $(SERVICE),*)
+CHAOS_TESTS = $(wildcard $(TEST_ROOTS)/chaos)
+# The directories of cext that belong to each SERVICE.
+C_DIRS_gateway := proxy http h2
+C_DIRS_realtime := fanout
+C_DIRS_kv := kv raft
+C_DIRS_toolkit := base ds net proto shm storage
 # The tests that exercise our code in the pytest process itself, where sanitizers and coverage can observe it.
 IN_PROCESS_TESTS = tests/*/unit tests/tasks/integration/client \
 	tests/kv/integration/cluster/test_gossip.py tests/kv/integration/operations/test_cluster_cli.py
 CLANG_FORMAT = find cext perf -name '*.[ch]' | xargs -P$(JOBS) -n100 $(VENV)/bin/clang-format
 # The cluster tests mostly wait for timers, so an additional job keeps the CPUs busy.
-CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --output-sync
+CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --output-sync \
+	$(if $(SERVICE),DIRS='$(or $(C_DIRS_$(SERVICE)),none)')
 
 # The steps of a tier each use all CPUs, so they must not overlap. Only `build` overlaps two steps, in a sub-make.
 ifndef OVERLAP
@@ -46,6 +58,7 @@ endif
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-12s %s\n", $$1, $$2 }'
+	@echo "The test targets and chaos take SERVICE=NAME, one of: $(SERVICES)"
 
 # pip installs the run-time packages while the extensions compile.
 build: $(VENV)/.installed-build ## create .venv with the run-time packages and compile the extensions in place
@@ -63,34 +76,35 @@ run: build ## build, then start all services with the demos; Ctrl-C stops them
 
 test-fast: lint ## lint, C unit tests, Python unit and property tests (about 3 minutes on two cores)
 	FASTCORE_SHORT=1 $(CEXT) check-unit VARIANT=release
-	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) -m 'not full' tests/*/unit
+	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) -m 'not full' $(TEST_ROOTS)/unit
 
 test: lint ## lint, all C tests and the fuzz corpus under sanitizers, Python unit and integration tests (15 minutes)
 	@tools/system-packages test
 	FASTCORE_SHORT=1 $(CEXT) check VARIANT=asan
-	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -m 'not full'
+	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -m 'not full' tests/$(SERVICE)
 
 # The randomized C tests run at their full size once, with gcc in check-c. `make asan` repeats that under sanitizers.
 # Chaos tests depend on real timers, such as election timeouts, so they run one at a time. The packaging tests compile
 # at a low priority, so they run in the background and use the CPU time that the other tests leave.
-test-full: lint check-c docs ## every test at its full size: adds check-c, docs, chaos, leaks, Celery, RQ and packaging
+test-full: lint $(VENV)/.installed-test-full check-c $(if $(SERVICE),,docs) ## every test at its full size: adds check-c, docs, chaos, leaks, Celery, RQ and packaging
 	@tools/system-packages test
 	FASTCORE_SHORT=1 $(CEXT) check-unit VARIANT=release
 	FASTCORE_SHORT=1 $(CEXT) check VARIANT=asan
-	$(PY) -m pytest tests/packaging >build/packaging.log 2>&1 & \
-	$(PYTEST_PARALLEL) --ignore-glob '*/chaos/*' --ignore tests/packaging && $(PY) -m pytest tests/*/chaos; \
-	status=$$?; wait $$! || status=1; cat build/packaging.log; exit $$status
+	$(if $(SERVICE),true,$(PY) -m pytest tests/packaging) >build/packaging.log 2>&1 & status=0; \
+	$(PYTEST_PARALLEL) --ignore-glob '*/chaos/*' --ignore tests/packaging tests/$(SERVICE) || status=1; \
+	$(if $(CHAOS_TESTS),$(PY) -m pytest $(CHAOS_TESTS) || status=1;) \
+	wait $$! || status=1; cat build/packaging.log; exit $$status
 
-chaos: dev ## run the fault tests of all services, and print the operations that were acknowledged, lost and duplicated
+chaos: dev ## run the fault tests, and print the operations that were acknowledged, lost and duplicated
 	@tools/system-packages test
-	$(PY) -m pytest --verbosity=1 tests/*/chaos
+	$(if $(CHAOS_TESTS),$(PY) -m pytest --verbosity=1 $(CHAOS_TESTS),@echo 'tests/$(SERVICE) has no fault tests')
 
 # The fuzz test starts a sanitized server, which does not allow another preloaded library. The corpus replay
 # would take a paused server for an idle one.
 test-jitter: dev ## run the integration tests (or TESTS=path) with random pauses, to expose races
 	$(CC) -O2 -shared -fPIC -o build/jitter.so tests/support/jitter.c
 	LD_PRELOAD=$(CURDIR)/build/jitter.so $(PYTEST_PARALLEL) -m 'not full' --ignore-glob '*/test_command_fuzz.py' \
-	    --ignore-glob '*/test_fuzz_corpus.py' $(or $(TESTS),tests/*/integration)
+	    --ignore-glob '*/test_fuzz_corpus.py' $(or $(TESTS),$(TEST_ROOTS)/integration)
 
 lint: dev ## verify formatting, import layers, types (mypy --strict) and the .pyi stubs
 	$(VENV)/bin/ruff check .
@@ -133,10 +147,10 @@ asan: asan-build ## C tests and Python unit tests under the address and undefine
 	$(CEXT) check VARIANT=asan
 	$(ASAN) $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) --capture=sys --max-worker-restart=0 $(IN_PROCESS_TESTS)
 
-test-asan: asan-build ## integration tests with every server under the sanitizers (SERVICE=kv or TESTS=path selects some)
+test-asan: asan-build $(VENV)/.installed-test-full ## integration tests with every server under the sanitizers (TESTS=path selects some)
 	@tools/system-packages test
 	FASTCORE_SHORT=1 $(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) -p tests.support.sanitizers.plugin --timeout 600 \
-	    $(or $(TESTS),tests/$(or $(SERVICE),*)/integration)
+	    $(or $(TESTS),$(TEST_ROOTS)/integration)
 
 tsan: ## threaded C tests under the thread sanitizer
 	@tools/system-packages build
@@ -186,7 +200,7 @@ clean: ## remove the build output, but keep .venv
 
 # install-requirements GROUP...: installs these groups of pyproject.toml (see tools/requirements) and lists them in $@.
 define install-requirements
-@echo "Installing Python packages: $(1)"
+@echo "Installing Python packages: $(1) (log: build/logs/pip.log)"
 @$(PY) tools/requirements $(1) >$@.txt
 @$(PIP_INSTALL) $(if $(CONSTRAINTS),-c $(CONSTRAINTS)) -r $@.txt
 @mv $@.txt $@
@@ -214,6 +228,9 @@ $(VENV)/.installed-demo: $(VENV)/bin/fastcore
 $(VENV)/.installed-test: $(VENV)/.installed-core
 	$(call install-requirements,all test)
 	@$(PY) -m compileall -qq -j$(JOBS) $(VENV)/lib || true
+
+$(VENV)/.installed-test-full: $(VENV)/.installed-test
+	$(call install-requirements,test-full)
 
 $(VENV)/.installed-docs: $(VENV)/.installed-test
 	$(call install-requirements,docs)

@@ -4,6 +4,7 @@
 #   make -j2 check VARIANT=tsan                   run the tests that use threads under ThreadSanitizer
 #   make -j2 check VARIANT=unsafe                 verify that the simulations detect each omitted safety step (fc/base/unsafe.h)
 #   make -j2 check-unit VARIANT=release           run the quick tests against the library that `make build` produced
+#   make -j2 check DIRS='kv raft'                 only the tests in these directories of test/, and the fuzzers of that code
 #   make run-test_wal VARIANT=asan                build and run one test; run-replay_wal replays one fuzz corpus
 #   make -j2 fuzz FUZZ_SECONDS=60                 run the fuzzers (fuzz-wal runs one); new inputs are kept in build/fuzz
 #   make cover-report                             print a gcov summary of the last `check VARIANT=cover`
@@ -50,12 +51,18 @@ endif
 ifeq ($(VARIANT),tsan)
 TEST_SOURCES := $(if $(TEST_SOURCES),$(shell grep -lE '<(pthread|threads)\.h>' $(TEST_SOURCES)))
 endif
+ifdef DIRS
+TEST_SOURCES := $(filter $(foreach dir,$(DIRS),test/$(dir)/%),$(TEST_SOURCES))
+endif
 # A test program is named after its file, so the file names must be unique across the directories of test/.
 TESTS := $(basename $(notdir $(TEST_SOURCES)))
 # These simulate clusters, crashes or concurrent processes, and take seconds each. check-unit leaves them out.
 SIMULATIONS := test_leaderless_sim test_crdt_replicas test_fanout_model test_kvserver_cluster test_raft_host% \
     test_kvserver_forwarding test_raft_sim test_sharedcache_concurrent test_store_crash test_store_kill test_store_repair
 FUZZERS := $(patsubst fuzz/%.c,%,$(wildcard fuzz/fuzz_*.c))
+ifdef DIRS
+FUZZERS := $(patsubst fuzz/%.c,%,$(shell grep -lE $(DIRS:%=-e '^.include "(fc/|test/)?%/') fuzz/fuzz_*.c))
+endif
 REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))
 # The simulations start first, so that no CPU is idle while the last of them finishes.
 RUNS := $(addprefix run-,$(filter $(SIMULATIONS),$(TESTS)) $(filter-out $(SIMULATIONS),$(TESTS)) $(REPLAYS))
@@ -67,7 +74,7 @@ ifeq ($(strip $(CC_$(VARIANT))),)
 check:
 	@echo "cext: $(VARIANT) is not installed, so this variant is skipped"
 else
-check: $(RUNS) $(if $(filter asan,$(VARIANT)),$(OUT)/kv_node)
+check: $(RUNS) $(if $(and $(filter asan,$(VARIANT)),$(filter kv,$(or $(DIRS),kv))),$(OUT)/kv_node)
 	@echo "cext: $(words $(RUNS)) programs passed ($(VARIANT))"
 endif
 
@@ -96,7 +103,7 @@ endif
 $(OUT)/modules/%.o: ../%.c $(OUT)/flags
 	@mkdir -p $(@D)
 	@$(COMPILE) $(MODULE_FLAGS) $(if $(filter $*.c,$(O1_SOURCES)),-O1) -MMD -MP -c $< -o $@
-	@echo "Compiled $*"
+	@echo "Compiled $* ($$(ls $(MODULE_SOURCES:%.c=$(OUT)/modules/%.o) 2>/dev/null | wc -l) of $(words $(MODULE_SOURCES)))"
 endif
 
 # The release variant uses the library that setup.py built. The archive also depends on the source directories, and is

@@ -20,7 +20,7 @@ from tests.support.short_runs import runs
 # Test classes inherit from the contracts, whose failed assertions should show their values too.
 pytest.register_assert_rewrite("tests.support.contracts")
 
-pytest_plugins = ["tests.support.chaos_report"]
+pytest_plugins = ["tests.support.chaos_report", "tests.support.slowest_files"]
 
 settings.register_profile(
     "fastcore",

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import pytest
 import redis
-from PIL import Image
 
 from tests.support.browser import Browser
 from tests.support.ports import free_ports
@@ -126,6 +125,8 @@ def sign_in(browser: Browser, site: str) -> None:
 
 def upload_image(browser: Browser, file: Path) -> str:
     """Upload a new picture, and return the URL of its thumbnail once the browser has displayed that."""
+    from PIL import Image  # It comes with Wagtail, which only `make test-full` installs.
+
     Image.effect_noise((800, 800), 100).save(file)
     browser.click("Images")
     browser.click("Add an image")
