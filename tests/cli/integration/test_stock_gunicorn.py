@@ -302,9 +302,7 @@ def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Pat
 
 
 @pytest.mark.full
-def test_hook_that_cannot_be_imported_after_a_reload_fails_closed_until_it_is_repaired(
-    start: Start, tmp_path: Path
-) -> None:
+def test_workers_start_again_once_a_hook_that_broke_a_reload_is_repaired(start: Start, tmp_path: Path) -> None:
     """The last valid settings name the same broken file."""
     port, control = free_ports(2)
     hook = tmp_path / "changing_hook.py"
@@ -314,14 +312,12 @@ def test_hook_that_cannot_be_imported_after_a_reload_fails_closed_until_it_is_re
         f"control: 127.0.0.1:{control}\nhooks: {{directory: {tmp_path}}}\nupstreams: {{u: {{targets: ['127.0.0.1:1']}}}}\n"
         "routes: [{path: /, upstream: u, hooks: {on_request: 'changing_hook:run'}}]\n"
     )
-    gateway = start("gateway", settings, control, "-w", "2", "-b", f"127.0.0.1:{port}", "--preload")
-    eventually(lambda: len(gateway.get("/config")["workers"]) == 2, "both workers have imported the hook")
+    gateway = start("gateway", settings, control, "-b", f"127.0.0.1:{port}", "--preload")
     assert request(port, "GET", "/")[0] == 201
     hook.write_text("raise SystemExit('no database')")
-    gateway.refuse_reload("no database")
-    assert request(port, "GET", "/")[0] >= 500
-    hook.write_text(source % 202)
     gateway.reload()
+    gateway.wait_log("Exception in worker process")
+    hook.write_text(source % 202)
     assert request(port, "GET", "/")[0] == 202
 
 

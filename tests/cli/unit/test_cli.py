@@ -43,7 +43,7 @@ def test_version_flag_prints_the_version(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.parametrize(
-    "args", [["--help"], ["gateway", "--help"], ["up", "-h"], ["check", "-h"], ["store", "-h"], ["demo", "-h"]]
+    "args", [["--help"], ["gateway", "--help"], ["up", "-h"], ["check", "-h"], ["worker", "-h"], ["demo", "-h"]]
 )
 def test_help_lists_examples_and_exit_statuses(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:

@@ -114,7 +114,6 @@ def test_request_is_forwarded_with_its_encoded_path_token_and_client_address(
         **TOKEN,
         "Content-Type": "text/plain",
         "Content-Length": "4",
-        "Accept-Encoding": "identity",
         "Host": instance.address,
         CLIENT_HEADER: REMOTE,
         "Forwarded": "for=unknown",

@@ -7,17 +7,13 @@ import logging
 import math
 import os
 import pickle
-import threading
 from typing import Any
 
 import limits
 import pytest
 
 from fastcore.limiter import (
-    AdaptiveLimiter,
-    ConcurrencyLimiter,
     Gcra,
-    LimitExceededError,
     Quota,
     RateLimiter,
     RateLimits,
@@ -107,9 +103,8 @@ def test_values_can_be_pickled_and_copied() -> None:
         for value in values:
             assert clone(value) == value and type(clone(value)).__module__.startswith("fastcore.limiter")
         assert not clone(values[3]).enforced
-        assert clone(LimitExceededError("full")).args == ("full",)
         assert clone(Gcra(Quota(1, 2, 3))).quota == Quota(1, 2, 3)
-        for stateful in (limiter, RateLimits(limiter), ConcurrencyLimiter(1), AdaptiveLimiter()):
+        for stateful in (limiter, RateLimits(limiter)):
             with pytest.raises(TypeError, match="cannot pickle or copy"):
                 clone(stateful)
 
@@ -130,27 +125,3 @@ def test_wait_returns_once_the_request_is_allowed_or_cannot_be_in_time(parse: An
     assert not asyncio.run(slow.wait_async("k", timeout=3000))
     with pytest.raises(ValueError, match="timeout"):
         fast.wait("k", timeout=math.nan)
-
-
-def test_thread_waits_for_a_concurrency_permit() -> None:
-    limiter = ConcurrencyLimiter(1)
-    assert limiter.wait() and not limiter.wait(0.002)
-    waiter = threading.Thread(target=limiter.wait)
-    waiter.start()
-    limiter.release()
-    waiter.join()
-    assert limiter.held == 1
-
-
-def test_cancelled_task_leaks_no_concurrency_permit() -> None:
-    limiter = ConcurrencyLimiter(1)
-
-    async def run() -> None:
-        async with limiter:
-            cancelled, served = (asyncio.create_task(limiter.wait_async()) for _ in range(2))
-            assert not await limiter.wait_async(0.002)
-            cancelled.cancel()
-        assert await served and cancelled.cancelled()
-
-    asyncio.run(run())
-    assert limiter.held == 1
