@@ -25,6 +25,15 @@ GREETINGS = {
 COMPLETE, REFUSED = "reload complete", "reload refused"
 
 
+IN_WORKER = "import sys\nif 'gunicorn' in sys.modules: "  # The gateway first imports a hook in a helper process.
+
+
+def hooked(directory: Path, hook: str) -> dict[str, Any]:
+    """Return the settings of a gateway that imports `hook` from `directory`."""
+    route = {"path": "/hooked", "upstream": "u", "hooks": {"on_request": hook}}
+    return {"hooks": {"directory": str(directory)}, "upstreams": {"u": {"targets": ["127.0.0.1:1"]}}, "routes": [route]}
+
+
 class Service(ServiceProcess):
     """A service whose `settings` are those of its last successful reload."""
 
@@ -131,16 +140,13 @@ def test_reload_picks_up_new_hook_code_and_broken_hook_code_cannot_stop_the_mast
 
 
 @pytest.mark.full
-def test_service_refuses_a_reload_and_keeps_serving_if_a_user_module_exits_on_import(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (tmp_path / "exiting.py").write_text("import os\nos._exit(3)")
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+def test_service_refuses_a_reload_and_keeps_serving_if_a_user_module_exits_on_import(tmp_path: Path) -> None:
+    (tmp_path / "exiting.py").write_text(f"import os\n{IN_WORKER}os._exit(3)\nrun = print\n")
     with contextlib.ExitStack() as stack:
-        realtime = Service("realtime", tmp_path)
-        stack.callback(realtime.stop)
-        assert REFUSED in realtime.reload(workers=2, functions={"run": "exiting:run"})
-        assert realtime.serves(realtime.port)
+        gateway = Service("gateway", tmp_path)
+        stack.callback(gateway.stop)
+        assert REFUSED in gateway.reload(workers=2, **hooked(tmp_path, "exiting:run"))
+        assert gateway.serves(gateway.port)
 
 
 @pytest.mark.full
@@ -148,18 +154,17 @@ def test_sigterm_during_a_reload_does_not_wait_for_the_new_workers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     os.mkfifo(gate := tmp_path / "gate")
-    (tmp_path / "slow.py").write_text(f"with open({str(gate)!r}) as gate:\n    gate.read()\ndef run(_): pass\n")
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setenv("FASTCORE_REALTIME_TIMEOUTS_DRAIN", "10m")
+    (tmp_path / "slow.py").write_text(f"{IN_WORKER}open({str(gate)!r}).read()\nrun = print\n")
+    monkeypatch.setenv("FASTCORE_GATEWAY_TIMEOUTS_DRAIN", "10m")
     with contextlib.ExitStack() as stack:
-        realtime = Service("realtime", tmp_path)
-        stack.callback(realtime.stop)
-        (old_worker,) = children(realtime.process.pid)
-        realtime.file.write_text(json.dumps(realtime.settings | {"functions": {"run": "slow:run"}}))
-        realtime.process.send_signal(signal.SIGHUP)
+        gateway = Service("gateway", tmp_path)
+        stack.callback(gateway.stop)
+        (old_worker,) = children(gateway.process.pid)
+        gateway.file.write_text(json.dumps(gateway.settings | hooked(tmp_path, "slow:run") | {"server_name": "new"}))
+        gateway.process.send_signal(signal.SIGHUP)
         with gate.open("w"):  # This returns once the new worker is importing the module.
-            realtime.process.terminate()
-            eventually(lambda: old_worker not in children(realtime.process.pid), "the old worker has exited")
+            gateway.process.terminate()
+            eventually(lambda: old_worker not in children(gateway.process.pid), "the old worker has exited")
 
 
 @pytest.mark.sampled

@@ -10,9 +10,9 @@ import pytest
 
 from tests.realtime.support import backbones
 from tests.realtime.support.delivery_checker import Publisher
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.realtime.support.recording_clients import RecordingClients
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.support.chaos_report import FaultCounts, Report
 from tests.support.contracts.realtime_engine import closed_with, publish_with_retry
 from tests.support.waiting import eventually

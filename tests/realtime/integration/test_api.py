@@ -14,14 +14,11 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 
 from fastcore_services.realtime.api.app import BODY_BYTES
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import ALLOWED, KEY, OPEN, RealtimeProcess
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.support.waiting import SECONDS, eventually
 
-FUNCTIONS = (
-    "functions: {greet: 'tests.realtime.support.functions:greet', refuse: 'tests.realtime.support.functions:refuse'}\n"
-)
-SETTINGS = f"{OPEN}{TOKENS}{FUNCTIONS}namespaces: {{quiet: {{}}, kept: {{{ALLOWED}, force_recovery: true}}}}\n"
+SETTINGS = f"{OPEN}{TOKENS}namespaces: {{quiet: {{}}, kept: {{{ALLOWED}, force_recovery: true}}}}\n"
 
 
 @pytest.fixture(scope="module")
@@ -49,14 +46,6 @@ def test_wrong_api_key_is_unauthorized(server: RealtimeProcess) -> None:
         pytest.raises(cent.CentUnauthorizedError),
     ):
         client.info(cent.InfoRequest())
-
-
-def test_rpc_returns_function_result_or_error_code(server: RealtimeProcess) -> None:
-    greeted = server.call("rpc", {"method": "greet", "params": [1]})["result"]
-    assert greeted == {"data": {"hello": [1], "user": ""}}
-    assert server.call("rpc", {"method": "greet"})["result"] == {"data": {"hello": None, "user": ""}}
-    assert server.call("rpc", {"method": "refuse"})["error"]["code"] == 103
-    assert server.call("rpc", {"method": "no such"})["error"]["code"] == 104
 
 
 class TestRequestsThatCentrifugoAccepts:

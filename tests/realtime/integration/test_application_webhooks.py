@@ -14,8 +14,8 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 
 from fastcore_services.realtime.data.pending_commands import CONCURRENT_MAX, WINDOW
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.webhook_backend import WebhookBackend
 from tests.realtime.support.wire_client import WireClient
 from tests.support.waiting import SECONDS, eventually
@@ -315,7 +315,7 @@ def test_client_cannot_escape_a_refresh_webhook_with_a_token(
 
 def test_outcomes_of_webhook_calls_are_counted(server: RealtimeProcess, backend: WebhookBackend) -> None:
     def counts() -> Counter[str]:
-        pattern = r'backend_calls_total{kind="webhook",name="publish",outcome="(\w+)"} (\d+)'
+        pattern = r'backend_calls_total{name="publish",outcome="(\w+)"} (\d+)'
         return Counter({outcome: int(count) for outcome, count in re.findall(pattern, server.get("/metrics"))})
 
     before = counts()

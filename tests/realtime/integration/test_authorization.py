@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
 from tests.realtime.support.raw_websocket import CLOSE, TEXT, frame
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.webhook_backend import WebhookBackend
 from tests.support.http1 import Wire
 from tests.support.waiting import SECONDS

@@ -3,6 +3,7 @@
 `make test` connects both libraries directly. `make test-full` adds the gateway and older releases.
 """
 
+import contextlib
 import itertools
 import time
 from collections.abc import Callable, Iterator
@@ -21,16 +22,15 @@ from tests.realtime.support.client_variants import (
     Deployment,
     Variant,
 )
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import ALLOWED, OPEN, RealtimeProcess
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
+from tests.realtime.support.webhook_backend import WebhookBackend, greet
 from tests.support.waiting import eventually
 
 SHORT_TTL = 2.5  # `exp` is rounded down to a whole second, so such a token is valid for at least 1.5 seconds.
-FUNCTIONS = ("greet", "process_id", "refuse", "raise_rpc_error", "return_unserializable")
 SETTINGS = f"""{OPEN}{TOKENS}\
 compress: 1
 user_channels: personal
-functions: {{{", ".join(f"{name}: 'tests.realtime.support.functions:{name}'" for name in FUNCTIONS)}}}
 namespaces:
   closed: {{}}
   users: {{allow_user_limited_channels: true}}
@@ -52,9 +52,12 @@ each_group = pytest.mark.parametrize(
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), SETTINGS, environment=ENVIRONMENT)
-    yield running
-    running.stop()
+    with contextlib.closing(WebhookBackend()) as backend:
+        backend.responses["/"] = greet
+        settings = f"{SETTINGS}webhooks: {{rpc: {{url: '{backend.url}/', timeout: 4500ms}}}}\n"
+        running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), settings, environment=ENVIRONMENT)
+        yield running
+        running.stop()
 
 
 @pytest.fixture(scope="module")
@@ -159,10 +162,10 @@ def test_presence_and_join_leave_events_track_subscribers(connect: Connect, name
     assert watcher.wait("leave")["info"]["user"] == "ann"
 
 
-def test_rpc_returns_function_result_or_error_code(connect: Connect) -> None:
+def test_rpc_returns_the_webhooks_result_or_error_code(connect: Connect) -> None:
     client = connect(token=signed(sub="ann"))
     assert client.call("rpc", "greet", TEXT) == {"data": {"hello": TEXT, "user": "ann"}}
-    codes = {"refuse": 103, "unknown": 104, "raise_rpc_error": 1001, "return_unserializable": 100}
+    codes = {"refuse": 103, "error": 1001, "fail": 100}
     assert {method: error_code(client, "rpc", method, {}) for method in codes} == codes
 
 
@@ -290,11 +293,11 @@ def test_emulation_requests_reach_sessions_on_every_worker(
     server: RealtimeProcess, deployment: Deployment, transport: str, encoding: str
 ) -> None:
     """One worker receives all emulation requests, because they share a connection."""
-    reached = set()  # Each worker runs its functions in a process of its own.
+    reached = set()
 
     def connect_another() -> bool:
         client = deployment.client(Variant(JS, transport, encoding), pinEmulation=True)
-        reached.add(client.call("rpc", "process_id", None)["data"])
+        reached.add(server.get(f"/connections/{client.call('rpc', 'identify', None)['data']}")["worker"])
         return len(reached) == server.expected
 
     eventually(connect_another, "every worker has accepted a stream")

@@ -16,7 +16,6 @@ import pytest
 
 from tests.realtime.support.client_host import RemoteClient
 from tests.realtime.support.client_variants import JS_DIRECT, JS_PAIRS, STREAMS, Deployment
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import ALLOWED, RealtimeProcess
 from tests.realtime.support.raw_sessions import (
     RawSession,
@@ -27,6 +26,7 @@ from tests.realtime.support.raw_sessions import (
     prefixed,
     varint,
 )
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.support.seeds import SEED
 from tests.support.short_runs import runs
 
@@ -37,7 +37,6 @@ SETTINGS = f"""{TOKENS}\
 anonymous: true
 timeouts: {{ping: 1h}}  # The raw sessions do not answer pings.
 limits: {{message_bytes: 16k, accept_rate: 0}}
-functions: {{greet: "tests.realtime.support.functions:greet"}}
 channels: {{{ALLOWED}, allowed_delta_types: [fossil], delta_publish: true, allow_tags_filter: true}}
 """
 CHANNEL = "shared"

@@ -14,9 +14,9 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection, connect
 
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import ALLOWED, OPEN, Client, RealtimeProcess
 from tests.realtime.support.stalled_client import StalledClient
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.waiting import SECONDS, eventually
 

@@ -23,9 +23,9 @@ from websockets.sync.client import connect
 
 from fastcore_services.realtime.collab.editor import BUSY
 from fastcore_services.realtime.data.pending_commands import WINDOW
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.npm_clients import NpmClients
 from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.webhook_backend import WebhookBackend
 from tests.realtime.support.wire_client import ClosedError, WireClient
 from tests.support.issuers import Issuer

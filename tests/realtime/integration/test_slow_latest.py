@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import RealtimeProcess
 from tests.realtime.support.stalled_client import StalledClient
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.support.redis_server import RedisServer
 
 LATEST = "slow: latest, history_size: 10, history_ttl: 5m, allow_subscribe_for_client: true"

@@ -10,9 +10,9 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.npm_clients import NpmClients
 from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.webhook_backend import WebhookBackend
 from tests.support.waiting import SECONDS, eventually
 

@@ -9,6 +9,15 @@ from typing import Any
 from tests.support.waiting import SECONDS
 
 
+def greet(request: dict[str, Any]) -> Any:
+    """Respond to the rpc webhook. The other methods fail, each in its own way."""
+    if request["method"] == "greet":
+        return {"result": {"data": {"hello": request.get("data"), "user": request["user"]}}}
+    if request["method"] == "identify":
+        return {"result": {"data": request["client"]}}
+    return {"refuse": 403, "fail": 500, "error": {"error": {"code": 1001, "message": "no"}}}[request["method"]]
+
+
 class WebhookBackend:
     """Serves `responses` by path and records `requests`. Blocks while `released` is clear.
 

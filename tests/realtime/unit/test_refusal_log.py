@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from fastcore_services.realtime.refusal_log import LINES_PER_REASON, REASONS_PER_CODE, WINDOW_SECONDS, RefusalLog
-from tests.realtime.support.functions import signed
+from tests.realtime.support.tokens import signed
 
 
 @pytest.fixture(autouse=True)

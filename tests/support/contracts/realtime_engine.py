@@ -14,9 +14,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from websockets.exceptions import ConnectionClosed
 
-from tests.realtime.support.functions import ENVIRONMENT as ENVIRONMENT
-from tests.realtime.support.functions import TOKENS, signed
 from tests.realtime.support.process import ALLOWED, OPEN, Client, RealtimeProcess
+from tests.realtime.support.tokens import ENVIRONMENT as ENVIRONMENT
+from tests.realtime.support.tokens import TOKENS, signed
 from tests.support.short_runs import runs
 from tests.support.waiting import eventually
 

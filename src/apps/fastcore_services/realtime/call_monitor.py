@@ -1,4 +1,4 @@
-"""The admission, the metrics and the error log of one webhook or RPC function."""
+"""The admission, the metrics and the error log of one webhook."""
 
 import contextlib
 import time
@@ -21,17 +21,17 @@ class OverloadedError(CommandError):
         return self.detail
 
 
-def admit_call(permits: Permits, key: str, timeout: float, target: str = "") -> None:
+def admit_call(permits: Permits, key: str, timeout: float) -> None:
     """Take a permit for a call that has `timeout` seconds in total. Raises OverloadedError if none becomes free."""
-    if not permits.acquire(key, timeout * WAIT_FRACTION, target):
+    if not permits.acquire(key, timeout * WAIT_FRACTION):
         raise OverloadedError(TOO_MANY_REQUESTS, "too many earlier calls to the application have not finished")
 
 
 class CallMonitor:
-    """Reports the calls of one target. `kind` and `name` label its metrics, and `source` names it in the log."""
+    """Reports the calls of one webhook. `name` labels its metrics, and `source` names it in the log."""
 
-    def __init__(self, metrics: RealtimeMetrics, kind: str, name: str, source: str):
-        self._outcomes, self._duration = metrics.backend_calls(kind, name), metrics.backend_duration(kind, name)
+    def __init__(self, metrics: RealtimeMetrics, name: str, source: str):
+        self._outcomes, self._duration = metrics.backend_calls(name), metrics.backend_duration(name)
         self._source, self._failures = source, FailureLog()
 
     def log_failure(self, failure: Exception) -> None:

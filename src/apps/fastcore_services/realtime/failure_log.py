@@ -1,4 +1,4 @@
-"""The rate-limited log of failures of the application's webhooks and RPC functions."""
+"""The rate-limited log of failures of the application's webhooks."""
 
 import logging
 import time
@@ -17,7 +17,7 @@ class FailureLog:
         self._suppressed: Counter[tuple[str, str]] = Counter()
 
     def record(self, source: str, error: BaseException, *, with_traceback: bool = False) -> None:
-        """Log that `source`, which names a configured webhook or function, has failed with `error`."""
+        """Log that `source`, which names a configured webhook, has failed with `error`."""
         key = (source, type(error).__name__)
         if (now := time.monotonic()) < self._next_line.get(key, 0):
             self._suppressed[key] += 1

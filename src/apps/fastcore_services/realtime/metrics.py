@@ -113,7 +113,7 @@ class RealtimeMetrics:
             "recoveries", "Attempts to recover missed publications, by outcome", "recovered", "true", "false"
         )
         for webhook in webhooks.NAMES:
-            self.backend_calls("webhook", webhook)
+            self.backend_calls(webhook)
         self.publications = labelled("publications", "Messages published, by namespace", "namespace")
         self.updates = metrics.counter(f"{PREFIX}_document_updates", "Document updates stored and relayed")
         self.document_sync_failures = metrics.counter(
@@ -145,22 +145,18 @@ class RealtimeMetrics:
         self._shared_counters = [metrics.counter(f"{PREFIX}_{name}", text) for name, text in SHARED_COUNTERS.items()]
         self.rates = Rates()
 
-    def backend_calls(self, kind: str, name: str) -> LabelledCounters:
-        """Return the counters of a webhook or function by outcome. Those that alerts use are exported as 0 at once."""
-        metric, text = f"{PREFIX}_backend_calls", "Calls of webhooks and RPC functions, by outcome"
-        counters = LabelledCounters(
-            lambda value: self._metrics.counter(metric, text, kind=kind, name=name, outcome=value)
-        )
+    def backend_calls(self, name: str) -> LabelledCounters:
+        """Return the counters of a webhook by outcome. Those that alerts use are exported as 0 at once."""
+        metric, text = f"{PREFIX}_backend_calls", "Calls of webhooks, by outcome"
+        counters = LabelledCounters(lambda value: self._metrics.counter(metric, text, name=name, outcome=value))
         for outcome in ("failed", "overloaded"):
             counters[outcome]
         return counters
 
-    def backend_duration(self, kind: str, name: str) -> Histogram:
-        """Return the histogram of a webhook or function."""
-        text = "Duration of calls of webhooks and RPC functions, including the time in the queue"
-        return self._metrics.histogram(
-            f"{PREFIX}_backend_call_seconds", text, layout=CALL_BUCKETS, kind=kind, name=name
-        )
+    def backend_duration(self, name: str) -> Histogram:
+        """Return the histogram of a webhook."""
+        text = "Duration of calls of webhooks, including the time in the queue"
+        return self._metrics.histogram(f"{PREFIX}_backend_call_seconds", text, layout=CALL_BUCKETS, name=name)
 
     def published(self, channel: str) -> None:
         """Count a publication to `channel`."""

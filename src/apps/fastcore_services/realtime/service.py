@@ -41,7 +41,6 @@ from fastcore_services.realtime.engine.embedded import (
     PresenceCounts,
     open_history,
 )
-from fastcore_services.realtime.functions.pool import FunctionImportError
 from fastcore_services.realtime.metrics import CHART_COLUMNS, RealtimeMetrics
 
 log = logging.getLogger("fastcore.realtime")
@@ -96,16 +95,7 @@ class RealtimeService:
             connections=settings.limits.connections,
         )
         engine = self._create_engine(worker, metrics)
-        node = Node(settings, self.fanout, engine, metrics)
-        # A boot error in the replacement of a crashed worker would shut down the whole server. `age` numbers the
-        # workers that the master has started.
-        is_replacement = not worker.can_refuse_reload and worker.age > worker.cfg.workers
-        try:
-            node.functions.start(worker.cfg.workers, wait=not is_replacement)
-        except FunctionImportError as error:
-            log.critical("functions: %s", error)
-            sys.exit(Arbiter.WORKER_BOOT_ERROR)
-        self.node = node
+        self.node = Node(settings, self.fanout, engine, metrics)
         QueryHandlers(self.node)
         self.node.start()
         if worker.can_refuse_reload:

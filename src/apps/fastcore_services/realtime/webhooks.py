@@ -177,7 +177,7 @@ class _Endpoint:
         tls = tls_context(webhook.url, settings.ca_file)
         self.connections = ConnectionPool(webhook.url, tls, is_idempotent=name not in NOT_IDEMPOTENT)
         self._permits = Permits(settings.max_concurrent, settings.max_pending)
-        self.monitor = CallMonitor(metrics, "webhook", name, f"the {name} webhook {masking.dump(webhook)['url']}")
+        self.monitor = CallMonitor(metrics, name, f"the {name} webhook {masking.dump(webhook)['url']}")
         self._has_succeeded = False
         secrets = webhook.static_headers | ({SECRET_HEADER: settings.secret} if settings.secret else {})
         self._static = {header.title(): value.get_secret_value() for header, value in secrets.items()}

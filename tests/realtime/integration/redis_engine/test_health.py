@@ -16,27 +16,12 @@ from tests.support.ports import free_ports
 from tests.support.redis_cluster import RedisCluster
 from tests.support.redis_deployments import RedisSentinel
 from tests.support.redis_server import RedisServer
-from tests.support.stock_gunicorn import gunicorn_command
 from tests.support.waiting import eventually
 
 
-class StockProcess(RealtimeProcess):
-    def launch(self) -> None:
-        self._environment = {"FASTCORE_REALTIME_CONFIG": str(self.file)}
-        super().launch()
-
-    def command_line(self) -> list[str]:
-        return gunicorn_command("realtime", "--bind", f"127.0.0.1:{self.port}")
-
-    def stop(self) -> None:
-        self.kill()  # After a refused reload, gunicorn handles no signal until its graceful timeout has passed.
-
-
 @contextlib.contextmanager
-def launched(
-    directory: Path, redis: object, kind: type[RealtimeProcess] = RealtimeProcess
-) -> Iterator[RealtimeProcess]:
-    server = kind(directory, f"{OPEN}redis: {json.dumps(redis)}\n", workers=1, start=False)
+def launched(directory: Path, redis: object) -> Iterator[RealtimeProcess]:
+    server = RealtimeProcess(directory, f"{OPEN}redis: {json.dumps(redis)}\n", workers=1, start=False)
     server.launch()
     try:
         yield server
@@ -91,9 +76,8 @@ def test_state_after_the_loss_of_a_shard_depends_on_whether_the_others_serve(
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("kind", [RealtimeProcess, StockProcess])
-def test_reload_is_refused_if_only_the_old_workers_can_use_redis(tmp_path: Path, kind: type[RealtimeProcess]) -> None:
-    with contextlib.closing(RedisServer(tmp_path)) as redis, launched(tmp_path, redis.url, kind) as server:
+def test_reload_is_refused_if_only_the_old_workers_can_use_redis(tmp_path: Path) -> None:
+    with contextlib.closing(RedisServer(tmp_path)) as redis, launched(tmp_path, redis.url) as server:
         wait_for_state(server, "up")
         server.file.write_text(server.file.read_text().replace(str(redis.port), str(*free_ports(1))))
         with server.connect() as client:

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.realtime.support.delivery_checker import CHANNELS, SOAK, Listener, check, publish
-from tests.realtime.support.functions import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.process import OPEN, Client, RealtimeProcess
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.support.contracts.realtime_engine import closed_with, publish_with_retry, texts
 from tests.support.redis_server import RedisServer
 from tests.support.relay import Relay

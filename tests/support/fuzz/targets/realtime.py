@@ -30,7 +30,6 @@ tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}
 origins: ["https://*.a.test"]
 compress: 64
 memory: {{ring: 1MB, history: 8MB}}
-functions: {{greet: "tests.realtime.support.functions:greet"}}
 collab: {{directory: documents, anonymous: write, clients: write, compact_after: 10, limits: {{document: 64KB}}}}
 channels: {{{ALLOWED}, presence: true, join_leave: true, history_size: 5, history_ttl: 1m, allow_recovery: true,
   allowed_delta_types: [fossil], allow_tags_filter: true, allow_user_limited_channels: true}}
@@ -81,7 +80,7 @@ class Realtime(Target):
             "realtime",
             f"listen: 127.0.0.1:{secure}\ntls: {{certificate: {pki.pem}, key: {pki.pem}}}\n"
             f"redis: {{url: '{self.launch_redis()}'}}\nwebhooks: {hooks | {'connect': hooks['rpc']}}"
-            + re.sub("(?m)^(functions|anonymous|collab):.*", "", SETTINGS),
+            + re.sub("(?m)^(anonymous|collab):.*", "", SETTINGS),
         )
         self.launch_with_postgres(
             "realtime",
@@ -148,8 +147,8 @@ class Realtime(Target):
             b'"refresh"',
         )
         yield (
-            steps("w", login, command("subscribe", channel="a#user"), command("rpc", method="greet", data=1)),
-            b"hello",
+            steps("w", login, command("subscribe", channel="a#user")),
+            b'"subscribe"',
         )
         for channel in ("a", "latest:a"):
             flood = steps("W", login) + steps("W", command("publish", channel=channel, data="$FILL" * 3), action=REPEAT)

@@ -18,6 +18,9 @@ def account_of(address: str) -> str:
     return socket.inet_pton(socket.AF_INET6, address.partition("%")[0])[:8].hex()
 
 
+_NOBODY = object()  # Any hashable value can name a client, including None.
+
+
 class Budget:
     """Counts what each client holds. `total` may change at any time, and no share exceeds `share_max`."""
 
@@ -51,47 +54,38 @@ class Permits:
 
     Args:
         max_waiting: The budget of waiting calls.
-        max_per_target: The permits that the calls of one target, such as a function, may hold. 0 means all.
     """
 
-    def __init__(self, total: int, max_waiting: int = sys.maxsize, max_per_target: int = 0):
+    def __init__(self, total: int, max_waiting: int = sys.maxsize):
         self._running, self._waiting = Budget(total), Budget(max_waiting)
-        self._max_per_target = max_per_target or total
-        self._held_by_target: Counter[str] = Counter()
-        self._waiters: OrderedDict[tuple[Hashable, str], deque[gevent.event.Event]] = OrderedDict()
+        self._waiters: OrderedDict[Hashable, deque[gevent.event.Event]] = OrderedDict()
 
-    def acquire(self, client: Hashable, timeout: float, target: str = "") -> bool:
+    def acquire(self, client: Hashable, timeout: float) -> bool:
         """Take a permit. Return False if the client may not wait, or if it gets none within `timeout` seconds."""
-        call = (client, target)
-        if self._take(call):
+        if self._running.acquire(client):
             return True
         if not self._waiting.acquire(client):
             return False
         granted = gevent.event.Event()
-        self._waiters.setdefault(call, deque()).append(granted)
+        self._waiters.setdefault(client, deque()).append(granted)
         granted.wait(timeout)
         if not granted.is_set():
-            self._remove_waiter(call, granted)
+            self._remove_waiter(client, granted)
         return granted.is_set()
 
-    def release(self, client: Hashable, target: str = "") -> None:
+    def release(self, client: Hashable) -> None:
         """Return a permit, and pass free permits to the next waiting clients that may have one."""
         self._running.release(client)
-        self._held_by_target[target] -= 1
-        while self._running.used < self._running.total and (call := next(filter(self._take, self._waiters), None)):
-            self._waiters.move_to_end(call)
-            granted = self._waiters[call][0]
-            self._remove_waiter(call, granted)
+        while self._running.used < self._running.total:
+            if (waiter := next(filter(self._running.acquire, self._waiters), _NOBODY)) is _NOBODY:
+                return
+            self._waiters.move_to_end(waiter)
+            granted = self._waiters[waiter][0]
+            self._remove_waiter(waiter, granted)
             granted.set()
 
-    def _take(self, call: tuple[Hashable, str]) -> bool:
-        client, target = call
-        is_taken = self._held_by_target[target] < self._max_per_target and self._running.acquire(client)
-        self._held_by_target[target] += is_taken
-        return is_taken
-
-    def _remove_waiter(self, call: tuple[Hashable, str], granted: gevent.event.Event) -> None:
-        self._waiting.release(call[0])
-        self._waiters[call].remove(granted)
-        if not self._waiters[call]:
-            del self._waiters[call]
+    def _remove_waiter(self, client: Hashable, granted: gevent.event.Event) -> None:
+        self._waiting.release(client)
+        self._waiters[client].remove(granted)
+        if not self._waiters[client]:
+            del self._waiters[client]

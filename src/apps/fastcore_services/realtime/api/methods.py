@@ -58,7 +58,6 @@ class Methods:
             "history": Method("Read a channel's history.", requests.History, self.history),
             "history_remove": Method("Delete a channel's history.", requests.Channel, self.history_remove),
             "channels": Method("List the channels that have subscribers.", requests.Channels, self.channels),
-            "rpc": Method("Call a function from the `functions` setting.", requests.Rpc, self.rpc),
             "info": Method("Return statistics for each worker.", requests.Info, self.info),
             "batch": Method("Execute several methods in one request.", requests.Batch, self.batch),
             **extra_methods,
@@ -187,10 +186,6 @@ class Methods:
 
     def info(self, request: requests.Info) -> bytes:
         return encode({"nodes": sorted(self._node.query("info"), key=lambda node: str(node["name"]))})
-
-    def rpc(self, request: requests.Rpc) -> bytes:
-        text = b"" if request.params is UNSET else bytes(request.params)
-        return self._node.functions.call(request.method, text)
 
     # --- clients ---
 

@@ -122,13 +122,6 @@ class Info(Request, frozen=True):
     """Requests statistics from all workers. It has no parameters."""
 
 
-class Rpc(Request, frozen=True):
-    """A call of a configured RPC function. `params` is any JSON value and is passed to the function."""
-
-    method: str
-    params: Raw | UnsetType = UNSET
-
-
 class LegacyCommand(Request, frozen=True):
     """A line in the body of `POST /api`. `params` is the body of `/api/<method>`, and the reply repeats `id`."""
 

@@ -137,8 +137,6 @@ class Timeouts(Section):
     """Maximum time to wait for a pong before disconnecting the client."""
     write: Timeout = 10_000
     """A client that reads none of its pending output for this long is disconnected with code 3008."""
-    function: Timeout = 5_000
-    """Time limit for an RPC function, including its time in the queue. Clients wait 5 s for a reply."""
     drain: Timeout = 30_000
     """Graceful shutdown timeout. Disconnects are spread over up to two thirds of it, to avoid a reconnect storm."""
 
@@ -159,11 +157,6 @@ class Limits(Section):
     """Maximum commands per second per client, with a burst of twice that. Excess commands fail with error 111. 0 means
     unlimited.
     """
-    function_calls: Annotated[int, Field(ge=1, le=10_000), Whole] = 32
-    """Maximum concurrent calls of `functions` on this machine, and thus their database connections. Each worker gets an
-    equal share, and at least one."""
-    function_queue: Count = 1_024
-    """Maximum queued calls of `functions` per worker. Further calls fail with error 111."""
     history: Annotated[int, Field(ge=1, le=100_000), Whole] = 300
     """Maximum publications that a client receives in one recovery or history reply. The server API has no limit."""
     accept_rate: Count = 2_000
@@ -238,8 +231,6 @@ class Realtime(ProcessSettings):
     """
     webhooks: Webhooks = Webhooks()
     """HTTP callbacks to your backend that authorize clients, validate publications and execute RPCs."""
-    functions: Annotated[dict[Annotated[str, Field(min_length=1, max_length=128)], str], Field(default_factory=dict)]
-    """Python functions that clients can call (`rpc`), by method: `module:function`."""
     collab: Annotated[Collab, short_for("directory")] | None = None
     """Collaborative editing at `/collab/`. A bare path is short for `directory`."""
     compress: Annotated[Size, Field(ge=1)] | None = None
@@ -288,10 +279,6 @@ def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Findin
     yield from _check_channels(("channels",), settings.channels, settings)
     for name, options in settings.namespaces.items():
         yield from _check_channels(("namespaces", name), options, settings)
-    for method, target in settings.functions.items():
-        module, colon, function = target.partition(":")
-        if not (module and colon and function):
-            yield ("functions", method), f"must have the form module:function, not {target!r}"
 
 
 def _check_channels(at: Path, options: ChannelOptions, settings: Realtime) -> Iterator[Finding]:

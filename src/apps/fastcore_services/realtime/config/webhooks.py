@@ -66,7 +66,7 @@ class Webhooks(Section):
     publish: OptionalWebhook = None
     """Called to accept, change or refuse each publication by a client in namespaces with `publish_webhook`."""
     rpc: OptionalWebhook = None
-    """Called for each `rpc` command whose method is not in `functions`."""
+    """Called for each `rpc` command."""
     collab: OptionalWebhook = None
     """Called to decide the access of each editor that joins a room at `/collab/`, with or without a token."""
     collab_change: OptionalWebhook = None

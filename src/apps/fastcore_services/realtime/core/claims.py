@@ -54,7 +54,7 @@ class Identity(NamedTuple):
     channels: Mapping[str, Grant] = {}
     """The channels to which the server subscribes the client when it connects, by name."""
     meta: bytes = b""
-    """JSON that is hidden from clients and passed to webhooks and RPC functions."""
+    """JSON that is hidden from clients and passed to webhooks."""
 
 
 def identity(claims: Fields) -> Identity:

@@ -22,7 +22,7 @@ LENGTH_BYTES_MAX = 5  # A length prefix is a varint of up to 32 bits.
 CHUNK_BYTES = 512
 NESTED_MAX = 1024
 
-# A private pool avoids conflicts with a client library that the application's RPC functions import.
+# A private pool avoids conflicts with a client library in the same process.
 _pool = descriptor_pool.DescriptorPool()
 _pool.Add(descriptor_pb2.FileDescriptorSet.FromString(DESCRIPTORS.read_bytes()).file[0])
 

@@ -32,7 +32,6 @@ from fastcore_services.realtime.data.refresher import Refresher
 from fastcore_services.realtime.data.user_index import UserIndex
 from fastcore_services.realtime.data.user_limit import UserLimit
 from fastcore_services.realtime.engine.base import Engine, EngineError
-from fastcore_services.realtime.functions.pool import FunctionPool
 from fastcore_services.realtime.metrics import RealtimeMetrics
 from fastcore_services.realtime.refusal_log import RefusalLog
 from fastcore_services.realtime.tokens import TokenVerifier
@@ -85,9 +84,8 @@ class Node:
         self.webhooks = WebhookClient(settings.webhooks, metrics, is_traced=settings.tracing is not None)
         self.refresher = Refresher("refresh", settings.webhooks) if settings.webhooks.refresh else None
         self.sub_refresher = Refresher("sub_refresh", settings.webhooks)
-        self.functions = FunctionPool(settings, metrics)
         self.backend_calls = gevent.pool.Group()
-        """The greenlets of the commands that wait for a webhook or function. They outlive their clients."""
+        """The greenlets of the commands that wait for a webhook. They outlive their clients."""
         rate = settings.limits.commands
         self.commands = RateLimiter(rate, 1.0, 2 * rate) if rate else None
         self.may_block = (
@@ -120,7 +118,6 @@ class Node:
         for refresher in filter(None, (self.refresher, self.sub_refresher)):
             refresher.stop()
         self.webhooks.close()
-        self.functions.stop()
         for verifier in self.verifiers:
             verifier.stop()
         self.metrics.flush(self.fanout)

@@ -16,7 +16,6 @@ from fastcore_services.realtime.core.messages import (
 )
 from fastcore_services.realtime.core.publications import Entry, Position, stored_payload
 from fastcore_services.realtime.data.pending_commands import BackendCall
-from fastcore_services.realtime.webhooks import caller_key
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.config.settings import ChannelOptions
@@ -130,14 +129,8 @@ def read_history(
 
 
 def call(session: "Session", request: RpcRequest) -> BackendCall:
-    """Execute an `rpc` command with the function for `request.method`, or else with the rpc webhook."""
-    node, method = session.node, request.method
-    if method in node.settings.functions:
-        key = caller_key(session.user, session.address, session.id)
-        caller = {name: getattr(session, name) for name in ("user", "address", "info", "meta")}
-        return partial(
-            node.functions.call, method, request.payload(), key, binary=request.binary, client=session.id, **caller
-        )
+    """Execute an `rpc` command with the rpc webhook."""
+    node = session.node
     if node.settings.webhooks.rpc is None:
-        raise CommandError(codes.METHOD_NOT_FOUND, f"{method!r} is not in functions, and webhooks.rpc is not set")
-    return partial(node.webhooks.call, "rpc", session, webhook_results.rpc_result, request, method=method)
+        raise CommandError(codes.METHOD_NOT_FOUND, "webhooks.rpc is not set")
+    return partial(node.webhooks.call, "rpc", session, webhook_results.rpc_result, request, method=request.method)

@@ -108,7 +108,7 @@ class Session:
         self.user = ""
         self.info = b""
         self.meta = b""
-        """Connection metadata (JSON) that is passed to webhooks and RPC functions."""
+        """Connection metadata (JSON) that is passed to webhooks."""
         self.awaits_connect = True
         """True until the client has authenticated with `connect`."""
         self.is_closed = False

@@ -47,11 +47,11 @@ groups:
 
       - alert: RealtimeBackendCallsFailing
         expr: |
-          sum by (instance, kind, name, outcome) (rate(fastcore_realtime_backend_calls_total{outcome=~"failed|overloaded"}[5m])) > 0.1
+          sum by (instance, name, outcome) (rate(fastcore_realtime_backend_calls_total{outcome=~"failed|overloaded"}[5m])) > 0.1
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value | humanize }} calls per second of the {{ $labels.name }} {{ $labels.kind }} end as {{ $labels.outcome }}"
+          summary: "{{ $labels.instance }}: {{ $value | humanize }} calls per second of the {{ $labels.name }} webhook end as {{ $labels.outcome }}"
           runbook_url: docs/deployment/runbooks/realtime.md#realtimebackendcallsfailing
 
       - alert: RealtimeBackboneDown

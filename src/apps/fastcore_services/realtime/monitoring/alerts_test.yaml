@@ -63,13 +63,13 @@ tests:
   - name: RealtimeBackendCallsFailing
     interval: 1m
     input_series:
-      - {series: 'fastcore_realtime_backend_calls_total{instance="b",kind="webhook",name="refresh",outcome="overloaded"}', values: '0+12x30'}
-      - {series: 'fastcore_realtime_backend_calls_total{instance="c",kind="webhook",name="refresh",outcome="failed"}', values: '0+1x30'}
-      - {series: 'fastcore_realtime_backend_calls_total{instance="d",kind="webhook",name="refresh",outcome="refused"}', values: '0+500x30'}
+      - {series: 'fastcore_realtime_backend_calls_total{instance="b",name="refresh",outcome="overloaded"}', values: '0+12x30'}
+      - {series: 'fastcore_realtime_backend_calls_total{instance="c",name="refresh",outcome="failed"}', values: '0+1x30'}
+      - {series: 'fastcore_realtime_backend_calls_total{instance="d",name="refresh",outcome="refused"}', values: '0+500x30'}
     promql_expr_test:
       - expr: ALERTS{alertname="RealtimeBackendCallsFailing",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="RealtimeBackendCallsFailing", alertstate="firing", instance="b", kind="webhook", name="refresh", outcome="overloaded", severity="page"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeBackendCallsFailing", alertstate="firing", instance="b", name="refresh", outcome="overloaded", severity="page"}', value: 1}]
   - name: RealtimeBackboneDown
     interval: 1m
     input_series:
