@@ -1,4 +1,4 @@
-"""Runs the engine contract against the embedded engine, sharded Redis, Redis Cluster, Sentinel and fastcore KV."""
+"""Runs the engine contract against the embedded engine, Redis, Redis Cluster, Sentinel and fastcore KV."""
 
 import contextlib
 import itertools
@@ -47,28 +47,15 @@ class TestMemory(EngineContract):
 
 
 class TestRedis(EngineContract):
-    """Channels are sharded across two Redis servers."""
-
     @pytest.fixture(scope="class")
     @classmethod
-    def servers(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServer]]:
-        servers = [RedisServer(tmp_path_factory.mktemp("redis")) for _ in range(2)]
-        yield servers
-        for server in servers:
-            server.close()
-
-    @pytest.fixture(scope="class")
-    @classmethod
-    def machines(cls, servers: list[RedisServer], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-        urls = ", ".join(server.url for server in servers)
-        with running(tmp_path_factory, 2, f"redis: '{urls}'\n") as machines:
+    def machines(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+        with (
+            contextlib.closing(RedisServer(tmp_path_factory.mktemp("redis"))) as server,
+            running(tmp_path_factory, 2, f"redis: '{server.url}'
+") as machines,
+        ):
             yield machines
-
-    def test_channels_are_distributed_across_redis_shards(self, servers: list[RedisServer], machines: Machines) -> None:
-        for number in range(50):
-            publish_with_retry(machines[0], f"share-{number}", 1)
-        shares = [len(server.client().keys("fastcore{:share-*}:history")) for server in servers]
-        assert sum(shares) == 50 and min(shares) > 10
 
 
 @pytest.mark.full

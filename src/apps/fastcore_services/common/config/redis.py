@@ -87,6 +87,8 @@ def check_connection(settings: RedisConnection) -> Iterator[Finding]:
             yield ("redis", "url"), "the URLs of Sentinels or cluster nodes must differ only in host and port"
         elif settings.cluster and (urls[0].path.lstrip("/0") or re.search(r"\bdb=0*[1-9]", urls[0].query)):
             yield ("redis", "url"), "the database number must be 0 in a Redis Cluster"
+    elif len(urls) > 1:
+        yield ("redis", "url"), "several URLs require `sentinel` or `cluster: true`"
     if settings.sentinel and settings.sentinel.username and not settings.sentinel.password:
         yield ("redis", "sentinel", "username"), "username requires password"
     if settings.key and not settings.certificate:

@@ -30,7 +30,5 @@ def check_redis(redis: Redis | None, *, shares_cache: bool) -> Iterator[Finding]
     """Yield (setting path, error message) for each invalid combination of settings that involves Redis."""
     if redis is not None:
         yield from check_connection(redis)
-        if len(redis.url) > 1 and not (redis.sentinel or redis.cluster):
-            yield ("redis", "url"), "several URLs require `sentinel` or `cluster: true`"
     elif shares_cache:
         yield ("cache", "shared"), "a shared cache requires Redis; set `redis: {url: ...}`"

@@ -1,19 +1,14 @@
-"""The interface that routes each channel to a Redis server, and its implementation for independent servers."""
+"""The interface that routes each channel to a Redis server, and its implementation for a single primary."""
 
-import logging
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
 from typing import Any, Protocol
 
 import redis
 
-from fastcore.hashing import siphash13
 from fastcore_services.common.clients.redis import Deployment, Options, address
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis.link import Link
-
-log = logging.getLogger("fastcore.realtime")
 
 NEEDS_CLUSTER = "Redis at {} is a node of a cluster; set redis.cluster: true"
 SAMPLED_SLOTS = 32  # Number of slots that are tried to find out which of them a cluster node serves.
@@ -23,7 +18,7 @@ LinkFactory = Callable[[str, Callable[[], Options]], Link]
 
 
 class Servers(Protocol):
-    """The interface to a Redis deployment: either independent shards or a Redis Cluster.
+    """The interface to a Redis deployment: either a single primary or a Redis Cluster.
 
     It also supplies the names of the Pub/Sub commands, which differ between the two.
     """
@@ -57,42 +52,40 @@ class Servers(Protocol):
     def close(self) -> None: ...
 
 
-class Shards:
-    """Shards channels across independent Redis servers with jump consistent hashing. Sentinel gives one shard."""
+class SinglePrimary:
+    """One Redis server that holds all channels, at a fixed address or behind Sentinel."""
 
     publish, subscribe, unsubscribe = "PUBLISH", "SUBSCRIBE", "UNSUBSCRIBE"
     count = ("PUBSUB", "NUMSUB")
 
     def __init__(self, settings: Redis, create_link: LinkFactory):
-        self._links: list[Link]
+        self._link: Link
         self._prefix = settings.prefix
-        self._deployment = Deployment(settings, on_failover=lambda: self._links[0].reconnect())
+        self._deployment = Deployment(settings, on_failover=lambda: self._link.reconnect())
         if settings.sentinel:
-            self._links = [create_link(settings.sentinel.master, self._deployment.primary)]
+            self._link = create_link(settings.sentinel.master, self._deployment.primary)
         else:
-            self._links = [create_link(address(seed), seed.copy) for seed in self._deployment.seeds]
-        self._are_compared = len(self._links) == 1
+            (seed,) = self._deployment.seeds
+            self._link = create_link(address(seed), seed.copy)
 
     def close(self) -> None:
         self._deployment.close()
-        for link in self._links:
-            link.close()
+        self._link.close()
 
     def link_for(self, key: bytes) -> Link:
-        return self._links[siphash13(key) % len(self._links)]
+        return self._link
 
     def execute(self, key: bytes, *command: object) -> Any:
-        link = self.link_for(key)
         try:
-            return link.execute(*command)
+            return self._link.execute(*command)
         except redis.exceptions.AskError:  # This includes MOVED.
-            raise EngineError(NEEDS_CLUSTER.format(link.name)) from None
+            raise EngineError(NEEDS_CLUSTER.format(self._link.name)) from None
 
     def refresh_topology(self) -> None:
         pass
 
     def primaries(self) -> Collection[Link]:
-        return self._links
+        return [self._link]
 
     def problems(self) -> list[str]:
         error = self._deployment.sentinel_error
@@ -100,24 +93,8 @@ class Shards:
 
     def verify(self) -> None:
         # A cluster node is as good as a standalone server for as long as it serves all slots.
-        for link in self._links:
-            for number in range(SAMPLED_SLOTS if link.is_cluster_node and link.is_up else 0):
-                try:
-                    link.execute("EXISTS", f"{self._prefix}:{number}")
-                except redis.exceptions.AskError:
-                    raise EngineError(NEEDS_CLUSTER.format(link.name)) from None
-        if not self._are_compared and all(link.is_up for link in self._links):
-            self._are_compared = True
-            with suppress(EngineError, redis.ResponseError):
-                self._warn_of_shared_data()
-
-    def _warn_of_shared_data(self) -> None:
-        replies = [link.execute("INFO", "replication").partition(b"master_replid:")[2][:40] for link in self._links]
-        if all(replies) and len(set(replies)) < len(replies):
-            log.warning(
-                "redis.url lists several nodes of one replicated store. They are used as shards, so channels fail "
-                "when any of them is down; set redis.sentinel (mymaster by default) to fail over between them"
-            )
+        for number in range(SAMPLED_SLOTS if self._link.is_cluster_node and self._link.is_up else 0):
+            self.execute(b"", "EXISTS", f"{self._prefix}:{number}")
 
     def links(self) -> Iterable[Link]:
-        return self._links
+        return [self._link]

@@ -29,7 +29,7 @@ from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.cluster import Cluster
 from fastcore_services.realtime.engine.redis.diagnosis import explain
 from fastcore_services.realtime.engine.redis.link import Link, LinkListener
-from fastcore_services.realtime.engine.redis.servers import Servers, Shards
+from fastcore_services.realtime.engine.redis.servers import Servers, SinglePrimary
 from fastcore_services.realtime.metrics import RealtimeMetrics
 
 log = logging.getLogger("fastcore.realtime")
@@ -98,7 +98,7 @@ def connect(settings: Redis, listener: LinkListener) -> Servers:
     )
     if settings.cluster:
         return Cluster(settings, create_link, listener.on_topology_change)
-    return Shards(settings, create_link)
+    return SinglePrimary(settings, create_link)
 
 
 class Topics:
