@@ -20,7 +20,7 @@ from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab import change_notifier
 from fastcore_services.realtime.collab.change_notifier import ChangeNotifier
 from fastcore_services.realtime.collab.document_cache import DocumentCache
-from fastcore_services.realtime.collab.store import elastic_pool, postgres
+from fastcore_services.realtime.collab.store import postgres
 from fastcore_services.realtime.collab.store.base import StorageLimitError, Store, Version
 from fastcore_services.realtime.collab.store.local import LocalStore
 from fastcore_services.realtime.collab.store.postgres import PostgresStore
@@ -31,6 +31,12 @@ from tests.support.waiting import SECONDS, eventually
 
 HOUR = 3600
 Open = Callable[..., Store]
+
+
+@pytest.fixture(autouse=True)
+def pool_waits_in_greenlets(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the connection pool the locks that it has in a monkey-patched worker."""
+    monkeypatch.setattr("fastcore_services.common.clients.postgres.pool.threading", gevent.lock)
 
 
 @pytest.fixture(scope="module")
@@ -221,7 +227,7 @@ def test_large_writes_leave_database_connections_for_small_rooms(database: Postg
             gevent.joinall(writers, SECONDS, raise_error=True)
 
 
-def test_workers_leave_database_connections_free_and_close_their_extra_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_workers_use_a_bounded_number_of_database_connections() -> None:
     def write_slowly(store: Store, name: str) -> None:
         with store.locking(name):
             gevent.sleep(0.1)
@@ -231,17 +237,14 @@ def test_workers_leave_database_connections_free_and_close_their_extra_ones(monk
         gevent.sleep(0.01)
         return len(application.execute("SELECT FROM pg_stat_activity WHERE application_name = 'fastcore'").fetchall())
 
-    monkeypatch.setattr(elastic_pool, "IDLE_SECONDS", 0.1)
-    monkeypatch.setattr(elastic_pool, "RETRY_SECONDS", 0.1)
     counts: list[int] = []
     with contextlib.ExitStack() as stack:
-        server = stack.enter_context(contextlib.closing(PostgresServer(max_connections=10)))
+        server = stack.enter_context(contextlib.closing(PostgresServer(max_connections=20)))
         application = stack.enter_context(psycopg.connect(server.dsn, autocommit=True))
         stores = [stack.enter_context(contextlib.closing(PostgresStore(Collab(store=url(server.port))))) for _ in "ab"]
         writers = [gevent.spawn(write_slowly, stores[number % 2], str(number)) for number in range(24)]
         gevent.joinall(writers, SECONDS, raise_error=True)
-        assert len(counts) == len(writers) and max(counts) > len(stores)
-        eventually(lambda: count_connections() == len(stores), "one connection per worker")
+        assert len(counts) == len(writers) and len(stores) < max(counts) <= len(stores) * postgres.CONNECTIONS_MAX
 
 
 def test_write_that_waits_for_a_parsing_permit_holds_no_transaction(database: PostgresServer) -> None:

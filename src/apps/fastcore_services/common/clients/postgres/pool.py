@@ -67,7 +67,7 @@ class ConnectionPool:
         self._idle: list[psycopg.Connection[Row]] = []
         # Once it is monkey-patched, the standard semaphore yields to the event loop on every release.
         locks = gevent.lock if gevent.monkey.is_module_patched("threading") else threading
-        self._permits: contextlib.AbstractContextManager[object] = locks.BoundedSemaphore(max_size)
+        self._permits = locks.BoundedSemaphore(max_size)
         self.failure = ""
         """The last database error, or empty if the last statement succeeded."""
         self.failures = 0

@@ -17,7 +17,7 @@ from gevent.event import Event
 from gevent.lock import Semaphore
 
 from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_migrations
-from fastcore_services.common.clients.postgres.pool import Row
+from fastcore_services.common.clients.postgres.pool import ConnectionPool, Row
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.store.base import (
     LARGE_BYTES,
@@ -28,12 +28,12 @@ from fastcore_services.realtime.collab.store.base import (
     Version,
     Writer,
 )
-from fastcore_services.realtime.collab.store.elastic_pool import ElasticPool
 from fastcore_services.realtime.config.collab import Collab
 
 log = logging.getLogger("fastcore.realtime")
 
-LARGE_WRITERS = 3  # Writers that parse more than LARGE_BYTES hold their connection for long, so only a few may run.
+CONNECTIONS_MAX = 4  # For each worker. A greenlet that holds a connection must not wait for another.
+LARGE_WRITERS = 2  # Writers that parse more than LARGE_BYTES hold their connection for long, so only a few may run.
 STATEMENT_SECONDS = 30.0  # Time after which a database that does not respond counts as unavailable.
 # PostgreSQL releases the lock of a writer that is silent for this long, such as one whose machine has lost power. A
 # writer that is busy parsing sends heartbeats.
@@ -150,14 +150,14 @@ class PostgresStore:
         """Raise StoreUnavailableError if the URL is malformed. `on_failure` is called for each failed operation."""
         assert settings.store is not None
         self._settings, self._notifies, self._on_failure = settings, notifies, on_failure
-        self._pool = ElasticPool(settings.store.get_secret_value(), settings.store_schema)
+        self._pool = ConnectionPool(settings.store.get_secret_value(), settings.store_schema, CONNECTIONS_MAX)
         self._large_writers = Semaphore(LARGE_WRITERS)
         self._migration = Semaphore()
         self._is_migrated = False
         self._failed_at: float | None = None
 
     def close(self) -> None:
-        self._pool.stop()
+        self._pool.close()
 
     @property
     def is_available(self) -> bool:
