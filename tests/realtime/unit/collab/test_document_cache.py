@@ -347,24 +347,6 @@ def test_unused_documents_expire(start: Start, monkeypatch: pytest.MonkeyPatch) 
     assert (worker.text("left"), worker.text("open")) == ("", "open")
 
 
-def test_documents_stored_by_earlier_versions_that_used_pycrdt_are_readable(start: Start, tmp_path: Path) -> None:
-    """Earlier versions merged documents with pycrdt, and stored its output in the same tables."""
-    ann = Typist()
-    ann.write("héllo 😀 ")
-    ann.delete(0, 1)
-    snapshot = ann.doc.get_update()
-    logged, missing, pending = map(ann.write, "abc")
-    Database(Collab(directory=str(tmp_path))).close()
-    with contextlib.closing(sqlite3.connect(tmp_path / "collab.sqlite")) as database, database:
-        database.execute("INSERT INTO rooms VALUES (1, 'room', 4, 100, 0)")
-        database.execute("INSERT INTO snapshots VALUES (1, 2, ?)", [snapshot])
-        database.executemany("INSERT INTO updates VALUES (1, ?, ?)", [(3, pending), (4, logged)])
-    worker = start()
-    assert worker.text() == "éllo 😀 a"
-    worker.write("room", missing)
-    assert worker.text() == "éllo 😀 abc"
-
-
 def test_database_of_another_format_is_refused_and_not_modified(tmp_path: Path) -> None:
     path = tmp_path / "collab.sqlite"
     with contextlib.closing(sqlite3.connect(path)) as database:

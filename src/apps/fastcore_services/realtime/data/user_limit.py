@@ -73,11 +73,11 @@ class UserLimit:
         counts = self._node.query("count_connected", QUERY_SECONDS, clients=clients, new_client=session.id)
         if sum(count or 0 for count in counts) >= self._limit:
             return True
-        # A worker replies with None if it cannot tell, or if it runs an earlier release that does not know this query.
+        # A worker replies with None if it cannot tell.
         if not counts or None in counts:
             raise CommandError(
                 codes.INTERNAL,
-                "limits.user_connections cannot be checked: a client is busy, or a worker is down or outdated",
+                "limits.user_connections cannot be checked: a client is busy, or a worker is down",
             )
         return False
 

@@ -17,7 +17,7 @@ from fastcore_services.realtime.collab.store import room_locks
 from fastcore_services.realtime.collab.store.base import Log, Notification, Position, StorageLimitError, Version
 from fastcore_services.realtime.config.collab import Collab
 
-FORMAT = 1
+FORMAT = 2
 FILE = "collab.sqlite"
 LOG_FILE = f"{FILE}-wal"
 BUSY_SECONDS = 10.0  # SQLite busy timeout. Other workers hold the write lock for only milliseconds.
@@ -39,17 +39,16 @@ TABLES = (
         number INTEGER NOT NULL,  -- of the last update in it
         data BLOB NOT NULL
     )""",
+    # Documents whose latest change has not been reported to the application. Times are Unix times in seconds.
+    """CREATE TABLE notifications (
+        room INTEGER PRIMARY KEY,
+        change INTEGER NOT NULL,  -- A random number that is replaced with each change.
+        due REAL NOT NULL,
+        deadline REAL,  -- The limit for postponing `due`. NULL if nothing has changed since the last claim.
+        hidden_until REAL NOT NULL DEFAULT 0,  -- The end of a lease or of a retry delay.
+        attempts INTEGER NOT NULL DEFAULT 0
+    )""",
 )
-# Documents whose latest change has not been reported to the application. Times are Unix times in seconds. Databases of
-# earlier releases have the same format but lack this table.
-NOTIFICATIONS = """CREATE TABLE IF NOT EXISTS notifications (
-    room INTEGER PRIMARY KEY,
-    change INTEGER NOT NULL,  -- A random number that is replaced with each change.
-    due REAL NOT NULL,
-    deadline REAL,  -- The limit for postponing `due`. NULL if nothing has changed since the last claim.
-    hidden_until REAL NOT NULL DEFAULT 0,  -- The end of a lease or of a retry delay.
-    attempts INTEGER NOT NULL DEFAULT 0
-)"""
 EPOCH = 0  # The database loses commits only in a power cut, which no worker survives.
 
 
@@ -103,7 +102,6 @@ class Database:
                 for table in TABLES:
                     self._db.execute(table)
                 self._db.execute(f"PRAGMA user_version = {FORMAT}")
-            self._db.execute(NOTIFICATIONS)
 
     def close(self) -> None:
         self._db.close()
