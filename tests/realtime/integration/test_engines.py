@@ -52,8 +52,7 @@ class TestRedis(EngineContract):
     def machines(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         with (
             contextlib.closing(RedisServer(tmp_path_factory.mktemp("redis"))) as server,
-            running(tmp_path_factory, 2, f"redis: '{server.url}'
-") as machines,
+            running(tmp_path_factory, 2, f"redis: '{server.url}'\n") as machines,
         ):
             yield machines
 

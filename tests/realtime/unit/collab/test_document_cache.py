@@ -350,8 +350,8 @@ def test_unused_documents_expire(start: Start, monkeypatch: pytest.MonkeyPatch) 
 def test_database_of_another_format_is_refused_and_not_modified(tmp_path: Path) -> None:
     path = tmp_path / "collab.sqlite"
     with contextlib.closing(sqlite3.connect(path)) as database:
-        database.execute("PRAGMA user_version = 2")
+        database.execute("PRAGMA user_version = 1")
     before = path.read_bytes()
-    with pytest.raises(OSError, match="has format 2"):
+    with pytest.raises(OSError, match="has format 1"):
         Database(Collab(directory=str(tmp_path)))
     assert (list(tmp_path.iterdir()), path.read_bytes()) == ([path], before)
