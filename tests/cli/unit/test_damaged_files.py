@@ -56,7 +56,7 @@ def test_empty_config_file_is_an_error_but_an_empty_mapping_selects_the_defaults
         pytest.param("kv", "password: '${file:secret}'", id="password"),
         pytest.param("realtime", "tokens: {keys: [{alg: HS256, key: '${file:secret}'}]}", id="signing_key"),
         pytest.param("realtime", "tokens: {jwks_url: 'https://a/b', jwks_ca_file: secret}", id="ca"),
-        pytest.param("tasks", "tls: {certificates: [{file: secret, key: secret}]}", id="certificate"),
+        pytest.param("tasks", "tls: {certificate: secret, key: secret}", id="certificate"),
     ],
 )
 def test_empty_secret_is_an_error(service: str, settings: str, text: str, capsys: Any) -> None:

@@ -104,15 +104,13 @@ TLS = {"tls": {"listen": ["$spare"], "certificates": [CERTIFICATE]}}
 TLS_VALUES: dict[str, Any] = {
     "certificate": Also("$dir/b.pem", key="$dir/b.key"),
     "key": Also("$dir/a-copy.key", certificate="$dir/a.pem"),
-    "certificates": [OTHER_CERTIFICATE],
     "ca_file": "$dir/ca.pem",
     "minimum_version": "1.3",
     "ciphers": CIPHERS,
-    "session_tickets": False,
     "client_certificates": Also("optional", ca_file="$dir/ca.pem"),
 }
-changes("tls", TLS, listen=["$spare"], **TLS_VALUES)
-changes("control_tls", {"control_tls.certificates": [CERTIFICATE]}, **TLS_VALUES)
+changes("tls", TLS, listen=["$spare"], certificates=[OTHER_CERTIFICATE], session_tickets=False, **TLS_VALUES)
+changes("control_tls", {"control_tls": {"certificate": CERTIFICATE["file"], "key": CERTIFICATE["key"]}}, **TLS_VALUES)
 ACME = {"domains": ["c.test"], "agree_to_terms": True, "storage": "$own/acme", "directory_url": "https://$closed/"}
 changes(
     "tls.acme",
@@ -213,9 +211,8 @@ changes("auth.providers.tokens", TOKENS, headers={"X-Mail": "mail"})
 changes(
     "auth.providers.tokens.jwt",
     TOKENS,
-    jwks=Also(JWKS, keys=None),
     jwks_file=Also("$dir/jwks.json", keys=None),
-    algorithms=Also(["EdDSA"], jwks=JWKS, keys=None),
+    algorithms=Also(["EdDSA"], jwks_file="$dir/jwks.json", keys=None),
     leeway="1s",
     discovery=Also(True, issuer=["https://$closed"]),
     allow_http=Also(True, jwks_url="http://$closed/keys"),

@@ -126,14 +126,24 @@ def test_invalid_auth_provider_is_rejected(text: str, message: str) -> None:
         ("keys: [{alg: HS512, key: '${KEY}'}]", "at least 64 bytes"),
         ("keys: [{alg: HS256, key: '${KEY}', encoding: base64url}]", "must be base64url"),
         ("keys: [{alg: RS256, key: '${KEY}'}]", "not a valid PEM public key"),
-        ("jwks: {keys: [{kty: oct, alg: HS256, k: AAAA}]}", "keys[0]: algorithm 'HS256' is not accepted"),
-        ("jwks: {}", "`keys` is missing"),
         ("jwks_file: /nowhere", "/nowhere: No such file"),
     ],
 )
 def test_invalid_jwt_settings_are_rejected(more: str, message: str) -> None:
     errors = jwt(more, KEY="not long enough, but 32 bytes  !")
     assert any(message in problem for problem in errors), errors
+
+
+@pytest.mark.parametrize(
+    ("document", "message"),
+    [
+        ({"keys": [{"kty": "oct", "alg": "HS256", "k": "AAAA"}]}, "keys[0]: algorithm 'HS256' is not accepted"),
+        ({}, "`keys` is missing"),
+    ],
+)
+def test_invalid_jwk_set_is_rejected(document: object, message: str, tmp_path: Path) -> None:
+    (file := tmp_path / "keys.json").write_text(json.dumps(document))
+    assert message in "".join(jwt(f"jwks_file: {file}"))
 
 
 def test_invalid_route_auth_settings_are_rejected() -> None:

@@ -20,13 +20,13 @@ WEBHOOKS = {
     "connect": "http://127.0.0.1/",
     "refresh": "http://127.0.0.1/",
     "max_concurrent": 8,
-    "refresh_grace": "100s",
 }
 
 
 @pytest.fixture
-def node() -> Iterator[Any]:
+def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     """A node whose sessions expired at the Unix time 1000."""
+    monkeypatch.setattr("fastcore_services.realtime.data.refresher.GRACE_SECONDS", 100)
     node = Node(Realtime(webhooks=WEBHOOKS), MagicMock(), MagicMock(), MagicMock())
     node.webhooks = MagicMock()
     client = MagicMock()

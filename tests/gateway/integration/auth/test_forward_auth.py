@@ -17,7 +17,7 @@ from tests.support import conda
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.issuers import bearer, make_token, revoke
 from tests.support.ports import free_ports
-from tests.support.tokens import jwk, rsa_key
+from tests.support.tokens import pem, rsa_key
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
@@ -53,7 +53,7 @@ def service() -> Iterator[RawUpstream]:
 @pytest.fixture(scope="module")
 def gateway(start_shared_gateway: Callable[..., Gateway], service: RawUpstream) -> Iterator[Gateway]:
     url = f"url: 'http://{service.address}/check?a=1'"
-    jwks = json.dumps({"keys": [jwk(rsa_key(0), kid="a")]})
+    key = json.dumps({"alg": "RS256", "key": pem(rsa_key(0)).decode(), "kid": "a"})
     with contextlib.closing(RawUpstream().serve(echo_requests)) as upstream:
         yield start_shared_gateway(f"""
 trusted_proxies: [127.0.0.2]
@@ -65,7 +65,7 @@ auth:
       headers: {{X-Mail: X-Email}}
     login: {{forward_auth: {{{url}, login_url: 'https://id.test/in?b=2'}}}}
     hasty: {{forward_auth: {{{url}, timeout: 100ms}}}}
-    tokens: {{jwt: {{issuer: [], audience: api, jwks: {jwks}, cookie: t, query: t}}}}
+    tokens: {{jwt: {{issuer: [], audience: api, keys: [{key}], cookie: t, query: t}}}}
     keys: {{api_keys: {{query: key, keys: [{{sha256: '{"0" * 64}', subject: a}}]}}}}
 upstreams: {{u: {{targets: ['{upstream.address}']}}}}
 routes:

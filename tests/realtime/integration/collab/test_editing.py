@@ -67,7 +67,7 @@ def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Start]:
 
 @pytest.fixture(scope="module")
 def server(start: Start) -> RealtimeProcess:
-    return start("  limits: {document: 64k, awareness: 1k, editors: 12, room_bytes: 40}\n")
+    return start("  limits: {document: 64k, awareness: 1k, editors: 12}\n")
 
 
 @pytest.fixture(scope="module")
@@ -287,7 +287,7 @@ def test_read_only_editor_receives_updates_but_cannot_write(server: RealtimeProc
         ("plans", {"sub": "7", "collab": ["notes"]}, 4403),
         ("plans", {"exp": 1}, 4401),
         ("plans", {"collab": "plans"}, 4401),
-        ("p" * 41, {"collab": ["*"]}, 4414),
+        ("p" * 256, {"collab": ["*"]}, 4414),
     ],
 )
 def test_unauthorized_editor_is_closed_with_a_code_that_forbids_reconnecting(

@@ -7,7 +7,7 @@ at the first handshake.
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field
+from pydantic import AfterValidator
 
 from fastcore._internal.tls import ServerContext
 from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
@@ -37,8 +37,6 @@ class Tls(Section):
     """PEM file with the certificate, followed by its intermediate certificates."""
     key: str | None = None
     """PEM file with the unencrypted private key of `certificate`."""
-    certificates: Annotated[tuple[Certificate, ...], Field(max_length=1000)] = ()
-    """Certificates that are selected by server name (SNI). The default is `certificate`, or else the first."""
     ca_file: str | None = None
     """PEM file with the CAs that may sign client certificates. Setting it enables mutual TLS."""
     client_certificates: Literal["required", "optional"] = "required"
@@ -49,14 +47,20 @@ class Tls(Section):
     """Oldest TLS version that is accepted."""
     ciphers: str | None = None
     """TLS 1.2 cipher suites in OpenSSL's format. The default allows those with forward secrecy and AEAD."""
-    session_tickets: bool = True
-    """Let returning clients resume their session, in any worker."""
+
+    def sni_certificates(self) -> tuple[Certificate, ...]:
+        """Return the certificates that are selected by server name. Only the gateway's data plane has any."""
+        return ()
+
+    def issues_session_tickets(self) -> bool:
+        """Return whether returning clients can resume their session, in any worker."""
+        return True
 
     def all_certificates(self) -> tuple[Certificate, ...]:
         """Return the server's certificates, the default one first."""
         if self.certificate is None or self.key is None:
-            return self.certificates
-        return (Certificate(file=self.certificate, key=self.key), *self.certificates)
+            return self.sni_certificates()
+        return (Certificate(file=self.certificate, key=self.key), *self.sni_certificates())
 
     def requires_client_certificate(self) -> bool:
         """Return whether clients without a certificate are rejected."""
@@ -142,13 +146,13 @@ def check_tls(tls: Tls | None, path: Path, placeholder: bytes | None = None) -> 
     if (tls.certificate is None) != (tls.key is None):
         yield path, f"required key {'key' if tls.key is None else 'certificate'} is missing"
     elif not tls.all_certificates() and placeholder is None:
-        yield path, "required key certificate is missing: set `certificate` and `key`, or `certificates`"
+        yield path, "required key certificate is missing: set `certificate` and `key`"
     elif tls.ca_file is None and "client_certificates" in tls.model_fields_set:
         yield (*path, "client_certificates"), "requires ca_file, which verifies the clients' certificates"
     else:
         error_path = path
         try:
-            for index, item in enumerate(tls.certificates):
+            for index, item in enumerate(tls.sni_certificates()):
                 error_path = (*path, "certificates", index)
                 ServerContext([(read(item.file), read(item.key))])
             error_path = path

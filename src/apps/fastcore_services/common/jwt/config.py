@@ -3,11 +3,10 @@
 Key material is read once, while the settings are loaded, so the workers need no access to the files.
 """
 
-import json
 from collections.abc import Iterator
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
-from pydantic import AfterValidator, Field, PrivateAttr, SecretStr, WithJsonSchema
+from pydantic import AfterValidator, Field, PrivateAttr, SecretStr
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Finding, Listed, Section, split_url
@@ -67,8 +66,6 @@ class KeySources(Section):
 
     keys: Annotated[tuple[TokenKey, ...], Field(max_length=64)] = ()
     """Static verification keys."""
-    jwks: Annotated[dict[str, Any], WithJsonSchema({"type": "object"}), masking.Secret] | None = None
-    """A JWK Set (RFC 7517) of public keys."""
     jwks_file: str | None = None
     """File with a JWK Set."""
     jwks_url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl] | None = None
@@ -90,8 +87,8 @@ class KeySources(Section):
     leeway: Duration = 30_000
     """Allowed clock skew when `exp`, `nbf` and `iat` are checked. At most 5m."""
 
-    _documents: tuple[bytes, ...] | None = PrivateAttr(None)
-    """The cached contents of `jwks` and `jwks_file`."""
+    _document: bytes | None = PrivateAttr(None)
+    """The cached contents of `jwks_file`."""
 
     @property
     def jwks_interval(self) -> float:
@@ -105,17 +102,17 @@ class KeySources(Section):
 
 
 def static_keys(sources: KeySources) -> list[jwk.Key]:
-    """Return the JWT verification keys given in the settings `keys`, `jwks` and `jwks_file`.
+    """Return the JWT verification keys given in the settings `keys` and `jwks_file`.
 
     The caller must have validated `sources`.
     """
-    return [*(_build_key(key) for key in sources.keys), *_parse_sets(sources)[0]]
+    return [*(_build_key(key) for key in sources.keys), *_parse_set(sources)[0]]
 
 
 def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
     """Read the JWT verification keys in `sources` and yield any errors. `path` is the config section's key path."""
-    if not sources.keys and sources.jwks is None and sources.jwks_file is None and not sources.has_remote_keys:
-        yield path, "a verification key is required: set keys, jwks, jwks_file or jwks_url"
+    if not sources.keys and sources.jwks_file is None and not sources.has_remote_keys:
+        yield path, "a verification key is required: set keys, jwks_file or jwks_url"
     if sources.jwks_url is not None:
         yield from check_https((*path, "jwks_url"), sources.jwks_url, sources.allow_http)
     if sources.leeway > LEEWAY_MAX:
@@ -133,11 +130,11 @@ def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
         except ValueError as error:
             yield (*path, "keys", index), str(error)
     try:
-        _, problems = _parse_sets(sources)
+        _, problems = _parse_set(sources)
     except (ValueError, OSError) as error:
         problems = [describe_error(error)]
     for problem in problems:
-        yield (*path, "jwks_file" if sources.jwks_file else "jwks"), problem
+        yield (*path, "jwks_file"), problem
 
 
 def _build_key(key: TokenKey) -> jwk.Key:
@@ -154,14 +151,9 @@ def _build_key(key: TokenKey) -> jwk.Key:
         raise ValueError("the secret must be base64url without padding") from None
 
 
-def _parse_sets(sources: KeySources) -> tuple[list[jwk.Key], list[str]]:
-    if sources._documents is None:
-        inline = [json.dumps(sources.jwks).encode()] if sources.jwks is not None else []
-        sources._documents = (*inline, *([read(sources.jwks_file)] if sources.jwks_file is not None else []))
-    keys: list[jwk.Key] = []
-    skipped: list[str] = []
-    for data in sources._documents:
-        found, reasons = jwk.parse_set(data, sources.algorithms)
-        keys += found
-        skipped += reasons
-    return keys, skipped
+def _parse_set(sources: KeySources) -> tuple[list[jwk.Key], list[str]]:
+    if sources.jwks_file is None:
+        return [], []
+    if sources._document is None:
+        sources._document = read(sources.jwks_file)
+    return jwk.parse_set(sources._document, sources.algorithms)

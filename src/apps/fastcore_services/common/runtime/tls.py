@@ -65,7 +65,7 @@ class TlsWatcher:
 
     @syncing_reads()
     def _read(self, settings: Tls) -> dict[str, Any]:
-        secret = self._secret if settings.session_tickets else None
+        secret = self._secret if settings.issues_session_tickets() else None
         return {**settings.context_settings(), "alpn": self._protocols, "ticket_secret": secret}
 
     def _file_versions(self) -> list[object]:

@@ -3,10 +3,12 @@
 from collections.abc import Iterator
 from typing import Annotated, Literal
 
+from pydantic import Field
+
 from fastcore._internal.tls import ClientContext
 from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.referenced_files import describe_error, read
-from fastcore_services.common.config.tls import ClientTls, Tls, check_client_tls, check_tls
+from fastcore_services.common.config.tls import Certificate, ClientTls, Tls, check_client_tls, check_tls
 from fastcore_services.gateway.config.acme import Acme
 from fastcore_services.gateway.config.listeners import Listeners
 
@@ -16,6 +18,16 @@ class GatewayTls(Tls):
     """Data plane addresses that use TLS, in addition to the cleartext addresses in the top-level `listen`."""
     acme: Acme | None = None
     """Order and renew certificates automatically, in addition to any certificate files."""
+    certificates: Annotated[tuple[Certificate, ...], Field(max_length=1000)] = ()
+    """Certificates that are selected by server name (SNI). The default is `certificate`, or else the first."""
+    session_tickets: bool = True
+    """Let returning clients resume their session, in any worker."""
+
+    def sni_certificates(self) -> tuple[Certificate, ...]:
+        return self.certificates
+
+    def issues_session_tickets(self) -> bool:
+        return self.session_tickets
 
 
 def upstream_context(tls: ClientTls, http2: bool = False) -> ClientContext:

@@ -14,6 +14,8 @@ from fastcore_services.realtime.data.node import Node
 
 EXPIRED_REASON = "the token has expired"
 
+ROOM_BYTES_MAX = 255
+
 
 class AccessDeniedError(ValueError):
     """An editor was denied access to a room. `code` is the WebSocket close code.
@@ -34,10 +36,8 @@ class Authorizer:
 
     def parse_room_name(self, name: bytes) -> str:
         """Validate and decode a room name. Raises AccessDeniedError if it is empty, too long or not UTF-8."""
-        if not 0 < len(name) <= self._settings.limits.room_bytes:
-            raise AccessDeniedError(
-                LONG_NAME, f"the room name must be 1 to {self._settings.limits.room_bytes} bytes long"
-            )
+        if not 0 < len(name) <= ROOM_BYTES_MAX:
+            raise AccessDeniedError(LONG_NAME, f"the room name must be 1 to {ROOM_BYTES_MAX} bytes long")
         try:
             return name.decode()
         except UnicodeDecodeError:

@@ -19,8 +19,6 @@ HEADER_BYTES = 1024  # Upper bound for the size of a message's header.
 
 
 class CollabLimits(Section):
-    room_bytes: Annotated[int, Field(ge=1, le=1024), Whole] = 255
-    """Maximum length of a room name in bytes."""
     document: Annotated[Size, Field(ge=1 << 16, le=1 << 28)] = 4 << 20
     """Maximum stored size of a document after compaction, and maximum size of a message. A full document accepts only
     deletions; an editor that adds to it is disconnected with 4413."""

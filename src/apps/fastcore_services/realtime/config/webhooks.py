@@ -8,7 +8,7 @@ from pydantic import AfterValidator, Field, SecretStr
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, short_for, split_url
 from fastcore_services.common.config.referenced_files import find_problem, read
-from fastcore_services.common.config.units import Duration, Timeout, Whole
+from fastcore_services.common.config.units import Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
 
 NAMES = ("connect", "refresh", "subscribe", "sub_refresh", "publish", "rpc", "collab", "collab_change")
@@ -82,9 +82,6 @@ class Webhooks(Section):
     refusal_statuses: Annotated[tuple[Annotated[int, Field(ge=400, le=499)], ...], Listed] = (401, 403)
     """HTTP statuses with which your backend refuses a client: 401 becomes error 101, and the others error 103. Any
     other status outside 2xx is a failure of the backend, and becomes the temporary error 100."""
-    refresh_grace: Annotated[Duration, Field(ge=10_000)] = 120_000
-    """Maximum time that a connection or subscription outlives its expiry while `refresh` or `sub_refresh` fails. Each
-    client gets between half and all of it, so that clients are not dropped at the same moment."""
     max_concurrent: Annotated[int, Field(ge=1, le=10_000), Whole] = 64
     """Concurrent calls per webhook and worker; further ones wait. One user can occupy three quarters of them. The limit
     on open files can lower it."""

@@ -23,6 +23,10 @@ RETRY_SECONDS = 2  # Expiries are checked every second, so a call for a target t
 Target = tuple["Session", Subscription | None]
 """A session and one of its subscriptions. None stands for the connection itself."""
 
+# The longest time that a connection or subscription outlives its expiry while the webhook fails. Each client gets
+# between half and all of it, so that clients are not dropped at the same moment.
+GRACE_SECONDS = 120
+
 
 class Refresher:
     """The queue of one refresh webhook. It holds each target at most once, and a bounded number of greenlets serve it.
@@ -32,7 +36,7 @@ class Refresher:
     """
 
     def __init__(self, name: str, settings: Webhooks):
-        self._name, self._grace = name, settings.refresh_grace / 1000
+        self._name = name
         self._queue: deque[Target] = deque()
         self._retries: deque[Target] = deque()
         self._unfinished: set[Target] = set()
@@ -44,7 +48,7 @@ class Refresher:
     def check(self, session: "Session", subscription: Subscription | None, overdue: float) -> bool:
         """Queue a target that expired `overdue` seconds ago. Return False instead if its grace period is over."""
         # The client ID is random, so it spreads the deadlines without any state per session.
-        if overdue >= self._grace * (1 - int(session.id[:4], 16) / 0x20000):
+        if overdue >= GRACE_SECONDS * (1 - int(session.id[:4], 16) / 0x20000):
             return False
         if (target := (session, subscription)) not in self._unfinished:
             self._unfinished.add(target)

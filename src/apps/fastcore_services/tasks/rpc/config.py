@@ -19,7 +19,7 @@ class Grpc(Section):
     """Addresses that serve gRPC, such as `127.0.0.1:7421`. If empty, gRPC is disabled."""
     tls: Tls | None = None
     """Enables TLS. Without it, calls and the password are sent in plain text. The gRPC library requires the defaults of
-    `minimum_version`, `ciphers`, `session_tickets` and `client_certificates`.
+    `minimum_version`, `ciphers` and `client_certificates`.
     """
     message_bytes: Annotated[Size, Field(ge=1024, le=1 << 30)] = 16 << 20
     """Maximum size of a request message."""
@@ -47,7 +47,7 @@ def check_grpc(grpc: Grpc, has_password: bool, section: Path) -> Iterator[Findin
 
 def _unsupported(tls: Tls) -> Iterator[Path]:
     """Yield the key path of each TLS setting that the user has changed but the gRPC library does not support."""
-    for name in ("minimum_version", "ciphers", "session_tickets", "client_certificates"):
+    for name in ("minimum_version", "ciphers", "client_certificates"):
         if getattr(tls, name) != Tls.model_fields[name].default:
             yield (name,)
 

@@ -137,7 +137,7 @@ class Link:
         if len(self._pending) >= self._max_pending:
             raise EngineError(
                 f"cannot send the command to Redis at {self.name}: the limit of {self._max_pending} pending commands "
-                "(redis.max_pending) has been reached"
+                "has been reached"
             )
         self._pending.append((on_reply, command))
         self._unsent.append(command)

@@ -34,6 +34,7 @@ from fastcore_services.realtime.metrics import RealtimeMetrics
 
 log = logging.getLogger("fastcore.realtime")
 
+PENDING_MAX = 100_000  # Commands that may await a reply, per worker and Redis server. Further commands fail.
 RETRY_SECONDS = 1.0  # Interval between attempts to restore lost subscriptions.
 REDIRECT_SECONDS = 0.05  # The shortest such interval, which applies while a cluster redirects the attempts.
 # Interval between checks for unused Redis subscriptions. One that has no clients in two consecutive checks is dropped.
@@ -92,7 +93,7 @@ def connect(settings: Redis, listener: LinkListener) -> Servers:
     create_link = partial(
         Link,
         timeout=settings.timeout / 1000,
-        max_pending=settings.max_pending,
+        max_pending=PENDING_MAX,
         listener=listener,
         needs_primary=not settings.cluster,
     )
