@@ -6,7 +6,6 @@ one fails, the others still run, the report shows the failure, and the exit stat
 """
 
 import argparse
-import datetime
 import os
 import shlex
 import subprocess
@@ -51,7 +50,7 @@ def publish(saved: Sequence[Result]) -> None:
     for benchmark, each in group_results(result for result in saved if not result.failed).items():
         text = tables.replace_section(text, benchmark.title, "\n\n".join(map(tables.markdown, each)))
         for result in each:
-            results.save(result, PUBLISHED_RESULTS / datetime.date.today().isoformat())
+            results.save(result, PUBLISHED_RESULTS)
     RESULTS_PAGE.write_text(text)
 
 

@@ -65,7 +65,7 @@ def test_docs_option_replaces_only_the_sections_that_have_results(report: Path) 
     assert "stale" not in text
     assert "| alone, ms | 5 | - | - | - | - | no peer |\n\n### Other\n\nkept\n\n### Added\n" in text
     assert text.endswith(f"{end}\n### Fake\n")
-    assert len(list(run.PUBLISHED_RESULTS.glob("*/*.json"))) == 2
+    assert len(list(run.PUBLISHED_RESULTS.glob("*.json"))) == 2
     tables.replace_section((programs.ROOT / "docs/benchmarks.md").read_text(), "Title", "The page has the marks.")
 
 
