@@ -5,17 +5,14 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from fastcore.tasks._internal.address import Address
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.rpc import DESCRIPTORS, PROTO
 from fastcore_services.tasks.rpc.chunking import split_by_size
-from fastcore_services.tasks.rpc.connection import BrokerEndpoint, ConnectionLostError, connect
 from fastcore_services.tasks.rpc.inbox import BYTES_MAX, Inbox
 from fastcore_services.tasks.rpc.process import server_settings
 from tests.support.processes import ROOT
@@ -96,11 +93,3 @@ def test_put_into_a_full_message_queue_waits_until_the_consumer_takes_the_messag
         await drained
 
     asyncio.run(scenario())
-
-
-def test_timeout_while_connecting_raises_an_error_with_the_broker_address_and_the_cause(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(asyncio.BaseEventLoop, "create_connection", AsyncMock(side_effect=TimeoutError))
-    with pytest.raises(ConnectionLostError, match="tcp://broker:1: timeout"):
-        asyncio.run(connect(BrokerEndpoint(Address("broker", 1, "", "", None), 1 << 20), {}))

@@ -1,40 +1,65 @@
-"""The broker client for unary calls: one shared connection, and a pool of connections for blocking requests."""
+"""Adapts the SDK's client to gRPC handlers, which report failures as `CallError`."""
 
 import asyncio
-from typing import TypeVar
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from fastcore_services.tasks.rpc.connection import BrokerConnection, BrokerEndpoint, connect
+from fastcore.tasks._internal.address import Address
+from fastcore.tasks.client import Client
+from fastcore.tasks.errors import RejectedError, UnavailableError
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.reconnect import ReconnectingConnection
 
-# Maximum number of broker connections that are blocked waiting for a job to end. Further callers wait their turn.
-WAITERS_MAX = 1000
-WAIT_SECONDS = 2.0  # Maximum number of seconds for which the broker's TRACK WAIT command waits for a job to end.
+TIMEOUT_SECONDS = 10.0  # A request is repeated for this long while the broker or its database is unavailable.
+RETRY_SECONDS = 1.0  # Delay before `request_with_retry` starts again.
+WAIT_SECONDS = 60.0  # Maximum duration of `wait_for_end`.
+OVERHEAD_BYTES = 100  # Bytes reserved in each request for the command name and the JSON around the payload.
 
 T = TypeVar("T")
 
 
-class BrokerClient:
-    """The client through which unary gRPC handlers send commands to the broker."""
+class BrokerEndpoint(NamedTuple):
+    """A broker's address and maximum request size."""
 
-    def __init__(self, endpoint: BrokerEndpoint):
+    address: Address
+    line_bytes: int
+
+    @property
+    def payload_max(self) -> int:
+        """Maximum size of a request's payload, in bytes."""
+        return self.line_bytes - OVERHEAD_BYTES
+
+    def check_size(self, text: bytes) -> bytes:
+        """Return `text`, or raise CallError if it does not fit in one request."""
+        if len(text) > self.payload_max:
+            raise CallError(
+                pb.REASON_INVALID,
+                f"the request is too long: {len(text)} bytes of JSON, but the broker's limit is {self.payload_max} "
+                "(limits.line_bytes)",
+            )
+        return text
+
+
+class BrokerClient:
+    """A client that concurrent handlers share. `hello` returns the handshake fields for each new connection."""
+
+    def __init__(self, endpoint: BrokerEndpoint, hello: Callable[[], dict[str, Any]] = dict):
         self.endpoint = endpoint
-        self.connection = ReconnectingConnection(endpoint, dict)
-        self._waiters = asyncio.Semaphore(WAITERS_MAX)
-        self._idle: list[BrokerConnection] = []
+        self._client = Client(endpoint.address, hello=hello, timeout=TIMEOUT_SECONDS)
 
     async def request(self, command: str, argument: bytes = b"", *, default_reason: int = pb.REASON_INVALID) -> bytes:
-        """Send a command to the broker and return its reply.
+        """Send a command to the broker and return its reply, which is empty for null.
 
         An error reply raises CallError. Its `reason` is `default_reason` if the broker sent no specific error code.
         """
         try:
-            return await self.connection.request(command, argument)
-        except CallError as error:
-            raise CallError(default_reason, str(error)) if error.reason == pb.REASON_INVALID else error from None
+            return await self._client.acall(command, argument) or b""
+        except RejectedError as error:
+            raise CallError.from_rejection(error, default_reason) from None
+        except UnavailableError as error:
+            raise CallError(pb.REASON_UNAVAILABLE, str(error)) from None
 
     async def request_json(
         self, kind: type[T], command: str, argument: bytes = b"", *, default_reason: int = pb.REASON_INVALID
@@ -42,22 +67,23 @@ class BrokerClient:
         """Send a command and decode its JSON reply as `kind`."""
         return msgspec.json.decode(await self.request(command, argument, default_reason=default_reason), type=kind)
 
-    async def wait_for_end(self, jid: str) -> bytes:
-        """Wait up to 2 seconds for a job to end, and return its status as JSON. Raises CallError on failure."""
-        async with self._waiters:
-            connection = await self._acquire_connection()
+    async def request_with_retry(self, command: str, argument: bytes = b"") -> bytes:
+        """Send a command, and repeat it for as long as the broker or its store is unavailable."""
+        while True:
             try:
-                reply = await connection.request("TRACK", b"WAIT " + jid.encode(), WAIT_SECONDS)
-            except BaseException:
-                # Do not reuse the connection: this request's reply may still arrive and be mistaken for the next one's.
-                connection.abort()
-                raise
-            self._idle.append(connection)
-            return reply
+                return await self.request(command, argument)
+            except CallError as error:
+                if error.reason != pb.REASON_UNAVAILABLE:
+                    raise
+            await asyncio.sleep(RETRY_SECONDS)
 
-    async def _acquire_connection(self) -> BrokerConnection:
-        while self._idle:
-            connection = self._idle.pop()
-            if not connection.ended.is_set():
-                return connection
-        return await connect(self.endpoint, {})
+    async def wait_for_end(self, jid: str) -> None:
+        """Wait until a job may have ended. Raises CallError if the broker is unavailable."""
+        try:
+            await self._client.await_job(jid, WAIT_SECONDS)
+        except UnavailableError as error:
+            raise CallError(pb.REASON_UNAVAILABLE, str(error)) from None
+
+    def close(self) -> None:
+        """Close the connections. The next request opens a new one."""
+        self._client.close()

@@ -6,6 +6,7 @@ import grpc
 from google.protobuf import any_pb2
 from google.rpc import error_details_pb2, status_pb2
 
+from fastcore.tasks.errors import RejectedError
 from fastcore_services.tasks.rpc.messages import pb
 
 DOMAIN = "fastcore.tasks"
@@ -39,12 +40,9 @@ class CallError(Exception):
         self.reason = reason
 
     @classmethod
-    def from_reply(cls, reply: str) -> "CallError":
-        """Parse a broker's error reply, which is a code such as FULL followed by a message."""
-        code, _, text = reply.partition(" ")
-        if code in REASONS:
-            return cls(REASONS[code], text)
-        return cls(pb.REASON_INVALID, reply.removeprefix("ERR "))
+    def from_rejection(cls, error: RejectedError, default_reason: int = pb.REASON_INVALID) -> "CallError":
+        """Convert a broker's error reply. `default_reason` applies to a code that has no reason of its own."""
+        return cls(REASONS.get(error.code, default_reason), str(error))
 
     def to_proto(self, jid: str) -> Any:
         """Return the `Refusal` message that reports this error for one job of a bulk request."""

@@ -8,11 +8,11 @@ import grpc
 import msgspec
 from msgspec import Raw, Struct
 
+from fastcore.tasks.errors import RejectedError
 from fastcore.tasks.job import new_enqueue_token, new_jid
 from fastcore_services.tasks.core.trace_context import with_trace_context
-from fastcore_services.tasks.rpc.broker_client import BrokerClient
+from fastcore_services.tasks.rpc.broker_client import TIMEOUT_SECONDS, BrokerClient
 from fastcore_services.tasks.rpc.chunking import split_by_size
-from fastcore_services.tasks.rpc.connection import TIMEOUT_SECONDS
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.handlers import trace_context
 from fastcore_services.tasks.rpc.job_info import STATES, Failure
@@ -33,7 +33,7 @@ to_json = msgspec.json.encode
 
 
 class Track(Struct):
-    """The status of a job, as returned by the broker's TRACK GET and TRACK WAIT commands."""
+    """The status of a job, as returned by the broker's TRACK GET command."""
 
     state: str
     percent: int | None = None
@@ -42,9 +42,6 @@ class Track(Struct):
     result: Raw = Raw()
     failure: Failure | None = None
     workflow: str = ""
-
-
-_read_track = msgspec.json.Decoder(Track).decode
 
 
 class Batch(Struct):
@@ -67,7 +64,7 @@ def _push_text(job: Any, jid: str) -> bytes:
     """
     members = job_to_fields(job, jid)
     if job.id:
-        members["custom"] = new_enqueue_token(2 * TIMEOUT_SECONDS) | members.get("custom", {})
+        members["custom"] = new_enqueue_token(TIMEOUT_SECONDS) | members.get("custom", {})
     return with_trace_context(to_json(members), trace_context.get({}))
 
 
@@ -98,8 +95,11 @@ class QueueService(WorkflowCalls):
                 refusals[jid] = error
         for chunk in split_by_size(texts, self._broker.endpoint.payload_max, len):
             replies = await self._broker.request_json(dict[str, str], "PUSHB", b"[%b]" % b",".join(chunk))
-            existing.update(jid for jid, reply in replies.items() if reply.startswith("DUPLICATE "))
-            refusals.update({jid: CallError.from_reply(reply) for jid, reply in replies.items() if jid not in existing})
+            for jid, reply in replies.items():
+                if reply.startswith("DUPLICATE "):
+                    existing.add(jid)
+                else:
+                    refusals[jid] = CallError.from_rejection(RejectedError.from_reply(reply))
         duplicates = [
             index
             for index, job in enumerate(request.jobs)
@@ -119,7 +119,8 @@ class QueueService(WorkflowCalls):
             try:
                 async with asyncio.timeout(to_seconds(request.wait)):
                     while track.state not in ENDED:
-                        track = _read_track(await self._broker.wait_for_end(jid))
+                        await self._broker.wait_for_end(jid)
+                        track = await self._broker.request_json(Track, "TRACK", b"GET " + jid.encode())
             except TimeoutError:
                 track = await self._broker.request_json(Track, "TRACK", b"GET " + jid.encode())
         if track.state == "unknown":

@@ -14,9 +14,8 @@ from fastcore._internal.descriptors import raise_file_limit
 from fastcore.tasks._internal.address import Address
 from fastcore_services.common.runtime import background
 from fastcore_services.tasks.rpc.authentication import Authenticator, Reporter
-from fastcore_services.tasks.rpc.broker_client import BrokerClient
+from fastcore_services.tasks.rpc.broker_client import BrokerClient, BrokerEndpoint
 from fastcore_services.tasks.rpc.config import Grpc
-from fastcore_services.tasks.rpc.connection import BrokerEndpoint
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.handlers import service_handler
 from fastcore_services.tasks.rpc.messages import pb

@@ -1,6 +1,6 @@
 """The bidirectional Work stream, which sends jobs to a gRPC worker and receives their outcomes.
 
-Each stream has two broker connections: one for blocking fetches and one for all other commands. They reconnect
+Each stream has two broker clients: one for blocking fetches and one for all other commands. They reconnect
 automatically, so the client sees only a pause and keeps its leases.
 """
 
@@ -13,13 +13,12 @@ import msgspec
 
 from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core.job import NAME_MAX
+from fastcore_services.tasks.rpc.broker_client import BrokerClient, BrokerEndpoint
 from fastcore_services.tasks.rpc.chunking import split_by_size
-from fastcore_services.tasks.rpc.connection import BrokerEndpoint
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.inbox import Inbox
 from fastcore_services.tasks.rpc.job_info import decode_leased_jobs
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.reconnect import ReconnectingConnection
 from fastcore_services.tasks.rpc.reports import CONVERTERS, progress_to_fields
 from fastcore_services.tasks.rpc.values import invalid
 
@@ -73,10 +72,10 @@ class WorkStream:
             "labels": ["grpc", *worker.labels],
             "beat_timeout": BEAT_TIMEOUT_SECONDS,
         }
-        self._command_connection = ReconnectingConnection(endpoint, lambda: hello)
+        self._command_client = BrokerClient(endpoint, lambda: hello)
         # On each reconnect, send the ids of the jobs that this worker has received. The broker requeues any other job
         # leased to the worker, because that job was lost with the old connection.
-        self._fetch_connection = ReconnectingConnection(endpoint, lambda: {**hello, "holds": sorted(self._held)})
+        self._fetch_client = BrokerClient(endpoint, lambda: {**hello, "holds": sorted(self._held)})
         self._inbox = Inbox()
         self._confirmed = 0
         self._directive = pb.DIRECTIVE_UNSPECIFIED
@@ -96,8 +95,9 @@ class WorkStream:
         """
         tasks: list[asyncio.Task[Any]] = []
         try:
-            for connection in (self._command_connection, self._fetch_connection):
-                await connection.ensure_open()
+            # Clients connect on first use, and the worker must be registered even while it has no capacity.
+            for client in (self._command_client, self._fetch_client):
+                await client.request("BEAT", to_json({"wid": self._wid}))
             fetching = asyncio.create_task(self._fetch())
             others = (self._read(first, requests), self._report(), self._beat())
             tasks = [fetching, *map(asyncio.create_task, others)]
@@ -105,15 +105,15 @@ class WorkStream:
             for task in done:
                 task.result()
             fetching.cancel()
-            await self._fetch_connection.close()
+            self._fetch_client.close()
             await self._inbox.all_done()
             # The request stream ends in the same way whether the client closed it or crashed. Send a response to tell
             # the two apart: after a crash the write raises, so no clean exit (BYE) is reported to the broker.
             await self._respond(confirmed=self._confirmed)
-            await self._command_connection.request_with_retry("BYE")
+            await self._command_client.request_with_retry("BYE")
         finally:
-            self._fetch_connection.abort()
-            self._command_connection.abort()
+            self._fetch_client.close()
+            self._command_client.close()
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -143,7 +143,7 @@ class WorkStream:
                 self._changed.clear()
                 await self._changed.wait()
             wanted = to_json({"n": min(free_slots, FETCH_MAX), "wait": FETCH_SECONDS, **self._selection})
-            jobs = decode_leased_jobs(await self._fetch_connection.request_with_retry("FETCHB", wanted, FETCH_SECONDS))
+            jobs = decode_leased_jobs(await self._fetch_client.request_with_retry("FETCHB", wanted))
             if jobs:
                 self._held.update(job.id for job in jobs)
                 await self._respond(jobs=jobs)
@@ -159,11 +159,11 @@ class WorkStream:
 
     async def _beat_once(self) -> None:
         try:
-            reply = await self._command_connection.request_with_retry("BEAT", to_json({"wid": self._wid}))
+            reply = await self._command_client.request_with_retry("BEAT", to_json({"wid": self._wid}))
         except CallError:
             # The broker has dropped this worker after missed heartbeats. Close the connection, so that the next request
             # reconnects and registers the worker again.
-            self._command_connection.abort()
+            self._command_client.close()
             return
         beat = Beat() if reply == b"OK" else msgspec.json.decode(reply, type=Beat)
         before, self._cancelled = self._cancelled, set(beat.cancelled)
@@ -234,7 +234,7 @@ class WorkStream:
             for member in CONVERTERS
         )
         try:
-            reply = await self._command_connection.request_with_retry("REPORT", b"{%b}" % b",".join(lists))
+            reply = await self._command_client.request_with_retry("REPORT", b"{%b}" % b",".join(lists))
         except CallError as error:  # The whole report was rejected, for example because the disk is full.
             return [error.to_proto(report.jid) for report in reports]
         self._held.difference_update(report.jid for report in reports)
@@ -244,6 +244,6 @@ class WorkStream:
     async def _send_progress(self, progress: Any) -> Any:
         """Forward a progress update. Return a `Refusal` if it was rejected, otherwise None."""
         try:
-            await self._command_connection.request_with_retry("TRACK", b"SET " + to_json(progress_to_fields(progress)))
+            await self._command_client.request_with_retry("TRACK", b"SET " + to_json(progress_to_fields(progress)))
         except CallError as error:
             return error.to_proto(progress.id)

@@ -7,8 +7,7 @@ from msgspec import Struct
 
 from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_enqueue_token, new_jid
 from fastcore_services.tasks.core.trace_context import with_trace_context
-from fastcore_services.tasks.rpc.broker_client import BrokerClient
-from fastcore_services.tasks.rpc.connection import TIMEOUT_SECONDS
+from fastcore_services.tasks.rpc.broker_client import TIMEOUT_SECONDS, BrokerClient
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.handlers import trace_context
 from fastcore_services.tasks.rpc.job_info import STATES
@@ -82,7 +81,7 @@ class WorkflowCalls:
         fields = job_to_fields(pb.Job(job_type=WORKFLOW_JOBTYPE, **options), id)
         fields["args"] = [_step_to_fields(step) for step in request.steps]
         # The token lets the broker recognize this request if it is resent after a reconnect.
-        fields["custom"] = {**fields.get("custom", {}), **new_enqueue_token(2 * TIMEOUT_SECONDS), "name": request.name}
+        fields["custom"] = {**fields.get("custom", {}), **new_enqueue_token(TIMEOUT_SECONDS), "name": request.name}
         if request.HasField("result_step"):
             fields["custom"]["result"] = request.result_step
         reply = await self._broker.request("WORKFLOW PUSH", with_trace_context(to_json(fields), trace_context.get({})))
