@@ -127,7 +127,7 @@ class PostgresServer:
             # TRUNCATE replaces the files of a table and its indexes, which is slow, so unused tables are left out.
             rows = connection.execute(
                 "SELECT relname FROM pg_class WHERE relnamespace = to_regnamespace(%s) AND relkind = 'r'"
-                " AND relname NOT IN ('migrations', 'notification_channel')"
+                " AND relname NOT IN ('task_migrations', 'notification_channel')"
                 " AND (pg_relation_size(oid) > 0 OR reltuples >= 0 OR relname IN ('leader', 'inbox_seen', 'last_flush')"
                 " OR oid IN (SELECT attrelid FROM pg_attribute WHERE attidentity <> ''))",
                 (schema,),

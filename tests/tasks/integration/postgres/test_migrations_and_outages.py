@@ -7,12 +7,10 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.store.interface import Filter, StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.migrations import known_migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import encode_job
 from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
@@ -37,7 +35,7 @@ def test_concurrent_first_starts_apply_each_migration_once(server: PostgresServe
     with ThreadPoolExecutor() as pool:
         stores = list(pool.map(lambda _: PostgresStore(server.dsn, schema="together"), range(5)))
     assert {store.health()["schema_version"] for store in stores} == {len(known_migrations())}
-    assert server.run("SELECT version FROM together.migrations ORDER BY version") == [
+    assert server.run("SELECT version FROM together.task_migrations ORDER BY version") == [
         (version + 1,) for version in range(len(known_migrations()))
     ]
     for store in stores:
@@ -46,9 +44,36 @@ def test_concurrent_first_starts_apply_each_migration_once(server: PostgresServe
 
 def test_database_schema_of_a_newer_version_is_refused(server: PostgresServer) -> None:
     PostgresStore(server.dsn, schema="newer").close()
-    server.run("INSERT INTO newer.migrations (version) VALUES (1000)")
+    server.run("INSERT INTO newer.task_migrations (version) VALUES (1000)")
     with pytest.raises(StoreUnavailableError, match=r"schema 'newer' has version 1000.*install a newer release"):
         PostgresStore(server.dsn, schema="newer")
+
+
+@pytest.mark.parametrize("version", [1, 15])
+def test_schema_with_another_version_table_is_refused_untouched(server: PostgresServer, version: int) -> None:
+    schema = f"foreign{version}"
+    server.run(
+        f"CREATE SCHEMA {schema}; CREATE TABLE {schema}.brokers (id integer);"
+        f" CREATE TABLE {schema}.migrations AS SELECT generate_series(1, {version}) AS version"
+    )
+    with pytest.raises(StoreUnavailableError, match=r"unsupported version of fastcore.*use another schema"):
+        PostgresStore(server.dsn, schema=schema)
+    relations = server.run("SELECT relname FROM pg_class WHERE relnamespace = %s::regnamespace ORDER BY 1", schema)
+    assert relations == [("brokers",), ("migrations",)]
+    assert server.run("SELECT nspacl FROM pg_namespace WHERE nspname = %s", schema) == [(None,)]
+
+
+def test_functions_are_replaced_only_together_with_a_migration(
+    server: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    db, known = ConnectionPool(server.dsn, "replaced"), known_migrations()
+    migrations.migrate(db)
+    server.run("CREATE OR REPLACE FUNCTION replaced.barrier() RETURNS integer LANGUAGE sql AS 'SELECT 0'")
+    migrations.migrate(db)
+    assert server.run("SELECT replaced.barrier()") == [(0,)]
+    monkeypatch.setattr(migrations, "known_migrations", lambda: [*known, "-- A function has changed."])
+    migrations.migrate(db)
+    assert server.run("SELECT replaced.barrier()") != [(0,)]
 
 
 def test_opening_the_store_fails_with_an_invalid_schema_name_database_user_or_isolation_level(
@@ -178,49 +203,6 @@ def test_workers_get_a_full_heartbeat_timeout_after_a_database_outage(
     assert harness.counts() == {"leased": 1}
     harness.advance(1)
     assert harness.counts() == {"ready": 1}
-
-
-def test_schema_upgrade_waits_for_brokers_that_know_no_workflows(
-    server: PostgresServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    earlier = known_migrations()[:6]
-    with monkeypatch.context() as patch:
-        patch.setattr(migrations, "known_migrations", lambda: earlier)
-        migrations.migrate(ConnectionPool(server.dsn, "previous"))
-    server.run("SELECT previous.join('running', 3600000)")
-    with pytest.raises(StoreUnavailableError, match="Stop all of them"):
-        PostgresStore(server.dsn, schema="previous")
-    assert server.run("SELECT max(version) FROM previous.migrations") == [(6,)]
-    server.run("DELETE FROM previous.brokers")
-    PostgresStore(server.dsn, schema="previous").close()
-
-
-def test_schema_upgrade_waits_for_older_brokers_and_keeps_their_leases(
-    server: PostgresServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    earlier = known_migrations()[:3]
-    with monkeypatch.context() as patch:
-        patch.setattr(migrations, "known_migrations", lambda: earlier)
-        migrations.migrate(ConnectionPool(server.dsn, "earlier"))
-    server.run("SELECT earlier.join('running', 3600000)")
-    server.run("INSERT INTO earlier.lanes (queue, priority) VALUES ('default', 128)")
-    for wid in ("returns", "dead"):
-        job = encode_job(read_job(b'{"jid":"%b","jobtype":"t","args":[]}' % wid.encode(), 0))
-        server.run("INSERT INTO earlier.jobs VALUES (1, 0, 1, 1, 1, 'l', false, %s, NULL, %s, %s)", wid, wid, job)
-    with pytest.raises(StoreUnavailableError, match="Stop all of them"):
-        PostgresStore(server.dsn, schema="earlier")
-    assert server.run("SELECT max(version) FROM earlier.migrations") == [(3,)]
-    server.run("UPDATE earlier.brokers SET lost = 1")  # An earlier broker does this when it stops.
-    harness = StoreHarness(
-        lambda rules, clock: PostgresStore(server.dsn, rules, schema="earlier", clock=clock, timer=lambda: 0)
-    )
-    server.run("UPDATE earlier.jobs SET claimed = %s", harness.now)  # The migration used the real clock.
-    harness.advance(30)
-    returns = harness.connect("returns")
-    harness.advance(31)
-    harness.ack("returns", returns)
-    assert harness.jids("ready") == ["dead"] and harness.counts() == {"ready": 1}
-    harness.store.close()
 
 
 def test_job_fetched_by_a_second_worker_while_the_first_releases_it_belongs_to_the_second(

@@ -6,8 +6,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from fastcore_services.tasks.store.postgres import PostgresStore, migrations
-from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+from fastcore_services.tasks.store.postgres import PostgresStore
 from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
@@ -29,8 +28,8 @@ def analyst(server: PostgresServer) -> "Iterator[psycopg.Connection[Any]]":
         yield connection
 
 
-def open_broker(server: PostgresServer, schema: str = "fastcore") -> StoreHarness:
-    return StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, schema=schema, clock=clock))
+def open_broker(server: PostgresServer) -> StoreHarness:
+    return StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock))
 
 
 @pytest.fixture
@@ -51,19 +50,6 @@ def test_security_definer_functions_are_not_public(broker: StoreHarness, server:
         " AND has_function_privilege('analyst', oid, 'EXECUTE')"
     )
     assert functions == []
-
-
-def test_schema_upgrade_revokes_public_access_to_the_sql_push_function(
-    server: PostgresServer, analyst: "psycopg.Connection[Any]", monkeypatch: pytest.MonkeyPatch
-) -> None:
-    previous_release = migrations.known_migrations()[:2]
-    with monkeypatch.context() as patch:
-        patch.setattr(migrations, "known_migrations", lambda: previous_release)
-        migrations.migrate(ConnectionPool(server.dsn, "upgraded"))
-    analyst.execute("SELECT upgraded.push(%s)", [[JOB]])
-    open_broker(server, "upgraded").store.close()
-    with pytest.raises(psycopg.errors.InsufficientPrivilege):
-        analyst.execute("SELECT upgraded.push(%s)", [[JOB]])
 
 
 def test_unprivileged_database_role_cannot_discover_the_notify_channel_name(

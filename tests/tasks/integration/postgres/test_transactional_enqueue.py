@@ -186,9 +186,8 @@ def test_schema_upgrade_keeps_grants_on_the_push_function(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db, known = ConnectionPool(server.dsn, "granted"), migrations.known_migrations()
-    with monkeypatch.context() as patched:
-        patched.setattr(migrations, "known_migrations", lambda: known[:3])
-        migrations.migrate(db)
+    migrations.migrate(db)
+    monkeypatch.setattr(migrations, "known_migrations", lambda: [*known, "-- A function has changed."])
     server.run('CREATE ROLE "Shop" LOGIN; GRANT EXECUTE ON FUNCTION granted.push(text[]) TO "Shop"')
     migrations.migrate(db)
     with psycopg.connect(f"{server.dsn} user=Shop") as shop:
@@ -201,9 +200,8 @@ def test_schema_upgrade_that_waits_for_a_transaction_does_not_block_other_pushes
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     db, known = ConnectionPool(server.dsn, "busy"), migrations.known_migrations()
-    with monkeypatch.context() as patched:
-        patched.setattr(migrations, "known_migrations", lambda: known[:10])
-        migrations.migrate(db)
+    migrations.migrate(db)
+    monkeypatch.setattr(migrations, "known_migrations", lambda: [*known, "ALTER TABLE fastcore.inbox ADD note text"])
     monkeypatch.setattr("fastcore_services.common.clients.postgres.migrations.LOCK_WAIT_MS", 100)
     push = "SELECT busy.push(ARRAY[json_build_object('jid', %s::text, 'jobtype', 't', 'args', '[]'::json)::text])"
     with ThreadPoolExecutor() as pool, psycopg.connect(server.dsn) as long:
@@ -211,5 +209,5 @@ def test_schema_upgrade_that_waits_for_a_transaction_does_not_block_other_pushes
         upgrade = pool.submit(migrations.migrate, db)
         eventually(lambda: "waiting to migrate schema 'busy'" in caplog.text, "the upgrade to give way")
         assert server.run(push, "b") == [(["created"],)]
-    assert upgrade.result() == len(known)
+    assert upgrade.result() == len(known) + 1
     server.reset_schema("busy")

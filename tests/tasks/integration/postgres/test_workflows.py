@@ -178,15 +178,6 @@ def test_job_in_a_transaction_cannot_take_the_id_of_a_workflow(
     assert harness.store.track("w", harness.now).workflow == "w"
 
 
-def test_workflow_does_not_refuse_the_jobs_of_a_broker_with_schema_version_10(
-    server: PostgresServer, schema: str, brokers: list[StoreHarness]
-) -> None:
-    """Such a broker finds no reason for the refusal. It would drop a push, and retry a step forever."""
-    submit(brokers[0], job("a"))
-    guards = json.dumps([{"jid": "w", "token": "1", "now": brokers[0].now}])
-    assert server.run(f"SELECT {schema}.with_receipts(%s)", guards) == [([],)]
-
-
 @pytest.mark.parametrize("first", ["job", "workflow"])
 def test_job_and_workflow_that_are_pushed_concurrently_do_not_share_an_id(
     server: PostgresServer, schema: str, brokers: list[StoreHarness], first: str

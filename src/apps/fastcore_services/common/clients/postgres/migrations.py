@@ -1,7 +1,12 @@
-"""Schema migrations: numbered SQL files that the first process to start applies in order."""
+"""Schema migrations: numbered SQL files that the first process to start applies in order.
+
+Functions, views and triggers can instead be kept as definitions, which use CREATE OR REPLACE. They are executed again
+after any migration, so a change to one of them needs a new migration file, even if that holds only a comment.
+"""
 
 import logging
 import time
+from collections.abc import Sequence
 from importlib import resources
 
 import psycopg
@@ -17,34 +22,42 @@ LOCK_WAIT_MS = 1500
 log = logging.getLogger("fastcore")
 
 
-def read_migrations(package: str) -> list[str]:
-    """Return the SQL of the files in the `migrations` directory of `package`, starting with version 1."""
-    files = resources.files(package).joinpath("migrations").iterdir()
+def read_sql(package: str, directory: str) -> list[str]:
+    """Return the text of the SQL files in a `directory` of `package`, ordered by name."""
+    files = resources.files(package).joinpath(directory).iterdir()
     return [file.read_text() for file in sorted(files, key=lambda file: file.name) if file.name.endswith(".sql")]
 
 
-def apply_migrations(db: ConnectionPool, known: list[str], table: str) -> int:
-    """Apply the migrations in `known` that `table` does not list yet, and return the schema version.
+def apply_migrations(db: ConnectionPool, known: list[str], table: str, definitions: Sequence[str] = ()) -> int:
+    """Apply the migrations in `known` that `table` does not list yet, then `definitions`. Return the schema version.
 
     Raises:
-        StoreUnavailableError: The schema is newer than this program, or the database cannot be used.
+        StoreUnavailableError: The schema is newer than this program, it has tables that `table` does not account for,
+            or the database cannot be used. The schema is then unchanged.
     """
     try:
         with db.connect() as connection:
             _check_server(connection)
             while True:
                 try:
-                    _apply(known, connection, db, table)
+                    _apply(known, definitions, connection, db, table)
                     return len(known)
                 except psycopg.errors.LockNotAvailable:
                     # Running servers and applications queue behind a migration that waits for a lock. Let them pass.
                     log.warning("waiting to migrate schema %r, because an open transaction uses its tables", db.schema)
                     time.sleep(2 * LOCK_WAIT_MS / 1000)
+    except psycopg.errors.DuplicateTable as error:
+        raise StoreUnavailableError(
+            f"schema {db.schema!r} has tables of an unsupported version of fastcore or of another program, and was "
+            f"left unchanged: {error}; use another schema, or drop this one once you no longer need its data"
+        ) from error
     except psycopg.Error as error:
         raise StoreUnavailableError(f"cannot migrate schema {db.schema!r}: {error}") from error
 
 
-def _apply(known: list[str], connection: psycopg.Connection[Row], db: ConnectionPool, table: str) -> None:
+def _apply(
+    known: list[str], definitions: Sequence[str], connection: psycopg.Connection[Row], db: ConnectionPool, table: str
+) -> None:
     with connection.transaction():
         # Let only one process migrate the schema at a time. The lock is scoped to the transaction, because
         # session locks do not work through a connection pooler such as PgBouncer.
@@ -60,6 +73,9 @@ def _apply(known: list[str], connection: psycopg.Connection[Row], db: Connection
             connection.execute(db.in_schema(statements))
             record = f"INSERT INTO fastcore.{table} (version) VALUES (%s)"  # noqa: S608
             connection.execute(db.in_schema(record), (number,))
+        if version < len(known):
+            for statements in definitions:
+                connection.execute(db.in_schema(statements))
 
 
 def _check_server(connection: psycopg.Connection[Row]) -> None:

@@ -16,7 +16,7 @@ import gevent
 from gevent.event import Event
 from gevent.lock import Semaphore
 
-from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_migrations
+from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_sql
 from fastcore_services.common.clients.postgres.pool import ConnectionPool, Row
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.store.base import (
@@ -235,7 +235,7 @@ class PostgresStore:
             with gevent.Timeout(STATEMENT_SECONDS, timeout):
                 with self._migration:
                     if not self._is_migrated:
-                        apply_migrations(self._pool, read_migrations(__package__), "collab_migrations")
+                        apply_migrations(self._pool, read_sql(__package__, "migrations"), "collab_migrations")
                         self._is_migrated = True
                 yield
         except StoreUnavailableError as error:

@@ -30,7 +30,7 @@ class End(Struct):
 
     jid: str
     was: str
-    """The state that the job's row must still have, or the change fails. See migrations/0001_tables.sql."""
+    """The state that the job's row must still have, or the change fails. See migrations/0001_schema.sql."""
     token: int
 
 

@@ -1,6 +1,6 @@
 """A cache of when the next job is due in each lane. A lane holds the jobs of one queue with one priority.
 
-Jobs with a fairness key have separate lanes; see migrations/*_fairness.sql.
+Jobs with a fairness key have separate lanes; see sql/fairness.sql.
 
 The cached time is a lower bound. If it is too early, the only cost is a query that finds no job.
 """

@@ -1,14 +1,14 @@
 """The task queue's schema migrations, which the first broker to start applies."""
 
-from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_migrations
+from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_sql
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 
 def known_migrations() -> list[str]:
     """Return the SQL of all migrations in order, starting with version 1."""
-    return read_migrations(__package__)
+    return read_sql(__package__, "migrations")
 
 
 def migrate(db: ConnectionPool) -> int:
     """Apply pending migrations and return the schema version. Raises StoreUnavailableError."""
-    return apply_migrations(db, known_migrations(), "migrations")
+    return apply_migrations(db, known_migrations(), "task_migrations", read_sql(__package__, "sql"))

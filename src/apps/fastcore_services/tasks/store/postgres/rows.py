@@ -12,7 +12,7 @@ encode_job = msgspec.msgpack.Encoder().encode
 _decode_job = msgspec.msgpack.Decoder(Job).decode
 
 WAITING, PARKED, TAKEN, LEASED, CANCELLED, DEAD = "w", "p", "t", "l", "c", "d"
-"""Values of the `state` column of the `jobs` table. See migrations/0001_tables.sql for their meanings."""
+"""Values of the `state` column of the `jobs` table. See migrations/0001_schema.sql for their meanings."""
 
 COLUMNS = "jid, state, token, worker, lane, run_at, id, job, claimed"
 

@@ -1,35 +1,8 @@
--- Report pushes whose id is in use, and remember ids and idempotency keys after their jobs have ended.
-
-CREATE TABLE fastcore.receipts (  -- fastcore_services.tasks.store.duplicates.Receipt
-    jid text COLLATE "C" PRIMARY KEY,
-    token text NOT NULL,
-    blocks_until bigint NOT NULL,
-    until bigint NOT NULL
-);
-CREATE INDEX ON fastcore.receipts (until);
-
-CREATE TABLE fastcore.idempotency_keys (
-    key text COLLATE "C" PRIMARY KEY,
-    until bigint NOT NULL,
-    record bytea NOT NULL
-);
-CREATE INDEX ON fastcore.idempotency_keys (until);
-
--- Return the jids to which a receipt applies, as `Receipt.applies_to` decides it.
-CREATE FUNCTION fastcore.with_receipts(guards json) RETURNS text[]
-LANGUAGE sql
-SET jit = off SET enable_seqscan = off
-AS $$
-    SELECT ARRAY(SELECT g.jid FROM json_to_recordset(guards) AS g (jid text, token text, now bigint) WHERE (
-        SELECT g.now < r.blocks_until OR (g.now < r.until AND r.token = g.token)
-        FROM fastcore.receipts r WHERE r.jid = g.jid))
-$$;
-
-DROP FUNCTION fastcore.change;
+-- Inserting, updating and deleting jobs.
 
 -- Apply a change atomically. If a precondition does not hold, the call fails with FC001 and the detail names it. Pushes
 -- may be refused individually.
-CREATE FUNCTION fastcore.change(
+CREATE OR REPLACE FUNCTION fastcore.change(
     terms json DEFAULT NULL,    -- broker, term: requires that this broker is still the leader
     ticks json DEFAULT NULL,    -- name, was, last: advances schedules
     starts json DEFAULT NULL,   -- name, was, starts, until, since: updates limit usage; was is the version
@@ -306,71 +279,46 @@ BEGIN
     changed_limits := CASE WHEN cardinality(changed) > 0 THEN array_to_json(changed) END;
 END $$;
 
--- The unique index makes concurrent transactions that push one id wait for each other, so only one of them creates it.
-ALTER TABLE fastcore.inbox ADD jid text COLLATE "C" UNIQUE;
+-- Insert one waiting job, like a call of `change` and `check_unguarded` that has no other effect. Return false if a job
+-- or a workflow holds its id.
+CREATE OR REPLACE FUNCTION fastcore.insert_job(a_jid text, a_lane integer, a_run_at bigint, a_job bytea) RETURNS boolean
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    -- Each of these steps needs a snapshot that is taken after the previous one has waited for its locks.
+    PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
+    INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job)
+    VALUES (
+        nextval('fastcore.arrivals'), greatest(a_run_at, (SELECT floor FROM fastcore.floors WHERE lane = a_lane)),
+        a_lane, 'w', a_jid, a_job)
+    ON CONFLICT (jid) DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM FROM fastcore.held_ids WHERE id = a_jid;
+    IF FOUND THEN
+        DELETE FROM fastcore.jobs WHERE jid = a_jid;
+        RETURN false;
+    END IF;
+    RETURN true;
+END $$;
 
-ALTER FUNCTION fastcore.push(text[]) RENAME TO push_before;
-
--- For applications: enqueue jobs (JSON, as for PUSH) if and only if the calling transaction commits. Returns 'created'
--- or 'duplicate' for each job. The caller needs EXECUTE on this function and no other privilege.
-CREATE FUNCTION fastcore.push(jobs text[]) RETURNS text[]
-LANGUAGE plpgsql SECURITY DEFINER
-SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off
+-- Delete jobs with one statement, like a call of `change` that has only `ends`. `expected` maps each jid to the state
+-- and the token that its row must have, such as "l42". Otherwise the call fails with FC001, and the detail has the jids.
+CREATE OR REPLACE FUNCTION fastcore.delete_jobs(expected jsonb) RETURNS void
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    text_of_one text;
-    one json;
-    a_jid text;
-    is_new boolean;
-    holder "char";
-    outcomes text[] := '{}';
+    jids text[] := ARRAY(SELECT jsonb_object_keys(expected));
+    deleted text[];
 BEGIN
-    FOREACH text_of_one IN ARRAY jobs LOOP
-        -- PostgreSQL cannot parse a string that contains a NUL, not even to skip it.
-        one := replace(text_of_one, '\u0000', '\u0001')::json;
-        a_jid := left(one ->> 'jid', 256);  -- A longer one is dead-lettered by the broker.
-        IF json_typeof(one) <> 'object' OR coalesce(a_jid, '') = '' OR coalesce(one ->> 'jobtype', '') = ''
-            OR json_typeof(one -> 'args') IS DISTINCT FROM 'array'
-        THEN
-            RAISE EXCEPTION 'a job must be an object with jid, jobtype and an args array: %', left(text_of_one, 200)
-            USING ERRCODE = 'invalid_parameter_value';
-        END IF;
-        -- An id moves from the inbox to the jobs and then to the receipts, so they are checked in this order.
-        INSERT INTO fastcore.inbox (jid, job) VALUES (a_jid, text_of_one) ON CONFLICT (jid) DO NOTHING;
-        is_new := FOUND;
-        IF is_new THEN
-            SELECT state INTO holder FROM fastcore.jobs WHERE jid = a_jid;
-            IF holder = 'd' THEN
-                RAISE EXCEPTION 'job % is dead; retry it, or delete it before you reuse its id', a_jid
-                USING ERRCODE = 'unique_violation';
-            END IF;
-            is_new := holder IS NULL AND NOT (
-                coalesce(one #>> '{custom,dedupe_for}', one #>> '{custom,enqueue_token}') IS NOT NULL AND EXISTS (
-                    SELECT FROM fastcore.receipts
-                    WHERE jid = a_jid AND blocks_until > extract(epoch FROM clock_timestamp()) * 1000));
-            IF NOT is_new THEN
-                DELETE FROM fastcore.inbox WHERE jid = a_jid;
-            END IF;
-        END IF;
-        IF NOT is_new AND one #>> '{custom,bid}' IS NOT NULL THEN
-            RAISE EXCEPTION 'the id % is in use, so this job cannot join a batch; use another id', a_jid
-            USING ERRCODE = 'unique_violation';
-        END IF;
-        outcomes := outcomes || CASE WHEN is_new THEN 'created' ELSE 'duplicate' END;
-    END LOOP;
-    RETURN outcomes;
+    WITH ended AS (
+        DELETE FROM fastcore.jobs WHERE jid = ANY (jids) AND expected ->> jid = state::text || token RETURNING jid
+    ) SELECT array_agg(jid) INTO deleted FROM ended;
+    IF cardinality(deleted) IS DISTINCT FROM cardinality(jids) THEN
+        RAISE EXCEPTION 'a precondition no longer holds'
+        USING ERRCODE = 'FC001', DETAIL = array_to_json(ARRAY(SELECT unnest(jids) EXCEPT SELECT unnest(deleted)));
+    END IF;
 END $$;
-
--- A function's return type cannot be changed, so the new function takes over the privileges of the old one.
-REVOKE EXECUTE ON FUNCTION fastcore.push(text[]) FROM PUBLIC;
-DO $$
-DECLARE
-    acl record;
-BEGIN
-    FOR acl IN SELECT a.* FROM pg_proc p, aclexplode(p.proacl) a WHERE p.oid = 'fastcore.push_before'::regproc LOOP
-        EXECUTE format('GRANT EXECUTE ON FUNCTION fastcore.push(text[]) TO %s %s',
-            CASE acl.grantee WHEN 0 THEN 'PUBLIC' ELSE acl.grantee::regrole::text END,
-            CASE WHEN acl.is_grantable THEN 'WITH GRANT OPTION' END);
-    END LOOP;
-END $$;
-DROP FUNCTION fastcore.push_before;

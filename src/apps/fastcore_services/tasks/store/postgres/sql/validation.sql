@@ -1,14 +1,8 @@
--- Reject oversized and invalid jobs in the application's transaction, so that the application gets the error. A fault
--- that these checks miss is found after the commit, when a broker reads the job and dead-letters it.
+-- Rejecting oversized and invalid jobs in the application's transaction, so that the application gets the error. A
+-- fault that these checks miss is found after the commit, when a broker reads the job and dead-letters it.
 -- The schema's name is substituted in this file, so the job type of a workflow is written in two parts.
 
--- One row, with `limits.line_bytes` of the broker that started last.
-CREATE TABLE fastcore.job_limits (
-    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
-    line_bytes bigint NOT NULL
-);
-
-CREATE FUNCTION fastcore.is_job_time(value text) RETURNS boolean
+CREATE OR REPLACE FUNCTION fastcore.is_job_time(value text) RETURNS boolean
 LANGUAGE plpgsql STABLE
 SET timezone = 'UTC'
 AS $$
@@ -20,7 +14,7 @@ EXCEPTION WHEN data_exception THEN
 END $$;
 
 -- Return the first rule that a job or one of its later steps violates, or NULL.
-CREATE FUNCTION fastcore.job_fault(job jsonb) RETURNS text
+CREATE OR REPLACE FUNCTION fastcore.job_fault(job jsonb) RETURNS text
 LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
@@ -92,7 +86,7 @@ BEGIN
     RETURN fault;
 END $$;
 
-CREATE FUNCTION fastcore.check_job() RETURNS trigger
+CREATE OR REPLACE FUNCTION fastcore.check_job() RETURNS trigger
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -119,4 +113,4 @@ BEGIN
     RETURN NEW;
 END $$;
 
-CREATE TRIGGER check_job BEFORE INSERT ON fastcore.inbox FOR EACH ROW EXECUTE FUNCTION fastcore.check_job();
+CREATE OR REPLACE TRIGGER check_job BEFORE INSERT ON fastcore.inbox FOR EACH ROW EXECUTE FUNCTION fastcore.check_job();

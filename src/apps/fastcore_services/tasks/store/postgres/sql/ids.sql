@@ -1,10 +1,10 @@
--- Keep jobs from taking the id of a workflow.
+-- Keeping jobs and workflows from taking an id that is in use.
 
 -- `Workflow.holds_id`: the workflow has failed (-1), or it is unfinished (TIME_MAX).
-CREATE VIEW fastcore.held_ids AS SELECT id FROM fastcore.workflows WHERE blocks_until IN (-1, 253402300799999);
+CREATE OR REPLACE VIEW fastcore.held_ids AS SELECT id FROM fastcore.workflows WHERE blocks_until IN (-1, 253402300799999);
 
--- Return the jids to which a receipt applies, or that a workflow holds if the guard has `is_held`. Brokers of schema
--- version 10 never set it, because they could not explain the refusal.
+-- Return the jids to which a receipt applies (see `Receipt.applies_to`), or that a workflow holds if the guard has
+-- `is_held`.
 CREATE OR REPLACE FUNCTION fastcore.with_receipts(guards json) RETURNS text[]
 LANGUAGE sql
 SET jit = off SET enable_seqscan = off
@@ -18,7 +18,7 @@ $$;
 
 -- Called in the same statement as `change`. It runs afterwards, because it takes that function's `refused`. If a
 -- workflow holds the id of a push without such a guard, the call fails with FC001 and the detail "guard JID".
-CREATE FUNCTION fastcore.check_unguarded(jids json, refused json) RETURNS void
+CREATE OR REPLACE FUNCTION fastcore.check_unguarded(jids json, refused json) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
@@ -34,7 +34,7 @@ END $$;
 
 -- Called in the same statement as `change`, like `check_unguarded`. It fails if a job has the id of a new workflow. The
 -- temporary row makes a concurrent push of that id wait for the commit, so that its own check sees the workflow.
-CREATE FUNCTION fastcore.reserve_ids(ids json, refused json) RETURNS void
+CREATE OR REPLACE FUNCTION fastcore.reserve_ids(ids json, refused json) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
@@ -51,33 +51,3 @@ BEGIN
         DELETE FROM fastcore.jobs WHERE jid = one;
     END LOOP;
 END $$;
-
--- Make `push` treat a workflow whose id is in use like such a job, and refuse a job whose id a workflow holds.
-CREATE FUNCTION fastcore.check_workflow_id() RETURNS trigger
-LANGUAGE plpgsql
-AS $$
-DECLARE
-    until bigint := (SELECT blocks_until FROM fastcore.workflows WHERE id = NEW.jid);
-BEGIN
-    IF until IS NULL THEN
-        RETURN NEW;
-    END IF;
-    -- The schema's name is substituted in this file, so the job type is written in two parts.
-    IF replace(NEW.job, '\u0000', '\u0001')::json ->> 'jobtype' <> 'fast' || 'core.workflow' THEN
-        IF EXISTS (SELECT FROM fastcore.held_ids WHERE id = NEW.jid) THEN
-            RAISE EXCEPTION 'the id % belongs to a workflow that runs or can be resumed; use another id', NEW.jid
-            USING ERRCODE = 'unique_violation';
-        END IF;
-        RETURN NEW;
-    END IF;
-    IF until < 0 THEN
-        RAISE EXCEPTION 'workflow % has failed, or its steps are still stopping; resume it, or cancel it and wait',
-            NEW.jid
-        USING ERRCODE = 'unique_violation';
-    END IF;
-    RETURN CASE WHEN until > extract(epoch FROM clock_timestamp()) * 1000 THEN NULL ELSE NEW END;
-END $$;
-
-DROP FUNCTION fastcore.skip_duplicate_workflow CASCADE;
-CREATE TRIGGER check_workflow_id BEFORE INSERT ON fastcore.inbox
-FOR EACH ROW EXECUTE FUNCTION fastcore.check_workflow_id();

@@ -1,64 +1,14 @@
--- Cheaper forms of the most frequent operations. No table changes, and running brokers of the previous version use the
--- replaced functions as before.
+-- Leasing jobs to workers.
 
--- PostgreSQL plans the query of an SQL function on every call, but caches the plans of PL/pgSQL.
-CREATE OR REPLACE FUNCTION fastcore.floor_of(a_lane integer) RETURNS bigint
-LANGUAGE plpgsql STABLE
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
-AS $$
-BEGIN
-    RETURN coalesce((SELECT floor FROM fastcore.floors WHERE lane = a_lane), 0);
-END $$;
-
--- Insert one waiting job, like a call of `change` and `check_unguarded` that has no other effect. Return false if a job
--- or a workflow holds its id.
-CREATE FUNCTION fastcore.insert_job(a_jid text, a_lane integer, a_run_at bigint, a_job bytea) RETURNS boolean
-LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
-AS $$
-BEGIN
-    -- Each of these steps needs a snapshot that is taken after the previous one has waited for its locks.
-    PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
-    INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job)
-    VALUES (
-        nextval('fastcore.arrivals'), greatest(a_run_at, (SELECT floor FROM fastcore.floors WHERE lane = a_lane)),
-        a_lane, 'w', a_jid, a_job)
-    ON CONFLICT (jid) DO NOTHING;
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
-    PERFORM FROM fastcore.held_ids WHERE id = a_jid;
-    IF FOUND THEN
-        DELETE FROM fastcore.jobs WHERE jid = a_jid;
-        RETURN false;
-    END IF;
-    RETURN true;
-END $$;
-
--- Delete jobs with one statement, like a call of `change` that has only `ends`. `expected` maps each jid to the state
--- and the token that its row must have, such as "l42". Otherwise the call fails with FC001, and the detail has the jids.
-CREATE FUNCTION fastcore.delete_jobs(expected jsonb) RETURNS void
-LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
-AS $$
-DECLARE
-    jids text[] := ARRAY(SELECT jsonb_object_keys(expected));
-    deleted text[];
-BEGIN
-    WITH ended AS (
-        DELETE FROM fastcore.jobs WHERE jid = ANY (jids) AND expected ->> jid = state::text || token RETURNING jid
-    ) SELECT array_agg(jid) INTO deleted FROM ended;
-    IF cardinality(deleted) IS DISTINCT FROM cardinality(jids) THEN
-        RAISE EXCEPTION 'a precondition no longer holds'
-        USING ERRCODE = 'FC001', DETAIL = array_to_json(ARRAY(SELECT unnest(jids) EXCEPT SELECT unnest(deleted)));
-    END IF;
-END $$;
-
--- Lease jobs to workers. See 0004_workers.sql for the parameters. A keyed lane must be listed before its plain lane,
--- whose jobs it also yields.
+-- Lease jobs to workers. Each part takes at most `most` jobs from its lanes, in order, for the `size` workers from
+-- `slot` on. Several parts may serve the same workers. A keyed lane must be listed before its plain lane, whose jobs it
+-- also yields. A row without a jid says that a lane has no more due jobs, and when it will. Jobs with a limit get the
+-- state 't', and the caller must check the limit.
 --
--- The previous version searched an array for each job's slot, which took quadratic time. The chosen rows are locked, so
--- they can be updated by their physical addresses.
+-- `epochs` maps each wid to the epoch of its connection, or 0. If a worker must not get jobs, the call fails with FC001
+-- and names it as "EPOCH WID".
+--
+-- The chosen rows are locked, so they can be updated by their physical addresses.
 CREATE OR REPLACE FUNCTION fastcore.claim(
     workers text[], parts json, now bigint, me integer, bytes bigint, epochs json, a_number bigint
 )

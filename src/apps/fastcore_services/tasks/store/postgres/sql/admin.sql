@@ -1,0 +1,138 @@
+-- Status queries, the job history and cleanup.
+
+-- Return everything that determines a job's state. The function is STABLE, so it reads one snapshot: a job that moves
+-- from one table to the next is always in one of them.
+CREATE OR REPLACE FUNCTION fastcore.track(
+    a_jid text, now bigint,
+    OUT job_row fastcore.jobs, OUT track_row fastcore.tracks, OUT lease_until bigint, OUT in_inbox boolean,
+    OUT parent_job bytea, OUT parent_group fastcore.groups
+)
+LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    step fastcore.workflow_steps;
+BEGIN
+    SELECT * INTO track_row FROM fastcore.tracks WHERE jid = a_jid AND until > now;
+    SELECT * INTO job_row FROM fastcore.jobs WHERE jid = a_jid;
+    IF FOUND THEN
+        SELECT until INTO lease_until FROM fastcore.lease_timers WHERE jid = a_jid AND token = job_row.token;
+        RETURN;
+    END IF;
+    in_inbox := EXISTS (SELECT FROM fastcore.inbox WHERE jid = a_jid)
+        OR EXISTS (SELECT FROM fastcore.inbox WHERE strpos(job, '"then"') > 0 AND fastcore.step_ids(job) @> ARRAY[a_jid]);
+    SELECT * INTO step FROM fastcore.workflow_steps WHERE jid = a_jid;
+    IF step.until IS NOT NULL THEN
+        SELECT * INTO parent_group FROM fastcore.groups WHERE bid = step.parent;
+    ELSIF FOUND THEN
+        SELECT job INTO parent_job FROM fastcore.jobs WHERE jid = step.parent;
+    END IF;
+END $$;
+
+-- Count the due and delayed jobs of each state and lane, and the dead jobs in total. Retries ('r'), and jobs that were
+-- unparked ahead of the time at which their rate limit lets them start ('u'), are also counted as delayed jobs of the
+-- state 'w' or 'p'. This scans whole indexes, so callers must limit how often they run it.
+CREATE OR REPLACE FUNCTION fastcore.count_jobs(now bigint)
+RETURNS TABLE (state "char", lane integer, due bigint, later bigint, oldest bigint)
+LANGUAGE sql STABLE
+SET jit = off SET enable_seqscan = off
+AS $$
+    SELECT 'w'::"char", lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
+    FROM fastcore.jobs WHERE state = 'w' GROUP BY lane
+    UNION ALL
+    SELECT 'p', lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
+    FROM fastcore.jobs WHERE state = 'p' GROUP BY lane
+    UNION ALL
+    SELECT 'l', lane, count(*), 0, NULL FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') GROUP BY lane
+    UNION ALL
+    SELECT 'r', lane, 0, count(*), NULL FROM fastcore.jobs
+    WHERE failed AND state IN ('w', 'p') AND run_at > now AND (state = 'p' OR run_at IS DISTINCT FROM unparked_at)
+    GROUP BY lane
+    UNION ALL
+    SELECT 'u', lane, 0, count(*), NULL FROM fastcore.jobs
+    WHERE limited IS NOT NULL AND state = 'w' AND run_at > now AND run_at = unparked_at GROUP BY lane
+    UNION ALL
+    SELECT 'd', 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = 'd'
+$$;
+
+-- Count due and delayed jobs by lane, and retries ('r') and dead jobs in total. This scans whole indexes, so callers
+-- must limit how often they run it.
+CREATE OR REPLACE FUNCTION fastcore.census(now bigint)
+RETURNS TABLE (state "char", lane integer, due bigint, later bigint, oldest bigint)
+LANGUAGE sql STABLE
+SET jit = off SET enable_seqscan = off
+AS $$
+    SELECT 'w'::"char", lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
+    FROM fastcore.jobs WHERE state = 'w' GROUP BY lane
+    UNION ALL
+    SELECT 'p', lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
+    FROM fastcore.jobs WHERE state = 'p' GROUP BY lane
+    UNION ALL
+    SELECT 'l', lane, count(*), 0, NULL FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') GROUP BY lane
+    UNION ALL
+    SELECT 'r', 0, 0, count(*), NULL FROM fastcore.jobs WHERE failed AND state IN ('w', 'p') AND run_at > now
+    UNION ALL
+    SELECT 'd', 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = 'd'
+$$;
+
+-- Return the waiting jobs in these lanes.
+CREATE OR REPLACE FUNCTION fastcore.waiting_in(lanes integer[], most integer) RETURNS SETOF fastcore.jobs
+LANGUAGE sql STABLE
+SET jit = off SET enable_seqscan = off
+AS $$
+    (SELECT * FROM fastcore.jobs WHERE state = 'w' AND lane = ANY (lanes) LIMIT most)
+    UNION ALL (SELECT * FROM fastcore.jobs WHERE state = 'p' AND lane = ANY (lanes) LIMIT most)
+$$;
+
+-- Add records, and delete those before `oldest` and all but the newest `most`.
+CREATE OR REPLACE FUNCTION fastcore.write_history(ordinals bigint[], jids text[], records bytea[], most integer, oldest bigint)
+RETURNS void
+LANGUAGE plpgsql
+SET jit = off
+AS $$
+BEGIN
+    SET LOCAL synchronous_commit = off;  -- The history is not worth a sync of its own.
+    INSERT INTO fastcore.history AS h SELECT * FROM unnest(ordinals, jids, records) ORDER BY 2
+    ON CONFLICT (jid) DO UPDATE SET ordinal = excluded.ordinal, record = excluded.record
+    WHERE h.ordinal <= excluded.ordinal;
+    -- Skipping locked rows avoids deadlocks with other brokers, whose own calls delete them.
+    DELETE FROM fastcore.history WHERE jid = ANY (ARRAY(
+        SELECT jid FROM fastcore.history
+        WHERE ordinal <= greatest(oldest, (SELECT ordinal FROM fastcore.history ORDER BY 1 DESC OFFSET most LIMIT 1))
+        FOR UPDATE SKIP LOCKED));
+END $$;
+
+-- Delete expired records.
+CREATE OR REPLACE FUNCTION fastcore.forget(now bigint) RETURNS void
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off
+AS $$
+BEGIN
+    DELETE FROM fastcore.unique_keys WHERE until <= now;
+    DELETE FROM fastcore.tracks WHERE until <= now;
+    DELETE FROM fastcore.results WHERE bid = ANY (ARRAY(SELECT g.bid FROM fastcore.groups g WHERE g.until <= now));
+    DELETE FROM fastcore.groups WHERE until <= now;
+    DELETE FROM fastcore.cancelled c
+    WHERE (SELECT j.state FROM fastcore.jobs j WHERE j.jid = c.jid) IS DISTINCT FROM 'c';
+    DELETE FROM fastcore.limits l WHERE l.name LIKE 'key:%' AND l.until <= now  -- Recreated if a job still needs it.
+        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'p')
+        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'w')
+        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state IN ('l', 'c'));
+END $$;
+
+-- Delete all jobs. A long-running reader, such as a backup, must not make this block every broker.
+CREATE OR REPLACE FUNCTION fastcore.flush() RETURNS void
+LANGUAGE plpgsql
+SET lock_timeout = '1s'
+AS $$
+BEGIN
+    DELETE FROM fastcore.inbox;
+    TRUNCATE fastcore.jobs, fastcore.unique_keys, fastcore.tracks, fastcore.groups, fastcore.results;
+EXCEPTION WHEN lock_not_available THEN
+    DELETE FROM fastcore.inbox;
+    DELETE FROM fastcore.jobs;
+    DELETE FROM fastcore.unique_keys;
+    DELETE FROM fastcore.tracks;
+    DELETE FROM fastcore.groups;
+    DELETE FROM fastcore.results;
+END $$;

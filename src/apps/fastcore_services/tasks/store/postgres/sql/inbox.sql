@@ -1,0 +1,163 @@
+-- Jobs that applications enqueue in their own transactions. A backlog is imported in turns, so that it does not delay
+-- other queues, priorities and fairness keys.
+-- The schema's name is substituted in this file, so the job type of a workflow is written in two parts.
+
+-- For applications: enqueue jobs (JSON, as for PUSH) if and only if the calling transaction commits. Returns 'created'
+-- or 'duplicate' for each job. The caller needs EXECUTE on this function and no other privilege.
+CREATE OR REPLACE FUNCTION fastcore.push(jobs text[]) RETURNS text[]
+LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off
+AS $$
+DECLARE
+    text_of_one text;
+    one json;
+    a_jid text;
+    is_new boolean;
+    holder "char";
+    outcomes text[] := '{}';
+BEGIN
+    FOREACH text_of_one IN ARRAY jobs LOOP
+        -- PostgreSQL cannot parse a string that contains a NUL, not even to skip it.
+        one := replace(text_of_one, '\u0000', '\u0001')::json;
+        a_jid := left(one ->> 'jid', 256);  -- A longer one is dead-lettered by the broker.
+        IF json_typeof(one) <> 'object' OR coalesce(a_jid, '') = '' OR coalesce(one ->> 'jobtype', '') = ''
+            OR json_typeof(one -> 'args') IS DISTINCT FROM 'array'
+        THEN
+            RAISE EXCEPTION 'a job must be an object with jid, jobtype and an args array: %', left(text_of_one, 200)
+            USING ERRCODE = 'invalid_parameter_value';
+        END IF;
+        -- An id moves from the inbox to the jobs and then to the receipts, so they are checked in this order.
+        INSERT INTO fastcore.inbox (jid, job) VALUES (a_jid, text_of_one) ON CONFLICT (jid) DO NOTHING;
+        is_new := FOUND;
+        IF is_new THEN
+            SELECT state INTO holder FROM fastcore.jobs WHERE jid = a_jid;
+            IF holder = 'd' THEN
+                RAISE EXCEPTION 'job % is dead; retry it, or delete it before you reuse its id', a_jid
+                USING ERRCODE = 'unique_violation';
+            END IF;
+            is_new := holder IS NULL AND NOT (
+                coalesce(one #>> '{custom,dedupe_for}', one #>> '{custom,enqueue_token}') IS NOT NULL AND EXISTS (
+                    SELECT FROM fastcore.receipts
+                    WHERE jid = a_jid AND blocks_until > extract(epoch FROM clock_timestamp()) * 1000));
+            IF NOT is_new THEN
+                DELETE FROM fastcore.inbox WHERE jid = a_jid;
+            END IF;
+        END IF;
+        IF NOT is_new AND one #>> '{custom,bid}' IS NOT NULL THEN
+            RAISE EXCEPTION 'the id % is in use, so this job cannot join a batch; use another id', a_jid
+            USING ERRCODE = 'unique_violation';
+        END IF;
+        outcomes := outcomes || CASE WHEN is_new THEN 'created' ELSE 'duplicate' END;
+    END LOOP;
+    RETURN outcomes;
+END $$;
+
+-- `push` runs with its owner's privileges and makes workers run any task, so it needs an explicit grant. See "Writing
+-- SECURITY DEFINER Functions Safely" in the PostgreSQL manual.
+REVOKE EXECUTE ON FUNCTION fastcore.push(text[]) FROM PUBLIC;
+
+-- Make `push` treat a workflow whose id is in use like such a job, and refuse a job whose id a workflow holds.
+CREATE OR REPLACE FUNCTION fastcore.check_workflow_id() RETURNS trigger
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    until bigint := (SELECT blocks_until FROM fastcore.workflows WHERE id = NEW.jid);
+BEGIN
+    IF until IS NULL THEN
+        RETURN NEW;
+    END IF;
+    -- The schema's name is substituted in this file, so the job type is written in two parts.
+    IF replace(NEW.job, '\u0000', '\u0001')::json ->> 'jobtype' <> 'fast' || 'core.workflow' THEN
+        IF EXISTS (SELECT FROM fastcore.held_ids WHERE id = NEW.jid) THEN
+            RAISE EXCEPTION 'the id % belongs to a workflow that runs or can be resumed; use another id', NEW.jid
+            USING ERRCODE = 'unique_violation';
+        END IF;
+        RETURN NEW;
+    END IF;
+    IF until < 0 THEN
+        RAISE EXCEPTION 'workflow % has failed, or its steps are still stopping; resume it, or cancel it and wait',
+            NEW.jid
+        USING ERRCODE = 'unique_violation';
+    END IF;
+    RETURN CASE WHEN until > extract(epoch FROM clock_timestamp()) * 1000 THEN NULL ELSE NEW END;
+END $$;
+
+CREATE OR REPLACE TRIGGER check_workflow_id BEFORE INSERT ON fastcore.inbox
+FOR EACH ROW EXECUTE FUNCTION fastcore.check_workflow_id();
+
+CREATE OR REPLACE FUNCTION fastcore.set_share() RETURNS trigger
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    job jsonb := replace(NEW.job, '\u0000', '\u0001');  -- PostgreSQL cannot parse a string that contains a NUL.
+    a_bid text := job #>> '{custom,bid}';
+BEGIN
+    IF job ->> 'jobtype' = 'fast' || 'core.workflow' THEN
+        job := jsonb_path_query_first(job, '$.args[*].job');
+    END IF;
+    NEW.share := hashtext(concat_ws(E'\n', coalesce(nullif(job ->> 'queue', ''), 'default'),
+        coalesce(job #>> '{custom,priority}', job ->> 'priority', ''), coalesce(job #>> '{custom,fairness_key}', '')));
+    IF a_bid IS NOT NULL THEN  -- A batch collects results in the order in which its members were imported.
+        NEW.share := coalesce((SELECT hashtext(bid) FROM fastcore.groups WHERE bid = a_bid AND gathers), NEW.share);
+    END IF;
+    RETURN NEW;
+END $$;
+
+-- Triggers run in the order of their names, so `check_job` has already accepted the job.
+CREATE OR REPLACE TRIGGER set_share BEFORE INSERT ON fastcore.inbox FOR EACH ROW EXECUTE FUNCTION fastcore.set_share();
+
+-- Return new inbox rows. After importing all of them, pass `snapshot` to `change` as `seen`; it is NULL if more rows
+-- remain. Only transactions that the last recorded snapshot could not see are scanned.
+CREATE OR REPLACE FUNCTION fastcore.come_in(most integer) RETURNS TABLE (xid text, id bigint, job text, snapshot text)
+LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off
+AS $$
+#variable_conflict use_column
+DECLARE
+    last pg_snapshot := (SELECT s.snapshot FROM fastcore.inbox_seen s);
+    present pg_snapshot := pg_current_snapshot();
+BEGIN
+    IF last IS NULL OR pg_snapshot_xmax(last) > pg_snapshot_xmax(present) THEN  -- First run, or a restored dump.
+        last := '3:3:';
+    END IF;
+    RETURN QUERY
+    WITH come AS (
+        SELECT i.xid, i.id, i.job FROM fastcore.inbox i WHERE i.xid >= pg_snapshot_xmax(last)
+        UNION ALL
+        SELECT i.xid, i.id, i.job FROM fastcore.inbox i WHERE i.xid = ANY (ARRAY(SELECT pg_snapshot_xip(last)))
+        LIMIT most
+    ) SELECT c.xid::text, c.id, c.job, CASE WHEN (SELECT count(*) FROM come) < most THEN present::text END
+    FROM come c ORDER BY c.id;
+END $$;
+
+-- Return at most `most` rows: equally many of the oldest rows of each share above `after`. `turn` numbers a share's rows.
+CREATE OR REPLACE FUNCTION fastcore.inbox_turns(after bigint, most integer)
+RETURNS TABLE (xid xid8, id bigint, jid text, job text, share integer, turn bigint)
+LANGUAGE sql STABLE
+SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+AS $$
+    -- While a long transaction is open, imported rows cannot be vacuumed. `oldest_xid` excludes them in the index.
+    WITH RECURSIVE bound (oldest_xid) AS MATERIALIZED (
+        SELECT coalesce((
+            SELECT least(pg_snapshot_xmax(snapshot), (
+                SELECT x FROM pg_snapshot_xip(snapshot) x
+                WHERE (SELECT true FROM fastcore.inbox i WHERE i.xid = x LIMIT 1) ORDER BY x LIMIT 1))
+            FROM fastcore.inbox_seen WHERE pg_snapshot_xmax(snapshot) <= pg_snapshot_xmax(pg_current_snapshot())
+        ), '0')  -- First run, or a restored dump.
+    ), shares (share, number) AS (
+        SELECT after, 0
+        UNION ALL
+        SELECT (
+            SELECT i.share FROM fastcore.inbox i WHERE i.share > s.share AND i.xid >= (SELECT oldest_xid FROM bound)
+            ORDER BY i.share LIMIT 1
+        ), s.number + 1
+        FROM shares s WHERE s.share IS NOT NULL AND s.number < most
+    )
+    SELECT oldest.*, row_number() OVER (PARTITION BY oldest.share ORDER BY oldest.id)
+    FROM shares s, LATERAL (
+        SELECT i.xid, i.id, i.jid, i.job, i.share FROM fastcore.inbox i
+        WHERE i.share = s.share AND i.xid >= (SELECT oldest_xid FROM bound)
+        ORDER BY i.id LIMIT (SELECT most / greatest(count(c.share) - 1, 1) FROM shares c)
+    ) oldest
+    WHERE s.number > 0
+$$;

@@ -1,0 +1,129 @@
+-- Rate and concurrency limits. A job that its limit holds back is parked, so that claims do not scan it.
+
+-- Return each limit's number of running jobs, their lowest token, and whether any job is parked.
+CREATE OR REPLACE FUNCTION fastcore.limits(names text[])
+RETURNS TABLE (
+    name text, rule text, starts text, version bigint, running bigint, first bigint, has_parked boolean
+)
+LANGUAGE sql STABLE
+SET jit = off SET enable_seqscan = off
+AS $$
+    SELECT name, rule, starts, version, used[1], used[2],
+        EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = r.name AND j.state = 'p')
+    FROM (
+        SELECT *, CASE WHEN l.name LIKE 'queue:%' THEN (
+            SELECT ARRAY[count(*), min(j.token)] FROM fastcore.jobs j
+            WHERE j.state IN ('l', 'c') AND j.token >= l.since
+                AND j.lane = ANY (ARRAY(SELECT a.id FROM fastcore.lanes a WHERE a.queue = substr(l.name, 7)))
+        ) ELSE (
+            SELECT ARRAY[count(*), min(j.token)] FROM fastcore.jobs j
+            WHERE j.limited = l.name AND j.state IN ('l', 'c') AND j.token >= l.since
+        ) END AS used FROM fastcore.limits l WHERE l.name = ANY (names) OFFSET 0
+    ) r
+$$;
+
+-- Unpark a limit's jobs until each queue and priority has `room` of them due at the time `at`. Return the affected
+-- lanes.
+CREATE OR REPLACE FUNCTION fastcore.let_in(name text, room integer, at bigint) RETURNS SETOF integer
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET enable_sort = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    a_lane integer := 0;
+    paired integer;
+    is_keyed boolean;
+    is_parking boolean;
+    in_turn boolean;
+    wanted integer;
+    chosen text[];
+BEGIN
+    PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
+    LOOP  -- Skip from lane to lane, because each can hold millions of parked jobs.
+        SELECT lane INTO a_lane FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane > a_lane
+        ORDER BY lane LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        SELECT priority >= 256, fastcore.paired_lane(id) INTO is_keyed, paired FROM fastcore.lanes WHERE id = a_lane;
+        IF NOT is_keyed AND paired IS NOT NULL THEN  -- The keyed lane also gives these jobs their turns.
+            CONTINUE WHEN EXISTS (
+                SELECT FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane = paired AND run_at <= at);
+        END IF;
+        SELECT room - count(*) INTO wanted FROM (
+            SELECT FROM fastcore.jobs
+            WHERE limited = name AND state = 'w' AND lane = ANY (ARRAY[a_lane, paired]) AND run_at <= at LIMIT room + 1
+        ) w;
+        -- A backlog is parked gradually. The other shares must not wait for the part that is still in its queue.
+        is_parking := wanted < 0 AND (is_keyed OR paired IS NOT NULL);
+        IF is_parking THEN
+            wanted := room;
+        END IF;
+        in_turn := is_keyed;
+        WHILE wanted > 0 LOOP
+            -- Jobs that were parked again have already had their turn, so no other job may overtake them.
+            chosen := ARRAY(
+                SELECT jid FROM fastcore.jobs
+                WHERE limited = name AND state = 'p' AND run_at = unparked_at AND lane IN (a_lane, paired)
+                ORDER BY id LIMIT wanted FOR UPDATE SKIP LOCKED);
+            IF cardinality(chosen) > 0 THEN
+                in_turn := false;
+            ELSIF in_turn THEN
+                SELECT t.chosen INTO chosen FROM fastcore.take_turns(a_lane, name, wanted, at, 1::bigint << 62) t;
+                in_turn := cardinality(chosen) > 0;
+            END IF;
+            IF cardinality(chosen) = 0 THEN
+                chosen := ARRAY(
+                    SELECT jid FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane = a_lane
+                    ORDER BY run_at, id LIMIT wanted FOR UPDATE SKIP LOCKED);
+            END IF;
+            UPDATE fastcore.jobs
+            SET (state, run_at, unparked_at) = (
+                SELECT 'w'::"char", t, CASE WHEN NOT is_parking THEN t END
+                FROM greatest(run_at, at, fastcore.floor_of(lane)) t)
+            WHERE jid = ANY (chosen);
+            -- A job that a fetch has already refused goes first. After the backlog's turn, it would be refused again.
+            IF is_parking AND is_keyed THEN
+                PERFORM fastcore.add_turn(a_lane, '', coalesce(fairness_key, ''), 0) FROM fastcore.jobs
+                WHERE jid = ANY (chosen) AND claim_number IS NOT NULL;
+            END IF;
+            IF is_keyed OR paired IS NOT NULL THEN
+                PERFORM fastcore.add_turns(chosen);
+            END IF;
+            EXIT WHEN NOT in_turn;
+            wanted := wanted - cardinality(chosen);
+        END LOOP;
+        RETURN NEXT a_lane;
+        IF is_keyed AND paired IS NOT NULL THEN
+            RETURN NEXT paired;
+        END IF;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION fastcore.put_aside(name text, now bigint, OUT has_more boolean)
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off
+AS $$
+DECLARE
+    keyed text[];
+BEGIN
+    WITH parked AS (
+        UPDATE fastcore.jobs SET state = 'p' WHERE jid = ANY (ARRAY(
+            SELECT jid FROM fastcore.jobs WHERE limited = name AND state = 'w' AND run_at <= now LIMIT 1000
+            FOR UPDATE SKIP LOCKED))
+        RETURNING jid, fairness_key
+    ) SELECT array_agg(jid) FILTER (WHERE fairness_key IS NOT NULL), count(*) = 1000 INTO keyed, has_more FROM parked;
+    IF keyed IS NOT NULL THEN
+        PERFORM fastcore.add_turns(keyed);
+    END IF;
+END $$;
+
+-- Return the limits that have parked jobs, after the given name. It is a skip scan, because each can have millions.
+CREATE OR REPLACE FUNCTION fastcore.crowded(after text, most integer) RETURNS SETOF text
+LANGUAGE sql STABLE
+SET jit = off SET enable_seqscan = off
+AS $$
+    WITH RECURSIVE names (name) AS (
+        SELECT min(limited) FROM fastcore.jobs WHERE state = 'p' AND limited > after
+        UNION ALL
+        SELECT (SELECT min(limited) FROM fastcore.jobs WHERE state = 'p' AND limited > names.name) FROM names
+        WHERE names.name IS NOT NULL
+    ) SELECT name FROM names WHERE name IS NOT NULL LIMIT most
+$$;
