@@ -89,10 +89,10 @@ static fc_slice trimmed(const char *p, const char *end)
  * because the object has another broker option, such as `unique_for`. */
 static bool read_custom(fc_slice text, fc_jobtext *job)
 {
-    static const char *const reserved[] = {
-        "expires_at", "unique_for", "unique_until",  "unique_key",        "backoff",
-        "limit",      "track",      "then",          "takes_result",      "fencing_token",
-        "bid",        "dedupe_for", "enqueue_token", "enqueue_token_ttl", "fairness_key"};
+    static const char *const reserved[] = {"expires_at",        "unique_for",  "unique_until", "unique_key",
+                                           "backoff",           "limit",       "track",        "takes_result",
+                                           "fencing_token",     "bid",         "dedupe_for",   "enqueue_token",
+                                           "enqueue_token_ttl", "fairness_key"};
     if (text.p[0] != '{')
         return false;
     const char *p = text.p + 1, *end = text.p + text.n;

@@ -189,16 +189,8 @@ class Producer(Client):
     def _push(self, job: dict[str, Any], **fields: Any) -> bool:
         """Push a job and return whether it was accepted."""
 
-        def sent() -> list[str]:
-            steps = [self._recorder.sent("push", job["jid"], **fields)]
-            before = job["jid"]
-            for then in job["custom"].get("then", ()):
-                steps.append(self._recorder.sent("push", then["jid"], after=[before]))
-                before = then["jid"]
-            return steps
-
         try:
-            self.call_with_retry("PUSH", job, sent)
+            self.call_with_retry("PUSH", job, lambda: [self._recorder.sent("push", job["jid"], **fields)])
         except ReplyError:
             return False
         return True
@@ -231,7 +223,17 @@ class Producer(Client):
         self._push(self._job(retry=self._rng.choice([0, -1, 1])), may_fail=True)
 
     def _chain(self) -> None:
-        self._push(self._job({"then": [self._job() for _ in range(self._rng.randint(1, 3))]}))
+        jobs = [self._job() for _ in range(self._rng.randint(2, 4))]
+        steps = [{"job": job, "after": number - 1 if number else None} for number, job in enumerate(jobs)]
+        # A resent request must not start the workflow again.
+        custom = {"dedupe_for": 86_400}
+        workflow = {"jid": f"{jobs[0]['jid']}-chain", "jobtype": "fastcore.workflow", "args": steps, "custom": custom}
+        after = [[], *([job["jid"]] for job in jobs)]
+        self.call_with_retry(
+            "PUSH",
+            workflow,
+            lambda: [self._recorder.sent("push", job["jid"], after=after[number]) for number, job in enumerate(jobs)],
+        )
 
     def _batch(self) -> None:
         callback = self._job()

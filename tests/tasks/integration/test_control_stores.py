@@ -101,14 +101,12 @@ def test_http_api_reports_a_workflow_and_its_later_steps_as_pending(broker: Brok
     broker.request("DELETE", "/queues/default")
 
 
-def test_http_api_reports_a_chained_job_as_pending_while_it_waits_for_the_previous_job(broker: BrokerProcess) -> None:
-    last = {"jid": "last", "jobtype": "t", "args": []}
-    broker.post("/jobs", {**last, "jid": "first", "custom": {"then": [last]}})
-    assert broker.get("/jobs/last") == {"jid": "last", "state": "pending", "waits_for": "first"}
-    assert broker.get("/why?jid=last")["reasons"] == ["the job is a workflow step that waits for first"]
+def test_http_api_reports_a_callback_as_pending_while_it_waits_for_its_batch(broker: BrokerProcess) -> None:
+    bid = broker.post("/batches", {"success": {"jid": "last", "jobtype": "t", "args": []}})["bid"]
+    assert broker.get("/jobs/last") == {"jid": "last", "state": "pending", "waits_for": bid}
+    assert broker.get("/why?jid=last")["reasons"] == [f"the job is a workflow step that waits for {bid}"]
     with pytest.raises(urllib.error.HTTPError, match="409"):
         broker.post("/jobs/last/cancel", {})
-    broker.request("DELETE", "/jobs/first")
 
 
 def step(jid: str, **edges: int) -> dict[str, Any]:

@@ -139,7 +139,6 @@ def test_all_job_options_reach_the_broker(client: Client, broker: BrokerProcess)
         "unique": {"window": {"seconds": 60}, "until": "UNTIL_START", "key": "k"},
         "limit": {"key": "tenant", "concurrency": 2, "rate": 5, "per": {"nanos": 500_000_000}},
         "track": {"nanos": 1},
-        "then": [{"job_type": "next", "takes_result": True}],
         "custom": b'{"mine": 1}',
     }
     client.enqueue("a", **job)
@@ -158,7 +157,6 @@ def test_all_job_options_reach_the_broker(client: Client, broker: BrokerProcess)
         "unique_key": "k",
         "limit": {"key": "tenant", "concurrency": 2, "rate": 5, "per": 0.5},
         "track": 2,
-        "then": [{"jobtype": "next", "args": [], "custom": {"takes_result": True}}],
     }
     assert response["state"] == "scheduled"
     assert response["run_at"] == "2096-10-02T07:06:40.005Z" and "not due" in response["reasons"][0]

@@ -15,10 +15,9 @@ NOTICE = {"jid": "n", "jobtype": "fastcore.dead_letter", "args": [{"jid": "alive
     "fields",
     [
         NOTICE,
-        {"jobtype": "t", "custom": {"then": [NOTICE]}},
         {"jobtype": "fastcore.workflow", "args": [{"job": NOTICE}]},
     ],
-    ids=["job", "follow-up job", "workflow step"],
+    ids=["job", "workflow step"],
 )
 def test_notice_from_a_producer_is_rejected(fields: dict[str, Any]) -> None:
     with pytest.raises(InvalidJobError, match="reserved for the broker"):

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX
@@ -28,6 +29,18 @@ def is_empty(harness: StoreHarness) -> bool:
     """Return whether the database has no job records."""
     db = harness.store._db  # type: ignore[attr-defined]
     return all(list(space.scan()) == [] for space in (db.jobs, db.leases, db.dead, db.unique, db.limits))
+
+
+@pytest.mark.parametrize("keyspaces", [["jobs"], ["format-2", "jobs"]], ids=["unversioned", "newer"])
+def test_directory_with_another_format_is_refused_untouched(tmp_path: Path, keyspaces: list[str]) -> None:
+    with lsm.Store(tmp_path, segment_bytes=1 << 20, ballast=False) as store:
+        for name in keyspaces:
+            store.keyspace(name).put(b"a", b"record")
+    with pytest.raises(StoreUnavailableError, match="whose format this one cannot read"):
+        EmbeddedStore(tmp_path, segment_bytes=1 << 20, ballast=False)
+    with lsm.Store(tmp_path, segment_bytes=1 << 20, ballast=False) as store:
+        contents = {name: list(store.keyspace(name).scan()) for name in store.keyspaces()}
+    assert contents == {"default": [], **{name: [(b"a", b"record")] for name in keyspaces}}
 
 
 def test_completed_job_leaves_no_records(disk: SimDisk) -> None:

@@ -126,7 +126,7 @@ def test_http_api_rejects_unknown_job_fields(api: ControlPlane, member: str) -> 
     job = {**JOB, member: 60}
     for method, path, body in [
         ("POST", "/jobs", job),
-        ("POST", "/jobs", {**JOB, "custom": {"then": [job]}}),
+        ("POST", "/jobs", {"jobtype": "fastcore.workflow", "args": [{"job": job}]}),
         ("POST", f"/jobs?{member}=60", JOB),
         ("POST", "/batches", {"success": job}),
         ("POST", "/batches", {member: 60}),

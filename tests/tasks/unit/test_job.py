@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.tasks.core import chains, retry_backoff
+from fastcore_services.tasks.core import retry_backoff
 from fastcore_services.tasks.core.job import Custom, Failure, InvalidJobError, Job, read_job, retry_policy, unique_key
 from fastcore_services.tasks.core.nesting import NESTING_MAX
 from fastcore_services.tasks.core.timestamps import format_time
@@ -85,8 +85,6 @@ def test_job_fields_are_parsed_and_sent_to_worker() -> None:
         ({"custom": {"unique_until": "never"}}, r"\$\.custom\.unique_until"),
         ({"custom": {"backoff": {"kind": "slow"}}}, r"\$\.custom\.backoff\.kind"),
         ({"custom": {"limit": {"concurrency": 1}}}, r"`key`.*\$\.custom\.limit"),
-        ({"custom": {"then": [{"jobtype": "t", "args": 5}]}}, r"in `\$\.custom\.then\[0\]`.*\$\.args"),
-        ({"custom": {"then": [{}]}}, r"in `\$\.custom\.then\[0\]`"),
     ],
 )
 def test_invalid_job_field_is_rejected_with_an_error_that_names_the_field(
@@ -163,17 +161,6 @@ def test_unique_key_depends_on_type_queue_and_arguments() -> None:
     assert len(set(different)) == 4
     key = {"unique_for": 5, "unique_key": "k"}
     assert read(args=[1], custom=key).unique == read(args=[2], custom=key).unique != read(args=[1]).unique
-
-
-def test_next_chain_step_receives_result_and_remaining_steps() -> None:
-    then = [
-        msgspec.Raw(b'{"jobtype":"b","args":[1],"custom":{"takes_result":true}}'),
-        msgspec.Raw(b'{"jid":"c","jobtype":"c","args":[]}'),
-    ]
-    second = json.loads(chains.next_step(then, b'{"x":1}'))
-    assert (second["jobtype"], second["args"], len(second["jid"])) == ("b", [{"x": 1}, 1], 24)
-    [third] = second["custom"]["then"]
-    assert json.loads(chains.next_step([msgspec.Raw(json.dumps(third).encode())], b"5"))["args"] == []
 
 
 # --- retry backoff ---

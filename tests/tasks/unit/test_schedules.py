@@ -98,10 +98,8 @@ EXPIRING = JOB | {"custom": {"expires_at": "2099-01-01T00:00:00Z"}}
     ("job", "message"),
     [
         (EXPIRING, "custom.expires_at"),
-        (JOB | {"custom": {"then": [EXPIRING, JOB]}}, "custom.expires_at"),
         ({"jobtype": WORKFLOW_JOBTYPE, "args": [{"job": EXPIRING}]}, "custom.expires_at"),
-        (JOB | {"custom": {"then": [JOB, JOB | {"jid": "fixed"}]}}, "`jid`"),
-        (JOB | {"custom": {"then": [JOB | {"custom": {"then": [JOB | {"jid": "fixed"}]}}]}}, "`jid`"),
+        ({"jobtype": WORKFLOW_JOBTYPE, "args": [{"job": JOB | {"jid": "fixed"}}]}, "`jid`"),
         (JOB | {"custom": {"bid": "b"}}, "custom.bid"),
     ],
 )
@@ -112,7 +110,7 @@ def test_broker_rejects_a_job_with_an_option_that_fits_only_one_run(job: dict[st
 
 def test_length_of_a_name_is_limited_in_bytes() -> None:
     api, path = ControlPlane(), "/schedules/" + quote("é" * 100)
-    assert api.request("PUT", path, {"every": 60, "job": JOB | {"custom": {"then": [JOB]}}}).status_code == 204
+    assert api.request("PUT", path, {"every": 60, "job": JOB}).status_code == 204
     assert api.request("POST", f"{path}/run", {}).status_code == 200
     response = api.request("PUT", path + quote("é" * 100), {"every": 60, "job": JOB})
     assert response.status_code == 400 and "name must be printable text of 1 to 200 bytes" in response.text

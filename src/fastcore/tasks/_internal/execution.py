@@ -217,7 +217,7 @@ def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> 
     Raises SerializationError if it cannot be encoded.
     """
     custom = job.custom
-    if not ("track" in custom or "workflow_id" in custom or "then" in custom or "bid" in custom):
+    if not ("track" in custom or "workflow_id" in custom or "bid" in custom):
         return Done(job.jid, job.token)
     try:
         encoded = task.signature.encode_result(result, custom.get("codec", task.job_options.codec))

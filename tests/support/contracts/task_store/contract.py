@@ -20,9 +20,10 @@ from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore,
 from tests.support.contracts.task_store.history import History, JobCounts
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
-from tests.support.contracts.task_store.pending_steps import PendingSteps
+from tests.support.contracts.task_store.pending_callbacks import PendingCallbacks
 from tests.support.contracts.task_store.trace_log import TraceLog
-from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs
+from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs, submit
+from tests.support.contracts.task_store.workflow_graphs import job as step
 from tests.support.contracts.task_store.workflows import Workflows
 
 
@@ -385,7 +386,7 @@ class Lifecycle(Contract):
     def test_cancelled_job_that_returns_normally_ends_as_cancelled_and_stops_its_chain(
         self, harness: StoreHarness
     ) -> None:
-        harness.push("first", custom={"track": 60, "then": [{"jid": "second", "jobtype": "t", "args": []}]})
+        submit(harness, step("first"), step("second", 0))
         assert harness.fetch_jid() == "first"
         harness.store.cancel(["first"], harness.now)
         harness.ack("first", result=1)
@@ -457,7 +458,7 @@ class StoreContract(
     Workflows,
     WorkflowGraphs,
     NestedWorkflows,
-    PendingSteps,
+    PendingCallbacks,
     Limits,
     Admin,
     History,

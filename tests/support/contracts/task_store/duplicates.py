@@ -135,22 +135,21 @@ class Duplicates(Contract):
         assert outcomes(harness, job("a", bid="g"), job("x", bid="g")) == ["created", "IDINUSE"]
         assert outcomes(harness, job("a", bid="g")) == ["DUPLICATE"]
 
-    @pytest.mark.parametrize("kind", ["step", "callback"])
-    def test_chain_step_or_callback_whose_id_is_in_use_is_dead_lettered(self, harness: StoreHarness, kind: str) -> None:
+    def test_callback_whose_id_is_in_use_is_dead_lettered(self, harness: StoreHarness) -> None:
         harness.push("x", queue="elsewhere")
         follower = {"jid": "x", "jobtype": "next", "args": [], "custom": {"takes_result": True}}
-        callback = json.dumps(follower).encode() if kind == "callback" else b'{"jid":"end","jobtype":"t","args":[]}'
+        callback = json.dumps(follower).encode()
         harness.store.open_group(Group("g", harness.now, success=callback, collects_results=True), harness.now)
-        harness.push("a", custom={"bid": "g", "then": [follower] if kind == "step" else []})
+        harness.push("a", custom={"bid": "g"})
         harness.store.commit_group("g", harness.now)
         harness.ack(harness.fetch_jid(), result=5)
         [dead] = harness.jobs("dead")
         assert dead.failure is not None and dead.failure.errtype == "IdInUse" and harness.fetch() is None
         harness.store.requeue(dead.jid, harness.now)
         fetched = harness.fetch()
-        assert fetched is not None and (fetched["jid"], fetched["args"]) == (dead.jid, [5] if kind == "step" else [[5]])
+        assert fetched is not None and (fetched["jid"], fetched["args"]) == (dead.jid, [[5]])
         harness.ack(dead.jid)
-        assert harness.fetch_jids() == (["end"] if kind == "step" else [])
+        assert harness.fetch_jids() == []
 
     def test_idempotency_record_supports_compare_and_swap_survives_a_restart_and_expires(
         self, harness: StoreHarness

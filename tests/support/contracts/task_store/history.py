@@ -137,7 +137,7 @@ class JobCounts(Contract):
         harness.push("later-limited", queue="mixed", at=format_time(NOW + 100 * S), custom=one)
         for queue, custom in (("rate", rate), ("concurrency", one), ("paused", {})):
             harness.push_all(*({"jid": f"{queue}{number}", "queue": queue, "custom": custom} for number in range(5)))
-        harness.push("chain", queue="paused", custom={"then": [{"jobtype": "t", "args": []}]})
+        harness.push("tracked", queue="paused", custom={"track": 60})
         harness.store.pause(["paused"], True)
         assert len(harness.fetch_many(20, "rate", "concurrency", "paused")) == 2
         for _ in range(2):

@@ -10,6 +10,7 @@ from msgspec import Raw
 from fastcore.tasks.job import WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
 from fastcore_services.tasks.core import workflow_run
 from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
@@ -391,11 +392,13 @@ class WorkflowGraphs(Contract):
         harness.push("w", custom={"unique_for": 60})
         assert list(run_all(harness)) == ["w"]
 
-    def test_step_cannot_take_the_id_of_another_workflow(self, harness: StoreHarness) -> None:
+    def test_step_or_callback_cannot_take_the_id_of_another_workflow(self, harness: StoreHarness) -> None:
         submit(harness, job("b", queue="b"))
         assert submit(harness, job("a"), job("w", 0), id="other") == "IDINUSE"
-        harness.push("a", custom={"then": [{"jid": "w", "jobtype": "t", "args": []}]})
-        assert list(run_all(harness)) == ["a"]
+        callback = b'{"jid":"w","jobtype":"t","args":[]}'
+        harness.store.open_group(Group("g", harness.now, success=callback), harness.now)
+        harness.store.commit_group("g", harness.now)
+        assert run_all(harness) == {}
         assert [dead.failure and dead.failure.errtype for dead in harness.jobs("dead")] == ["IdInUse"]
         assert harness.store.track("w", harness.now).workflow == "w"
 

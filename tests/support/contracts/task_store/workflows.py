@@ -1,4 +1,4 @@
-"""Store contract: uniqueness, result tracking, chains, batches and schedules."""
+"""Store contract: uniqueness, result tracking, batches and schedules."""
 
 import json
 from typing import Any
@@ -12,6 +12,8 @@ from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.task_store.harness import NOW, Contract, S, StoreHarness
+from tests.support.contracts.task_store.workflow_graphs import job as step
+from tests.support.contracts.task_store.workflow_graphs import submit
 
 
 def job(jobtype: str, **members: Any) -> bytes:
@@ -54,14 +56,13 @@ class Workflows(Contract):
             assert is_accepted("d")
 
     def test_next_job_in_a_chain_can_reuse_the_unique_key_of_the_finished_job(self, harness: StoreHarness) -> None:
-        unique = {"args": [1], "custom": {"unique_for": 60}}
-        then = {"jid": "b", "jobtype": "t", **unique}
-        harness.push("a", args=[1], custom={**unique["custom"], "then": [then]})
+        unique: dict[str, Any] = {"unique_for": 60, "unique_key": "k"}
+        submit(harness, step("a", **unique), step("b", 0, **unique))
         assert harness.fetch_jid() == "a"
         harness.ack("a")
         assert harness.fetch_jid() == "b"
         with pytest.raises(RejectedError, match="the unique key is held by job b"):
-            harness.push("c", **unique)
+            harness.push("c", custom=unique)
 
     def test_bulk_push_of_jobs_sharing_a_unique_key_accepts_only_the_first(self, harness: StoreHarness) -> None:
         custom = {"unique_for": 60, "unique_key": "k"}
@@ -143,46 +144,14 @@ class Workflows(Contract):
         harness.ack("a", result=1)
         assert harness.store.track("a", harness.now).state == "unknown"  # The job has no `track` option.
 
-    # --- chains ---
-
-    def test_chained_jobs_run_in_order_and_can_receive_the_previous_jobs_result(self, harness: StoreHarness) -> None:
-        then = [
-            {"jid": "2", "jobtype": "two", "args": ["x"], "queue": "q", "custom": {"takes_result": True, "mine": 1}},
-            {"jobtype": "three", "args": [], "custom": {"takes_result": True}},
-            {"jid": "4", "jobtype": "four", "args": [4]},
-        ]
-        harness.push("1", custom={"then": then})
-        assert harness.fetch_jid() == "1" and harness.counts() == {"leased": 1}
-        harness.ack("1", result={"r": "\0"})
-        got = harness.fetch("q")
-        assert got is not None and (got["jid"], got["args"], got["custom"]["mine"]) == ("2", [{"r": "\0"}, "x"], 1)
-        harness.ack("2")
-        got = harness.fetch()
-        assert got is not None and (got["jobtype"], got["args"]) == ("three", [None])
-        harness.ack(got["jid"], result=5)
-        got = harness.fetch()
-        assert got is not None and (got["jid"], got["args"]) == ("4", [4])
-        harness.ack("4")
-        harness.ack("1")  # A repeated ACK must not restart the chain.
-        assert harness.counts() == {}
-
-    def test_chain_stops_after_failed_or_cancelled_step(self, harness: StoreHarness) -> None:
-        then = [{"jid": "2", "jobtype": "two", "args": []}]
-        for jid in ("fails", "goes"):
-            harness.push(jid, retry=0, custom={"then": then})
-        assert harness.fetch_jids() == ["fails", "goes"]
-        harness.fail("fails")
-        harness.store.cancel(["goes"], harness.now)
-        harness.release("goes")
-        assert harness.counts() == {}
+    # --- unique steps ---
 
     def test_next_job_in_a_chain_is_dead_lettered_if_another_job_holds_its_unique_key(
         self, harness: StoreHarness, caplog: pytest.LogCaptureFixture
     ) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}
         harness.push("x", custom=unique)
-        then = [{"jid": "b", "jobtype": "t", "args": [], "custom": {**unique, "track": 60}}]
-        harness.push("a", custom={"then": then})
+        submit(harness, step("a"), step("b", 0, unique_for=60, unique_key="k", track=60))
         assert harness.fetch_jids() == ["x", "a"]
         harness.ack("a")
         assert harness.counts() == {"leased": 1, "dead": 1} and "b" in harness.store.ended
@@ -201,9 +170,8 @@ class Workflows(Contract):
     def test_when_two_chains_enqueue_jobs_with_the_same_unique_key_one_runs_and_the_other_is_dead_lettered(
         self, harness: StoreHarness
     ) -> None:
-        unique = {"unique_for": 60, "unique_key": "k"}
         for jid in "ab":
-            harness.push(jid, custom={"then": [{"jid": f"{jid}2", "jobtype": "t", "args": [], "custom": unique}]})
+            submit(harness, step(jid), step(f"{jid}2", 0, unique_for=60, unique_key="k"), id=f"w{jid}")
         assert harness.fetch_jids() == ["a", "b"]
         harness.report(done=[Done("a"), Done("b")])
         assert harness.jids("dead") == ["b2"] and harness.fetch_jids() == ["a2"]
@@ -211,7 +179,7 @@ class Workflows(Contract):
     def test_chain_step_whose_id_is_in_use_does_not_replace_the_existing_job(self, harness: StoreHarness) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}
         harness.push("x", custom=unique)
-        harness.push("a", custom={"then": [{"jid": "b", "jobtype": "t", "args": [], "custom": unique}]})
+        submit(harness, step("a"), step("b", 0, unique_for=60, unique_key="k"))
         harness.push("b")
         assert harness.fetch_jids(n=2) == ["x", "a"]
         harness.ack("a")
@@ -228,22 +196,6 @@ class Workflows(Contract):
         assert harness.counts() == {"ready": 1, "dead": 1}
         [dead] = harness.jobs("dead")
         assert dead.jobtype == "success" and dead.failure is not None and dead.failure.errtype == "NotUnique"
-
-    def test_batch_does_not_succeed_while_one_of_its_chained_jobs_is_dead_lettered(self, harness: StoreHarness) -> None:
-        unique = {"unique_for": 60, "unique_key": "k"}
-        group = Group("g", harness.now, "", job("complete", jid="complete"), job("success", jid="success"))
-        harness.store.open_group(group, harness.now)
-        then = [{"jid": "a2", "jobtype": "t", "args": [], "custom": unique}]
-        harness.push("x", custom=unique)
-        harness.push("a", custom={"bid": "g", "then": then})
-        harness.store.commit_group("g", harness.now)
-        assert harness.fetch_jids() == ["x", "a"]
-        harness.ack("a")
-        assert harness.fetch_jids() == ["complete"]
-        harness.store.requeue("a2", harness.now)
-        assert harness.fetch_jid() == "a2"
-        harness.ack("a2")
-        assert harness.fetch_jids() == ["success"]
 
     def test_callback_is_enqueued_even_if_its_parent_batch_is_closed_or_missing(self, harness: StoreHarness) -> None:
         for bid, outer in (("closed", "closed"), ("g", "closed"), ("h", "none")):
@@ -312,31 +264,6 @@ class Workflows(Contract):
         harness.ack("b")
         got = harness.fetch()
         assert got is not None and got["args"] == [[{"x": "\0"}, None, 3, None], "and"]
-
-    def test_chain_of_jobs_in_a_batch_counts_as_one_job_in_the_batch_total(self, harness: StoreHarness) -> None:
-        last = job("sum", jid="sum", custom={"takes_result": True})
-        group = Group("g", harness.now, "", job("complete", jid="complete"), last, collects_results=True)
-        harness.store.open_group(group, harness.now)
-        then = [json.loads(job("t", jid=jid, retry=-1)) for jid in ("a2", "a3")]
-        harness.push("a1", custom={"bid": "g", "then": then})
-        harness.push("b", custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
-        assert harness.fetch_jids() == ["a1", "b"]
-        harness.ack("b", result="b")
-        harness.ack("a1", result=1)
-        info = harness.store.group("g")
-        assert info is not None and (info.total, info.ended, info.done) == (2, 1, 1)
-        harness.restart()
-        assert harness.fetch_jids() == ["a2"]
-        harness.ack("a2", result=2)
-        assert harness.fetch_jids() == ["a3"]
-        harness.fail("a3")
-        assert harness.fetch_jids() == ["complete"]
-        harness.store.requeue("a3", harness.now)
-        assert harness.fetch_jids() == ["a3"]
-        harness.ack("a3", result=3)
-        got = harness.fetch()
-        assert got is not None and (got["jid"], got["args"]) == ("sum", [[3, "b"]])
 
     def test_batch_completes_even_if_its_jobs_are_cancelled_expired_or_discarded(self, harness: StoreHarness) -> None:
         harness.store.open_group(Group("g", harness.now, complete=job("complete", jid="complete")), harness.now)

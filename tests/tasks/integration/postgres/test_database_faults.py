@@ -183,9 +183,10 @@ def test_unstorable_batch_callback_does_not_keep_any_lease(harness: StoreHarness
 
 
 @pytest.mark.parametrize("custom", [{"bid": "日本"}, {"limit": {"key": "日本", "concurrency": 1}}])
-def test_unstorable_follow_up_is_dead_lettered_and_can_be_retried(harness: StoreHarness, custom: Any) -> None:
-    harness.push("a", custom={"then": [{"jid": "b", "jobtype": "t", "args": [], "custom": custom}]})
-    harness.ack(harness.fetch_jid())
+def test_unstorable_callback_is_dead_lettered_and_can_be_retried(harness: StoreHarness, custom: Any) -> None:
+    callback = json.dumps({"jid": "b", "jobtype": "t", "args": [], "custom": custom}).encode()
+    harness.store.open_group(Group("g", harness.now, success=callback), harness.now)
+    harness.store.commit_group("g", harness.now)
     assert harness.jids("dead") == ["b"] and harness.store.requeue("b", harness.now)
     harness.ack(harness.fetch_jid())
     assert harness.counts() == {}

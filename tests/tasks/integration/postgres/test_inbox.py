@@ -235,13 +235,10 @@ BAD_MEMBERS = {
     "deep": '"args":' + "[" * 1100 + "]" * 1100,
     "almost-too-deep-to-parse": '"args":' + "[" * 950 + "]" * 950,
     "deep-unknown-member": '"args":[],"other":' + '{"a":' * 1100 + "1" + "}" * 1100,
-    "deep-steps": '"args":[]' + ',"custom":{"then":[{"jobtype":"t","args":[]' * 400 + "}]}" * 400,
     "huge-number": '"args":[1e999],"custom":{"unique_for":60}',
     "huge-retry": '"args":[],"retry":' + "9" * 5000,
     "nul-in-queue": r'"args":[],"queue":"a\u0000b"',
     "time-overflow": '"args":[],"at":"0001-01-01T00:00:00+23:59"',
-    "steps-of-wrong-type": '"args":[],"custom":{"then":[5,null,{"jid":{}}]}',
-    "repeated-member": '"args":[],"custom":{"then":[{"jid":5,"jid":"b","jobtype":"t","args":[]}]}',
     "oversized": '"args":["' + "x" * (17 << 20) + '"]',
 }
 
@@ -260,10 +257,12 @@ def test_invalid_inbox_job_is_dead_lettered_under_its_id_and_does_not_block_othe
     assert harness.jids("dead") == ["bad"] and harness.fetch_jids() == ["good"]
 
 
-def test_transactional_scheduled_and_chained_jobs_are_dead_lettered_if_too_many_queues_exist(
+def test_transactional_scheduled_and_callback_jobs_are_dead_lettered_if_too_many_queues_exist(
     harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    harness.push("first", queue="q", custom={"then": [{"jid": "step", "jobtype": "t", "args": [], "queue": "new"}]})
+    harness.store.open_group(Group("g", harness.now, success=b'{"jobtype":"t","args":[],"queue":"new"}'), harness.now)
+    harness.push("first", queue="q", custom={"bid": "g"})
+    harness.store.commit_group("g", harness.now)
     monkeypatch.setattr(lanes, "LANES_MAX", 1)
     connection = application.connect()
     application.push(connection, "inbox", queue="new")
@@ -276,17 +275,16 @@ def test_transactional_scheduled_and_chained_jobs_are_dead_lettered_if_too_many_
     assert harness.counts() == {"dead": 3}
 
 
-def test_job_and_its_chain_steps_are_reported_as_pending_right_after_the_transaction_commits(
+def test_job_is_reported_as_pending_right_after_the_transaction_commits(
     harness: StoreHarness, application: Application
 ) -> None:
     connection = application.connect()
-    last = {"jid": "c", "jobtype": "t", "args": []}
-    application.push(connection, "a", custom={"then": [{**last, "jid": "b", "custom": {"then": [last]}}]})
+    application.push(connection, "a")
     assert harness.store.track("a", harness.now).state == "unknown"
     connection.commit()
-    assert [harness.store.track(jid, harness.now).state for jid in "abc"] == ["pending"] * 3
+    assert harness.store.track("a", harness.now).state == "pending"
     harness.advance(1)
-    assert [harness.store.track(jid, harness.now).state for jid in "abc"] == ["enqueued", "pending", "pending"]
+    assert harness.store.track("a", harness.now).state == "enqueued"
 
 
 def test_job_committed_by_sql_can_be_cancelled_before_the_broker_moves_it_to_its_queue(

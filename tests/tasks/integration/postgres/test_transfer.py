@@ -128,7 +128,7 @@ def fill(harness: StoreHarness) -> None:
     store.open_group(Group("batch", harness.now, success=callback, collects_results=True), harness.now)
     for jid in ("no result", "result"):
         harness.push(jid, queue="batch", custom={"bid": "batch"})
-    harness.push("chained", custom={"bid": "batch", "then": [{"jid": "next", "jobtype": "t", "args": []}]})
+    harness.push("waiting member", custom={"bid": "batch"})
     harness.fetch_jids("batch")
     harness.ack("no result")
     harness.ack("result", result=2)
@@ -141,7 +141,7 @@ def fill(harness: StoreHarness) -> None:
 def observe(harness: StoreHarness) -> list[Any]:
     """Return what clients see of a filled store, and then while its jobs run."""
     store, queues = harness.store, ("default", "setup", "paused", "slow", "rated", "tenants")
-    ids = ["z", "retrying", "dead", "done", "running", "cancelled", "next", "callback", "w", "w1", "w2", "old"]
+    ids = ["z", "retrying", "dead", "done", "running", "cancelled", "callback", "w", "w1", "w2", "old"]
     counts = harness.counts()
     counts["ready"] += counts.pop("held_back", 0)  # In PostgreSQL, jobs are ready until a fetch finds their limit.
     seen: list[Any] = [counts, store.schedules(), store.group("batch"), store.workflow("w", harness.now)]

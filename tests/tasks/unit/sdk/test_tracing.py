@@ -120,8 +120,7 @@ def test_schedule_does_not_keep_the_trace_in_which_it_was_created(exporter: InMe
 
 def test_request_headers_reach_the_steps_of_a_job_and_invalid_ones_are_dropped() -> None:
     step: dict[str, Any] = {"jobtype": "t", "args": []}
-    chained = json.loads(with_trace_context(json.dumps(step | {"custom": {"then": [step]}}).encode(), HEADERS))
-    assert chained["custom"] == HEADERS | {"then": [step | {"custom": HEADERS}]}
+    assert json.loads(with_trace_context(json.dumps(step).encode(), HEADERS))["custom"] == HEADERS
     workflow = json.dumps({"jobtype": "fastcore.workflow", "args": [{"job": step}]}).encode()
     assert json.loads(with_trace_context(workflow, HEADERS))["args"][0]["job"]["custom"] == HEADERS
     own = json.dumps(step | {"custom": {"traceparent": "its own"}}).encode()

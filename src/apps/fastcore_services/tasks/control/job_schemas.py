@@ -65,8 +65,6 @@ def check_job_request(text: bytes) -> None:
                 f"the job has an unknown field {unknown[0]!r}; put a start time in `at`, and put options (such as "
                 "`priority`) and your own data in `custom`"
             )
-        if isinstance(custom := job.get("custom"), dict) and isinstance(custom.get("then"), list):
-            pending += custom["then"]
         if job.get("jobtype") == WORKFLOW_JOBTYPE and isinstance(job.get("args"), list):
             pending += [step.get("job") for step in job["args"] if isinstance(step, dict)]
 
@@ -140,7 +138,7 @@ class JobDetails(Struct, kw_only=True):
     reserve_until: str | UnsetType = UNSET
     """When the lease expires."""
     waits_for: str | UnsetType = UNSET
-    """For a later step of a workflow: the id of the job or batch that it waits for."""
+    """For a later step of a workflow or a batch's callback: the id of the job or batch that it waits for."""
     workflow: str | UnsetType = UNSET
     """Id of the workflow that the job belongs to."""
     percent: int | UnsetType = UNSET

@@ -16,8 +16,7 @@ import msgspec
 from msgspec import Meta, Raw, Struct
 
 from fastcore.tasks._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
-from fastcore_services.tasks.core.chains import next_step
-from fastcore_services.tasks.core.job import InvalidJobError, Job, build_job, read_job
+from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
 
 LATE_MS = 60_000
@@ -158,7 +157,7 @@ ScheduleTable = dict[str, Schedule]
 
 
 def _check_repeatable(job: Job) -> None:
-    """Raise InvalidJobError if `job`, or one of its steps or follow-up jobs, has an option that fits only one run."""
+    """Raise InvalidJobError if `job`, or one of its steps, has an option that fits only one run."""
     options = job.options
     if options.expires_at:
         raise InvalidJobError(
@@ -166,10 +165,6 @@ def _check_repeatable(job: Job) -> None:
         )
     if options.bid:
         raise InvalidJobError("a schedule's jobs must not have `custom.bid`, because a batch does not stay open")
-    if options.later_steps:
-        raise InvalidJobError("a schedule's follow-up jobs must not have a `jid`, because each run needs its own")
-    for follow_up in options.then or ():
-        _check_repeatable(build_job(next_step([follow_up], b"null"), job.run_at))
     if job.is_workflow:
         plan = read_plan(job)
         if plan.chosen_ids:

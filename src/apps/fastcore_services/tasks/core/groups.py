@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from fastcore_services.tasks.core.chains import step_ids
+from fastcore_services.tasks.core.callbacks import callback_id
 from fastcore_services.tasks.core.timestamps import format_time
 
 
@@ -45,13 +45,13 @@ class Group(Struct, array_like=True):
             due.append(self.success)
         return [text for text in due if text]
 
-    def pending_steps(self) -> dict[str, bool]:
-        """Return the IDs of the jobs that will follow this batch: its pending callback jobs and their successors.
+    def pending_callbacks(self) -> dict[str, bool]:
+        """Return the IDs of the batch's callback jobs that have not been enqueued yet.
 
         An ID maps to True if that job requires every job in the batch to succeed, and to False if it runs regardless.
         """
         callbacks = ((self.complete, self.complete_state, False), (self.success, self.success_state, True))
-        return {jid: needs for text, state, needs in callbacks if text and not state for jid in step_ids([text])}
+        return {jid: needs for text, state, needs in callbacks if text and not state and (jid := callback_id(text))}
 
     def status(self) -> dict[str, Any]:
         """Return the batch's progress, in the format of Faktory's BATCH STATUS command."""

@@ -13,7 +13,6 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from fastcore.tasks.job import DEAD_LETTER_TASK, WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core import retry_backoff
-from fastcore_services.tasks.core.chains import next_step, step_ids
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
 from fastcore_services.tasks.core.retry_backoff import Backoff
@@ -26,7 +25,6 @@ YEAR = 366 * 86_400
 RESERVE_RANGE = (60, YEAR)
 DEFAULT_RETRIES = 25
 RETRIES_MAX = 1_000_000
-THEN_MAX = 100
 TRACK_SECONDS = 1800
 """Default number of seconds to keep the final status and result of a job that has the `track` option."""
 
@@ -59,7 +57,6 @@ class Custom(Struct, omit_defaults=True):
     limit: Limit | None = None
     fairness_key: Annotated[str, Meta(max_length=NAME_MAX)] | None = None
     track: Annotated[int, Meta(ge=0, le=YEAR)] | bool | None = None
-    then: Annotated[list[Raw], Meta(max_length=THEN_MAX)] | None = None
     takes_result: bool = False
     bid: Name | None = None
     dedupe_for: Annotated[int, Meta(ge=1, le=YEAR)] | None = None
@@ -83,17 +80,12 @@ class Custom(Struct, omit_defaults=True):
         return TRACK_SECONDS if self.track in (True, 1) else int(self.track or 0)
 
     @property
-    def later_steps(self) -> list[str]:
-        """The ids of the jobs that are chained to run after this one."""
-        return step_ids(self.then) if self.then else []
-
-    @property
     def is_linked(self) -> bool:
         """Whether the job uses an option that needs extra bookkeeping when the job ends.
 
-        Those options are uniqueness, rate or concurrency limits, status tracking, chaining, batches and deduplication.
+        Those options are uniqueness, rate or concurrency limits, status tracking, batches and deduplication.
         """
-        return bool(self.unique_for or self.limit or self.track or self.then or self.bid or self.uses_receipts)
+        return bool(self.unique_for or self.limit or self.track or self.bid or self.uses_receipts)
 
 
 DEFAULT_OPTIONS = Custom()
@@ -148,10 +140,7 @@ class Job(Struct, array_like=True):
     failure: Failure | None = None
     died: int = 0
     batch_position: int = 0
-    """Sort key of this job's result in the list that its batch's callback receives.
-
-    All jobs of one chain share the value, because the chain contributes a single result.
-    """
+    """Sort key of this job's result in the list that its batch's callback receives."""
     workflow: str = ""
     step: int = 0
     """The id of the workflow that the job belongs to, if any, and the number of its step."""
@@ -346,15 +335,6 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         job.priority = custom.priority
     if custom.expires_at:
         job.expires = _parse_time(custom.expires_at, "custom.expires_at")
-    for number, then in enumerate(custom.then or ()):
-        try:
-            if build_job(next_step([then], b"null"), job.run_at).is_workflow:
-                raise InvalidJobError("it must not be a workflow")
-            # Call `step_ids` only for validation, so that it cannot fail after the job has been accepted. Unlike
-            # `build_job`, it rejects an invalid value even if a later duplicate of the JSON key overrides it.
-            step_ids([then])
-        except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
-            raise InvalidJobError(f"invalid follow-up job in `$.custom.then[{number}]`: {error}") from None
     if custom.unique_for:
         key = custom.unique_key or _default_unique_key(wire.args, text, custom.arg_names)
         job.unique = unique_key(job.jobtype, job.queue, key)

@@ -23,7 +23,7 @@ class Done(Struct):
     token: int | None = None
     """The lease's fencing token. A report with an outdated token is rejected."""
     result: Raw = Raw(b"")
-    """The job's result as JSON. It is kept only for status tracking, or as the input of a chained or callback job."""
+    """The job's result as JSON. It is kept only for status tracking, or as the input of a later step or callback."""
     ran: float | None = None
     """Run time in seconds, measured by the worker. The broker cannot measure it, as a fetched job may wait to start."""
 

@@ -11,7 +11,7 @@ from fastcore_services.tasks.core.job import to_json
 
 FIELD_BYTES_MAX = {"traceparent": 128, "tracestate": 1024, "baggage": 8192}
 """A longer header is dropped. W3C Baggage requires 8192 bytes, and Trace Context 512."""
-STEPS_BYTES_MAX = 1 << 16  # The steps of a larger chain or workflow receive only `traceparent`.
+STEPS_BYTES_MAX = 1 << 16  # The steps of a larger workflow receive only `traceparent`.
 
 _members = msgspec.json.Decoder(dict[str, Raw]).decode
 _read_custom = msgspec.json.Decoder(dict[str, Raw] | None).decode
@@ -39,10 +39,6 @@ def with_trace_context(job: bytes, fields: dict[str, str]) -> bytes:
         custom = _read_custom(members.get("custom", b"null")) or {}
         if "traceparent" in custom:
             return job
-        if "then" in custom and bytes(custom["then"]) != b"null":
-            then = _objects(custom["then"])
-            inherited = _for_steps(fields, len(then))
-            members["custom"] = Raw(to_json(custom | {"then": [_add(step, inherited) for step in then]}))
         if bytes(members.get("jobtype", b"")) == to_json(WORKFLOW_JOBTYPE):
             steps = _objects(members.get("args", b"[]"))
             inherited = _for_steps(fields, len(steps))

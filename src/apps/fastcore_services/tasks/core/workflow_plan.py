@@ -8,7 +8,7 @@ from msgspec import Meta, Raw, Struct
 from msgspec.structs import replace
 
 from fastcore.tasks.job import WORKFLOW_BYTES_MAX, WORKFLOW_STEPS_MAX, new_jid
-from fastcore_services.tasks.core.chains import encode_step
+from fastcore_services.tasks.core.callbacks import encode_step
 from fastcore_services.tasks.core.job import (
     DEFAULT_PRIORITY,
     DEFAULT_RETRIES,
@@ -147,8 +147,8 @@ def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
     if wire.job is not None:
         job = read_job(to_json({"jid": new_jid(), **wire.job}), plan.workflow.created)
         options = job.options
-        if job.is_workflow or options.then or options.bid:
-            raise InvalidJobError("a step's job must not be a workflow, or have custom.then or custom.bid")
+        if job.is_workflow or options.bid:
+            raise InvalidJobError("a step's job must not be a workflow, or have custom.bid")
         if options.takes_result and not after and wire.on_failure is None:
             raise InvalidJobError("custom.takes_result requires `after` or `on_failure`")
         definition.takes_result = options.takes_result

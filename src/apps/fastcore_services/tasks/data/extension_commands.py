@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta, Raw, Struct
 
 from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_jid
-from fastcore_services.tasks.core import chains
+from fastcore_services.tasks.core import callbacks
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.groups import Group
@@ -278,13 +278,13 @@ def new_group(definition: Batch, now: int) -> Group:
     for name in ("complete", "success"):
         if (callback := bytes(getattr(definition, name))) not in (b"", b"null"):
             try:
-                if read_job(chains.callback(callback, b"null"), now).is_workflow:
+                if read_job(callbacks.encode_callback(callback, b"null"), now).is_workflow:
                     raise InvalidJobError("a batch's callback must not be a workflow")
-                chains.step_ids([callback])
+                callbacks.callback_id(callback)  # Unlike `read_job`, this rejects an invalid `jid` that is repeated.
             except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
                 raise BadRequestError(f"{name}: {error}") from None
             setattr(group, name, callback)
-            group.collects_results = group.collects_results or chains.takes_result(callback)
+            group.collects_results = group.collects_results or callbacks.takes_result(callback)
     return group
 
 

@@ -72,8 +72,6 @@ def _options(job: Any) -> dict[str, Any]:
         fields["limit"] = {"key": job.limit.key, **_limit(job.limit)}
     if job.HasField("track"):
         fields["track"] = max(TRACK_SECONDS_MIN, to_whole_seconds(job.track))
-    if job.then:
-        fields["then"] = [job_to_fields(step, step.id) for step in job.then]
     if job.takes_result:
         fields["takes_result"] = True
     if job.batch:

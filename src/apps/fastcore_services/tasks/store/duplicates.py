@@ -98,9 +98,10 @@ def is_harmless(reply: str) -> bool:
 
 
 def is_repeated_step(job: Job, existing: IdHolder) -> bool:
-    """Return whether `job`, a step of a workflow, is a copy of the stored job `existing` and need not be enqueued.
+    """Return whether `job`, a batch's callback, is a copy of the stored job `existing` and need not be enqueued.
 
-    Such a copy is created when the preceding step runs twice. Jobs of batches and workflows are never copies.
+    Such a copy is created when the job that builds the batch runs twice. Members of batches and workflow steps are
+    never copies.
     """
     return isinstance(existing, Job) and _is_same(job, existing) and not job.options.bid and not job.workflow
 

@@ -181,22 +181,17 @@ class Track(Struct, omit_defaults=True):
     reserve_until: str | None = None
     """When the lease expires. Like `wid` and `started_at`, it is set only for running jobs."""
     waits_for: str | None = None
-    """For a workflow step that is not enqueued yet: the id of the job or batch that it waits for."""
+    """For a workflow step or callback that is not enqueued yet: the id of the job or batch that it waits for."""
     workflow: str | None = None
     """For a workflow or one of its steps: the workflow's id."""
 
     @classmethod
-    def of_step(cls, jid: str, parent: Job | Group | None) -> "Track | None":
-        """Return the status of job `jid`, a workflow step that will be enqueued once the job or batch `parent`
-        finishes.
+    def of_callback(cls, jid: str, parent: Group | None) -> "Track | None":
+        """Return the status of job `jid`, or None if it is not a pending callback of the batch `parent`.
 
-        The state is "pending", or "dead" if `parent` has failed permanently, so that clients stop waiting. Returns None
-        if `jid` is not one of the steps that follow `parent`.
+        The state is "pending", or "dead" if a member's failure keeps it from running, so that clients stop waiting.
         """
-        if isinstance(parent, Job) and jid in parent.options.later_steps:
-            failure = parent.failure_info() if parent.died and parent.failure else None
-            return cls(jid, "dead" if parent.died else "pending", failure=failure, waits_for=parent.jid)
-        if not isinstance(parent, Group) or (needs_success := parent.pending_steps().get(jid)) is None:
+        if parent is None or (needs_success := parent.pending_callbacks().get(jid)) is None:
             return None
         if needs_success and parent.ended > parent.done:
             failure = {"errtype": "BatchFailed", "message": f"a job of batch {parent.bid} is dead or was cancelled"}

@@ -16,7 +16,6 @@ from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workflow_records import WorkflowReader
 from fastcore_services.tasks.store import job_status
 from fastcore_services.tasks.store.embedded.database import (
-    JOB_PARENT,
     Database,
     QueueSettings,
     decode_group,
@@ -256,10 +255,9 @@ class AdminMixin(HistoryMixin):
     def _track_job(self, jid: str, job: Job | None, now: int) -> Track:
         packed = self._db.tracks.get(jid.encode())
         status = Track(jid, "unknown")
-        if job is None and (link := self._db.steps.get(jid.encode())) is not None:
-            find = self._memory.find if link[:1] == JOB_PARENT else self.group
-            if (step := Track.of_step(jid, find(link[1:].decode()))) is not None:
-                return step
+        bid = self._db.callbacks.get(jid.encode()) if job is None else None
+        if bid is not None and (callback := Track.of_callback(jid, self.group(bid.decode()))) is not None:
+            return callback
         if job is not None:
             status.state = job_status.track_state(job, jid in self._memory.leases, now)
             status.workflow = job.workflow or None

@@ -10,7 +10,7 @@
 | idempotency | Idempotency-Key | its record |
 | tracks | jid | Tracked |
 | history | jid | its position, 8 bytes; FinishedJob |
-| steps | jid of a workflow step that is not enqueued yet | JOB_PARENT and a jid, or BATCH_PARENT and a bid |
+| callbacks | jid of a batch's callback | bid |
 | groups | bid | Group |
 | results | bid, 0, the member's position, 4 bytes | its result |
 | workflows | id | Workflow |
@@ -24,6 +24,7 @@
 | queues | name | QueueSettings |
 | limits | key of a limit whose values have changed while it was in use | Limit |
 | starts | "key:" and key of a limit, or "queue:" and a queue's name | its Limit and Starts |
+| format-1 | | |
 | meta | "token" | the highest reserved fencing token |
 | meta | "restored" | |
 | meta | "moved" | Moved |
@@ -52,7 +53,8 @@ from fastcore_services.tasks.store.interface import RejectedError, StoreUnavaila
 UNTIL_SYNC: Final = "memory"
 """Durability level of all writes: they are buffered until the broker calls `Database.sync` before it replies."""
 
-JOB_PARENT, BATCH_PARENT = b"j", b"b"
+FORMAT = "format-1"
+"""An empty keyspace whose name is the version of this layout. Unlike a record, a name survives a repair."""
 
 TOKEN, MOVED = b"token", b"moved"
 RESTORED = b"restored"
@@ -127,7 +129,12 @@ decode_schedule = msgspec.json.Decoder(Schedule).decode  # Schedules use JSON be
 
 
 class Database:
-    """The LSM store that holds the broker's data. Raises `fastcore.lsm.StoreError` if it cannot be opened."""
+    """The LSM store that holds the broker's data.
+
+    Raises:
+        fastcore.lsm.StoreError: The store cannot be opened.
+        StoreUnavailableError: Its records have another layout. They are left unchanged.
+    """
 
     def __init__(
         self, location: "str | PathLike[str] | Disk", clock: Callable[[], float], segment_bytes: int, **options: Any
@@ -135,11 +142,18 @@ class Database:
         # Jobs are mostly scanned or found in memory, so larger blocks with their smaller index are the better choice.
         options.setdefault("block_bytes", 8192)
         self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes, **options)
+        if "jobs" in (names := self.store.keyspaces()) and FORMAT not in names:
+            self.store.close()
+            raise StoreUnavailableError(
+                "the data directory was written by a version of fastcore whose format this one cannot read; finish its "
+                "jobs with that version, and then use an empty directory"
+            )
         space = self.store.keyspace
+        space(FORMAT)  # It is created first, so that an interrupted first start leaves a usable store.
         self.jobs, self.leases, self.dead, self.unique = space("jobs"), space("leases"), space("dead"), space("unique")
         self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")
         self.receipts, self.idempotency = space("receipts"), space("idempotency")
-        self.steps, self.history = space("steps"), space("history")
+        self.callbacks, self.history = space("callbacks"), space("history")
         self.workflows, self.workflow_order = space("workflows"), space("workflow_order")
         self.workflow_timers, self.step_ids = space("workflow_timers"), space("step_ids")
         self.step_states, self.step_definitions = space("step_states"), space("step_definitions")
@@ -214,7 +228,7 @@ class Database:
         """Delete all records except schedules and metadata."""
         batch = self.store.write_batch()
         for name in self.store.keyspaces():
-            if name not in (self.schedules.name, self.meta.name):
+            if name not in (FORMAT, self.schedules.name, self.meta.name):
                 batch.delete_range(keyspace=self.store.keyspace(name))
         self.write(batch)
 

@@ -70,7 +70,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     Raises:
         fastcore.lsm.StoreError: The directory cannot be opened.
-        StoreUnavailableError: Its contents were moved to PostgreSQL.
+        StoreUnavailableError: It has another format, or its contents were moved to PostgreSQL.
     """
 
     schema: str | None = None

@@ -6,7 +6,7 @@ from functools import cached_property
 
 import msgspec
 
-from fastcore_services.tasks.core import chains, limits, reports
+from fastcore_services.tasks.core import callbacks, limits, reports
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.dead_letters import notice_for
 from fastcore_services.tasks.core.finished import TRACK_STATES, Ending, Outcome, trimmed
@@ -20,8 +20,6 @@ from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.core.workflow_run import StepEvent
 from fastcore_services.tasks.store import duplicates
 from fastcore_services.tasks.store.embedded.database import (
-    BATCH_PARENT,
-    JOB_PARENT,
     Lease,
     Tracked,
     decode_group,
@@ -80,13 +78,11 @@ class Transaction:
 
     # --- enqueueing ---
 
-    def admit(self, job: Job, *, forced: bool = False, inherits_position: bool = False) -> RejectedError | None:
+    def admit(self, job: Job, *, forced: bool = False) -> RejectedError | None:
         """Enqueue a job. Return None on success, or a RejectedError with the reason.
 
         Args:
             forced: Accept the job even if the store is full or its batch is closed. For jobs that the broker creates.
-            inherits_position: The job is the next step of a chain, and replaces the previous step as a member of its
-                batch.
         """
         memory, key = self._memory, job.jid.encode()
         if job.is_workflow:
@@ -104,7 +100,7 @@ class Transaction:
             return too_many_jobs(memory.rules.jobs_max)
         if not forced and len(memory.counters.pushed) >= QUEUES_MAX and job.queue not in memory.counters.pushed:
             return too_many_queues()
-        if job.linked and (refused := self._link(job, forced, inherits_position)) is not None:
+        if job.linked and (refused := self._link(job, forced)) is not None:
             return refused
         self._batch.put(key, encode(job), keyspace=memory.db.jobs)
         self._added[job.jid] = job
@@ -136,7 +132,7 @@ class Transaction:
         holder = self._unique_keys.get(job.unique)
         return (self._db.unique.get(job.unique) or b"").decode() if holder is None else holder
 
-    def _link(self, job: Job, forced: bool, inherits_position: bool) -> RejectedError | None:
+    def _link(self, job: Job, forced: bool) -> RejectedError | None:
         options = job.options
         if options.uses_receipts and not forced and not self._memory.can_add_receipt(self._now):
             return duplicates.too_many_receipts(self._memory.rules.receipts_max)
@@ -146,43 +142,31 @@ class Transaction:
         if job.unique:
             self._unique_keys[job.unique] = job.jid
             self._batch.put(job.unique, job.jid.encode(), ttl=options.unique_for, keyspace=self._db.unique)
-        if not inherits_position:
-            self._join_batch(job, options)
-        self._index_steps(job, options)
+        self._join_batch(job, options)
         return None
-
-    def _index_steps(self, job: Job, options: Custom) -> None:
-        for jid in options.later_steps:
-            self._batch.put(jid.encode(), JOB_PARENT + job.jid.encode(), keyspace=self._db.steps)
-
-    def _unindex_steps(self, job: Job, options: Custom) -> None:
-        for jid in options.later_steps:
-            if self._db.steps.get(jid.encode()) == JOB_PARENT + job.jid.encode():
-                self._batch.delete(jid.encode(), keyspace=self._db.steps)
 
     def _join_batch(self, job: Job, options: Custom) -> None:
         if options.bid and (group := self._group(options.bid)) is not None:
             job.batch_position = group.total
             group.total += 1
 
-    def enqueue_step(self, job: Job, inherits_position: bool = False) -> None:
+    def enqueue_step(self, job: Job) -> None:
         """Enqueue a job that follows other jobs. If its id or unique key is taken, it is dead-lettered."""
         if (existing := self._holder_of_id(job)) is not None:
             if duplicates.is_repeated_step(job, existing):
                 return
             duplicates.dead_letter_under_new_id(job, "the id is in use", self._now)
-        elif self.admit(job, forced=True, inherits_position=inherits_position) is None:
+        elif self.admit(job, forced=True) is None:
             return
         else:
             reports.dead_letter_not_unique(job, self.unique_holder(job), self._now)
-        if not inherits_position:
-            self._join_batch(job, job.options)
+        self._join_batch(job, job.options)
         self.dead_letter(job)
 
     # --- state changes ---
 
     def done(self, lease: Lease, result: bytes, run_ms: float) -> None:
-        """Complete a leased job and enqueue the next step of its chain. `result` is JSON, or empty."""
+        """Complete a leased job. `result` is JSON, or empty."""
         key = lease.jid.encode()
         if lease.cancelled:  # A task that returns after it was cancelled may have skipped part of its work.
             self.released(lease, 0)
@@ -192,13 +176,7 @@ class Transaction:
             self._endings.append(Ending(job, "success", self._now, lease.claimed, lease.worker, run_ms))
         else:
             job = self._memory.leased_jobs.get(lease.jid) or self._memory.job(lease.jid)
-            options = job.options
-            self._unlink(job, options, self._record_end(job, "success", lease, run_ms), result)
-            # Enqueue the chain's next job last, because it may need the uniqueness lock that was released above.
-            if options.then:
-                successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self._now)
-                successor.batch_position = job.batch_position
-                self.enqueue_step(successor, inherits_position=bool(options.bid))
+            self._unlink(job, job.options, self._record_end(job, "success", lease, run_ms), result)
         self._batch.delete(key, keyspace=self._db.jobs)
         self._batch.delete(key, keyspace=self._db.leases)
         self._ended_leases[lease.jid] = lease
@@ -243,8 +221,6 @@ class Transaction:
             options = job.options
             self._release_unique_key(job, options)
             self._count_in_batch(options, ended=1)
-            self._index_steps(job, options)
-            self._ended += options.later_steps
             if job.workflow:
                 self.step_events.append(StepEvent(job, "failed"))
             if options.track_seconds:
@@ -274,8 +250,6 @@ class Transaction:
         self._batch.delete(key, keyspace=self._db.jobs)
         self._batch.delete(job.died.to_bytes(8, "big") + key, keyspace=self._db.dead)
         self._dead -= 1
-        if job.linked:
-            self._unindex_steps(job, job.options)
 
     def requeue(self, job: Job) -> None:
         """Make a waiting or dead job due now."""
@@ -340,28 +314,20 @@ class Transaction:
     def _unlink(self, job: Job, options: Custom, ending: Ending, result: bytes) -> None:
         state = TRACK_STATES[ending.outcome]
         self._release_unique_key(job, options)
-        self._unindex_steps(job, options)
-        abandoned = [] if state == "success" else options.later_steps
-        self._ended += abandoned
         if job.workflow:
             self.step_events.append(StepEvent.of_deleted(ending, result, self._details.for_step(ending)))
         if (receipt := duplicates.make_receipt(options, state == "success", self._now)) is not None:
             seconds = (receipt.until - self._now) / 1000
             self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._db.receipts)
             self._memory.receipts.add(receipt.until, self._now)
-        # If the job belongs to a batch, update the batch's count of ended jobs. A chain of jobs (`then`) counts as one
-        # member of the batch, so it ends only when its last job succeeds or one of its jobs does not.
-        if state != "success" or not options.then:
-            self._count_in_batch(options, ended=1, done=int(state == "success"))
-            self._save_result(job, options, result)
+        self._count_in_batch(options, ended=1, done=int(state == "success"))
+        self._save_result(job, options, result)
         if options.track_seconds:
             self._ended.append(job.jid)
             failure = b"" if job.failure is None or state == "success" else to_json(job.failure_info())
             record = Tracked(self._now, state, 100 if state == "success" else None, None, result, failure)
             record.details = self._details.encode(ending.describe())
-            for jid in (job.jid, *abandoned):
-                self._batch.put(jid.encode(), encode(record), ttl=options.track_seconds, keyspace=self._db.tracks)
-                record.details = b""  # The abandoned steps have never been jobs.
+            self._batch.put(job.jid.encode(), encode(record), ttl=options.track_seconds, keyspace=self._db.tracks)
 
     def _save_result(self, job: Job, options: Custom, result: bytes) -> None:
         if options.bid and result and (group := self._group(options.bid)) is not None and group.collects_results:
@@ -392,9 +358,8 @@ class Transaction:
         The IDs of its callback jobs are indexed too, so that clients can query their status before they are enqueued.
         """
         self._groups[group.bid] = group
-        for jid in group.pending_steps():
-            parent = BATCH_PARENT + group.bid.encode()
-            self._batch.put(jid.encode(), parent, ttl=GROUP_SECONDS, keyspace=self._db.steps)
+        for jid in group.pending_callbacks():
+            self._batch.put(jid.encode(), group.bid.encode(), ttl=GROUP_SECONDS, keyspace=self._db.callbacks)
 
     def _count_in_batch(self, options: Custom, *, ended: int = 0, done: int = 0) -> None:
         if options.bid and (group := self._group(options.bid)) is not None:
@@ -410,7 +375,8 @@ class Transaction:
             for group in list(self._groups.values()):
                 for text in group.callbacks():
                     called = True
-                    self.enqueue_step(build_job(chains.callback(text, self._collect_results(group)), self._now))
+                    callback = callbacks.encode_callback(text, self._collect_results(group))
+                    self.enqueue_step(build_job(callback, self._now))
         for bid, group in self._groups.items():
             self._batch.put(bid.encode(), encode(group), ttl=GROUP_SECONDS, keyspace=self._db.groups)
 

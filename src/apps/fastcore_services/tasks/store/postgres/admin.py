@@ -40,7 +40,6 @@ from fastcore_services.tasks.store.postgres.rows import (
     JobLookup,
     JobRow,
     decode_details,
-    decode_job,
     decode_row,
     limit_name,
 )
@@ -59,8 +58,7 @@ _decode_track = msgspec.json.Decoder(Track).decode
 
 TRACK_BYTES = 1 << 20  # A query for several statuses ends with the one that makes its result larger than this.
 _TRACK_SELECT = (
-    "SELECT (track_row).told, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow, parent_job,"
-    " j.*, g.* FROM "
+    "SELECT (track_row).told, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow, j.*, g.* FROM "
 )
 _TRACK_JOINS = (
     " wanted, fastcore.track(wanted.jid, %s), fastcore.locate_in_workflows(wanted.jid),"  # noqa: S608
@@ -72,8 +70,6 @@ TRACK_MANY = (
     _TRACK_SELECT + "(SELECT * FROM (SELECT jid, position, sum("  # noqa: S608
     "coalesce((SELECT octet_length(told) FROM fastcore.tracks WHERE jid = ids.jid), 0)"
     " + coalesce((SELECT octet_length(job) FROM fastcore.jobs WHERE jid = ids.jid), 0)"
-    " + coalesce((SELECT octet_length(job) FROM fastcore.jobs"
-    " WHERE jid = (SELECT parent FROM fastcore.workflow_steps WHERE jid = ids.jid LIMIT 1)), 0)"
     ") OVER (ORDER BY position ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS earlier_bytes"
     " FROM unnest(%s::text[]) WITH ORDINALITY AS ids (jid, position)) sized"
     " WHERE coalesce(earlier_bytes, 0) <= %s)" + _TRACK_JOINS + " ORDER BY wanted.position"
@@ -245,7 +241,7 @@ class AdminMixin(HistoryMixin):
             "WITH flushed AS (SELECT fastcore.flush(), fastcore.flush_workflows())"
             " UPDATE fastcore.last_flush SET job_id = nextval('fastcore.arrivals') FROM flushed"
         )
-        self._db.run("WITH cleared AS (DELETE FROM fastcore.history) DELETE FROM fastcore.workflow_steps")
+        self._db.run("WITH cleared AS (DELETE FROM fastcore.history) DELETE FROM fastcore.callbacks")
         self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
         self._delete_queue_settings(self._resolve_queues(["*"]))
 
@@ -290,15 +286,13 @@ class AdminMixin(HistoryMixin):
         return decode_details(rows[0][0]) if rows else b""
 
     def _track_from_row(self, jid: str, found: tuple[Any, ...], now: int) -> Track:
-        text, ended, until, in_inbox, in_workflow, parent_job, *columns = found
+        text, ended, until, in_inbox, in_workflow, *columns = found
         job_columns, group_columns = tuple(columns[:COLUMN_COUNT]), tuple(columns[COLUMN_COUNT:])
         if job_columns[0] is None:
             if in_inbox:
                 return Track(jid, "pending")
-            parent = (
-                decode_job(parent_job, now) if parent_job else decode_group(group_columns) if group_columns[0] else None
-            )
-            status = Track.of_step(jid, parent) or (_decode_track(text) if ended else Track(jid, "unknown"))
+            parent = decode_group(group_columns) if group_columns[0] else None
+            status = Track.of_callback(jid, parent) or (_decode_track(text) if ended else Track(jid, "unknown"))
             return self._track_in_workflows(status) if in_workflow else status
         row = decode_row(job_columns)
         status = Track(jid, "unknown") if text is None else _decode_track(text)

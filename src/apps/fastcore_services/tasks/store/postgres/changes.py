@@ -87,12 +87,6 @@ class Change(Struct):
     tracks: list[dict[str, Any]] = []
     fairness_keys: list[dict[str, str]] = []
     """The pushed and requeued jobs that have a fairness key, for the SQL function `fastcore.index_shares`."""
-    removed_steps: list[dict[str, str]] = []
-    added_steps: list[dict[str, str]] = []
-    """Rows to delete from (`removed_steps`) and insert into (`added_steps`) the `workflow_steps` table.
-
-    Each row maps a workflow job that is not enqueued yet to the job that must finish first.
-    """
     workflows: list[dict[str, Any]] = []
     step_records: list[dict[str, Any]] = []
     """The parameters of `fastcore.change_workflows`."""
@@ -233,15 +227,12 @@ class ChangeWriter:
         for entries, field in ((change.tracks, "told"), (change.results, "result")):
             for entry in entries:
                 entry[field] = self._db.storable_json(entry[field])
-        sections = [(name, getattr(change, name)) for name in used if name in SECTIONS[:-6]]
+        sections = [(name, getattr(change, name)) for name in used if name in SECTIONS[:-4]]
         if not sections and not change.workflows:
             return Outcome({}, [])
         parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
         statement: LiteralString = "SELECT c.* FROM fastcore.change(" + parameters + ") c"  # noqa: S608
         values = [section for _, section in sections]
-        if change.removed_steps or change.added_steps:
-            statement += ", fastcore.index_steps(%s, %s, c.refused)"
-            values += [change.removed_steps, change.added_steps]
         if change.workflows:
             statement += ", fastcore.change_workflows(%s, %s, c.refused)"
             values += [change.workflows, change.step_records]

@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from fastcore_services.tasks.core import chains
+from fastcore_services.tasks.core.callbacks import encode_callback
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import build_job
 from fastcore_services.tasks.core.retry_backoff import Random
@@ -200,7 +200,7 @@ class Committer:
                     group.ended += count["ended"]
                     group.done += count["done"]
             for text in group.callbacks():
-                extended.enqueue_step(build_job(chains.callback(text, self._collect_results(group, txn)), txn.now))
+                extended.enqueue_step(build_job(encode_callback(text, self._collect_results(group, txn)), txn.now))
             states = {"complete": group.complete_state, "success": group.success_state}
             extended.change.calls.append({"bid": bid, "was": expected, **states})
         return extended

@@ -124,7 +124,7 @@ class Maintenance:
         """Delete expired records and old dead jobs. Return whether more may remain."""
         HistoryTable(self._db, self._rules.history_max).write([], now)
         self._db.run("SELECT fastcore.forget(%s)", (now,))
-        self._db.run("DELETE FROM fastcore.workflow_steps WHERE until <= %s", (now,))
+        self._db.run("DELETE FROM fastcore.callbacks WHERE until <= %s", (now,))
         rows = self._db.run(
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608
             (now - int(self._rules.dead_days * 86_400_000), CHUNK_SIZE),

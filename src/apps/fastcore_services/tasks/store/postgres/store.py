@@ -495,12 +495,12 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     def open_group(self, group: Group, now: int) -> None:
         bid, until, packed = storable(group.bid), now + GROUP_MS, msgspec.msgpack.encode(group)
         rows = self._db.run(
-            "WITH steps AS (INSERT INTO fastcore.workflow_steps SELECT unnest(%s::text[]), %s, %s"
-            " ON CONFLICT (jid) DO UPDATE SET parent = excluded.parent, until = excluded.until)"
+            "WITH indexed AS (INSERT INTO fastcore.callbacks SELECT unnest(%s::text[]), %s, %s"
+            " ON CONFLICT (jid) DO UPDATE SET bid = excluded.bid, until = excluded.until)"
             " INSERT INTO fastcore.groups AS g (bid, until, told, gathers) VALUES (%s, %s, %s, %s)"
             " ON CONFLICT (bid) DO UPDATE SET committed = false WHERE g.complete_state = '' AND g.success_state = ''"
             " RETURNING bid",
-            (list(group.pending_steps()), bid, until, bid, until, packed, group.collects_results),
+            (list(group.pending_callbacks()), bid, until, bid, until, packed, group.collects_results),
         )
         if not rows:
             raise cannot_reopen_batch(group.bid)

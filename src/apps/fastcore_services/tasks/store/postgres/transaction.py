@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from fastcore_services.tasks.core import chains, limits, reports
+from fastcore_services.tasks.core import limits, reports
 from fastcore_services.tasks.core.dead_letters import notice_for
 from fastcore_services.tasks.core.finished import TRACK_STATES, Ending, Outcome, trimmed
-from fastcore_services.tasks.core.job import DEFAULT_PRIORITY, Custom, Failure, Job, build_job
+from fastcore_services.tasks.core.job import DEFAULT_PRIORITY, Custom, Failure, Job
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, time_after
@@ -86,7 +86,7 @@ class Transaction:
         """Add a new job, to be inserted when the transaction commits.
 
         Args:
-            follows: True if the broker itself enqueues the job, such as the next job of a chain. No client could
+            follows: True if the broker itself enqueues the job, such as a workflow's next step. No client could
                 receive an error, so the job is stored as permanently failed instead of raising RejectedError.
 
         Raises:
@@ -113,9 +113,8 @@ class Transaction:
             self.change.fairness_keys.append({"jid": job.jid, "key": storable(job.fairness_key)})
         self.awaited.append((lane.id, push.run_at))
         if options is not None:
-            self.change.added_steps += _steps_of(job, options)
             if job.died:
-                self.ended += [job.jid, *options.later_steps]
+                self.ended.append(job.jid)
             else:
                 self._link(job, options, push, follows)
 
@@ -134,7 +133,7 @@ class Transaction:
             self.admit(job, follows=True)
 
     def enqueue_step(self, job: Job) -> None:
-        """Enqueue a job that follows other jobs: the next job of a chain, or the callback of a finished batch.
+        """Enqueue a job that follows other jobs: a workflow's next step, or the callback of a finished batch.
 
         If an unrelated job has the same id or uniqueness key, the new job is stored as permanently failed.
         """
@@ -161,7 +160,7 @@ class Transaction:
         if job.died:
             options = job.options
             self._join_batch(job, options, follows=True)
-            self._count_in_batch(job.batch_position, options, b"", ended=1)
+            self._count_in_batch(0, options, b"", ended=1)
 
     def unique_holder(self, job: Job) -> str:
         """Return the id of the job that holds the uniqueness lock that `job` needs, or "" if the lock is free.
@@ -174,7 +173,7 @@ class Transaction:
         return "" if {"key": job.unique, "jid": holder} in self.change.frees else holder
 
     def _join_batch(self, job: Job, options: Custom, follows: bool) -> None:
-        if options.bid and not job.batch_position:
+        if options.bid:
             self.change.members.append({"jid": job.jid, "bid": storable(options.bid), "follows": follows})
 
     def _link(self, job: Job, options: Custom, push: Push, follows: bool) -> None:
@@ -194,22 +193,13 @@ class Transaction:
     # --- state changes ---
 
     def done(self, row: JobRow, result: bytes, run_ms: float) -> None:
-        """Record that a running job has succeeded, and enqueue its follow-up job (the `then` option), if any.
-
-        `result` is the job's return value as JSON, or empty if there is none.
-        """
+        """Record that a running job has succeeded. `result` is its return value as JSON, or empty if there is none."""
         if row.state == CANCELLED:  # A task that returns after it was cancelled may have skipped part of its work.
             self.released(row, 0)
             return
         ending = self._record_end(row, "success", run_ms)
         if row.job.linked:
-            options = row.job.options
             self._unlink(row, ending, result)
-            # Enqueue the chain's next job last, because it may need the uniqueness lock that was released above.
-            if options.then:
-                successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self.now)
-                successor.batch_position = _batch_position(row) if options.bid else 0
-                self.enqueue_step(successor)
         self._end(row)
 
     def failed(self, row: JobRow, report: Failed) -> None:
@@ -248,7 +238,7 @@ class Transaction:
         if row.job.linked:
             self._release_unique_key_at_end(row.job, row.job.options)
             self._count_in_batch(_batch_position(row), row.job.options, b"", ended=1)
-            self.ended += [row.job.jid, *row.job.options.later_steps]
+            self.ended.append(row.job.jid)
             if row.job.workflow:
                 self.step_events.append(StepEvent(row.job, "failed"))
 
@@ -264,8 +254,6 @@ class Transaction:
 
     def purge(self, row: JobRow) -> None:
         """Delete a dead job without adding it to the job history."""
-        if row.job.linked:
-            self.change.removed_steps += _steps_of(row.job, row.job.options)
         self._end(row)
 
     def _record_end(self, row: JobRow, outcome: Outcome, run_ms: float | None) -> Ending:
@@ -295,8 +283,7 @@ class Transaction:
     def done_unlinked(self, ending: Ending, token: int) -> None:
         """Delete a job that has succeeded, without first reading its row. `token` is its lease's fencing token.
 
-        Use `done` instead if the job needs more work when it ends, such as enqueuing a follow-up job or releasing a
-        uniqueness lock.
+        Use `done` instead if the job needs more work when it ends, such as releasing a uniqueness lock.
         """
         job = ending.job
         if job.queue in self._lanes.limits:
@@ -375,17 +362,11 @@ class Transaction:
     def _unlink(self, row: JobRow, ending: Ending, result: bytes) -> None:
         job, options, state = row.job, row.job.options, TRACK_STATES[ending.outcome]
         self._release_unique_key_at_end(job, options)
-        self.change.removed_steps += _steps_of(job, options)
-        abandoned = [] if state == "success" else options.later_steps
-        self.ended += abandoned
         if job.workflow:
             self.step_events.append(StepEvent.of_deleted(ending, result, self._details.for_step(ending)))
         if (receipt := duplicates.make_receipt(options, state == "success", self.now)) is not None:
             self.change.receipts.append({"jid": job.jid, **msgspec.structs.asdict(receipt)})
-        # If the job belongs to a batch, update the batch's count of ended jobs. A chain of jobs (`then`) counts as one
-        # member of the batch, so it ends only when its last job succeeds or one of its jobs does not.
-        if state != "success" or not options.then:
-            self._count_in_batch(_batch_position(row), options, result, ended=1, done=int(state == "success"))
+        self._count_in_batch(_batch_position(row), options, result, ended=1, done=int(state == "success"))
         if seconds := options.track_seconds:
             self.ended.append(job.jid)
             status = Track(job.jid, state, updated_at=format_time(self.now))  # type: ignore[arg-type]
@@ -395,10 +376,7 @@ class Transaction:
             elif job.failure is not None:
                 status.failure = job.failure_info()
             until, details = self.now + seconds * 1000, self._details.encode(ending.describe())
-            for jid in (job.jid, *abandoned):
-                status.jid = jid
-                self.change.tracks.append({"jid": jid, "until": until, "told": encode_status(status, details)})
-                details = b""  # The abandoned steps have never been jobs.
+            self.change.tracks.append({"jid": job.jid, "until": until, "told": encode_status(status, details)})
 
     def release_unique_key(self, job: Job) -> None:
         """Release the job's uniqueness lock, so that another job with the same unique key can be enqueued."""
@@ -420,13 +398,9 @@ class Transaction:
                 self.change.results.append({"bid": bid, "member": position, "result": (result or b"null").decode()})
 
 
-def _steps_of(job: Job, options: Custom) -> list[dict[str, str]]:
-    return [{"jid": jid, "parent": job.jid} for jid in options.later_steps]
-
-
 def _batch_position(row: JobRow) -> int:
     """Return the number that orders this job's result among the results of its batch.
 
-    It is the job's row id. A chained job inherits the number of the first job in its chain.
+    It is the job's row id, unless the job was moved from an embedded store.
     """
     return row.job.batch_position or row.id

@@ -12,7 +12,7 @@ from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
 from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.embedded import database
 from fastcore_services.tasks.store.embedded.changed_limits import ChangedLimits
-from fastcore_services.tasks.store.embedded.database import BATCH_PARENT, Database, Lease, encode
+from fastcore_services.tasks.store.embedded.database import FORMAT, Database, Lease, encode
 from fastcore_services.tasks.store.embedded.history import split_record
 from fastcore_services.tasks.store.embedded.workflows import decode_step, decode_workflow
 from fastcore_services.tasks.store.interface import Track
@@ -143,7 +143,7 @@ class Source:
             (name.decode(), database.decode_schedule(text).last, text.decode()) for name, text in self._db.schedules
         )
 
-    # --- batches and chains ---
+    # --- batches ---
 
     def groups(self) -> Iterator[Row]:
         for record in _records(self._db.groups):
@@ -159,9 +159,8 @@ class Source:
                     result = self._db.results.get(bid + b"\0" + position.to_bytes(4, "big"), b"null")
                     yield group.bid, position + 1, result.decode()
 
-    def workflow_steps(self) -> Iterator[Row]:
-        for jid, parent, _, until in _records(self._db.steps):
-            yield jid.decode(), parent[1:].decode(), until if parent[:1] == BATCH_PARENT else None
+    def callbacks(self) -> Iterator[Row]:
+        return ((jid.decode(), bid.decode(), until) for jid, bid, _, until in _records(self._db.callbacks))
 
     # --- workflows ---
 
@@ -222,7 +221,7 @@ TABLES = (
         ("groups",),
     ),
     Table(Source.results, "bid, member, result", ("results",)),
-    Table(Source.workflow_steps, "jid, parent, until", ("steps",)),
+    Table(Source.callbacks, "jid, bid, until", ("callbacks",)),
     Table(
         Source.workflows,
         "id, created, wake_at, blocks_until, record",
@@ -234,5 +233,5 @@ TABLES = (
         ("step_states", "step_definitions", "step_outputs", "step_ids"),
     ),
 )
-KEYSPACES = frozenset({"meta", *(name for table in TABLES for name in table.keyspaces)})
+KEYSPACES = frozenset({FORMAT, "meta", *(name for table in TABLES for name in table.keyspaces)})
 """The keyspaces that are moved. From `meta`, only the fencing token is needed."""

@@ -239,17 +239,18 @@ CREATE INDEX ON fastcore.groups (until);
 
 CREATE TABLE fastcore.results (
     bid text COLLATE "C" NOT NULL,
-    member bigint NOT NULL,           -- The member job's row id or, for a chain, that of its first job.
+    member bigint NOT NULL,           -- The member job's row id.
     result text NOT NULL,             -- JSON
     PRIMARY KEY (bid, member)
 );
 
-CREATE TABLE fastcore.workflow_steps (
+-- Finds a batch's callback by its jid before it is enqueued.
+CREATE TABLE fastcore.callbacks (
     jid text COLLATE "C" PRIMARY KEY,
-    parent text COLLATE "C" NOT NULL,  -- The jid or bid that the step waits for.
-    until bigint                       -- When the batch is forgotten, or NULL if the parent is a job.
+    bid text COLLATE "C" NOT NULL,
+    until bigint NOT NULL  -- When the batch is forgotten.
 );
-CREATE INDEX ON fastcore.workflow_steps (until) WHERE until IS NOT NULL;
+CREATE INDEX ON fastcore.callbacks (until);
 
 -- The records of workflows and steps are those of fastcore_services.tasks.core.workflow_records, in MessagePack.
 CREATE TABLE fastcore.workflows (
@@ -278,22 +279,6 @@ CREATE INDEX ON fastcore.steps (jid);
 
 -- --- transactional enqueue ---
 
--- Return the jids of a job's later steps, like `chains.step_ids`. `push` has checked that `job` is JSON.
-CREATE FUNCTION fastcore.step_ids(job text) RETURNS text[]
-LANGUAGE plpgsql IMMUTABLE
-AS $$
-DECLARE
-    steps json := replace(job, '\u0000', '\u0001')::json #> '{custom,then}';
-    jids text[] := '{}';
-BEGIN
-    FOR depth IN 1 .. 200 LOOP  -- The broker accepts no deeper nesting.
-        EXIT WHEN json_typeof(steps) IS DISTINCT FROM 'array';
-        jids := jids || ARRAY(SELECT left(step ->> 'jid', 256) FROM json_array_elements(steps) step);
-        steps := steps -> -1 #> '{custom,then}';
-    END LOOP;
-    RETURN jids;
-END $$;
-
 -- Return the jids of the steps of a workflow in the inbox. `push` has checked that `args` is an array.
 CREATE FUNCTION fastcore.workflow_jids(job text) RETURNS text[]
 LANGUAGE sql IMMUTABLE
@@ -313,7 +298,6 @@ CREATE TABLE fastcore.inbox (
     share integer NOT NULL DEFAULT 0,  -- Rows with the same share are imported in order.
     PRIMARY KEY (xid, id)
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_delay = 0);
-CREATE INDEX ON fastcore.inbox USING gin (fastcore.step_ids(job)) WITH (fastupdate = off) WHERE strpos(job, '"then"') > 0;
 CREATE INDEX ON fastcore.inbox USING gin (fastcore.workflow_jids(job)) WITH (fastupdate = off)
 WHERE strpos(job, '.workflow"') > 0;
 CREATE INDEX ON fastcore.inbox (share, id, xid);

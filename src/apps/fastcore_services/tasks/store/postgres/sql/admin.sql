@@ -5,13 +5,11 @@
 CREATE OR REPLACE FUNCTION fastcore.track(
     a_jid text, now bigint,
     OUT job_row fastcore.jobs, OUT track_row fastcore.tracks, OUT lease_until bigint, OUT in_inbox boolean,
-    OUT parent_job bytea, OUT parent_group fastcore.groups
+    OUT parent_group fastcore.groups
 )
 LANGUAGE plpgsql STABLE
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
-DECLARE
-    step fastcore.workflow_steps;
 BEGIN
     SELECT * INTO track_row FROM fastcore.tracks WHERE jid = a_jid AND until > now;
     SELECT * INTO job_row FROM fastcore.jobs WHERE jid = a_jid;
@@ -19,14 +17,8 @@ BEGIN
         SELECT until INTO lease_until FROM fastcore.lease_timers WHERE jid = a_jid AND token = job_row.token;
         RETURN;
     END IF;
-    in_inbox := EXISTS (SELECT FROM fastcore.inbox WHERE jid = a_jid)
-        OR EXISTS (SELECT FROM fastcore.inbox WHERE strpos(job, '"then"') > 0 AND fastcore.step_ids(job) @> ARRAY[a_jid]);
-    SELECT * INTO step FROM fastcore.workflow_steps WHERE jid = a_jid;
-    IF step.until IS NOT NULL THEN
-        SELECT * INTO parent_group FROM fastcore.groups WHERE bid = step.parent;
-    ELSIF FOUND THEN
-        SELECT job INTO parent_job FROM fastcore.jobs WHERE jid = step.parent;
-    END IF;
+    in_inbox := EXISTS (SELECT FROM fastcore.inbox WHERE jid = a_jid);
+    SELECT * INTO parent_group FROM fastcore.groups WHERE bid = (SELECT bid FROM fastcore.callbacks WHERE jid = a_jid);
 END $$;
 
 -- Count the due and delayed jobs of each state and lane, and the dead jobs in total. Retries ('r'), and jobs that were

@@ -13,7 +13,7 @@ EXCEPTION WHEN data_exception THEN
     RETURN false;
 END $$;
 
--- Return the first rule that a job or one of its later steps violates, or NULL.
+-- Return the first rule that a job or one of a workflow's steps violates, or NULL.
 CREATE OR REPLACE FUNCTION fastcore.job_fault(job jsonb) RETURNS text
 LANGUAGE plpgsql STABLE
 AS $$
@@ -32,7 +32,7 @@ BEGIN
     UNION ALL
     SELECT format('%s must be a JSON %s, not %s', name, type, left(value::text, 60))
     FROM (VALUES ('custom', job -> 'custom', 'object'), ('limit', limits, 'object'), ('backoff', backoff, 'object'),
-        ('then', job #> '{custom,then}', 'array'), ('takes_result', job #> '{custom,takes_result}', 'boolean')
+        ('takes_result', job #> '{custom,takes_result}', 'boolean')
     ) types (name, value, type)
     WHERE jsonb_typeof(value) NOT IN (type, 'null')
     UNION ALL
@@ -52,7 +52,6 @@ BEGIN
         ('retry', job -> 'retry', -1, 1000000),
         ('priority', job -> 'priority', 0, 9),
         ('custom.priority', job #> '{custom,priority}', 0, 255),
-        ('the length of then', jsonb_path_query_first(job, '$.custom.then.size()'), 0, 100),
         ('the number of steps', CASE WHEN is_workflow THEN jsonb_path_query_first(job, '$.args.size()') END, 1, 25000),
         ('unique_for', job #> '{custom,unique_for}', 1, 31622400),
         ('dedupe_for', job #> '{custom,dedupe_for}', 1, 31622400),
@@ -73,11 +72,6 @@ BEGIN
         ('expires_at', job #>> '{custom,expires_at}')) times (name, value)
     WHERE CASE WHEN value <> '' THEN NOT fastcore.is_job_time(value) END
     LIMIT 1;
-    IF jsonb_typeof(job #> '{custom,then}') = 'array' THEN
-        FOR step IN SELECT jsonb_array_elements(job #> '{custom,then}') LOOP
-            fault := coalesce(fault, fastcore.job_fault(step));
-        END LOOP;
-    END IF;
     IF is_workflow THEN
         FOR step IN SELECT jsonb_path_query(job, '$.args[*].job') LOOP
             fault := coalesce(fault, fastcore.job_fault(step));

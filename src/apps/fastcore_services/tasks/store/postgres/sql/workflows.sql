@@ -68,23 +68,3 @@ BEGIN
     in_workflow := EXISTS (SELECT FROM fastcore.workflows WHERE id = a_jid)
         OR EXISTS (SELECT FROM fastcore.steps WHERE jid = a_jid);
 END $$;
-
--- Called in the same statement as `change`, with its `refused`. `removed` and `added` are arrays of jid and parent.
-CREATE OR REPLACE FUNCTION fastcore.index_steps(removed json, added json, refused json) RETURNS void
-LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
-AS $$
-DECLARE
-    one record;
-    not_created text[] := ARRAY(SELECT r.jid FROM json_to_recordset(refused) AS r (jid text));
-BEGIN
-    FOR one IN SELECT * FROM json_to_recordset(removed) AS t (jid text, parent text) ORDER BY jid LOOP
-        DELETE FROM fastcore.workflow_steps WHERE jid = one.jid AND parent = one.parent AND until IS NULL;
-    END LOOP;
-    FOR one IN SELECT * FROM json_to_recordset(added) AS t (jid text, parent text)
-        WHERE parent <> ALL (not_created) ORDER BY jid
-    LOOP
-        INSERT INTO fastcore.workflow_steps VALUES (one.jid, one.parent, NULL)
-        ON CONFLICT (jid) DO UPDATE SET parent = one.parent, until = NULL;
-    END LOOP;
-END $$;
