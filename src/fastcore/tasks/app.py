@@ -523,8 +523,6 @@ class App:
 
     def _schedule_op(self, schedule: Schedule, paused: bool | None) -> Operation[bytes | None]:
         fields = schedule.to_wire()
-        if schedule.missed == 1:  # Otherwise, the broker could take this for a worker of the previous release.
-            del fields["missed"]
         return self.broker.set_schedule_op(fields if paused is None else fields | {"paused": paused})
 
     def unschedule(self, name: str) -> None:

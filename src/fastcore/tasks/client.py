@@ -242,7 +242,7 @@ class Client(Commands):
         try:
             if (status := await watcher.wait(jid, timeout)) is not None:
                 return status
-        except RejectedError:  # The broker watches too many jobs, or is too old to support WATCH. Poll instead.
+        except RejectedError:  # The broker watches too many jobs. Poll instead.
             await asyncio.sleep(min(timeout, WAIT_SECONDS) * random.uniform(0.5, 1.0))  # noqa: S311
         return await arun(self.track_op(jid))
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 from fastcore.tasks._internal.durations import Duration, to_seconds
 from fastcore.tasks._internal.operation import Operation, arun, run
 from fastcore.tasks.commands import JobStatus
-from fastcore.tasks.errors import JobFailedError, RejectedError
+from fastcore.tasks.errors import JobFailedError, TooLargeError
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
@@ -214,7 +214,7 @@ class Handles(list[Handle[R]]):
         jobs = list(takewhile(lambda handle: type(handle) is Handle and handle._app is first._app, following))
         if len(jobs) > 1:
             request = first._app.broker.track_many_op([job.id for job in jobs])
-            with contextlib.suppress(RejectedError):  # The broker is too old to support TRACK MANY.
+            with contextlib.suppress(TooLargeError):  # The ids exceed the broker's `limits.line_bytes`.
                 return [*(yield from first._first_request_op(deadline, request))]
         return [None] * max(len(jobs), 1)
 

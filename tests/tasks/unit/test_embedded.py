@@ -52,7 +52,7 @@ def test_completed_job_leaves_no_records(disk: SimDisk) -> None:
 
 
 @pytest.mark.parametrize("jids", ["abc", "cba"])
-def test_newest_job_decides_a_limit_that_an_earlier_release_did_not_save(disk: SimDisk, jids: str) -> None:
+def test_newest_job_decides_a_limit_whose_record_was_not_saved(disk: SimDisk, jids: str) -> None:
     harness = open_harness(disk)
     for jid, concurrency in zip(jids, (5, 5, 1), strict=True):
         harness.push(jid, custom={"limit": {"key": "task", "concurrency": concurrency}})

@@ -65,7 +65,7 @@ def test_generator_task_is_rejected(app: App) -> None:
 
     with pytest.raises(TypeError, match="must not be a generator"):
         app.task(rows)
-    app.task(logged(rows))
+    app.task(name="rows")(logged(rows))
     for outcome in run_both_ways(app, "rows"):
         assert isinstance(outcome, Failed) and outcome.final and "returned a generator" in outcome.message
 

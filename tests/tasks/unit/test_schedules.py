@@ -124,16 +124,7 @@ def test_application_name_cannot_make_the_name_of_a_schedule_invalid(app: str) -
         api.store.declare_schedules(worker(declared("s"), app=app), api.now)
 
 
-def test_stored_schedule_with_six_fields_keeps_running_and_can_be_paused() -> None:
-    api = ControlPlane()
-    api.store.set_schedule(Schedule("s", msgspec.Raw(msgspec.json.encode(JOB)), "*/10 * * * * *"), api.now)
-    api.store.tick(api.now + 10_000)
-    assert len(api.store.schedules()) == 1 and api.store.schedules()[0].last > api.now
-    assert api.request("PUT", "/schedules/s/pause").status_code == 204
-    assert api.get("/schedules/s")["cron"] == "*/10 * * * * *"
-
-
-def test_edit_of_a_periodic_task_is_not_mistaken_for_a_worker_of_the_previous_release() -> None:
+def test_edit_of_a_periodic_task_is_rejected() -> None:
     app = App(name="shop")
     task = app.task(name="s", every=3600)(lambda: None)
     edits: list[dict[str, Any]] = [{}, {"paused": True}, {"paused": False}, {"paused": False, "missed": 5}]
@@ -144,9 +135,8 @@ def test_edit_of_a_periodic_task_is_not_mistaken_for_a_worker_of_the_previous_re
         fields = {"name": "s", "job": {"jobtype": "s", "args": []}, "every": 3600, "paused": False}
         with pytest.raises(RejectedError, match="declared in the code"):
             app.broker.set_schedule(fields)
-        app.broker.set_schedule(fields | {"tz": "UTC", "missed": 1})
     api = ControlPlane()
-    api.store.declare_schedules(worker(declared("s", former_name="s")), api.now)
+    api.store.declare_schedules(worker(declared("s")), api.now)
     shown = api.get("/schedules/s")
     assert api.request("PUT", "/schedules/s", shown | {"job": shown["job"] | {"retry": 0}}).status_code == 409
 

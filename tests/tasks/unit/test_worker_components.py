@@ -101,18 +101,6 @@ class TestFlags:
             read(*args)
         assert exited.value.code == 2
 
-    @pytest.mark.parametrize(
-        ("old", "new"), [("wait", "target-wait"), ("cleanup", "cleanup-timeout"), ("timeout", "heartbeat-timeout")]
-    )
-    def test_renamed_worker_flag_or_variable_is_an_error_that_gives_the_new_name(
-        self, old: str, new: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        assert main(["worker", "--check", "shop:app", f"--{old}", "5s"]) == 2
-        assert f"--{old} has been renamed to --{new}" in capsys.readouterr().err
-        monkeypatch.setenv(f"FASTCORE_WORKER_{old.upper()}", "5s")
-        assert main(["worker", "--check", "shop:app"]) == 2
-        assert f"renamed to FASTCORE_WORKER_{new.upper().replace('-', '_')}" in capsys.readouterr().err
-
     def test_help_includes_examples(self, capsys: pytest.CaptureFixture[str]) -> None:
         with pytest.raises(SystemExit):
             main(["worker", "--help"])

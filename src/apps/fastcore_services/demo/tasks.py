@@ -12,7 +12,7 @@ app = App()  # Uses the broker at FASTCORE_TASKS_URL, or the local one.
 REGIONS = "north", "east", "south", "west"
 
 
-@app.task(retry=5, timeout=30, track=True)
+@app.task(name="send_mail", retry=5, timeout=30, track=True)
 def send_mail(to: str) -> str:
     """Demonstrate retries: fail twice, with an increasing delay, and then succeed."""
     attempt = current().attempt

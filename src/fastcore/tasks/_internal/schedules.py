@@ -66,11 +66,7 @@ def build_manifest(app: "App") -> dict[str, Any]:
     schedules = []
     for schedule in app.declared_schedules.values():
         try:
-            fields = schedule.to_wire()
+            schedules.append(schedule.to_wire())
         except Exception as error:
             raise ValueError(f"schedule {schedule.name!r}: {error}") from error
-        if isinstance(task := schedule.job, Task) and task.name == schedule.name:
-            function_name = getattr(task.function, "__name__", "")
-            fields["former_name"] = function_name if task.name.endswith(f".{function_name}") else task.name
-        schedules.append(fields)
     return {"app": app.name, "queues": app.queues, "schedules": schedules}

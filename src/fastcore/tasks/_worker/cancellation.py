@@ -1,6 +1,6 @@
 """The thread that sets `current().cancelled` as soon as a job is cancelled.
 
-Heartbeat replies list cancelled jobs too, which covers lost notifications and brokers of earlier releases.
+Heartbeat replies list cancelled jobs too, which covers lost notifications.
 """
 
 import time

@@ -121,32 +121,7 @@ class DeclaredSchedules(Contract):
         run(harness, 2, worker(declared("a")))
         assert paused(harness) == ["a"]
 
-    def test_schedules_of_the_previous_release_are_adopted_with_pause_and_last_run(self, harness: StoreHarness) -> None:
-        for schedule in (undeclared("a", 10), undeclared("b"), undeclared("named"), undeclared("c", queue="crm")):
-            harness.store.set_schedule(schedule, harness.now)
-        harness.store.pause_schedule("b", True, harness.now)
-        harness.now += 11 * S  # A run of `a` is overdue.
-        new = worker(
-            declared("shop.a", 10, former_name="a"),
-            declared("shop.b", former_name="b"),
-            declared("shop.c", former_name="c"),
-            declared("named", queue="moved", former_name="named"),
-        )
-        adopted = {"shop.a": 10, "shop.b": 3600, "shop.c": 3600, "c": 3600, "named": 3600}
-        assert run(harness, 2, new) == [adopted]
-        assert harness.jids("ready") == [f"cron-shop.a-{NOW // S + 10}"]
-        harness.store.set_schedule(undeclared("b"), harness.now, maybe_worker=True)  # An old worker's child restarts.
-        assert intervals(harness) == adopted and paused(harness) == ["shop.b"]
-        run(harness, GRACE, new)
-        assert b'"shop.b"' in bytes(harness.store.schedules()[3].job)
-
     def test_manifest_with_an_invalid_schedule_changes_nothing(self, harness: StoreHarness) -> None:
         with pytest.raises(InvalidJobError, match="schedule 'b': tz requires cron"):
             run(harness, 2, worker(declared("a"), declared("b", tz="Asia/Tokyo")))
         assert intervals(harness) == {}
-
-    def test_stored_interval_with_a_time_zone_still_runs_and_can_be_paused(self, harness: StoreHarness) -> None:
-        harness.store.set_schedule(msgspec.structs.replace(undeclared("a", 10), tz="Asia/Tokyo"), harness.now)
-        harness.restart()
-        harness.advance(10)
-        assert harness.counts() == {"ready": 1} and harness.store.pause_schedule("a", True, harness.now)

@@ -69,12 +69,14 @@ def test_aget_is_not_interrupted_because_the_event_loop_was_blocked(serve: Calla
         asyncio.run(main(app))
 
 
-def test_results_of_many_jobs_are_fetched_one_by_one_from_an_older_broker(serve: Callable[..., FakeBroker]) -> None:
-    def lacks_track_many(connection: ServerConnection) -> None:
+def test_results_of_many_jobs_are_fetched_one_by_one_if_their_ids_are_too_long(
+    serve: Callable[..., FakeBroker],
+) -> None:
+    def rejects_track_many(connection: ServerConnection) -> None:
         connection.greet()
         while line := connection.line():
             status = b'+{"state":"success","result":%b}\r\n' % line[-1:]
-            connection.sock.sendall(status if line.startswith(b"TRACK GET") else b"-ERR unknown subcommand\r\n")
+            connection.sock.sendall(status if line.startswith(b"TRACK GET") else b"-TOOLARGE too long\r\n")
 
-    with contextlib.closing(App(serve(lacks_track_many).url, timeout=SECONDS)) as app:
+    with contextlib.closing(App(serve(rejects_track_many).url, timeout=SECONDS)) as app:
         assert Handles(map(app.handle, "123")).get(SECONDS) == [1, 2, 3]

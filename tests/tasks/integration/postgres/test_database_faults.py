@@ -160,14 +160,6 @@ def test_schedule_with_an_unstorable_job_does_not_stop_the_others(harness: Store
     assert sorted(job.jobtype for job in harness.jobs("dead")) == ["batch", "fair"]
 
 
-def test_run_that_is_skipped_for_a_missing_batch_is_logged(
-    harness: StoreHarness, caplog: pytest.LogCaptureFixture
-) -> None:
-    harness.store.set_schedule(undeclared("old", 60, custom={"bid": "gone"}), harness.now)
-    harness.advance(60)
-    assert "schedule 'old': skipped a run: there is no open batch gone" in caplog.text
-
-
 @pytest.mark.parametrize("option", ["fairness_key", "bid"])
 def test_unstorable_batch_callback_does_not_keep_any_lease(harness: StoreHarness, option: str) -> None:
     callback = json.dumps({"jobtype": "t", "args": [], "custom": {option: "日本"}}).encode()

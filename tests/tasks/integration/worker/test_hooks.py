@@ -98,7 +98,7 @@ def test_stop_hook_gets_its_time_after_a_long_broker_outage(start: Start, tmp_pa
     )
     own_broker = BrokerProcess(tmp_path / "data")
     with own_broker.connect() as producer:
-        producer.push("a", jobtype="quick", args=[1])
+        producer.push("a", jobtype="tests.tasks.support.worker_jobs.quick", args=[1])
     worker = start(*SINGLE_PROCESS, "--heartbeat-timeout", "13s", app="slow:app", port=own_broker.port)
     eventually(lambda: not own_broker.counts(), "the job to be reported")
     own_broker.kill()

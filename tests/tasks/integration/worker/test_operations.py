@@ -86,7 +86,7 @@ from fastcore.tasks import App
 tls = ssl.create_default_context(cafile="ca.pem")
 tls.load_cert_chain("worker.pem")
 app = App("tls://localhost:{own_broker.port}", tls=tls)
-@app.task
+@app.task(name="probe")
 def probe():
     note("probed")
 """)
@@ -180,7 +180,7 @@ class TestLoadFailure:
         self, start: Start, tmp_path: Path
     ) -> None:
         program = tmp_path / "shop.py"
-        text = "from tests.tasks.support.worker_jobs import *\n@app.task\ndef probe():\n    note({!r})\n"
+        text = "from tests.tasks.support.worker_jobs import *\n@app.task(name='probe')\ndef probe():\n    note({!r})\n"
         program.write_text(text.format("old"))
         worker = start(*SINGLE_PROCESS, "--reload", app="shop:app")
         probe = jobs.app.external_task("probe")

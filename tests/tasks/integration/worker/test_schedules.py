@@ -24,10 +24,11 @@ def schedules(broker: BrokerProcess, module: str) -> dict[str, Any]:
     return {found["name"]: found for found in broker.get("/schedules") if found.get("declared_by") == module}
 
 
-def test_worker_adopts_a_former_schedule_and_keeps_its_pause_across_a_reload(
+def test_worker_adopts_an_undeclared_schedule_and_keeps_its_pause_across_a_reload(
     broker: BrokerProcess, start: Start, tmp_path: Path
 ) -> None:
-    broker.request("PUT", "/schedules/tick", {"every": 86_400, "paused": True, "job": {"jobtype": "tick", "args": []}})
+    job = {"jobtype": "shop.tick", "args": []}
+    broker.request("PUT", "/schedules/shop.tick", {"every": 86_400, "paused": True, "job": job})
     large = "app.declare_schedule('large', app.external_task('other').job('é' * 50_000), cron='@yearly')\n"
     (tmp_path / "shop.py").write_text(HEADER + periodic("tick") + large)
     worker = start(*SINGLE_PROCESS, app="shop:app")
@@ -36,7 +37,6 @@ def test_worker_adopts_a_former_schedule_and_keeps_its_pause_across_a_reload(
     worker.process.send_signal(signal.SIGHUP)
     eventually(lambda: schedules(broker, "shop")["shop.tick"]["every"] == 1, "the new interval")
     assert schedules(broker, "shop")["shop.tick"]["paused"]
-    assert "tick" not in [schedule["name"] for schedule in broker.get("/schedules")]
 
 
 @pytest.mark.full

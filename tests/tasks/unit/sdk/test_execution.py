@@ -45,7 +45,7 @@ def to_wire(outcome: Any) -> dict[str, Any]:
 
 
 def test_result_is_sent_to_the_broker_only_with_result_tracking_or_in_a_batch_or_workflow(app: App) -> None:
-    @app.task
+    @app.task(name="add")
     def add(a: int, b: int) -> int:
         return a + b
 
@@ -62,7 +62,7 @@ def test_unserializable_result_fails_the_job_permanently_if_the_result_must_be_s
 
 
 def test_failure_has_truncated_traceback_without_sdk_frames(app: App) -> None:
-    @app.task
+    @app.task(name="outer")
     def outer(text: str) -> None:
         try:
             int(text)
@@ -76,7 +76,7 @@ def test_failure_has_truncated_traceback_without_sdk_frames(app: App) -> None:
     assert "invalid literal for int()" in trace and "in outer" in trace
     assert "fastcore/tasks" not in trace and all(len(line) <= 1000 for line in outcome.backtrace)
 
-    @app.task
+    @app.task(name="deep")
     def deep(n: int) -> None:
         if n == 0:
             raise TimeoutError("at the bottom")
@@ -135,7 +135,7 @@ def test_control_flow_exceptions_map_to_job_outcomes_and_exit_exceptions_propaga
 
 
 def test_unknown_task_and_wrong_arguments_fail_job(app: App) -> None:
-    @app.task
+    @app.task(name="known")
     def known(a: int) -> None: ...
 
     unknown = execute(app, received("other"))
@@ -154,7 +154,7 @@ def test_unknown_task_and_wrong_arguments_fail_job(app: App) -> None:
 def test_context_exposes_id_attempt_token_deadline_and_cancellation(app: App) -> None:
     seen: dict[str, Any] = {}
 
-    @app.task
+    @app.task(name="probe")
     def probe() -> None:
         context = current()
         seen.update(
@@ -182,7 +182,7 @@ def test_progress_reports_are_throttled_and_failing_to_send_them_does_not_fail_t
             sent.append(json.loads(argument.removeprefix(b"SET ")))
             raise UnavailableError("unreachable")  # This must not fail the job.
 
-    @app.task
+    @app.task(name="rows")
     def rows() -> None:
         for row in range(101):
             current().progress(row, f"row {row}")
@@ -202,7 +202,7 @@ def test_reporting_job_progress_does_not_block_the_event_loop(app: App) -> None:
             task_continued.append(replied.wait(SECONDS))
             return b"OK"
 
-    @app.task
+    @app.task(name="work")
     async def work() -> None:
         current().progress(50)
         while not requested.is_set():
@@ -220,7 +220,7 @@ def test_reporting_job_progress_does_not_block_the_event_loop(app: App) -> None:
 def test_async_tasks_in_threads_share_one_event_loop(app: App) -> None:
     together = []
 
-    @app.task
+    @app.task(name="meet")
     async def meet() -> None:
         together.append((asyncio.get_running_loop(), current().id))
         while len(together) < 3:
@@ -247,7 +247,7 @@ from fastcore.tasks.received_job import ReceivedJob
 app = App()
 ids = set()
 
-@app.task
+@app.task(name="meet")
 async def meet():
     ids.add(current().id)
     while len(ids) < 3:
@@ -273,26 +273,26 @@ def test_async_tasks_run_concurrently_under_gevent() -> None:
 
 
 def test_async_jobs_have_separate_contexts_and_raise_cancelled_error_only_if_the_caller_cancels(app: App) -> None:
-    @app.task
+    @app.task(name="add")
     async def add(a: int, b: int) -> int:
         await asyncio.sleep(0)
         return a + b if current().id == f"j{a}" else -1
 
-    @app.task
+    @app.task(name="plain")
     def plain() -> int:
         return 5
 
-    @app.task
+    @app.task(name="times_out")
     async def times_out() -> None:
         await asyncio.wait_for(asyncio.Event().wait(), 0.001)
 
-    @app.task
+    @app.task(name="cancelled_inside")
     async def cancelled_inside() -> None:
         inner = asyncio.ensure_future(asyncio.Event().wait())
         inner.cancel()
         await inner
 
-    @app.task
+    @app.task(name="endless")
     async def endless() -> None:
         await asyncio.Event().wait()
 
@@ -331,7 +331,7 @@ def first(): second.enqueue()
 from fastcore.tasks._internal.execution import execute
 from fastcore.tasks.received_job import ReceivedJob
 with app.eager() as broker:
-    execute(app, ReceivedJob("1", "first", [], custom={"traceparent": "00-%s-%s-01" % ("a" * 32, "b" * 16)}))
+    execute(app, ReceivedJob("1", first.name, [], custom={"traceparent": "00-%s-%s-01" % ("a" * 32, "b" * 16)}))
 assert "opentelemetry" not in sys.modules and "pydantic" not in sys.modules
 print(broker.jobs[0].custom["traceparent"])
 """

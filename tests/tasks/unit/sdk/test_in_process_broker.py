@@ -33,7 +33,7 @@ def seen() -> list[float]:
 
 @pytest.fixture
 def broker(app: App, seen: list[float]) -> Iterator[Broker]:
-    @app.task(track=86_400)
+    @app.task(name="probe", track=86_400)
     def probe() -> int:
         seen.append(app.clock() - START.timestamp())
         return len(seen)

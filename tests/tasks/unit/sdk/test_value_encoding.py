@@ -59,7 +59,7 @@ class Receiver:
 
     def run(self, job: dict[str, Any]) -> Any:
         """Return the argument that the task receives from `job`, or the failure."""
-        outcome = execute(self.app, msgspec.convert({"jid": "a", "jobtype": "take", **job}, ReceivedJob))
+        outcome = execute(self.app, msgspec.convert({"jid": "a", "jobtype": self.task.name, **job}, ReceivedJob))
         return self.received.pop() if isinstance(outcome, Done) else outcome
 
 

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 
 ENV_PREFIX = "FASTCORE_WORKER_"
-RENAMED_FLAGS = {"--wait": "--target-wait", "--cleanup": "--cleanup-timeout", "--timeout": "--heartbeat-timeout"}
 WEIGHT_MAX = 1000
 SLOTS: "dict[Pool, int]" = {"processes": 1, "threads": 8, "greenlets": 100, "asyncio": 100}
 """Default number of concurrent jobs per process, by pool."""
@@ -137,8 +136,6 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     flag("--health-key", "private key for --health-certificate, if it is in a separate file", metavar="FILE")
     flag("--health-ca", "require client certificates signed by a CA in this file", metavar="FILE")
     flag("--health-tls", "the `tls` block of --health in YAML, as in '{minimum_version: \"1.3\"}'", metavar="BLOCK")
-    for old in RENAMED_FLAGS:
-        parser.add_argument(old, dest=old, help=argparse.SUPPRESS)
     parser.set_defaults(run=run)
 
 
@@ -192,11 +189,6 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 def run(arguments: argparse.Namespace) -> int:
     from fastcore.tasks._internal.address import read_addresses
 
-    for old, new in RENAMED_FLAGS.items():
-        if getattr(arguments, old) is not None:
-            raise CommandError(f"the option {old} has been renamed to {new}", USAGE)
-        if _variable(old) in os.environ:
-            raise CommandError(f"the environment variable {_variable(old)} has been renamed to {_variable(new)}", USAGE)
     arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{ENV_PREFIX}BROKER")
     if arguments.broker:
         try:

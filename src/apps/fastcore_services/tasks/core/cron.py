@@ -32,7 +32,6 @@ class Declaration(Struct, omit_defaults=True):
     tz: str = "UTC"
     every: int | None = None
     missed: int = 1
-    former_name: str = ""
     entries: list[str] = []
     """The import paths from which the declaring workers loaded the application."""
     queues: list[str] = []
@@ -107,8 +106,7 @@ class Schedule(Struct, omit_defaults=True):
 
         It does so if both have the same timing and `old` was not paused.
         """
-        same_zone = old.tz == self.tz or not self.cron  # Older releases stored a time zone with an interval.
-        return not old.paused and (old.cron, old.every) == (self.cron, self.every) and same_zone
+        return not old.paused and (old.cron, old.tz, old.every) == (self.cron, self.tz, self.every)
 
     def due(self, now: int) -> list[int]:
         """Return the scheduled run times that are due at `now`, oldest first, in Unix milliseconds.
@@ -140,16 +138,8 @@ class Schedule(Struct, omit_defaults=True):
 
         The job ID consists of the schedule's name and that time.
         """
-        return msgspec.json.encode({**self.job_members(), "jid": f"cron-{self.name}-{tick // 1000}"})
-
-    def job_members(self) -> dict[str, Raw]:
-        """Return the top-level JSON fields of this schedule's job template, except the ID (`jid`) and start time
-        (`at`).
-
-        Only schedules stored by older releases can contain those two fields.
-        """
         members = msgspec.json.decode(self.job, type=dict[str, Raw])
-        return {name: value for name, value in members.items() if name not in ("jid", "at")}
+        return msgspec.json.encode({**members, "jid": f"cron-{self.name}-{tick // 1000}"})
 
 
 ScheduleTable = dict[str, Schedule]

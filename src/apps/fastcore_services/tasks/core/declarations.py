@@ -38,8 +38,6 @@ class DeclaredSchedule(Struct, forbid_unknown_fields=True):
     tz: str = "UTC"
     every: int | None = None
     missed: int = 1
-    former_name: Name = ""
-    """The name that the previous release gave to both this schedule and its task."""
 
 
 class Manifest(Struct, forbid_unknown_fields=True):
@@ -54,7 +52,7 @@ class Manifest(Struct, forbid_unknown_fields=True):
 
     def names(self) -> set[str]:
         """Return the names of the stored schedules that these declarations can take over or conflict with."""
-        return {name for one in self.schedules for name in (one.name, f"{self.app}:{one.name}", one.former_name)}
+        return {name for one in self.schedules for name in (one.name, f"{self.app}:{one.name}")}
 
 
 class _Keywords(Struct):
@@ -76,15 +74,7 @@ def reconcile(table: ScheduleTable, manifest: Manifest, now: int) -> None:
         raise InvalidJobError("the declared schedules must have distinct names")
     confirmed: dict[str, Declaration] = {}
     for declared in manifest.schedules:
-        version = Declaration(
-            manifest.app,
-            declared.job,
-            declared.cron,
-            declared.tz,
-            declared.every,
-            declared.missed,
-            declared.former_name,
-        )
+        version = Declaration(manifest.app, declared.job, declared.cron, declared.tz, declared.every, declared.missed)
         try:
             confirmed[_declare(table, declared.name, version, manifest, now)] = version
         except InvalidJobError as error:
@@ -105,17 +95,10 @@ def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Ma
     is_known = stored is not None and any(version.matches(known) for known in stored.declarations)
     if not is_known:
         version.applied_to(Schedule(name, version.job)).check(now)
-    former = table.get(version.former_name)
-    if former is not None and not _is_former(former, version, manifest.queues):
-        former = None
-    if stored is not None and stored is not former and not is_known and not _may_join(stored, version):
+    if stored is not None and not is_known and not _may_join(stored, version):
         if qualified in table or not is_valid_name(qualified):
             raise InvalidJobError("another schedule has this name; rename one of them")
         name, stored = qualified, None
-    if former is not None:
-        del table[former.name]
-        stored = stored or former
-        stored = table[name] = replace(stored, name=name, paused=stored.paused or former.paused)
     stored = stored or Schedule(name, version.job)
     versions = [] if stored.retired else list(stored.declarations)
     index = next((index for index, known in enumerate(versions) if version.matches(known)), len(versions))
@@ -178,36 +161,6 @@ def _may_join(stored: Schedule, version: Declaration) -> bool:
         return True
     # Either the application was renamed, or a schedule that was created at run time has been moved into the code.
     return _target(stored.job) == _target(version.job)
-
-
-def _is_former(schedule: Schedule, version: Declaration, queues: list[str]) -> bool:
-    """Return whether `schedule` is what the previous release's workers registered for the same periodic task."""
-    if schedule.declarations or schedule.name != version.former_name:
-        return False
-    target = _target(schedule.job)
-    return target.jobtype == schedule.name and not target.args and target.queue in (*queues, _target(version.job).queue)
-
-
-def register_former(table: ScheduleTable, schedule: Schedule, now: int, maybe_worker: bool) -> str | None:
-    """Handle CRON SET from a worker of the previous release whose schedule has been adopted under a new name.
-
-    Such a worker registers its periodic tasks whenever a child starts. Instead of a second schedule, that adds a
-    version with the former task name, which both old and new workers can run. `maybe_worker` is false if
-    the request cannot have come from such a worker.
-
-    Returns None if that was done, and otherwise the name of the schedule that `schedule` would replace.
-    """
-    for stored in table.values():
-        if stored.declarations and not stored.retired and _is_former(schedule, current := stored.declarations[-1], []):
-            timing = schedule.cron, schedule.tz, schedule.every
-            if not maybe_worker or timing != (stored.cron, stored.tz, stored.every):
-                return stored.name
-            former = replace(current, job=schedule.job, challenged=None)
-            _follow(
-                table, stored, [*(known for known in stored.declarations if not former.matches(known)), former], now
-            )
-            return None
-    return schedule.name
 
 
 def _target(job: msgspec.Raw) -> _Target:

@@ -318,10 +318,7 @@ def cron(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
             schedule.check(now)
             if schedule.declarations or schedule.retired:
                 raise BadRequestError("the fields `declarations` and `retired` must not be set; use CRON DECLARE")
-            sent = read_members(argument).keys()
-            # Workers of the previous release spell out the defaults of both fields. `App.schedule` never does.
-            maybe_worker = sent >= {"paused", "missed"} and not schedule.paused and schedule.missed == 1
-            context.store.set_schedule(schedule, now, "paused" not in sent, maybe_worker)
+            context.store.set_schedule(schedule, now, keep_pause="paused" not in read_members(argument))
             return OK
         case b"DECLARE":
             context.store.declare_schedules(read_manifest(argument), now)

@@ -165,7 +165,7 @@ class HistoryMixin(WorkflowMixin):
             found.append(decode_finished(details) if details else None)
         if track.workflow:
             found.append(self._finished_step(track.jid))
-        # Ids can be reused, and older brokers describe no jobs, so a description may be that of an earlier job.
+        # Ids can be reused, and not every job is described, so a description may be that of an earlier job.
         since = parse_time(track.updated_at) if track.updated_at else 0
         current = [job for job in found if job is not None and job.finished >= since]
         return max(current, key=lambda job: job.finished, default=None)

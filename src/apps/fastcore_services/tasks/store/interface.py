@@ -425,11 +425,11 @@ class JobStore(Protocol):
     def group(self, bid: str) -> Group | None:
         """Return the batch with this id, or None."""
 
-    def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False, maybe_worker: bool = False) -> None:
+    def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False) -> None:
         """Create or replace a periodic job's schedule. With `keep_pause`, an existing one stays paused or active.
 
         If this resumes a paused schedule or changes when the job runs, runs missed before `now` are skipped. Raises
-        RejectedError if the schedule is declared in code. For `maybe_worker`, see `declarations.register_former`.
+        RejectedError if the schedule is declared in code.
         """
 
     def pause_schedule(self, name: str, paused: bool, now: int) -> bool:

@@ -25,11 +25,9 @@ class SchedulesMixin:
         stored = self._edit_schedules(lambda table: None, None)
         return [schedule for _, schedule in sorted(stored.items()) if not schedule.retired]
 
-    def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False, maybe_worker: bool = False) -> None:
+    def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False) -> None:
         def edit(table: ScheduleTable) -> None:
-            if (name := declarations.register_former(table, schedule, now, maybe_worker)) is None:
-                return
-            old = _visible(table, name)
+            old = _visible(table, schedule.name)
             if old is not None and old.declared_by:
                 raise RejectedError(
                     "ERR",

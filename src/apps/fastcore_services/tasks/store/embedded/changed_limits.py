@@ -8,7 +8,8 @@ from fastcore_services.tasks.store.embedded.database import Database, decode_lim
 class ChangedLimits:
     """Collects changed limits during a scan of the jobs.
 
-    The `limits` keyspace decides. Earlier releases did not write it, so without a record the newest job decides.
+    The `limits` keyspace decides. It is written after the job, so a crash or a full disk can leave a changed limit
+    without a record. The newest job then decides.
     """
 
     def __init__(self, db: Database):

@@ -119,10 +119,7 @@ class Schedules:
         # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs that
         # are still due are enqueued the next time that the leader calls `push_due`.
         try:
-            refused = self._committer.commit(txn).refused
+            self._committer.commit(txn)
         except ConflictError:
             return
         schedule.last = last
-        for error in refused.values():
-            if error.code == "ERR":  # The job names a batch that is not open, which older releases accepted.
-                log.error("schedule %r: skipped a run: %s", schedule.name, error)
