@@ -68,12 +68,12 @@ def test_functions_are_replaced_only_together_with_a_migration(
 ) -> None:
     db, known = ConnectionPool(server.dsn, "replaced"), known_migrations()
     migrations.migrate(db)
-    server.run("CREATE OR REPLACE FUNCTION replaced.barrier() RETURNS integer LANGUAGE sql AS 'SELECT 0'")
+    server.run("CREATE OR REPLACE FUNCTION replaced.lock_key() RETURNS integer LANGUAGE sql AS 'SELECT 0'")
     migrations.migrate(db)
-    assert server.run("SELECT replaced.barrier()") == [(0,)]
+    assert server.run("SELECT replaced.lock_key()") == [(0,)]
     monkeypatch.setattr(migrations, "known_migrations", lambda: [*known, "-- A function has changed."])
     migrations.migrate(db)
-    assert server.run("SELECT replaced.barrier()") != [(0,)]
+    assert server.run("SELECT replaced.lock_key()") != [(0,)]
 
 
 def test_opening_the_store_fails_with_an_invalid_schema_name_database_user_or_isolation_level(

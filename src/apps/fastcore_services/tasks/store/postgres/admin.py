@@ -58,7 +58,7 @@ _decode_track = msgspec.json.Decoder(Track).decode
 
 TRACK_BYTES = 1 << 20  # A query for several statuses ends with the one that makes its result larger than this.
 _TRACK_SELECT = (
-    "SELECT (track_row).told, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow, j.*, g.* FROM "
+    "SELECT (track_row).status, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow, j.*, g.* FROM "
 )
 _TRACK_JOINS = (
     " wanted, fastcore.track(wanted.jid, %s), fastcore.locate_in_workflows(wanted.jid),"  # noqa: S608
@@ -68,7 +68,7 @@ _TRACK_JOINS = (
 TRACK_ONE = _TRACK_SELECT + "(SELECT %s::text AS jid)" + _TRACK_JOINS
 TRACK_MANY = (
     _TRACK_SELECT + "(SELECT * FROM (SELECT jid, position, sum("  # noqa: S608
-    "coalesce((SELECT octet_length(told) FROM fastcore.tracks WHERE jid = ids.jid), 0)"
+    "coalesce((SELECT octet_length(status) FROM fastcore.tracks WHERE jid = ids.jid), 0)"
     " + coalesce((SELECT octet_length(job) FROM fastcore.jobs WHERE jid = ids.jid), 0)"
     ") OVER (ORDER BY position ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS earlier_bytes"
     " FROM unnest(%s::text[]) WITH ORDINALITY AS ids (jid, position)) sized"
@@ -223,7 +223,7 @@ class AdminMixin(HistoryMixin):
         self._lanes.refresh()
         names = self._resolve_queues(queues)
         lanes = [lane.id for queue in names for lane in self._lanes.of_queue(queue)]
-        while rows := self._db.run("SELECT " + COLUMNS + " FROM fastcore.waiting_in(%s, %s)", (lanes, CHUNK_SIZE)):  # noqa: S608
+        while rows := self._db.run("SELECT " + COLUMNS + " FROM fastcore.waiting_jobs(%s, %s)", (lanes, CHUNK_SIZE)):  # noqa: S608
             txn = self._committer.begin(self._clock())
             for row in map(decode_row, rows):
                 txn.drop(row, "discarded")
@@ -282,7 +282,7 @@ class AdminMixin(HistoryMixin):
             jids = jids[len(rows) :]
 
     def _tracked_details(self, jid: str, now: int) -> bytes:
-        rows = self._db.run("SELECT told FROM fastcore.tracks WHERE jid = %s AND until > %s", (jid, now))
+        rows = self._db.run("SELECT status FROM fastcore.tracks WHERE jid = %s AND until > %s", (jid, now))
         return decode_details(rows[0][0]) if rows else b""
 
     def _track_from_row(self, jid: str, found: tuple[Any, ...], now: int) -> Track:

@@ -29,19 +29,19 @@ class End(Struct):
     """An operation in a `Change` that deletes a job from the `jobs` table."""
 
     jid: str
-    was: str
+    expected: str
     """The state that the job's row must still have, or the change fails. See migrations/0001_schema.sql."""
     token: int
 
 
 class Move(Struct, omit_defaults=True):
-    """An operation in a `Change` that updates a job's row from state `was` to `state`.
+    """An operation in a `Change` that updates a job's row from state `expected` to `state`.
 
     Optional fields that are None leave their columns unchanged.
     """
 
     jid: str
-    was: str
+    expected: str
     token: int
     state: str
     run_at: int | None = None
@@ -69,13 +69,13 @@ class Change(Struct):
     terms: list[dict[str, Any]] = []
     ticks: list[dict[str, Any]] = []
     starts: list[dict[str, Any]] = []
-    calls: list[dict[str, Any]] = []
-    taken_in: list[dict[str, Any]] = []
-    seen: list[str] = []
+    closed_batches: list[dict[str, Any]] = []
+    imported: list[dict[str, Any]] = []
+    inbox_snapshot: list[str] = []
     results: list[dict[str, Any]] = []
     ends: list[End] = []
     moves: list[Move] = []
-    frees: list[dict[str, Any]] = []
+    released_keys: list[dict[str, Any]] = []
     counts: list[dict[str, Any]] = []
     rules: list[dict[str, Any]] = []
     uniques: list[dict[str, Any]] = []
@@ -113,12 +113,12 @@ class Change(Struct):
             own.add(f"tick {tick['name']}")
         for start in self.starts:
             own.add(f"limit {start['name']}")
-        for call in self.calls:
-            own.add(f"group {call['bid']}")
+        for batch in self.closed_batches:
+            own.add(f"group {batch['bid']}")
         for workflow in self.workflows:
             own.add(f"workflow {workflow['id']}")
-        for text in self.taken_in:
-            own.add(f"inbox {text['id']}")
+        for row in self.imported:
+            own.add(f"inbox {row['id']}")
         return own, {f"group {count['bid']}" for count in self.counts} - own if self.counts else set()
 
     @property
@@ -221,10 +221,10 @@ class ChangeWriter:
             if push.state == WAITING and push.jid.isascii():  # Other text depends on the connection's encoding.
                 return self._insert_job(push)
         if used == ["ends"]:
-            expected = {end.jid: f"{end.was}{end.token}" for end in change.ends}
+            expected = {end.jid: f"{end.expected}{end.token}" for end in change.ends}
             self._db.run("SELECT fastcore.delete_jobs(%s)", (_encode(expected).decode(),))
             return Outcome({}, [])
-        for entries, field in ((change.tracks, "told"), (change.results, "result")):
+        for entries, field in ((change.tracks, "status"), (change.results, "result")):
             for entry in entries:
                 entry[field] = self._db.storable_json(entry[field])
         sections = [(name, getattr(change, name)) for name in used if name in SECTIONS[:-4]]
@@ -262,9 +262,9 @@ def _unguarded(change: Change) -> list[str]:
     return [push.jid for push in change.pushes if push.jid not in guarded]
 
 
-def _refusal(jid: str, code: str, by: str) -> RejectedError:
+def _refusal(jid: str, code: str, holder: str) -> RejectedError:
     if code == ID_TAKEN:
         return RejectedError(code, "the id is in use")
     if code == "NOTUNIQUE":
-        return RejectedError(code, f"job is not unique: the unique key is held by job {by}")
-    return RejectedError(code, f"there is no open batch {by}; create or reopen it before adding jobs")
+        return RejectedError(code, f"job is not unique: the unique key is held by job {holder}")
+    return RejectedError(code, f"there is no open batch {holder}; create or reopen it before adding jobs")

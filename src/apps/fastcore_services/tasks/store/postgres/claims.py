@@ -199,7 +199,7 @@ class Claims:
             rounds = zip_longest(*([number] * wanted[number] for number in numbers))
             shares = [number for number in chain.from_iterable(rounds) if number is not None]
             for lanes, maximum in self._choose_lanes(queues, len(shares), now):
-                parts.append({"slot": len(slots), "size": len(shares), "lanes": lanes, "most": maximum})
+                parts.append({"slot": len(slots), "size": len(shares), "lanes": lanes, "max_rows": maximum})
             slots += shares
         return slots, parts
 

@@ -26,7 +26,7 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.postgres.workflows import WorkflowRecords
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
-GROUP_COLUMNS = "told, total, ended, done, committed, complete_state, success_state"
+GROUP_COLUMNS = "record, total, ended, done, committed, complete_state, success_state"
 
 T = TypeVar("T")
 
@@ -202,7 +202,7 @@ class Committer:
             for text in group.callbacks():
                 extended.enqueue_step(build_job(encode_callback(text, self._collect_results(group, txn)), txn.now))
             states = {"complete": group.complete_state, "success": group.success_state}
-            extended.change.calls.append({"bid": bid, "was": expected, **states})
+            extended.change.closed_batches.append({"bid": bid, "expected": expected, **states})
         return extended
 
     def _collect_results(self, group: Group, txn: Transaction) -> bytes:

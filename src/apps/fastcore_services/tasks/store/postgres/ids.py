@@ -139,7 +139,7 @@ class JobIds:
 
     def prune(self, now: int) -> bool:
         """Delete a batch of expired deduplication and Idempotency-Key records. Return whether more may remain."""
-        return max(len(self._db.run(query, {"now": now, "most": PRUNE_MAX})) for query in _PRUNE) == PRUNE_MAX
+        return max(len(self._db.run(query, {"now": now, "max_rows": PRUNE_MAX})) for query in _PRUNE) == PRUNE_MAX
 
 
 def _keys_by_option(options: Custom) -> dict[str, str]:
@@ -162,7 +162,7 @@ _UPDATE = (
 )
 _PRUNE = (
     "DELETE FROM fastcore.receipts WHERE until <= %(now)s AND jid = ANY (ARRAY("
-    "SELECT jid FROM fastcore.receipts WHERE until <= %(now)s LIMIT %(most)s)) RETURNING 1",
+    "SELECT jid FROM fastcore.receipts WHERE until <= %(now)s LIMIT %(max_rows)s)) RETURNING 1",
     "DELETE FROM fastcore.idempotency_keys WHERE until <= %(now)s AND key = ANY (ARRAY("
-    "SELECT key FROM fastcore.idempotency_keys WHERE until <= %(now)s LIMIT %(most)s)) RETURNING 1",
+    "SELECT key FROM fastcore.idempotency_keys WHERE until <= %(now)s LIMIT %(max_rows)s)) RETURNING 1",
 )

@@ -56,7 +56,7 @@ class Inbox:
         """
         # The `inbox` table is usually empty, so check for new jobs with a cheap query first. PostgreSQL takes several
         # times as long to plan the query below, which reads the jobs.
-        [(pending,)] = self._db.run("SELECT count(*) FROM fastcore.come_in(%s)", (BATCH_JOBS,))
+        [(pending,)] = self._db.run("SELECT count(*) FROM fastcore.new_inbox_rows(%s)", (BATCH_JOBS,))
         if not pending:
             return False
         txn = self._committer.begin(now)
@@ -67,7 +67,7 @@ class Inbox:
     def _read_in_order(self, txn: Transaction) -> list[Row]:
         """Return the new rows. If that is all of them, `txn` records that later polls can skip their transactions."""
         rows = self._db.run(
-            "SELECT " + _COLUMNS + ", snapshot FROM fastcore.come_in(%s) c,"  # noqa: S608
+            "SELECT " + _COLUMNS + ", snapshot FROM fastcore.new_inbox_rows(%s) c,"  # noqa: S608
             " LATERAL (SELECT jid FROM fastcore.inbox i WHERE i.xid = c.xid::xid8 AND i.id = c.id LIMIT 1) j"
             + _IN_ORDER,
             (BATCH_JOBS,),
@@ -75,7 +75,7 @@ class Inbox:
         if rows:
             *_, last_text, _, snapshot = rows[-1]
             if snapshot is not None and last_text is not None:
-                txn.change.seen.append(snapshot)
+                txn.change.inbox_snapshot.append(snapshot)
         return rows
 
     def _read_in_turns(self) -> list[Row]:
@@ -123,7 +123,8 @@ class Inbox:
         except RejectedError as error:
             if len(rows) == 1:
                 return self._move_together(rows, base.copy(), now, rejection=str(error))
-        base.change.seen.clear()  # Later polls must find the remaining rows if one of these transactions fails.
+        # Later polls must find the remaining rows if one of these transactions fails.
+        base.change.inbox_snapshot.clear()
         return all(self._move([row], base, now) for row in rows)
 
     def _move_together(self, rows: list[Row], base: Transaction, now: int, rejection: str = "") -> bool:
@@ -145,7 +146,7 @@ class Inbox:
                 # The application that inserted this invalid job has already committed and cannot receive an error.
                 # Store the job as dead, with the error message, so that an operator can see it.
                 jobs.append(_unreadable(jid, text, str(error), now))
-            base.change.taken_in.append({"xid": xid, "id": id})
+            base.change.imported.append({"xid": xid, "id": id})
         while True:
             txn = base.copy()
             for job in jobs:

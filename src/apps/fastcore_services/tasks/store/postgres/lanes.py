@@ -135,7 +135,7 @@ class Lanes:
         """Query the database for the time at which the next job is due, for each priority of the given queues."""
         versions = {lane.id: lane.version for queue in queues for lane in self.of_queue(queue)}
         if versions:
-            for id, due in self._db.run("SELECT * FROM fastcore.heads(%s)", (list(versions),)):
+            for id, due in self._db.run("SELECT * FROM fastcore.next_due_times(%s)", (list(versions),)):
                 self.by_id[id].update_due(due, versions[id])
 
     # --- job availability ---

@@ -62,7 +62,7 @@ class Limits:
 
     def load(self, names: Iterable[str]) -> dict[str, LimitState]:
         """Load the named rate or concurrency limits and their usage from the database. Unknown names are omitted."""
-        rows = self._db.run("SELECT * FROM fastcore.limits(%s)", (list(names),))
+        rows = self._db.run("SELECT * FROM fastcore.limit_usage(%s)", (list(names),))
         return {
             name: LimitState(
                 name, decode_limit(rule), Usage(running, _decode_starts(starts)), version, since, has_parked
@@ -111,7 +111,7 @@ class Limits:
 
         Fetches then no longer scan these jobs. `reopen` returns them to their queues.
         """
-        self.partial_parks += self._db.run("SELECT fastcore.put_aside(%s, %s)", (name, now))[0][0]
+        self.partial_parks += self._db.run("SELECT fastcore.park_jobs(%s, %s)", (name, now))[0][0]
 
     def reopen(self, names: Iterable[str], now: int) -> list[tuple[int, int]]:
         """Requeue jobs that the named rate or concurrency limits had blocked, as far as capacity now allows.
@@ -131,7 +131,9 @@ class Limits:
             # Return as many as it will allow to their queues, scheduled for that time.
             if available_at is not None:
                 available = min(max(1, limit_state.available(available_at)), UNPARK_MAX)
-                rows = self._db.run("SELECT fastcore.let_in(%s, %s, %s)", (limit_state.name, available, available_at))
+                rows = self._db.run(
+                    "SELECT fastcore.unpark_jobs(%s, %s, %s)", (limit_state.name, available, available_at)
+                )
                 lanes += [(id, available_at) for (id,) in rows]
         self._lanes.expect(lanes)
         return [lanes] * len(requests)

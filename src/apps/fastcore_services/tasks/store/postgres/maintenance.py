@@ -97,7 +97,12 @@ class Maintenance:
 
         This is a fallback for when a broker crashes after completing a job but before unblocking the next ones.
         """
-        names = [name for (name,) in self._db.run("SELECT fastcore.crowded(%s, %s)", (self._limit_cursor, CHUNK_SIZE))]
+        names = [
+            name
+            for (name,) in self._db.run(
+                "SELECT fastcore.limits_with_parked_jobs(%s, %s)", (self._limit_cursor, CHUNK_SIZE)
+            )
+        ]
         self._limit_cursor = names[-1] if len(names) == CHUNK_SIZE else ""
         self._committer.reopen(names, now)
 
@@ -123,7 +128,7 @@ class Maintenance:
     def _purge(self, now: int) -> bool:
         """Delete expired records and old dead jobs. Return whether more may remain."""
         HistoryTable(self._db, self._rules.history_max).write([], now)
-        self._db.run("SELECT fastcore.forget(%s)", (now,))
+        self._db.run("SELECT fastcore.delete_expired(%s)", (now,))
         self._db.run("DELETE FROM fastcore.callbacks WHERE until <= %s", (now,))
         rows = self._db.run(
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608

@@ -80,7 +80,7 @@ class Membership:
         Also measures the difference between the database's clock and this broker's.
         """
         self._boot_time, before = _boot_time(), now_ms()
-        [(self.id, db_time)] = self._db.run("SELECT * FROM fastcore.join(%s, %s)", (self._name, self.lease))
+        [(self.id, db_time)] = self._db.run("SELECT * FROM fastcore.register_broker(%s, %s)", (self._name, self.lease))
         self.ahead, self._skew = db_time - now, db_time - before
         recently = self.at(now) + self.lease - 2 * (self.lease // BEATS)
         if not self._db.run("SELECT 1 FROM fastcore.brokers WHERE id <> %s AND until > %s", (self.id, recently)):
@@ -107,7 +107,7 @@ class Membership:
         if self._was_interrupted():
             self._extend_sessions(now)
         [(self.term, self.brokers)] = self._db.run(
-            "SELECT * FROM fastcore.beat(%s, %s, %s, %s)", (self.id, self._name, self.at(now), self.lease)
+            "SELECT * FROM fastcore.renew_broker(%s, %s, %s, %s)", (self.id, self._name, self.at(now), self.lease)
         )
         self._next_beat, self._failures, self._renewed = now + self.lease // BEATS, failures, began
 

@@ -92,8 +92,8 @@ def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | Non
             after_key = f" AND ({scan.order}) {operator} ({placeholders})"
         statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore.jobs WHERE " + scan.where + after_key  # noqa: S608
         rows = db.run(
-            statement + " ORDER BY " + order + " LIMIT %(most)s",
-            {"now": now, "lane": scan.lane, "most": CHUNK_SIZE, **dict(zip(KEY, key, strict=False))},
+            statement + " ORDER BY " + order + " LIMIT %(max_rows)s",
+            {"now": now, "lane": scan.lane, "max_rows": CHUNK_SIZE, **dict(zip(KEY, key, strict=False))},
         )
         for row in rows:
             key = list(row[COLUMN_COUNT:])

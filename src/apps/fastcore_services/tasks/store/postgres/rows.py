@@ -54,7 +54,7 @@ def decode_row(row: Row) -> JobRow:
 
 
 def encode_status(status: Track, details: bytes) -> str:
-    """Return the `told` column of the `tracks` table. `details` is the encoded `FinishedJob`, or empty.
+    """Return the `status` column of the `tracks` table. `details` is the encoded `FinishedJob`, or empty.
 
     The details are an extra member of the status, which brokers ignore when they decode a `Track`.
     """
@@ -62,9 +62,9 @@ def encode_status(status: Track, details: bytes) -> str:
     return (b'%b,"details":%b}' % (text[:-1], details) if details else text).decode()
 
 
-def decode_details(told: str) -> bytes:
+def decode_details(text: str) -> bytes:
     """Return the `details` that `encode_status` was given."""
-    return bytes(msgspec.json.decode(told, type=dict[str, msgspec.Raw]).get("details", b""))
+    return bytes(msgspec.json.decode(text, type=dict[str, msgspec.Raw]).get("details", b""))
 
 
 def storable(text: str) -> str:

@@ -28,20 +28,21 @@ WHERE %s OR name = ANY(%s::text[]) OR strpos(schedule, '"declarations":') > 0 OR
 # unless all existing rows are as expected. Returns whether every change was made.
 SWAP = """
 WITH change AS (
-    SELECT * FROM json_to_recordset(%s::json) AS c (name text, was text, was_last bigint, schedule text, last bigint)
+    SELECT * FROM json_to_recordset(%s::json)
+    AS c (name text, expected text, expected_last bigint, schedule text, last bigint)
 ), locked AS (
     SELECT * FROM fastcore.schedules WHERE name IN (SELECT name FROM change) ORDER BY name FOR UPDATE
 ), valid AS (
     SELECT * FROM change WHERE NOT EXISTS (
         SELECT FROM change c LEFT JOIN locked l USING (name)
-        WHERE (l.schedule, l.last) IS DISTINCT FROM (c.was, c.was_last)
+        WHERE (l.schedule, l.last) IS DISTINCT FROM (c.expected, c.expected_last)
     )
 ), created AS (
-    INSERT INTO fastcore.schedules (name, last, schedule) SELECT name, last, schedule FROM valid WHERE was IS NULL
+    INSERT INTO fastcore.schedules (name, last, schedule) SELECT name, last, schedule FROM valid WHERE expected IS NULL
     ORDER BY name ON CONFLICT DO NOTHING RETURNING 1
 ), updated AS (
     UPDATE fastcore.schedules s SET last = v.last, schedule = v.schedule FROM valid v
-    WHERE s.name = v.name AND v.was IS NOT NULL AND v.schedule IS NOT NULL RETURNING 1
+    WHERE s.name = v.name AND v.expected IS NOT NULL AND v.schedule IS NOT NULL RETURNING 1
 ), deleted AS (
     DELETE FROM fastcore.schedules s USING valid v WHERE s.name = v.name AND v.schedule IS NULL RETURNING 1
 )
@@ -80,8 +81,8 @@ class Schedules:
             changes = [
                 {
                     "name": name,
-                    "was": texts.get(name),
-                    "was_last": old and old.last,
+                    "expected": texts.get(name),
+                    "expected_last": old and old.last,
                     "schedule": new and msgspec.json.encode(new).decode(),
                     "last": new and new.last,
                 }
@@ -115,7 +116,7 @@ class Schedules:
         for tick in ticks:
             txn.admit_or_dead_letter(build_job(schedule.job_at(tick), now))
         txn.change.terms.append(self._membership.condition())
-        txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": last})
+        txn.change.ticks.append({"name": schedule.name, "expected": schedule.last, "last": last})
         # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs that
         # are still due are enqueued the next time that the leader calls `push_due`.
         try:

@@ -484,9 +484,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if percent is not None or desc is not None:
             status = Track(jid, "working", percent, desc, format_time(now))
             self._db.run(
-                "INSERT INTO fastcore.tracks AS t (jid, until, ended, told)"
+                "INSERT INTO fastcore.tracks AS t (jid, until, ended, status)"
                 " SELECT jid, %s, false, %s FROM fastcore.jobs WHERE jid = %s AND state IN ('l', 'c')"
-                " ON CONFLICT (jid) DO UPDATE SET until = excluded.until, told = excluded.told WHERE NOT t.ended",
+                " ON CONFLICT (jid) DO UPDATE SET until = excluded.until, status = excluded.status WHERE NOT t.ended",
                 (now + PROGRESS_MS, self._db.storable_json(msgspec.json.encode(status).decode()), jid),
             )
         if reserve_until is not None and (row := self._lookup.one(jid)) is not None and row.is_leased:
@@ -497,7 +497,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         rows = self._db.run(
             "WITH indexed AS (INSERT INTO fastcore.callbacks SELECT unnest(%s::text[]), %s, %s"
             " ON CONFLICT (jid) DO UPDATE SET bid = excluded.bid, until = excluded.until)"
-            " INSERT INTO fastcore.groups AS g (bid, until, told, gathers) VALUES (%s, %s, %s, %s)"
+            " INSERT INTO fastcore.groups AS g (bid, until, record, collects_results) VALUES (%s, %s, %s, %s)"
             " ON CONFLICT (bid) DO UPDATE SET committed = false WHERE g.complete_state = '' AND g.success_state = ''"
             " RETURNING bid",
             (list(group.pending_callbacks()), bid, until, bid, until, packed, group.collects_results),

@@ -170,7 +170,7 @@ class Transaction:
         if job.unique in self._unique_keys:
             return self._unique_keys[job.unique]
         holder = self._holder(job.unique, self.now)
-        return "" if {"key": job.unique, "jid": holder} in self.change.frees else holder
+        return "" if {"key": job.unique, "jid": holder} in self.change.released_keys else holder
 
     def _join_batch(self, job: Job, options: Custom, follows: bool) -> None:
         if options.bid:
@@ -323,7 +323,7 @@ class Transaction:
         """
         usage, until = limit_state.usage, limits.window_end(limit_state.limit, limit_state.usage)
         used = {"starts": _json(usage.starts).decode(), "until": until, "since": limit_state.since}
-        self.change.starts.append({"name": limit_state.name, "was": limit_state.version, **used})
+        self.change.starts.append({"name": limit_state.name, "expected": limit_state.version, **used})
 
     def put_back(self, row: JobRow, state: str) -> None:
         """Give back a claimed job that cannot start because of a rate or concurrency limit.
@@ -376,11 +376,11 @@ class Transaction:
             elif job.failure is not None:
                 status.failure = job.failure_info()
             until, details = self.now + seconds * 1000, self._details.encode(ending.describe())
-            self.change.tracks.append({"jid": job.jid, "until": until, "told": encode_status(status, details)})
+            self.change.tracks.append({"jid": job.jid, "until": until, "status": encode_status(status, details)})
 
     def release_unique_key(self, job: Job) -> None:
         """Release the job's uniqueness lock, so that another job with the same unique key can be enqueued."""
-        self.change.frees.append({"key": job.unique, "jid": job.jid})
+        self.change.released_keys.append({"key": job.unique, "jid": job.jid})
 
     def _release_unique_key_at_end(self, job: Job, options: Custom) -> None:
         if job.unique and options.unique_until != "end":

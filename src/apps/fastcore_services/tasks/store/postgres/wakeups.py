@@ -97,7 +97,7 @@ class Wakeups:
     def _send(self, notification: Notification) -> None:
         text = msgspec.json.encode(notification).decode()
         if len(text.encode()) <= BYTES_MAX:
-            self._db.run("SELECT fastcore.tell(%s, %s)", (self._channel, text))
+            self._db.run("SELECT fastcore.notify_brokers(%s, %s)", (self._channel, text))
         elif len(notification.ended) > 1:
             # The list of ended jobs is too long for one NOTIFY, so send it in two halves. It must not be truncated,
             # because the other brokers' polling does not detect ended jobs.

@@ -91,14 +91,14 @@ class WorkflowRecords:
     def write(self, change: Change, changes: WorkflowChanges) -> None:
         """Add the changed records to `change`."""
         for id in changes.deleted.keys() - changes.runs.keys():
-            change.workflows.append({"id": id, "was": self._version(id), "clears": True})
+            change.workflows.append({"id": id, "expected": self._version(id), "clears": True})
         for id, run in changes.runs.items():
             workflow = run.workflow
             if run.plan is not None and id in self._missing_jobs:
                 change.reserved_ids.append(id)
             times = {"created": workflow.created, "wake_at": workflow.wake_at, "blocks_until": workflow.blocks_until}
             # Versions are random, so that they also differ between successive workflows with the same id.
-            versions = {"was": self._version(id), "version": secrets.randbits(62)}
+            versions = {"expected": self._version(id), "version": secrets.randbits(62)}
             change.workflows.append(
                 {"id": id, "clears": id in changes.deleted, "record": _encode(workflow), **versions, **times}
             )

@@ -207,7 +207,7 @@ TABLES = (
     Table(Source.lease_timers, "jid, token, until"),
     Table(Source.cancelled, "jid"),
     Table(Source.sessions, "wid, broker, seen, timeout, expires, info"),
-    Table(Source.tracks, "jid, until, ended, told", ("tracks",)),
+    Table(Source.tracks, "jid, until, ended, status", ("tracks",)),
     Table(Source.history, "jid, ordinal, record", ("history",)),
     Table(Source.unique_keys, "key, jid, until", ("unique",)),
     Table(Source.receipts, "jid, token, blocks_until, until", ("receipts",)),
@@ -217,7 +217,7 @@ TABLES = (
     Table(Source.schedules, "name, last, schedule", ("schedules",)),
     Table(
         Source.groups,
-        "bid, until, told, gathers, total, ended, done, committed, complete_state, success_state",
+        "bid, until, record, collects_results, total, ended, done, committed, complete_state, success_state",
         ("groups",),
     ),
     Table(Source.results, "bid, member, result", ("results",)),

@@ -18,7 +18,7 @@ CREATE TABLE fastcore.brokers (
 );
 
 CREATE TABLE fastcore.leader (
-    one boolean PRIMARY KEY DEFAULT true CHECK (one),
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
     broker integer,
     term bigint NOT NULL DEFAULT 0,
     until bigint NOT NULL DEFAULT 0
@@ -91,7 +91,7 @@ CREATE INDEX jobs_retries ON fastcore.jobs (run_at, id) WHERE failed AND state I
 CREATE INDEX jobs_dead ON fastcore.jobs (run_at, id) WHERE state = 'd';
 -- Indexes of the parked, waiting and running jobs of each limit.
 CREATE INDEX jobs_parked ON fastcore.jobs (limited, lane, run_at, id) WHERE state = 'p';
-CREATE INDEX jobs_in_line ON fastcore.jobs (limited, lane, run_at) WHERE limited IS NOT NULL AND state = 'w';
+CREATE INDEX jobs_limited_waiting ON fastcore.jobs (limited, lane, run_at) WHERE limited IS NOT NULL AND state = 'w';
 CREATE INDEX jobs_running ON fastcore.jobs (limited, token) WHERE limited IS NOT NULL AND state IN ('l', 'c');
 CREATE INDEX jobs_by_share ON fastcore.jobs (lane, fastcore.line_of(state, limited), fairness_key, run_at, id)
 WHERE fairness_key IS NOT NULL AND state IN ('w', 'p');
@@ -202,7 +202,7 @@ CREATE TABLE fastcore.tracks (
     jid text COLLATE "C" PRIMARY KEY,
     until bigint NOT NULL,
     ended boolean NOT NULL,
-    told text NOT NULL                -- fastcore_services.tasks.store.interface.Track as JSON
+    status text NOT NULL              -- fastcore_services.tasks.store.interface.Track as JSON
 );
 CREATE INDEX ON fastcore.tracks (until);
 
@@ -216,7 +216,7 @@ CREATE INDEX ON fastcore.history (ordinal, jid);
 -- Brokers buffer their job history, so FLUSH cannot delete all of it. It records a bound instead, and brokers skip the
 -- jobs below it when they write their buffers. Unlike finish times, row ids do not depend on the brokers' clocks.
 CREATE TABLE fastcore.last_flush (
-    one boolean PRIMARY KEY DEFAULT true CHECK (one),
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
     job_id bigint NOT NULL DEFAULT -1  -- Jobs whose `id` is at most this were enqueued before the last FLUSH.
 );
 INSERT INTO fastcore.last_flush DEFAULT VALUES;
@@ -226,8 +226,8 @@ INSERT INTO fastcore.last_flush DEFAULT VALUES;
 CREATE TABLE fastcore.groups (
     bid text COLLATE "C" PRIMARY KEY,
     until bigint NOT NULL,
-    told bytea NOT NULL,              -- fastcore_services.tasks.core.groups.Group in MessagePack, as created
-    gathers boolean NOT NULL,
+    record bytea NOT NULL,            -- fastcore_services.tasks.core.groups.Group in MessagePack, as created
+    collects_results boolean NOT NULL,
     total bigint NOT NULL DEFAULT 0,
     ended bigint NOT NULL DEFAULT 0,
     done bigint NOT NULL DEFAULT 0,
@@ -303,7 +303,7 @@ WHERE strpos(job, '.workflow"') > 0;
 CREATE INDEX ON fastcore.inbox (share, id, xid);
 
 CREATE TABLE fastcore.inbox_seen (
-    one boolean PRIMARY KEY DEFAULT true CHECK (one),
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
     snapshot pg_snapshot              -- All rows visible in this snapshot have been imported.
 );
 INSERT INTO fastcore.inbox_seen DEFAULT VALUES;

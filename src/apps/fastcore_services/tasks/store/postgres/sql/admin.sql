@@ -47,37 +47,19 @@ AS $$
     SELECT 'd', 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = 'd'
 $$;
 
--- Count due and delayed jobs by lane, and retries ('r') and dead jobs in total. This scans whole indexes, so callers
--- must limit how often they run it.
-CREATE OR REPLACE FUNCTION fastcore.census(now bigint)
-RETURNS TABLE (state "char", lane integer, due bigint, later bigint, oldest bigint)
-LANGUAGE sql STABLE
-SET jit = off SET enable_seqscan = off
-AS $$
-    SELECT 'w'::"char", lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
-    FROM fastcore.jobs WHERE state = 'w' GROUP BY lane
-    UNION ALL
-    SELECT 'p', lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
-    FROM fastcore.jobs WHERE state = 'p' GROUP BY lane
-    UNION ALL
-    SELECT 'l', lane, count(*), 0, NULL FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') GROUP BY lane
-    UNION ALL
-    SELECT 'r', 0, 0, count(*), NULL FROM fastcore.jobs WHERE failed AND state IN ('w', 'p') AND run_at > now
-    UNION ALL
-    SELECT 'd', 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = 'd'
-$$;
-
 -- Return the waiting jobs in these lanes.
-CREATE OR REPLACE FUNCTION fastcore.waiting_in(lanes integer[], most integer) RETURNS SETOF fastcore.jobs
+CREATE OR REPLACE FUNCTION fastcore.waiting_jobs(lanes integer[], max_rows integer) RETURNS SETOF fastcore.jobs
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
-    (SELECT * FROM fastcore.jobs WHERE state = 'w' AND lane = ANY (lanes) LIMIT most)
-    UNION ALL (SELECT * FROM fastcore.jobs WHERE state = 'p' AND lane = ANY (lanes) LIMIT most)
+    (SELECT * FROM fastcore.jobs WHERE state = 'w' AND lane = ANY (lanes) LIMIT max_rows)
+    UNION ALL (SELECT * FROM fastcore.jobs WHERE state = 'p' AND lane = ANY (lanes) LIMIT max_rows)
 $$;
 
--- Add records, and delete those before `oldest` and all but the newest `most`.
-CREATE OR REPLACE FUNCTION fastcore.write_history(ordinals bigint[], jids text[], records bytea[], most integer, oldest bigint)
+-- Add records, and delete those before `oldest` and all but the newest `max_rows`.
+CREATE OR REPLACE FUNCTION fastcore.write_history(
+    ordinals bigint[], jids text[], records bytea[], max_rows integer, oldest bigint
+)
 RETURNS void
 LANGUAGE plpgsql
 SET jit = off
@@ -90,12 +72,13 @@ BEGIN
     -- Skipping locked rows avoids deadlocks with other brokers, whose own calls delete them.
     DELETE FROM fastcore.history WHERE jid = ANY (ARRAY(
         SELECT jid FROM fastcore.history
-        WHERE ordinal <= greatest(oldest, (SELECT ordinal FROM fastcore.history ORDER BY 1 DESC OFFSET most LIMIT 1))
+        WHERE ordinal <= greatest(
+            oldest, (SELECT ordinal FROM fastcore.history ORDER BY 1 DESC OFFSET max_rows LIMIT 1))
         FOR UPDATE SKIP LOCKED));
 END $$;
 
 -- Delete expired records.
-CREATE OR REPLACE FUNCTION fastcore.forget(now bigint) RETURNS void
+CREATE OR REPLACE FUNCTION fastcore.delete_expired(now bigint) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off
 AS $$

@@ -3,28 +3,28 @@
 -- Apply a change atomically. If a precondition does not hold, the call fails with FC001 and the detail names it. Pushes
 -- may be refused individually.
 CREATE OR REPLACE FUNCTION fastcore.change(
-    terms json DEFAULT NULL,    -- broker, term: requires that this broker is still the leader
-    ticks json DEFAULT NULL,    -- name, was, last: advances schedules
-    starts json DEFAULT NULL,   -- name, was, starts, until, since: updates limit usage; was is the version
-    calls json DEFAULT NULL,    -- bid, was, complete, success: closes a batch and sets its callback states;
-                                -- was holds the expected total, ended, done and callback states
-    taken_in json DEFAULT NULL, -- xid, id: deletes inbox rows
-    seen json DEFAULT NULL,     -- a snapshot whose visible inbox rows have all been imported
-    results json DEFAULT NULL,  -- bid, member, result
-    ends json DEFAULT NULL,     -- jid, was, token: deletes jobs
-    moves json DEFAULT NULL,    -- jid, was, token, state, run_at, failed, job: updates jobs; null keeps a value
-    frees json DEFAULT NULL,    -- key, jid: releases unique keys
-    counts json DEFAULT NULL,   -- bid, ended, done: increments batch counters
-    rules json DEFAULT NULL,    -- name, rule: defines limits
-    members json DEFAULT NULL,  -- jid, bid, follows: adds pushes to batches; with follows, also to closed ones
-    uniques json DEFAULT NULL,  -- jid, key, now, until, follows: acquires unique keys for pushes
-    guards json DEFAULT NULL,   -- jid, token, now: pushes to which receipts apply
-    pushes json DEFAULT NULL,   -- jid, lane, run_at, state, limited, job
-    steps json DEFAULT NULL,    -- the jids of pushes that must not be refused; if one is in use or its batch is closed,
-                                -- the detail is "id JID"
-    receipts json DEFAULT NULL, -- jid, token, blocks_until, until: of jobs that have ended
-    tracks json DEFAULT NULL,   -- jid, until, told: stores the outcomes of tracked jobs
-    OUT refused json,           -- jid, code, by
+    terms json DEFAULT NULL,          -- broker, term: requires that this broker is still the leader
+    ticks json DEFAULT NULL,          -- name, expected, last: advances schedules
+    starts json DEFAULT NULL,         -- name, expected, starts, until, since: updates a limit's usage at that version
+    closed_batches json DEFAULT NULL, -- bid, expected, complete, success: closes a batch, sets its callback states;
+                                      -- expected holds the expected total, ended, done and callback states
+    imported json DEFAULT NULL,       -- xid, id: deletes inbox rows
+    inbox_snapshot json DEFAULT NULL, -- a snapshot whose visible inbox rows have all been imported
+    results json DEFAULT NULL,        -- bid, member, result
+    ends json DEFAULT NULL,           -- jid, expected, token: deletes jobs
+    moves json DEFAULT NULL,          -- jid, expected, token, state, run_at, failed, job: updates jobs (unless null)
+    released_keys json DEFAULT NULL,  -- key, jid: releases unique keys
+    counts json DEFAULT NULL,         -- bid, ended, done: increments batch counters
+    rules json DEFAULT NULL,          -- name, rule: defines limits
+    members json DEFAULT NULL,        -- jid, bid, follows: adds pushes to batches; with follows, even closed ones
+    uniques json DEFAULT NULL,        -- jid, key, now, until, follows: acquires unique keys for pushes
+    guards json DEFAULT NULL,         -- jid, token, now: pushes to which receipts apply
+    pushes json DEFAULT NULL,         -- jid, lane, run_at, state, limited, job
+    steps json DEFAULT NULL,          -- the jids of pushes that must not be refused; if one is in use or its batch
+                                      -- is closed, the detail is "id JID"
+    receipts json DEFAULT NULL,       -- jid, token, blocks_until, until: of jobs that have ended
+    tracks json DEFAULT NULL,         -- jid, until, status: stores the outcomes of tracked jobs
+    OUT refused json,                 -- jid, code, holder
     OUT changed_limits json
 )
 LANGUAGE plpgsql
@@ -32,163 +32,165 @@ SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 #variable_conflict use_column
 DECLARE
-    one record;
-    missed text[] := '{}';
-    called text[] := '{}';
-    may_be_over boolean;
+    item record;
+    conflicts text[] := '{}';
+    closed text[] := '{}';
+    may_be_complete boolean;
     changed text[] := '{}';
-    out text[] := '{}';      -- The jids of rejected pushes.
+    rejected text[] := '{}'; -- The jids of rejected pushes.
     refusals json[];
     holder text;
     is_below boolean;
-    come text[];
+    inserted text[];
     taken text[] := '{}';    -- jids that are in use
 BEGIN
     IF moves IS NOT NULL OR pushes IS NOT NULL THEN
-        PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
+        PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
     END IF;
 
     -- Check preconditions. Contended rows are locked in a fixed order to avoid deadlocks.
 
     IF terms IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(terms) AS t (broker integer, term bigint) LOOP
-            PERFORM FROM fastcore.leader WHERE broker = one.broker AND term = one.term FOR SHARE;
+        FOR item IN SELECT * FROM json_to_recordset(terms) AS t (broker integer, term bigint) LOOP
+            PERFORM FROM fastcore.leader WHERE broker = item.broker AND term = item.term FOR SHARE;
             IF NOT FOUND THEN
-                missed := missed || 'term'::text;
+                conflicts := conflicts || 'term'::text;
             END IF;
         END LOOP;
     END IF;
     IF ticks IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(ticks) AS t (name text, was bigint, last bigint) ORDER BY name LOOP
-            UPDATE fastcore.schedules SET last = one.last WHERE name = one.name AND last = one.was;
+        FOR item IN SELECT * FROM json_to_recordset(ticks) AS t (name text, expected bigint, last bigint)
+            ORDER BY name
+        LOOP
+            UPDATE fastcore.schedules SET last = item.last WHERE name = item.name AND last = item.expected;
             IF NOT FOUND THEN
-                missed := missed || ('tick ' || one.name);
+                conflicts := conflicts || ('tick ' || item.name);
             END IF;
         END LOOP;
     END IF;
     IF starts IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(starts)
-            AS t (name text, was bigint, starts text, until bigint, since bigint) ORDER BY name
+        FOR item IN SELECT * FROM json_to_recordset(starts)
+            AS t (name text, expected bigint, starts text, until bigint, since bigint) ORDER BY name
         LOOP
             UPDATE fastcore.limits
-            SET starts = one.starts, until = one.until, since = one.since, version = version + 1
-            WHERE name = one.name AND version = one.was;
+            SET starts = item.starts, until = item.until, since = item.since, version = version + 1
+            WHERE name = item.name AND version = item.expected;
             IF NOT FOUND THEN
-                missed := missed || ('limit ' || one.name);
+                conflicts := conflicts || ('limit ' || item.name);
             END IF;
         END LOOP;
     END IF;
-    IF calls IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(calls) AS t (bid text, was text[], complete text, success text)
-            ORDER BY bid
+    IF closed_batches IS NOT NULL THEN
+        FOR item IN SELECT * FROM json_to_recordset(closed_batches)
+            AS t (bid text, expected text[], complete text, success text) ORDER BY bid
         LOOP
-            UPDATE fastcore.groups SET committed = true, complete_state = one.complete, success_state = one.success
-            WHERE bid = one.bid
-                AND ARRAY[total::text, ended::text, done::text, complete_state, success_state] = one.was;
+            UPDATE fastcore.groups SET committed = true, complete_state = item.complete, success_state = item.success
+            WHERE bid = item.bid
+                AND ARRAY[total::text, ended::text, done::text, complete_state, success_state] = item.expected;
             IF NOT FOUND THEN
-                missed := missed || ('group ' || one.bid);
+                conflicts := conflicts || ('group ' || item.bid);
             END IF;
-            called := called || one.bid;
+            closed := closed || item.bid;
         END LOOP;
     END IF;
-    IF taken_in IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(taken_in) AS t (xid xid8, id bigint) LOOP
-            DELETE FROM fastcore.inbox WHERE xid = one.xid AND id = one.id;
+    IF imported IS NOT NULL THEN
+        FOR item IN SELECT * FROM json_to_recordset(imported) AS t (xid xid8, id bigint) LOOP
+            DELETE FROM fastcore.inbox WHERE xid = item.xid AND id = item.id;
             IF NOT FOUND THEN
-                missed := missed || ('inbox ' || one.id);
+                conflicts := conflicts || ('inbox ' || item.id);
             END IF;
         END LOOP;
     END IF;
-    IF seen IS NOT NULL THEN
-        UPDATE fastcore.inbox_seen SET snapshot = (seen ->> 0)::pg_snapshot;
+    IF inbox_snapshot IS NOT NULL THEN
+        UPDATE fastcore.inbox_seen SET snapshot = (inbox_snapshot ->> 0)::pg_snapshot;
     END IF;
 
     -- Update and delete existing jobs.
 
     IF results IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(results) AS t (bid text, member bigint, result text) LOOP
+        FOR item IN SELECT * FROM json_to_recordset(results) AS t (bid text, member bigint, result text) LOOP
             INSERT INTO fastcore.results (bid, member, result)
-            SELECT one.bid, one.member, one.result FROM fastcore.groups WHERE bid = one.bid AND gathers
+            SELECT item.bid, item.member, item.result FROM fastcore.groups WHERE bid = item.bid AND collects_results
             ON CONFLICT (bid, member) DO UPDATE SET result = excluded.result;
         END LOOP;
     END IF;
     IF ends IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(ends) AS t (jid text, was "char", token bigint) LOOP
-            DELETE FROM fastcore.jobs WHERE jid = one.jid AND state = one.was AND token = one.token;
+        FOR item IN SELECT * FROM json_to_recordset(ends) AS t (jid text, expected "char", token bigint) LOOP
+            DELETE FROM fastcore.jobs WHERE jid = item.jid AND state = item.expected AND token = item.token;
             IF NOT FOUND THEN
-                missed := missed || one.jid;
+                conflicts := conflicts || item.jid;
             END IF;
         END LOOP;
     END IF;
     IF moves IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(moves)
-            AS t (jid text, was "char", token bigint, state "char", run_at bigint, failed boolean, job text)
+        FOR item IN SELECT * FROM json_to_recordset(moves)
+            AS t (jid text, expected "char", token bigint, state "char", run_at bigint, failed boolean, job text)
         LOOP
             UPDATE fastcore.jobs j SET
-                state = one.state,
-                job = coalesce(decode(one.job, 'base64'), j.job),
-                failed = coalesce(one.failed, j.failed),
+                state = item.state,
+                job = coalesce(decode(item.job, 'base64'), j.job),
+                failed = coalesce(item.failed, j.failed),
                 run_at = greatest(
-                    coalesce(one.run_at, j.run_at), CASE one.state WHEN 'w' THEN fastcore.floor_of(j.lane) END),
-                broker = CASE WHEN one.state IN ('l', 'c') THEN j.broker END,
-                worker = CASE WHEN one.state IN ('l', 'c') THEN j.worker END
-            WHERE j.jid = one.jid AND j.state = one.was AND j.token = one.token;
+                    coalesce(item.run_at, j.run_at), CASE item.state WHEN 'w' THEN fastcore.floor_of(j.lane) END),
+                broker = CASE WHEN item.state IN ('l', 'c') THEN j.broker END,
+                worker = CASE WHEN item.state IN ('l', 'c') THEN j.worker END
+            WHERE j.jid = item.jid AND j.state = item.expected AND j.token = item.token;
             IF NOT FOUND THEN
-                missed := missed || one.jid;
-            ELSIF one.state = 'c' THEN
-                INSERT INTO fastcore.cancelled (jid) VALUES (one.jid) ON CONFLICT DO NOTHING;
+                conflicts := conflicts || item.jid;
+            ELSIF item.state = 'c' THEN
+                INSERT INTO fastcore.cancelled (jid) VALUES (item.jid) ON CONFLICT DO NOTHING;
             END IF;
         END LOOP;
     END IF;
     IF counts IS NOT NULL THEN
-        FOR one IN SELECT bid, sum(ended) AS ended, sum(done) AS done
+        FOR item IN SELECT bid, sum(ended) AS ended, sum(done) AS done
             FROM json_to_recordset(counts) AS t (bid text, ended integer, done integer) GROUP BY bid ORDER BY bid
         LOOP
-            UPDATE fastcore.groups SET ended = ended + one.ended, done = done + one.done WHERE bid = one.bid
-            RETURNING committed AND ended >= total AND success_state = '' INTO may_be_over;
-            IF may_be_over AND one.bid <> ALL (called) THEN  -- Callbacks must commit with the last member's end.
-                missed := missed || ('group ' || one.bid);
+            UPDATE fastcore.groups SET ended = ended + item.ended, done = done + item.done WHERE bid = item.bid
+            RETURNING committed AND ended >= total AND success_state = '' INTO may_be_complete;
+            IF may_be_complete AND item.bid <> ALL (closed) THEN  -- Callbacks must commit with the last member's end.
+                conflicts := conflicts || ('group ' || item.bid);
             END IF;
         END LOOP;
     END IF;
-    IF cardinality(missed) > 0 THEN
-        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
+    IF cardinality(conflicts) > 0 THEN
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(conflicts);
     END IF;
-    IF frees IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(frees) AS t (key text, jid text) ORDER BY key LOOP
-            DELETE FROM fastcore.unique_keys WHERE key = decode(one.key, 'base64') AND jid = one.jid;
+    IF released_keys IS NOT NULL THEN
+        FOR item IN SELECT * FROM json_to_recordset(released_keys) AS t (key text, jid text) ORDER BY key LOOP
+            DELETE FROM fastcore.unique_keys WHERE key = decode(item.key, 'base64') AND jid = item.jid;
         END LOOP;
     END IF;
 
     -- Insert new jobs.
 
     IF rules IS NOT NULL THEN
-        FOR one IN SELECT DISTINCT ON (name) *
+        FOR item IN SELECT DISTINCT ON (name) *
             FROM ROWS FROM (json_to_recordset(rules) AS (name text, rule text)) WITH ORDINALITY AS t (name, rule, place)
             ORDER BY name, place DESC
         LOOP
-            INSERT INTO fastcore.limits AS l (name, rule) VALUES (one.name, one.rule)
+            INSERT INTO fastcore.limits AS l (name, rule) VALUES (item.name, item.rule)
             ON CONFLICT (name) DO UPDATE SET rule = excluded.rule WHERE l.rule <> excluded.rule;
             IF FOUND THEN
-                changed := changed || one.name;
+                changed := changed || item.name;
             END IF;
         END LOOP;
     END IF;
     IF guards IS NOT NULL THEN
         taken := fastcore.with_receipts(guards);
-        out := taken;
+        rejected := taken;
     END IF;
     IF members IS NOT NULL THEN
-        FOR one IN SELECT bid, array_agg(jid) AS jids
+        FOR item IN SELECT bid, array_agg(jid) AS jids
             FROM json_to_recordset(members) AS t (jid text, bid text, follows boolean)
             WHERE follows IS NOT TRUE GROUP BY bid ORDER BY bid
         LOOP
-            PERFORM FROM fastcore.groups WHERE bid = one.bid AND NOT committed FOR UPDATE;
+            PERFORM FROM fastcore.groups WHERE bid = item.bid AND NOT committed FOR UPDATE;
             IF NOT FOUND THEN
-                FOREACH holder IN ARRAY one.jids LOOP
-                    IF holder <> ALL (out) AND NOT EXISTS (SELECT FROM fastcore.jobs WHERE jid = holder) THEN
-                        out := out || holder;
-                        refusals := refusals || json_build_object('jid', holder, 'code', 'ERR', 'by', one.bid);
+                FOREACH holder IN ARRAY item.jids LOOP
+                    IF holder <> ALL (rejected) AND NOT EXISTS (SELECT FROM fastcore.jobs WHERE jid = holder) THEN
+                        rejected := rejected || holder;
+                        refusals := refusals || json_build_object('jid', holder, 'code', 'ERR', 'holder', item.bid);
                         taken := taken || ARRAY(SELECT s FROM json_array_elements_text(steps) s WHERE s = holder);
                     END IF;
                 END LOOP;
@@ -196,28 +198,28 @@ BEGIN
         END LOOP;
     END IF;
     IF uniques IS NOT NULL THEN
-        FOR one IN SELECT *
+        FOR item IN SELECT *
             FROM ROWS FROM (
                 json_to_recordset(uniques) AS (jid text, key text, now bigint, until bigint, follows boolean)
             ) WITH ORDINALITY AS t (jid, key, now, until, follows, place)
             ORDER BY key, place
         LOOP
-            CONTINUE WHEN one.jid = ANY (out) OR EXISTS (SELECT FROM fastcore.jobs WHERE jid = one.jid);
+            CONTINUE WHEN item.jid = ANY (rejected) OR EXISTS (SELECT FROM fastcore.jobs WHERE jid = item.jid);
             INSERT INTO fastcore.unique_keys AS u (key, jid, until)
-            VALUES (decode(one.key, 'base64'), one.jid, one.until)
-            ON CONFLICT (key) DO UPDATE SET jid = excluded.jid, until = excluded.until WHERE u.until <= one.now;
+            VALUES (decode(item.key, 'base64'), item.jid, item.until)
+            ON CONFLICT (key) DO UPDATE SET jid = excluded.jid, until = excluded.until WHERE u.until <= item.now;
             CONTINUE WHEN FOUND;
-            SELECT jid INTO holder FROM fastcore.unique_keys WHERE key = decode(one.key, 'base64');
+            SELECT jid INTO holder FROM fastcore.unique_keys WHERE key = decode(item.key, 'base64');
             -- The key's holder has just ended, or a workflow step lost its key and must be dead-lettered instead.
-            IF holder IS NULL OR (one.follows AND holder <> one.jid) THEN
+            IF holder IS NULL OR (item.follows AND holder <> item.jid) THEN
                 RAISE EXCEPTION 'a precondition no longer holds'
-                USING ERRCODE = 'FC001', DETAIL = json_build_array(one.jid);
+                USING ERRCODE = 'FC001', DETAIL = json_build_array(item.jid);
             END IF;
-            out := out || one.jid;
-            IF holder = one.jid THEN  -- It has ended, and has `unique_until: end`.
-                taken := taken || one.jid;
+            rejected := rejected || item.jid;
+            IF holder = item.jid THEN  -- It has ended, and has `unique_until: end`.
+                taken := taken || item.jid;
             ELSE
-                refusals := refusals || json_build_object('jid', one.jid, 'code', 'NOTUNIQUE', 'by', holder);
+                refusals := refusals || json_build_object('jid', item.jid, 'code', 'NOTUNIQUE', 'holder', holder);
             END IF;
         END LOOP;
     END IF;
@@ -236,43 +238,44 @@ BEGIN
                 t.jid, t.limited, decode(t.job, 'base64')
             FROM json_to_recordset(pushes)
                 AS t (jid text, lane integer, run_at bigint, state "char", limited text, job text)
-            WHERE t.jid <> ALL (out)
+            WHERE t.jid <> ALL (rejected)
             ON CONFLICT (jid) DO NOTHING RETURNING jid
-        ) SELECT array_agg(jid) INTO come FROM new;
-        IF coalesce(cardinality(come), 0) < json_array_length(pushes) THEN
+        ) SELECT array_agg(jid) INTO inserted FROM new;
+        IF coalesce(cardinality(inserted), 0) < json_array_length(pushes) THEN
             taken := taken || ARRAY(
-                SELECT t.jid FROM json_to_recordset(pushes) AS t (jid text) EXCEPT SELECT unnest(come || out));
+                SELECT t.jid FROM json_to_recordset(pushes) AS t (jid text) EXCEPT SELECT unnest(inserted || rejected));
         END IF;
     END IF;
     IF guards IS NOT NULL THEN  -- A job may have ended between the first check and the insertion.
-        missed := ARRAY(SELECT unnest(fastcore.with_receipts(guards)) INTERSECT SELECT unnest(come));
+        conflicts := ARRAY(SELECT unnest(fastcore.with_receipts(guards)) INTERSECT SELECT unnest(inserted));
     END IF;
     IF cardinality(taken) > 0 THEN
-        missed := missed || ARRAY(SELECT 'id ' || f FROM json_array_elements_text(steps) f WHERE f = ANY (taken));
-        refusals := refusals || ARRAY(SELECT json_build_object('jid', t, 'code', 'TAKEN', 'by', '') FROM unnest(taken) t);
+        conflicts := conflicts || ARRAY(SELECT 'id ' || f FROM json_array_elements_text(steps) f WHERE f = ANY (taken));
+        refusals := refusals || ARRAY(
+            SELECT json_build_object('jid', t, 'code', 'TAKEN', 'holder', '') FROM unnest(taken) t);
     END IF;
-    IF cardinality(missed) > 0 THEN
-        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
+    IF cardinality(conflicts) > 0 THEN
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(conflicts);
     END IF;
     IF receipts IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(receipts) AS t (jid text, token text, blocks_until bigint, until bigint)
-            ORDER BY jid
+        FOR item IN SELECT * FROM json_to_recordset(receipts)
+            AS t (jid text, token text, blocks_until bigint, until bigint) ORDER BY jid
         LOOP
-            INSERT INTO fastcore.receipts VALUES (one.jid, one.token, one.blocks_until, one.until)
-            ON CONFLICT (jid) DO UPDATE SET token = one.token, blocks_until = one.blocks_until, until = one.until;
+            INSERT INTO fastcore.receipts VALUES (item.jid, item.token, item.blocks_until, item.until)
+            ON CONFLICT (jid) DO UPDATE SET token = item.token, blocks_until = item.blocks_until, until = item.until;
         END LOOP;
     END IF;
-    IF members IS NOT NULL AND come IS NOT NULL THEN
-        FOR one IN SELECT bid, count(DISTINCT jid) AS new FROM json_to_recordset(members) AS t (jid text, bid text)
-            WHERE jid = ANY (come) GROUP BY bid ORDER BY bid
+    IF members IS NOT NULL AND inserted IS NOT NULL THEN
+        FOR item IN SELECT bid, count(DISTINCT jid) AS new FROM json_to_recordset(members) AS t (jid text, bid text)
+            WHERE jid = ANY (inserted) GROUP BY bid ORDER BY bid
         LOOP
-            UPDATE fastcore.groups SET total = total + one.new WHERE bid = one.bid;
+            UPDATE fastcore.groups SET total = total + item.new WHERE bid = item.bid;
         END LOOP;
     END IF;
     IF tracks IS NOT NULL THEN
-        FOR one IN SELECT * FROM json_to_recordset(tracks) AS t (jid text, until bigint, told text) ORDER BY jid LOOP
-            INSERT INTO fastcore.tracks (jid, until, ended, told) VALUES (one.jid, one.until, true, one.told)
-            ON CONFLICT (jid) DO UPDATE SET until = excluded.until, ended = true, told = excluded.told;
+        FOR item IN SELECT * FROM json_to_recordset(tracks) AS t (jid text, until bigint, status text) ORDER BY jid LOOP
+            INSERT INTO fastcore.tracks (jid, until, ended, status) VALUES (item.jid, item.until, true, item.status)
+            ON CONFLICT (jid) DO UPDATE SET until = excluded.until, ended = true, status = excluded.status;
         END LOOP;
     END IF;
     refused := array_to_json(refusals);
@@ -287,7 +290,7 @@ SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 BEGIN
     -- Each of these steps needs a snapshot that is taken after the previous one has waited for its locks.
-    PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
+    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
     INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job)
     VALUES (
         nextval('fastcore.arrivals'), greatest(a_run_at, (SELECT floor FROM fastcore.floors WHERE lane = a_lane)),
@@ -305,7 +308,7 @@ BEGIN
 END $$;
 
 -- Delete jobs with one statement, like a call of `change` that has only `ends`. `expected` maps each jid to the state
--- and the token that its row must have, such as "l42". Otherwise the call fails with FC001, and the detail has the jids.
+-- and the token that its row must have, such as "l42". Otherwise the call fails with FC001, whose detail has the jids.
 CREATE OR REPLACE FUNCTION fastcore.delete_jobs(expected jsonb) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan

@@ -1,6 +1,6 @@
 -- Leasing jobs to workers.
 
--- Lease jobs to workers. Each part takes at most `most` jobs from its lanes, in order, for the `size` workers from
+-- Lease jobs to workers. Each part takes at most `max_rows` jobs from its lanes, in order, for the `size` workers from
 -- `slot` on. Several parts may serve the same workers. A keyed lane must be listed before its plain lane, whose jobs it
 -- also yields. A row without a jid says that a lane has no more due jobs, and when it will. Jobs with a limit get the
 -- state 't', and the caller must check the limit.
@@ -10,7 +10,7 @@
 --
 -- The chosen rows are locked, so they can be updated by their physical addresses.
 CREATE OR REPLACE FUNCTION fastcore.claim(
-    workers text[], parts json, now bigint, me integer, bytes bigint, epochs json, a_number bigint
+    workers text[], parts json, now bigint, broker_id integer, bytes bigint, epochs json, a_number bigint
 )
 RETURNS TABLE (slot integer, lane integer, run_at bigint, id bigint, jid text, token bigint, state "char", job bytea)
 LANGUAGE plpgsql
@@ -30,16 +30,18 @@ DECLARE
     found_bytes bigint;
     rejected json;
 BEGIN
-    PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 1);  -- See `fence`.
+    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 1);  -- See `fence`.
     SELECT json_agg(e.value || ' ' || e.key) INTO rejected FROM json_each_text(epochs) e WHERE (
         SELECT w.state <> '' OR w.departed OR e.value::bigint BETWEEN 1 AND w.epoch - 1
         FROM fastcore.workers w WHERE w.wid = e.key);
     IF rejected IS NOT NULL THEN
         RAISE EXCEPTION 'these workers must not get jobs' USING ERRCODE = 'FC001', DETAIL = rejected;
     END IF;
-    FOR part IN SELECT * FROM json_to_recordset(parts) AS p (slot integer, size integer, lanes json, most integer) LOOP
+    FOR part IN SELECT * FROM json_to_recordset(parts)
+        AS p (slot integer, size integer, lanes json, max_rows integer)
+    LOOP
         next_slot := greatest(next_slot, part.slot);
-        wanted := least(part.slot + part.size - next_slot, part.most);
+        wanted := least(part.slot + part.size - next_slot, part.max_rows);
         FOR a_lane IN SELECT value::integer AS id FROM json_array_elements_text(part.lanes) LOOP
             EXIT WHEN wanted <= 0;
             SELECT l.id, fastcore.floor_of(l.id) AS floor, l.priority >= 256 AS is_keyed,
@@ -78,7 +80,7 @@ BEGIN
                 END IF;
                 RETURN QUERY
                 UPDATE fastcore.jobs j
-                SET token = nextval('fastcore.tokens'), broker = me, claimed = now, claim_number = a_number,
+                SET token = nextval('fastcore.tokens'), broker = broker_id, claimed = now, claim_number = a_number,
                     worker = workers[(slots -> j.jid)::integer + 1],
                     state = CASE WHEN a_lane.is_limited OR j.limited IS NOT NULL THEN 't' ELSE 'l' END
                 WHERE j.ctid = ANY (addresses)

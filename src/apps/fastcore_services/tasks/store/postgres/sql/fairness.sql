@@ -65,18 +65,18 @@ LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    one record;
+    item record;
 BEGIN
-    FOR one IN SELECT * FROM json_to_recordset(keys) AS t (jid text, key text)
+    FOR item IN SELECT * FROM json_to_recordset(keys) AS t (jid text, key text)
         WHERE t.key IS NOT NULL AND t.jid NOT IN (SELECT r.jid FROM json_to_recordset(refused) AS r (jid text))
     LOOP
-        UPDATE fastcore.jobs SET fairness_key = one.key WHERE jid = one.jid;
+        UPDATE fastcore.jobs SET fairness_key = item.key WHERE jid = item.jid;
     END LOOP;
     PERFORM fastcore.add_turns(ARRAY(SELECT t.jid FROM json_to_recordset(keys) AS t (jid text)));
 END $$;
 
--- Return the first `most` jobs of a share, due or not. `plain` is the lane of the jobs without a key.
-CREATE OR REPLACE FUNCTION fastcore.share_head(a_lane integer, plain integer, a_line text, a_key text, most integer)
+-- Return the first `max_rows` jobs of a share, due or not. `plain` is the lane of the jobs without a key.
+CREATE OR REPLACE FUNCTION fastcore.share_head(a_lane integer, plain integer, a_line text, a_key text, max_rows integer)
 RETURNS TABLE (jid text, run_at bigint)
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_sort = off SET plan_cache_mode = force_generic_plan
@@ -91,13 +91,13 @@ BEGIN
         RETURN QUERY SELECT jid, run_at FROM fastcore.jobs
         WHERE state IN ('w', 'p') AND lane = a_lane AND fastcore.line_of(state, limited) = a_line
             AND fairness_key = a_key AND run_at >= floor
-        ORDER BY run_at, id LIMIT most;
+        ORDER BY run_at, id LIMIT max_rows;
     ELSIF a_line = '' THEN
         RETURN QUERY SELECT jid, run_at FROM fastcore.jobs
-        WHERE state = 'w' AND lane = plain AND run_at >= floor ORDER BY run_at, id LIMIT most;
+        WHERE state = 'w' AND lane = plain AND run_at >= floor ORDER BY run_at, id LIMIT max_rows;
     ELSE
         RETURN QUERY SELECT jid, run_at FROM fastcore.jobs
-        WHERE state = 'p' AND limited = a_line AND lane = plain ORDER BY run_at, id LIMIT most;
+        WHERE state = 'p' AND limited = a_line AND lane = plain ORDER BY run_at, id LIMIT max_rows;
     END IF;
 END $$;
 
@@ -125,7 +125,7 @@ BEGIN
     -- Concurrent claims would skip each other's turns. The lock only improves the order, so a stalled broker that holds
     -- it must not block the others.
     BEGIN
-        PERFORM pg_advisory_xact_lock(fastcore.barrier(), 2);
+        PERFORM pg_advisory_xact_lock(fastcore.lock_key(), 2);
     EXCEPTION WHEN lock_not_available THEN
         NULL;
     END;
@@ -172,16 +172,16 @@ BEGIN
         SELECT jid FROM unnest(chosen, rounds) WITH ORDINALITY AS t (jid, round, position) ORDER BY round, position);
 END $$;
 
--- Delete the turns of shares whose jobs were removed without being claimed. Each call checks about `most` turns, from
--- the key `first` on, and returns the key at which the next call continues.
-CREATE OR REPLACE FUNCTION fastcore.prune_turns(first text, most integer, OUT next text, OUT deleted bigint)
+-- Delete the turns of shares whose jobs were removed without being claimed. Each call checks about `max_rows` turns,
+-- from the key `first` on, and returns the key at which the next call continues.
+CREATE OR REPLACE FUNCTION fastcore.prune_turns(first text, max_rows integer, OUT next text, OUT deleted bigint)
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off
 AS $$
 DECLARE
     unused tid[];
 BEGIN
-    SELECT key INTO next FROM fastcore.turns WHERE key > first ORDER BY key OFFSET most LIMIT 1;
+    SELECT key INTO next FROM fastcore.turns WHERE key > first ORDER BY key OFFSET max_rows LIMIT 1;
     unused := ARRAY(
         SELECT ctid FROM fastcore.turns t WHERE key >= first AND (next IS NULL OR key < next)
             AND NOT EXISTS (SELECT FROM fastcore.share_head(t.lane, fastcore.paired_lane(t.lane), t.line, t.key, 1))

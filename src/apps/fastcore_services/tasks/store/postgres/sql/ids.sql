@@ -1,7 +1,8 @@
 -- Keeping jobs and workflows from taking an id that is in use.
 
 -- `Workflow.holds_id`: the workflow has failed (-1), or it is unfinished (TIME_MAX).
-CREATE OR REPLACE VIEW fastcore.held_ids AS SELECT id FROM fastcore.workflows WHERE blocks_until IN (-1, 253402300799999);
+CREATE OR REPLACE VIEW fastcore.held_ids AS
+    SELECT id FROM fastcore.workflows WHERE blocks_until IN (-1, 253402300799999);
 
 -- Return the jids to which a receipt applies (see `Receipt.applies_to`), or that a workflow holds if the guard has
 -- `is_held`.
@@ -23,12 +24,12 @@ LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    missed json;
+    conflicts json;
 BEGIN
-    SELECT json_agg('guard ' || id) INTO missed FROM fastcore.held_ids
+    SELECT json_agg('guard ' || id) INTO conflicts FROM fastcore.held_ids
     WHERE id = ANY (ARRAY(SELECT json_array_elements_text(jids)));
-    IF missed IS NOT NULL THEN
-        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = missed;
+    IF conflicts IS NOT NULL THEN
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = conflicts;
     END IF;
 END $$;
 
@@ -39,15 +40,15 @@ LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    one text;
+    item text;
 BEGIN
-    FOR one IN SELECT * FROM json_array_elements_text(ids) ORDER BY 1 LOOP
-        INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job) VALUES (0, 0, 0, 'd', one, '')
+    FOR item IN SELECT * FROM json_array_elements_text(ids) ORDER BY 1 LOOP
+        INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job) VALUES (0, 0, 0, 'd', item, '')
         ON CONFLICT (jid) DO NOTHING;
         IF NOT FOUND THEN
             RAISE EXCEPTION 'a precondition no longer holds'
-            USING ERRCODE = 'FC001', DETAIL = json_build_array('workflow ' || one);
+            USING ERRCODE = 'FC001', DETAIL = json_build_array('workflow ' || item);
         END IF;
-        DELETE FROM fastcore.jobs WHERE jid = one;
+        DELETE FROM fastcore.jobs WHERE jid = item;
     END LOOP;
 END $$;

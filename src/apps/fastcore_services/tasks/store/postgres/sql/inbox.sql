@@ -9,25 +9,25 @@ LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off
 AS $$
 DECLARE
-    text_of_one text;
-    one json;
+    job_text text;
+    parsed json;
     a_jid text;
     is_new boolean;
     holder "char";
     outcomes text[] := '{}';
 BEGIN
-    FOREACH text_of_one IN ARRAY jobs LOOP
+    FOREACH job_text IN ARRAY jobs LOOP
         -- PostgreSQL cannot parse a string that contains a NUL, not even to skip it.
-        one := replace(text_of_one, '\u0000', '\u0001')::json;
-        a_jid := left(one ->> 'jid', 256);  -- A longer one is dead-lettered by the broker.
-        IF json_typeof(one) <> 'object' OR coalesce(a_jid, '') = '' OR coalesce(one ->> 'jobtype', '') = ''
-            OR json_typeof(one -> 'args') IS DISTINCT FROM 'array'
+        parsed := replace(job_text, '\u0000', '\u0001')::json;
+        a_jid := left(parsed ->> 'jid', 256);  -- A longer one is dead-lettered by the broker.
+        IF json_typeof(parsed) <> 'object' OR coalesce(a_jid, '') = '' OR coalesce(parsed ->> 'jobtype', '') = ''
+            OR json_typeof(parsed -> 'args') IS DISTINCT FROM 'array'
         THEN
-            RAISE EXCEPTION 'a job must be an object with jid, jobtype and an args array: %', left(text_of_one, 200)
+            RAISE EXCEPTION 'a job must be an object with jid, jobtype and an args array: %', left(job_text, 200)
             USING ERRCODE = 'invalid_parameter_value';
         END IF;
         -- An id moves from the inbox to the jobs and then to the receipts, so they are checked in this order.
-        INSERT INTO fastcore.inbox (jid, job) VALUES (a_jid, text_of_one) ON CONFLICT (jid) DO NOTHING;
+        INSERT INTO fastcore.inbox (jid, job) VALUES (a_jid, job_text) ON CONFLICT (jid) DO NOTHING;
         is_new := FOUND;
         IF is_new THEN
             SELECT state INTO holder FROM fastcore.jobs WHERE jid = a_jid;
@@ -36,14 +36,14 @@ BEGIN
                 USING ERRCODE = 'unique_violation';
             END IF;
             is_new := holder IS NULL AND NOT (
-                coalesce(one #>> '{custom,dedupe_for}', one #>> '{custom,enqueue_token}') IS NOT NULL AND EXISTS (
+                coalesce(parsed #>> '{custom,dedupe_for}', parsed #>> '{custom,enqueue_token}') IS NOT NULL AND EXISTS (
                     SELECT FROM fastcore.receipts
                     WHERE jid = a_jid AND blocks_until > extract(epoch FROM clock_timestamp()) * 1000));
             IF NOT is_new THEN
                 DELETE FROM fastcore.inbox WHERE jid = a_jid;
             END IF;
         END IF;
-        IF NOT is_new AND one #>> '{custom,bid}' IS NOT NULL THEN
+        IF NOT is_new AND parsed #>> '{custom,bid}' IS NOT NULL THEN
             RAISE EXCEPTION 'the id % is in use, so this job cannot join a batch; use another id', a_jid
             USING ERRCODE = 'unique_violation';
         END IF;
@@ -98,7 +98,8 @@ BEGIN
     NEW.share := hashtext(concat_ws(E'\n', coalesce(nullif(job ->> 'queue', ''), 'default'),
         coalesce(job #>> '{custom,priority}', job ->> 'priority', ''), coalesce(job #>> '{custom,fairness_key}', '')));
     IF a_bid IS NOT NULL THEN  -- A batch collects results in the order in which its members were imported.
-        NEW.share := coalesce((SELECT hashtext(bid) FROM fastcore.groups WHERE bid = a_bid AND gathers), NEW.share);
+        NEW.share := coalesce(
+            (SELECT hashtext(bid) FROM fastcore.groups WHERE bid = a_bid AND collects_results), NEW.share);
     END IF;
     RETURN NEW;
 END $$;
@@ -106,9 +107,10 @@ END $$;
 -- Triggers run in the order of their names, so `check_job` has already accepted the job.
 CREATE OR REPLACE TRIGGER set_share BEFORE INSERT ON fastcore.inbox FOR EACH ROW EXECUTE FUNCTION fastcore.set_share();
 
--- Return new inbox rows. After importing all of them, pass `snapshot` to `change` as `seen`; it is NULL if more rows
--- remain. Only transactions that the last recorded snapshot could not see are scanned.
-CREATE OR REPLACE FUNCTION fastcore.come_in(most integer) RETURNS TABLE (xid text, id bigint, job text, snapshot text)
+-- Return new inbox rows. After importing all of them, pass `snapshot` to `change` as `inbox_snapshot`; it is NULL if
+-- more rows remain. Only transactions that the last recorded snapshot could not see are scanned.
+CREATE OR REPLACE FUNCTION fastcore.new_inbox_rows(max_rows integer)
+RETURNS TABLE (xid text, id bigint, job text, snapshot text)
 LANGUAGE plpgsql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
@@ -121,17 +123,18 @@ BEGIN
         last := '3:3:';
     END IF;
     RETURN QUERY
-    WITH come AS (
+    WITH new_rows AS (
         SELECT i.xid, i.id, i.job FROM fastcore.inbox i WHERE i.xid >= pg_snapshot_xmax(last)
         UNION ALL
         SELECT i.xid, i.id, i.job FROM fastcore.inbox i WHERE i.xid = ANY (ARRAY(SELECT pg_snapshot_xip(last)))
-        LIMIT most
-    ) SELECT c.xid::text, c.id, c.job, CASE WHEN (SELECT count(*) FROM come) < most THEN present::text END
-    FROM come c ORDER BY c.id;
+        LIMIT max_rows
+    ) SELECT c.xid::text, c.id, c.job, CASE WHEN (SELECT count(*) FROM new_rows) < max_rows THEN present::text END
+    FROM new_rows c ORDER BY c.id;
 END $$;
 
--- Return at most `most` rows: equally many of the oldest rows of each share above `after`. `turn` numbers a share's rows.
-CREATE OR REPLACE FUNCTION fastcore.inbox_turns(after bigint, most integer)
+-- Return at most `max_rows` rows: equally many of the oldest rows of each share above `after`. `turn` numbers a
+-- share's rows.
+CREATE OR REPLACE FUNCTION fastcore.inbox_turns(after bigint, max_rows integer)
 RETURNS TABLE (xid xid8, id bigint, jid text, job text, share integer, turn bigint)
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
@@ -151,13 +154,13 @@ AS $$
             SELECT i.share FROM fastcore.inbox i WHERE i.share > s.share AND i.xid >= (SELECT oldest_xid FROM bound)
             ORDER BY i.share LIMIT 1
         ), s.number + 1
-        FROM shares s WHERE s.share IS NOT NULL AND s.number < most
+        FROM shares s WHERE s.share IS NOT NULL AND s.number < max_rows
     )
     SELECT oldest.*, row_number() OVER (PARTITION BY oldest.share ORDER BY oldest.id)
     FROM shares s, LATERAL (
         SELECT i.xid, i.id, i.jid, i.job, i.share FROM fastcore.inbox i
         WHERE i.share = s.share AND i.xid >= (SELECT oldest_xid FROM bound)
-        ORDER BY i.id LIMIT (SELECT most / greatest(count(c.share) - 1, 1) FROM shares c)
+        ORDER BY i.id LIMIT (SELECT max_rows / greatest(count(c.share) - 1, 1) FROM shares c)
     ) oldest
     WHERE s.number > 0
 $$;

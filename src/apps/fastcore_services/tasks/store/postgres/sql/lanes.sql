@@ -2,7 +2,7 @@
 
 -- Return the advisory lock key that enqueueing takes in shared mode and raising a floor takes in exclusive mode. The
 -- lock prevents a job from being inserted below a floor that is raised concurrently.
-CREATE OR REPLACE FUNCTION fastcore.barrier() RETURNS integer LANGUAGE sql STABLE AS
+CREATE OR REPLACE FUNCTION fastcore.lock_key() RETURNS integer LANGUAGE sql STABLE AS
     $$ SELECT 'fastcore.lanes'::regclass::oid::integer $$;
 
 -- Return a lane's floor. PostgreSQL plans the query of an SQL function on every call, but caches the plans of PL/pgSQL.
@@ -15,7 +15,7 @@ BEGIN
 END $$;
 
 -- Return when the first job of each lane is due.
-CREATE OR REPLACE FUNCTION fastcore.heads(lanes integer[]) RETURNS TABLE (lane integer, run_at bigint)
+CREATE OR REPLACE FUNCTION fastcore.next_due_times(lanes integer[]) RETURNS TABLE (lane integer, run_at bigint)
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
@@ -33,7 +33,7 @@ AS $$
 DECLARE
     old bigint;
 BEGIN
-    PERFORM pg_advisory_xact_lock(fastcore.barrier(), 0);
+    PERFORM pg_advisory_xact_lock(fastcore.lock_key(), 0);
     FOR i IN 1 .. cardinality(lanes) LOOP
         old := fastcore.floor_of(lanes[i]);
         INSERT INTO fastcore.floors (lane, floor) VALUES (lanes[i], greatest(old, least(taken[i], (

@@ -1,7 +1,7 @@
 -- Rate and concurrency limits. A job that its limit holds back is parked, so that claims do not scan it.
 
 -- Return each limit's number of running jobs, their lowest token, and whether any job is parked.
-CREATE OR REPLACE FUNCTION fastcore.limits(names text[])
+CREATE OR REPLACE FUNCTION fastcore.limit_usage(names text[])
 RETURNS TABLE (
     name text, rule text, starts text, version bigint, running bigint, first bigint, has_parked boolean
 )
@@ -22,9 +22,9 @@ AS $$
     ) r
 $$;
 
--- Unpark a limit's jobs until each queue and priority has `room` of them due at the time `at`. Return the affected
+-- Unpark a limit's jobs until each queue and priority has `capacity` of them due at the time `at`. Return the affected
 -- lanes.
-CREATE OR REPLACE FUNCTION fastcore.let_in(name text, room integer, at bigint) RETURNS SETOF integer
+CREATE OR REPLACE FUNCTION fastcore.unpark_jobs(name text, capacity integer, at bigint) RETURNS SETOF integer
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_sort = off SET plan_cache_mode = force_generic_plan
 AS $$
@@ -37,7 +37,7 @@ DECLARE
     wanted integer;
     chosen text[];
 BEGIN
-    PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
+    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
     LOOP  -- Skip from lane to lane, because each can hold millions of parked jobs.
         SELECT lane INTO a_lane FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane > a_lane
         ORDER BY lane LIMIT 1;
@@ -47,14 +47,15 @@ BEGIN
             CONTINUE WHEN EXISTS (
                 SELECT FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane = paired AND run_at <= at);
         END IF;
-        SELECT room - count(*) INTO wanted FROM (
+        SELECT capacity - count(*) INTO wanted FROM (
             SELECT FROM fastcore.jobs
-            WHERE limited = name AND state = 'w' AND lane = ANY (ARRAY[a_lane, paired]) AND run_at <= at LIMIT room + 1
+            WHERE limited = name AND state = 'w' AND lane = ANY (ARRAY[a_lane, paired]) AND run_at <= at
+            LIMIT capacity + 1
         ) w;
         -- A backlog is parked gradually. The other shares must not wait for the part that is still in its queue.
         is_parking := wanted < 0 AND (is_keyed OR paired IS NOT NULL);
         IF is_parking THEN
-            wanted := room;
+            wanted := capacity;
         END IF;
         in_turn := is_keyed;
         WHILE wanted > 0 LOOP
@@ -97,7 +98,7 @@ BEGIN
     END LOOP;
 END $$;
 
-CREATE OR REPLACE FUNCTION fastcore.put_aside(name text, now bigint, OUT has_more boolean)
+CREATE OR REPLACE FUNCTION fastcore.park_jobs(name text, now bigint, OUT has_more boolean)
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off
 AS $$
@@ -116,7 +117,7 @@ BEGIN
 END $$;
 
 -- Return the limits that have parked jobs, after the given name. It is a skip scan, because each can have millions.
-CREATE OR REPLACE FUNCTION fastcore.crowded(after text, most integer) RETURNS SETOF text
+CREATE OR REPLACE FUNCTION fastcore.limits_with_parked_jobs(after text, max_rows integer) RETURNS SETOF text
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
@@ -125,5 +126,5 @@ AS $$
         UNION ALL
         SELECT (SELECT min(limited) FROM fastcore.jobs WHERE state = 'p' AND limited > names.name) FROM names
         WHERE names.name IS NOT NULL
-    ) SELECT name FROM names WHERE name IS NOT NULL LIMIT most
+    ) SELECT name FROM names WHERE name IS NOT NULL LIMIT max_rows
 $$;

@@ -44,7 +44,8 @@ BEGIN
     UNION ALL
     SELECT format('%s must be text of 1 to 255 characters, not %s', name, left(value::text, 60))
     FROM (VALUES ('unique_key', job #> '{custom,unique_key}'), ('limit.key', ('{"key":""}' || limits) -> 'key'),
-        ('bid', job #> '{custom,bid}'), ('fairness_key', nullif(job #> '{custom,fairness_key}', '""'))) keys (name, value)
+        ('bid', job #> '{custom,bid}'), ('fairness_key', nullif(job #> '{custom,fairness_key}', '""'))
+    ) keys (name, value)
     WHERE value <> 'null' AND (jsonb_typeof(value) <> 'string' OR length(value #>> '{}') NOT BETWEEN 1 AND 255)
     UNION ALL
     SELECT format('%s must be an integer from %s to %s, not %s', name, minimum, maximum, left(value::text, 60))

@@ -2,27 +2,28 @@
 
 -- Record heartbeats, and return each worker's state and cancelled jobs. The commit is asynchronous, because
 -- `extend_sessions` makes up for heartbeats that a crash loses.
-CREATE OR REPLACE FUNCTION fastcore.heartbeat(me integer, beats json) RETURNS TABLE (wid text, state text, cancelled text[])
+CREATE OR REPLACE FUNCTION fastcore.heartbeat(broker_id integer, beats json)
+RETURNS TABLE (wid text, state text, cancelled text[])
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 #variable_conflict use_column
 DECLARE
-    one record;
+    item record;
     is_cancelled "char" := 'c';  -- With a constant, the planner would use a partial index instead of the key.
 BEGIN
     PERFORM set_config('synchronous_commit', 'off', true);
-    FOR one IN SELECT * FROM json_to_recordset(beats)
+    FOR item IN SELECT * FROM json_to_recordset(beats)
         AS b (wid text, seen bigint, timeout bigint, expires bigint, process text, info text, greeted boolean)
         ORDER BY wid COLLATE "C"
     LOOP
         INSERT INTO fastcore.sessions (wid, broker, seen, timeout, expires, process, info)
-        VALUES (one.wid, me, one.seen, one.timeout, one.expires, one.process, one.info)
+        VALUES (item.wid, broker_id, item.seen, item.timeout, item.expires, item.process, item.info)
         ON CONFLICT (wid, broker) DO UPDATE
-        SET seen = one.seen, timeout = one.timeout, expires = one.expires, process = one.process, info = one.info;
-        IF one.greeted THEN
+        SET seen = item.seen, timeout = item.timeout, expires = item.expires, process = item.process, info = item.info;
+        IF item.greeted THEN
             DELETE FROM fastcore.workers w
-            WHERE w.wid = one.wid AND (w.departed OR (w.state <> '' AND w.process IS DISTINCT FROM one.process));
+            WHERE w.wid = item.wid AND (w.departed OR (w.state <> '' AND w.process IS DISTINCT FROM item.process));
         END IF;
     END LOOP;
     RETURN QUERY
@@ -59,7 +60,7 @@ BEGIN
     IF an_epoch <> 1 THEN
         BEGIN
             SET LOCAL lock_timeout = '500ms';
-            PERFORM pg_advisory_xact_lock(fastcore.barrier(), 1);
+            PERFORM pg_advisory_xact_lock(fastcore.lock_key(), 1);
         EXCEPTION WHEN lock_not_available THEN
             NULL;
         END;

@@ -2,7 +2,7 @@
 
 -- Called in the same statement as `change`. It runs afterwards, because it takes that function's `refused`.
 CREATE OR REPLACE FUNCTION fastcore.change_workflows(
-    workflows json,  -- id, was, clears, and the columns: `was` is the expected version, or null for a new workflow;
+    workflows json,  -- id, expected, clears, and the columns: `expected` is a version, or null for a new workflow;
                      -- `clears` deletes its steps; without a record, the workflow is deleted too
     steps json,      -- the columns: a step with a definition is new; a null output keeps the stored one
     refused json
@@ -11,44 +11,44 @@ LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    one record;
+    item record;
 BEGIN
-    FOR one IN SELECT * FROM json_to_recordset(workflows) AS t (
-        id text, was bigint, clears boolean, version bigint, created bigint, wake_at bigint, blocks_until bigint,
+    FOR item IN SELECT * FROM json_to_recordset(workflows) AS t (
+        id text, expected bigint, clears boolean, version bigint, created bigint, wake_at bigint, blocks_until bigint,
         record text
     ) ORDER BY id LOOP
-        IF one.record IS NULL THEN
-            DELETE FROM fastcore.workflows WHERE id = one.id AND version = one.was;
-        ELSIF one.was IS NULL THEN
+        IF item.record IS NULL THEN
+            DELETE FROM fastcore.workflows WHERE id = item.id AND version = item.expected;
+        ELSIF item.expected IS NULL THEN
             INSERT INTO fastcore.workflows
-            VALUES (one.id, one.version, one.created, one.wake_at, one.blocks_until, decode(one.record, 'base64'))
+            VALUES (item.id, item.version, item.created, item.wake_at, item.blocks_until, decode(item.record, 'base64'))
             ON CONFLICT DO NOTHING;
         ELSE
             UPDATE fastcore.workflows
-            SET version = one.version, created = one.created, wake_at = one.wake_at, blocks_until = one.blocks_until,
-                record = decode(one.record, 'base64')
-            WHERE id = one.id AND version = one.was;
+            SET version = item.version, created = item.created, wake_at = item.wake_at,
+                blocks_until = item.blocks_until, record = decode(item.record, 'base64')
+            WHERE id = item.id AND version = item.expected;
         END IF;
         IF NOT FOUND THEN
             RAISE EXCEPTION 'a precondition no longer holds'
-            USING ERRCODE = 'FC001', DETAIL = json_build_array('workflow ' || one.id);
+            USING ERRCODE = 'FC001', DETAIL = json_build_array('workflow ' || item.id);
         END IF;
-        IF one.clears THEN
-            DELETE FROM fastcore.steps WHERE workflow = one.id;
+        IF item.clears THEN
+            DELETE FROM fastcore.steps WHERE workflow = item.id;
         END IF;
     END LOOP;
-    FOR one IN SELECT * FROM json_to_recordset(steps)
+    FOR item IN SELECT * FROM json_to_recordset(steps)
         AS t (workflow text, number integer, jid text, state text, definition text, output text)
     LOOP
-        IF one.definition IS NULL THEN
+        IF item.definition IS NULL THEN
             UPDATE fastcore.steps
-            SET jid = one.jid, state = decode(one.state, 'base64'),
-                output = coalesce(decode(one.output, 'base64'), output)
-            WHERE workflow = one.workflow AND number = one.number;
+            SET jid = item.jid, state = decode(item.state, 'base64'),
+                output = coalesce(decode(item.output, 'base64'), output)
+            WHERE workflow = item.workflow AND number = item.number;
         ELSE
             INSERT INTO fastcore.steps (workflow, number, jid, state, definition, output)
-            VALUES (one.workflow, one.number, one.jid, decode(one.state, 'base64'), decode(one.definition, 'base64'),
-                decode(one.output, 'base64'));
+            VALUES (item.workflow, item.number, item.jid, decode(item.state, 'base64'),
+                decode(item.definition, 'base64'), decode(item.output, 'base64'));
         END IF;
     END LOOP;
 END $$;
