@@ -184,15 +184,6 @@ async def sleep_after_cancelling_itself() -> None:
 
 
 @app.task(track=True, retry=0)
-async def keep_family_in_executor() -> None:
-    await asyncio.get_running_loop().run_in_executor(None, start_family, current().id)
-    pid = await asyncio.get_running_loop().run_in_executor(None, lambda: executor.submit(os.getpid).result())
-    note("executor", pid)
-    while not current().cancelled:
-        await asyncio.sleep(0.02)
-
-
-@app.task(track=True, retry=0)
 async def exit_in_fork_of_subtask() -> int:
     """Fork in an asyncio task whose exception is never passed on to this one."""
     pids = []

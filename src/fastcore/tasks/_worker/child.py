@@ -18,13 +18,12 @@ from fastcore.tasks._internal.middleware import RunMiddleware
 from fastcore.tasks._internal.schedules import build_manifest
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks._worker import messages, signals
-from fastcore.tasks._worker.cancellation import mark_cancelled, watch_cancellations
+from fastcore.tasks._worker import messages, process_tree, signals
+from fastcore.tasks._worker.cancellation import Cancellations
 from fastcore.tasks._worker.critical_thread import critical_thread
 from fastcore.tasks._worker.fetcher import Fetcher
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.isolation import Suspects, read_suspect
-from fastcore.tasks._worker.job_processes import JobProcesses
 from fastcore.tasks._worker.messages import (
     DUMP_STACKS_SIGNAL,
     EXIT_LOAD_FAILED,
@@ -33,8 +32,8 @@ from fastcore.tasks._worker.messages import (
     ChildConfig,
     Crash,
     ManifestPart,
-    MaxJobsReached,
     Ready,
+    Retiring,
     Start,
     Stop,
 )
@@ -71,7 +70,7 @@ def main() -> None:
     signals.install((config.control, config.table, *config.pipe))
     module, name = POOLS[config.pool]
     pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
-    processes = JobProcesses(pool_class.after_fork)  # Before the application can import the functions that it wraps.
+    os.register_at_fork(after_in_child=pool_class.after_fork)
     # The format is set again after the import, because importing the application may change it.
     logformat.set_format(config.log_format)
     try:
@@ -102,7 +101,7 @@ def main() -> None:
         if not app.hooks.run_start():
             sentry.flush()
             sys.exit(1)
-        Child(config, app, broker, pool_class, manifest, processes).run()
+        Child(config, app, broker, pool_class, manifest).run()
         app.hooks.run_stop()
     sentry.flush()
     app.close()
@@ -140,16 +139,8 @@ def select_brokers(app: App, urls: str | None) -> Client:
 
 
 class Child:
-    def __init__(
-        self,
-        config: ChildConfig,
-        app: App,
-        broker: Client,
-        pool_class: type[Pool],
-        manifest: str,
-        processes: JobProcesses,
-    ):
-        self._processes = processes
+    def __init__(self, config: ChildConfig, app: App, broker: Client, pool_class: type[Pool], manifest: str):
+        self._config, self._tag = config, os.environ[process_tree.TAG_VARIABLE]
         self._suspect = None if config.suspect is None else read_suspect(config.suspect)
         self._app = app
         self._control = socket.socket(fileno=config.control)
@@ -158,7 +149,7 @@ class Child:
         prefetch = Prefetch(config.slots)
         brokers, hello = broker.addresses, {"beat_timeout": config.timeout, "pid": config.owner or os.getpid()}
         wid = app.hooks.worker_id(config.wid) if config.suspect is None else config.wid
-        self._cancellations = Client(brokers, wid=wid, hello=hello)
+        self._cancellations = Cancellations(Client(brokers, wid=wid, hello=hello), inflight)
         queues = config.queues or _default_queues(app, config.excluded_queues)
         self._reporter = Reporter(Client(brokers, wid=wid, hello=hello), inflight, prefetch, self._wake_fetcher)
         self._fetcher = Fetcher(
@@ -193,10 +184,22 @@ class Child:
     def _on_outcome(self, index: int, outcome: Outcome, seconds: float) -> None:
         if signals.is_fork:
             signals.exit_if_fork()
-        if self._processes.by_job and (job := self._inflight.jobs[index]) is not None:
-            self._processes.end(job, self._inflight.has_timed_out(index))
+        inflight = self._inflight
+        if inflight.slots == 1 and (
+            inflight.has_timed_out(index) or inflight.jobs[index] is self._cancellations.latest
+        ):
+            self._kill_subprocesses()
         self._prefetch.record_run_time(seconds)
         self._reporter.put(index, outcome, seconds)
+
+    def _kill_subprocesses(self) -> None:
+        """Kill all subprocesses. If there were any, make way for a new process, because later jobs may need them."""
+        process = process_tree.find(os.getpid())
+        if process is not None and process_tree.has_subprocesses(process, self._tag):
+            if self._suspect is None:
+                messages.send(self._control, Retiring("the subprocesses of an interrupted job were killed"))
+                self._stop()
+            process_tree.kill_tree([process], self._tag, process.started, spare=process.pid)
 
     def _wake_fetcher(self) -> None:
         self._fetcher.wake()
@@ -207,7 +210,7 @@ class Child:
         self._reporter.put(self._inflight.hold(job), failed, 0.0)
 
     def _on_max_jobs(self) -> None:
-        messages.send(self._control, MaxJobsReached())
+        messages.send(self._control, Retiring(f"reached the limit of {self._config.max_jobs} jobs"))
         self._inflight.finish()
 
     def _listen(self) -> None:
@@ -224,10 +227,10 @@ class Child:
                 case Stop():
                     self._stop()
                 case Cancelled(cancelled):
-                    mark_cancelled(cancelled)
+                    self._cancellations.mark(cancelled)
 
     def _start(self) -> None:
-        critical_thread(lambda: watch_cancellations(self._cancellations, self._inflight), "cancellations").start()
+        critical_thread(self._cancellations.watch, "cancellations").start()
         if self._suspect is not None:
             self._inflight.enqueue([self._suspect], SUSPECT_START_SECONDS)
             self._inflight.finish()

@@ -13,7 +13,6 @@ from gevent.socket import wait_read
 from greenlet import settrace
 
 from fastcore.tasks._internal.execution import execute
-from fastcore.tasks._worker.gevent_multiprocessing import patch_multiprocessing
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
 from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
@@ -54,7 +53,6 @@ class GreenletPool(Pool):
             if previous is not None:
                 previous(_event, greenlets)
 
-        patch_multiprocessing()
         previous: Any = settrace(on_switch)
         yield
         settrace(previous)
@@ -98,5 +96,5 @@ class GreenletPool(Pool):
             outcome = fail_job(self._app, job, error)
         del self._running[index]
         self._interrupted.discard(index)
-        self._free.release()
         self._on_outcome(index, outcome, time.monotonic() - started)
+        self._free.release()  # The callback may yield, and `run` must not return before it has.

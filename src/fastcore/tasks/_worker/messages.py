@@ -45,8 +45,10 @@ class ManifestPart(Struct, tag=True):
     text: str
 
 
-class MaxJobsReached(Struct, tag=True):
-    """The child has reached `max_jobs` and has stopped fetching."""
+class Retiring(Struct, tag=True):
+    """The child has stopped fetching of its own accord, and must be replaced."""
+
+    reason: str
 
 
 class Suspect(Struct, tag=True):
@@ -80,7 +82,7 @@ class Crash(Struct, tag=True):
     stderr: str
 
 
-FromChild = Ready | ManifestPart | MaxJobsReached | Suspect
+FromChild = Ready | ManifestPart | Retiring | Suspect
 ToChild = Start | Stop | Cancelled | Crash
 
 _encode = msgspec.json.Encoder().encode

@@ -1,4 +1,4 @@
-"""Finds and kills the processes that a child process or a job has started, and guards against the supervisor's death.
+"""Finds and kills the processes that a child process has started, and guards against the supervisor's death.
 
 A process is found through its parent, its session, or a tag in its environment. The tag identifies those that have
 left the session and lost their parent, as daemons do.
@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 TAG_VARIABLE = "FASTCORE_PROCESS_TAG"
-"""The environment variable with the tag of a child process. The tag of a job begins with that of its process."""
+"""The environment variable with the tag of a child process."""
 KILL_SECONDS = 2.0  # Maximum wait for killed processes. One in uninterruptible sleep may take longer.
 PROBE = b"probe"  # A message that the guardian ignores. Sending it fails if the guardian has exited.
 MESSAGE_MAX = 256
@@ -88,12 +88,17 @@ def _members(roots: Collection[Process], tag: str, since: int) -> Iterator[Proce
             yield status.process
 
 
+def has_subprocesses(root: Process, tag: str) -> bool:
+    """Return whether `kill_tree` would find a process other than `root`."""
+    return any(process != root for process in _members([root], tag, root.started))
+
+
 def kill_tree(roots: Collection[Process], tag: str, since: int, spare: int = 0) -> None:
     """Kill `roots` and everything that they have started, and wait until those processes have exited.
 
     Args:
         roots: Processes that exist, or that exited a moment ago. An older id may name an unrelated session by now.
-        tag: Also kill the processes whose tag begins with this.
+        tag: Also kill the processes that have this tag.
         since: Ignore processes that started before this time, in clock ticks since boot.
         spare: The id of a process that is not killed.
     """

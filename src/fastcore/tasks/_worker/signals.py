@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 from fastcore.tasks._internal.forks import exit_process
 from fastcore.tasks._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL
+from fastcore.tasks.context import running
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 PR_SET_PDEATHSIG = 1
@@ -77,6 +78,8 @@ def _unblock() -> None:
 def _reset() -> None:
     global is_fork
     is_fork = True
+    if (context := running()) is not None:
+        context.is_fork = True
     for number in STOP_SIGNALS:
         if signal.getsignal(number) is _ignore:
             signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)

@@ -19,7 +19,7 @@ from fastcore.tasks._worker.guardian import Guardian
 from fastcore.tasks._worker.heartbeat import Heartbeat
 from fastcore.tasks._worker.isolation import REQUEUE_SECONDS
 from fastcore.tasks._worker.job_table import CAPACITY, FREE
-from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, Crash, ManifestPart, MaxJobsReached, Ready, Suspect
+from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, Crash, ManifestPart, Ready, Retiring, Suspect
 from fastcore.tasks._worker.schedule_announcer import ScheduleAnnouncer
 from fastcore.tasks._worker.settings import GroupConfig, Settings
 
@@ -188,8 +188,8 @@ class Supervisor:
             self._announcer.update(process_group.brokers, child.manifest, queues)
         elif isinstance(message, ManifestPart):
             child.manifest += message.text
-        elif isinstance(message, MaxJobsReached):
-            child.retire_reason, child.stop_requested = f"reached the limit of {self.settings.max_jobs} jobs", True
+        elif isinstance(message, Retiring):
+            child.retire_reason, child.stop_requested = message.reason, True
         return message is not None
 
     def _isolate(self, owner: ChildHandle, suspect: Suspect, fds: list[int]) -> None:

@@ -91,31 +91,31 @@ async def check_async_transactions(jobs: Jobs, connection: Any, begin: Any, save
     assert jobs.ran() == COMMITTED
 
 
-def test_psycopg_runs_only_committed_jobs(server: PostgresServer, jobs: Jobs) -> None:
-    with psycopg.connect(server.dsn) as connection:
-        check_transactions(jobs, connection, connection.transaction, connection.transaction)
-        jobs.task.enqueue_with(connection, "aborted")
-        with pytest.raises(psycopg.errors.DivisionByZero):
-            connection.execute("SELECT 1 / 0")
-        connection.commit()
-        connection.autocommit = True
-        jobs.task.enqueue_with(connection, "autocommit")
-        assert jobs.ran() == [*COMMITTED, "autocommit"]
-        connection.execute("LISTEN own; NOTIFY own")
-        assert [message.channel for message in connection.notifies(timeout=0)] == ["own"]
+def test_job_is_enqueued_at_once_with_a_driver_that_does_not_report_commits(server: PostgresServer, jobs: Jobs) -> None:
+    async def program() -> None:
+        async with asyncpg.create_pool(url(server, "postgresql"), min_size=1) as pool, pool.acquire() as connection:
+            await jobs.task.aenqueue_with(connection, "asyncpg")
+
+    with psycopg.connect(server.dsn) as connection, connection.transaction():
+        jobs.task.enqueue_with(connection, "psycopg")
+        assert jobs.ran() == ["psycopg"]
+    asyncio.run(program())
+    assert jobs.ran() == ["psycopg", "asyncpg"]
 
 
 def test_job_sees_the_commit_and_may_use_the_same_connection(server: PostgresServer, jobs: Jobs) -> None:
-    with psycopg.connect(server.dsn) as connection:
+    engine = sqlalchemy.create_engine(url(server, "postgresql+psycopg"), poolclass=sqlalchemy.NullPool)
+    with orm.Session(engine) as connection:
 
         @jobs.task.app.task(track=True)
         def count() -> Any:
-            return server.run("SELECT count(*) FROM orders"), connection.execute("DROP TABLE orders").statusmessage
+            return server.run("SELECT count(*) FROM orders"), connection.scalar(sqlalchemy.text("TABLE orders"))
 
-        connection.execute("CREATE TABLE orders AS SELECT 1")
+        connection.execute(sqlalchemy.text("CREATE TABLE orders AS SELECT 1"))
         handle = count.enqueue_with(connection)
         connection.commit()
-        assert handle.get() == ([(1,)], "DROP TABLE")
+        assert handle.get() == ([(1,)], 1)
+    server.run("DROP TABLE orders")
 
 
 @pytest.mark.parametrize("database", ["postgresql", "sqlite"])
@@ -134,27 +134,16 @@ def test_sqlalchemy_runs_only_committed_jobs(server: PostgresServer, jobs: Jobs,
     assert jobs.ran() == [*COMMITTED, "implicit transaction"]
 
 
-@pytest.mark.parametrize("kind", ["psycopg", "asyncpg", "asyncpg pool", "sqlalchemy connection", "sqlalchemy session"])
-def test_async_connection_runs_only_committed_jobs(server: PostgresServer, jobs: Jobs, kind: str) -> None:
+@pytest.mark.parametrize("kind", ["connection", "session"])
+def test_async_sqlalchemy_runs_only_committed_jobs(server: PostgresServer, jobs: Jobs, kind: str) -> None:
     async def program() -> None:
         connection: Any
         async with contextlib.AsyncExitStack() as stack:
-            if kind.startswith("sqlalchemy"):
-                engine = sqlalchemy_asyncio.create_async_engine(url(server, "postgresql+asyncpg"))
-                stack.push_async_callback(engine.dispose)
-                opened = engine.connect() if kind.endswith("connection") else sqlalchemy_asyncio.AsyncSession(engine)
-                connection = await stack.enter_async_context(opened)
-                await check_async_transactions(jobs, connection, connection.begin, connection.begin_nested)
-                return
-            if kind == "psycopg":
-                connection = await stack.enter_async_context(await psycopg.AsyncConnection.connect(server.dsn))
-            elif kind == "asyncpg":
-                connection = await asyncpg.connect(url(server, "postgresql"))
-                stack.push_async_callback(connection.close)
-            else:
-                pool = await stack.enter_async_context(asyncpg.create_pool(url(server, "postgresql"), min_size=1))
-                connection = await stack.enter_async_context(pool.acquire())
-            await check_async_transactions(jobs, connection, connection.transaction, connection.transaction)
+            engine = sqlalchemy_asyncio.create_async_engine(url(server, "postgresql+asyncpg"))
+            stack.push_async_callback(engine.dispose)
+            opened = engine.connect() if kind == "connection" else sqlalchemy_asyncio.AsyncSession(engine)
+            connection = await stack.enter_async_context(opened)
+            await check_async_transactions(jobs, connection, connection.begin, connection.begin_nested)
 
     asyncio.run(program())
 

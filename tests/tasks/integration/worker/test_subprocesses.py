@@ -73,24 +73,26 @@ def test_subprocesses_end_at_a_hard_time_limit(broker: BrokerProcess, start: Sta
 
 
 @pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
-def test_cancellation_ends_the_subprocesses_of_only_that_job(pool: str, start: Start) -> None:
-    worker = start("--pool", pool, "--concurrency", "2", app=APP)
+def test_subprocesses_of_a_cancelled_job_in_a_shared_process_end_with_the_process(pool: str, start: Start) -> None:
+    worker = start("--pool", pool, "--concurrency", "2", "--grace", "100ms", app=APP)
     cancelled = jobs.keep_family.options(track=True).enqueue()
-    ended = family(worker, cancelled.id)
-    kept = family(worker, jobs.keep_family.enqueue().id)
+    pids = family(worker, cancelled.id) + family(worker, jobs.keep_family.enqueue().id)
     cancelled.cancel()
     eventually(lambda: cancelled.state == "cancelled", "the job to end")
-    assert survivors(ended + kept) == kept
+    assert survivors(pids) == pids
+    worker.stop()
+    assert not survivors(pids)
 
 
 @pytest.mark.parametrize("pool", ["processes", "threads", "greenlets", "asyncio"])
 def test_soft_time_limit_ends_the_subprocesses_of_only_that_job(pool: str, broker: BrokerProcess, start: Start) -> None:
-    worker = start("--pool", pool, "--concurrency", "3", app=APP)
+    size = ("--concurrency", "3") if pool == "processes" else ("--concurrency", "1", "--workers", "3")
+    worker = start("--pool", pool, *size, app=APP)
     kept = family(worker, jobs.keep_family.enqueue().id)
     families = {}
     for task in (jobs.keep_family, jobs.keep_family_async):
         job = task.options(timeout=4).enqueue()
-        families[job.id] = family(worker, job.id)  # One at a time, because a fork would inherit the pipes of Popen.
+        families[job.id] = family(worker, job.id)
     for jid, pids in families.items():
         assert wait_for_failure(broker, jid, "dead")["errtype"] == "SoftTimeLimitError", worker.text
         assert survivors(pids + kept) == kept
@@ -99,7 +101,7 @@ def test_soft_time_limit_ends_the_subprocesses_of_only_that_job(pool: str, broke
 @pytest.mark.parametrize("pool", ["processes", pytest.param("threads", marks=pytest.mark.full), *SHARED_POOLS])
 def test_multiprocessing_and_signals_behave_normally_in_a_task(pool: str, start: Start) -> None:
     worker = start("--pool", pool, "--concurrency", "1" if pool == "processes" else "2", app=APP)
-    for method in ("fork", "spawn", "forkserver"):
+    for method in () if pool == "greenlets" else ("fork", "spawn", "forkserver"):
         assert jobs.use_multiprocessing.enqueue(method).get(60) == [-signal.SIGTERM, 1, 2], method
     assert jobs.exit_in_fork.enqueue().get(30) == 10
     blocked, ignored = (int(mask, 16) for mask in jobs.subprocess_signals.enqueue().get(30))
@@ -144,24 +146,15 @@ def test_process_group_of_a_child_ends_if_the_guardian_is_killed_with_the_superv
     worker.wait()
 
 
-def test_cancellation_spares_the_processes_of_an_executor_from_a_start_hook(start: Start) -> None:
+def test_executor_from_a_start_hook_is_usable_after_a_cancellation_has_killed_its_processes(start: Start) -> None:
     worker = start(*SINGLE_PROCESS, app=APP)
     job = jobs.use_shared_executor.enqueue(until_cancelled=True)
     (pid,) = family(worker, job.id)
     job.cancel()
-    assert jobs.use_shared_executor.enqueue().get(30) == pid
-
-
-@pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
-def test_cancellation_ends_the_subprocesses_that_a_job_started_in_a_thread_pool(pool: str, start: Start) -> None:
-    worker = start("--pool", pool, "--concurrency", "2", app=APP)
-    job = jobs.keep_family_in_executor.enqueue()
-    pids = family(worker, job.id)
-    eventually(lambda: len(worker.lines()) == 2, "the shared executor to start its process")
-    job.cancel()
+    later = jobs.use_shared_executor.enqueue()
     eventually(lambda: job.state == "cancelled", "the job to end")
-    assert not survivors(pids)
-    assert worker.lines()[1] == f"executor {jobs.use_shared_executor.enqueue().get(30)}"
+    assert not survivors([pid])
+    assert later.get(30) != pid
 
 
 @pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])

@@ -1,11 +1,9 @@
 """Holds back the jobs of `enqueue_with` until the application's transaction commits, without the broker's schema.
 
-Each database library needs its own way to observe commits and savepoints. A library is imported only when one of its
-connections is seen.
+Django and SQLAlchemy each need their own way to observe commits and savepoints. A library is imported only when one of
+its connections is seen.
 """
 
-import secrets
-import sys
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -21,6 +19,8 @@ Delivery = Callable[[], Operation[None]]
 def after_commit_op(connection: Any, delivery: Delivery) -> Operation[None]:
     """Run `delivery` once the current transaction of `connection` has committed, or now if there is none.
 
+    With a bare psycopg, psycopg2 or asyncpg connection, it always runs now.
+
     Raises TypeError if `enqueue_with` does not accept the connection. Databases other than PostgreSQL are allowed.
     """
     database = Database(connection)
@@ -31,11 +31,7 @@ def after_commit_op(connection: Any, delivery: Delivery) -> Operation[None]:
             django_commits.on_commit(connection, lambda: run(delivery()))
         elif database.library == "sqlalchemy" and hasattr(connection, "begin_nested"):
             _sqlalchemy_after_commit(connection, delivery)
-        elif hasattr(driver := getattr(connection, "driver_connection", connection), "pgconn"):
-            notifications = _PsycopgLock.of(driver).notifications
-            driver.execute(notifications.listen)
-            driver.execute(notifications.notify(delivery))
-        else:  # psycopg2 offers no way to observe a commit.
+        else:  # The drivers themselves offer no way to observe a commit.
             run(delivery())
 
     async def aregister() -> None:
@@ -44,10 +40,7 @@ def after_commit_op(connection: Any, delivery: Delivery) -> Operation[None]:
             target = connection if hasattr(connection, "run_sync") else connection()  # A scoped session is a factory.
             await target.run_sync(_sqlalchemy_after_commit, delivery)
         else:
-            is_asyncpg = database.library == "asyncpg"
-            notifications = _observe_asyncpg(connection) if is_asyncpg else _PsycopgLock.of(connection).notifications
-            await connection.execute(notifications.listen)
-            await connection.execute(notifications.notify(delivery))
+            await arun(delivery())
 
     return step(register, aregister)
 
@@ -62,108 +55,6 @@ def _deliver_op(deliveries: list[Delivery]) -> Operation[None]:
             errors.append(error)
     if errors:
         raise errors[0]
-
-
-# --- psycopg and asyncpg ---
-
-
-class _Notifications:
-    """Observes commits with NOTIFY, which PostgreSQL delivers only if its transaction and savepoints are committed.
-
-    A session receives its own notifications before the reply to COMMIT.
-    """
-
-    def __init__(self) -> None:
-        self._channel = f"fastcore_test_{secrets.token_hex(8)}"
-        self.listen = f"LISTEN {self._channel}"
-        self._uncommitted: dict[str, Delivery] = {}
-        self._committed: list[Delivery] = []
-
-    def notify(self, delivery: Delivery) -> str:
-        """Return the statement that ties `delivery` to the current transaction."""
-        payload = secrets.token_hex(8)
-        self._uncommitted[payload] = delivery
-        return f"NOTIFY {self._channel}, '{payload}'"
-
-    def receive(self, channel: str, payload: str) -> bool:
-        """Handle a notification. Return False if it is the application's."""
-        if channel == self._channel and payload in self._uncommitted:
-            self._committed.append(self._uncommitted.pop(payload))
-        return channel == self._channel
-
-    def end_transaction_op(self) -> Operation[None]:
-        committed, self._committed, self._uncommitted = self._committed, [], {}
-        return _deliver_op(committed)
-
-
-class _PsycopgLock:
-    """Wraps the lock that psycopg holds during each command, to deliver jobs once the connection is usable again."""
-
-    def __init__(self, connection: Any):
-        self.notifications = _Notifications()
-        self._lock, self._pgconn = connection.lock, connection.pgconn
-        notifications, forward = self.notifications, self._pgconn.notify_handler
-
-        def receive(message: Any) -> None:
-            if not notifications.receive(message.relname.decode("latin-1"), message.extra.decode("latin-1")):
-                forward(message)
-
-        self._pgconn.notify_handler = receive
-
-    @classmethod
-    def of(cls, connection: Any) -> "_PsycopgLock":
-        lock = connection.lock
-        if not isinstance(lock, cls):
-            lock = connection.lock = cls(connection)
-        return lock
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._lock, name)
-
-    def __enter__(self) -> None:
-        self._lock.__enter__()
-
-    def __exit__(self, *error: object) -> None:
-        ending = self._end_op()
-        self._lock.__exit__(*error)
-        run(ending)
-
-    async def __aenter__(self) -> None:
-        await self._lock.__aenter__()
-
-    async def __aexit__(self, *error: object) -> None:
-        ending = self._end_op()
-        await self._lock.__aexit__(*error)
-        await arun(ending)
-
-    def _end_op(self) -> Operation[None]:
-        is_idle = self._pgconn.transaction_status == sys.modules["psycopg"].pq.TransactionStatus.IDLE
-        return self.notifications.end_transaction_op() if is_idle else _deliver_op([])
-
-
-def _observe_asyncpg(connection: Any) -> _Notifications:
-    """Make an asyncpg connection deliver jobs after the `execute` call that commits.
-
-    Its public listeners do not serve: they are called too late, and a pool warns about those that are left.
-    """
-    connection = getattr(connection, "_con", connection)  # A pool hands out proxies.
-    if not hasattr(connection, "fastcore_notifications"):
-        base, notifications = type(connection), _Notifications()
-
-        def receive(self: Any, pid: int, channel: str, payload: str) -> None:
-            if not notifications.receive(channel, payload):
-                base._process_notification(self, pid, channel, payload)
-
-        async def execute(self: Any, *args: Any, **kwargs: Any) -> Any:
-            status = await base.execute(self, *args, **kwargs)
-            if not self.is_in_transaction():
-                await arun(notifications.end_transaction_op())
-            return status
-
-        members = {"_process_notification": receive, "execute": execute, "fastcore_notifications": notifications}
-        connection.__class__ = type(base.__name__, (base,), {"__slots__": (), "__module__": base.__module__, **members})
-    found: _Notifications = connection.fastcore_notifications
-    return found
 
 
 # --- SQLAlchemy ---
