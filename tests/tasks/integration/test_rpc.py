@@ -393,6 +393,16 @@ def test_health_and_reflection_services_are_available(client: Client) -> None:
     assert set(services) >= {"fastcore.tasks.v1.Queue", "grpc.health.v1.Health"}
 
 
+def test_malformed_health_check_logs_no_traceback(broker: BrokerProcess, client: Client) -> None:
+    client.enqueue("the server is up")
+    program = (
+        f"import grpc; channel = grpc.insecure_channel('127.0.0.1:{client.port}');"
+        "print(channel.unary_unary('/grpc.health.v1.Health/Check').future(b'\\x08').code().name)"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "UNKNOWN\n"
+    assert "DecodeError" not in broker.log_text()
+
+
 def test_documented_grpc_worker_example_runs_jobs(broker: BrokerProcess, client: Client, generated: Path) -> None:
     [program] = re.findall(
         r"^```python\n(.*?)^```", (ROOT / "docs/tasks/grpc.md").read_text(), re.DOTALL | re.MULTILINE

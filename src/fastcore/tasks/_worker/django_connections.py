@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import Error, connections, reset_queries
 
+from fastcore._compat import django as internals
 from fastcore.tasks._internal.middleware import RunMiddleware
 from fastcore.tasks.app import App
 from fastcore.tasks.context import Context
@@ -75,14 +76,11 @@ def enable_health_checks() -> None:
         settings["CONN_HEALTH_CHECKS"] = True
     # A connection or pool reads the setting when it is opened, which may have happened during an import.
     for connection in connections.all(initialized_only=True):
-        connection.health_check_enabled = True
-        if connection.settings_dict["OPTIONS"].get("pool") and hasattr(connection, "close_pool"):
-            connection.close()
-            connection.close_pool()
+        internals.enable_health_checks(connection)
 
 
 def _in_transaction() -> bool:
-    return any(connection.in_atomic_block for connection in connections.all(initialized_only=True))
+    return any(map(internals.in_atomic_block, connections.all(initialized_only=True)))
 
 
 def _clean_up(keep: bool = True) -> None:
@@ -91,10 +89,10 @@ def _clean_up(keep: bool = True) -> None:
     for connection in connections.all(initialized_only=True):
         # The connection is discarded even if closing it fails, and that must not change the job's outcome.
         with contextlib.suppress(Error):
-            if connection.in_atomic_block:  # The job has left a transaction open, so the wrapper is unusable too.
+            if internals.in_atomic_block(connection):  # The job left a transaction open, so the wrapper is unusable.
                 del connections[connection.alias]
                 connection.close()
             elif keep:
-                connection.close_if_unusable_or_obsolete()
+                internals.close_if_obsolete(connection)
             else:
                 connection.close()

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import gevent
-from gevent import _hub_local
 from gevent.lock import Semaphore
 from gevent.socket import wait_read
 from greenlet import settrace
 
+from fastcore._compat.gevent import hub_resetter
 from fastcore.tasks._internal.execution import execute
 from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
@@ -20,6 +20,7 @@ from fastcore.tasks._worker.thread_pools import OutcomeCallback, Pool, fail_job
 from fastcore.tasks.app import App
 from fastcore.tasks.errors import SoftTimeLimitError
 
+_reset_hub = hub_resetter()
 _inherited_hubs: list[object] = []
 """Keeps the parent's greenlets alive in a forked process. Collecting them would run their `finally` blocks."""
 
@@ -63,8 +64,7 @@ class GreenletPool(Pool):
         hub = gevent.get_hub()
         _inherited_hubs.append(hub)
         hub.loop.destroy()
-        _hub_local.set_hub(None)  # type: ignore[arg-type]
-        _hub_local.set_loop(None)  # type: ignore[arg-type]
+        _reset_hub()
         settrace(None)
         asyncio._set_running_loop(None)
 

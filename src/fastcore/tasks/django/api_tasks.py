@@ -22,6 +22,7 @@ from django.core import signing
 from msgspec import Struct
 
 import fastcore.tasks
+from fastcore._compat.django import set_return_value
 from fastcore.tasks._internal.django_project import TASK_MEMBER
 from fastcore.tasks._internal.execution import outcome_from_error
 from fastcore.tasks.context import Retry, Snooze, current
@@ -137,7 +138,7 @@ class Record(Struct):
             errors=[] if self.failure is None else [_task_error(api, self.failure)],
             worker_ids=list(self.worker_ids),
         )
-        object.__setattr__(result, "_return_value", self.return_value)
+        set_return_value(result, self.return_value)
         return result
 
 

@@ -12,6 +12,7 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 
+from fastcore._compat import django as internals
 from fastcore.tasks._internal.operation import Operation, run
 from fastcore.tasks.django.settings import EnqueueMode
 from fastcore.tasks.errors import BulkEnqueueError, NotUniqueError, RejectedError, UnavailableError
@@ -46,10 +47,10 @@ def open_transactions(database: str) -> list[BaseDatabaseWrapper]:
     """
     found = []
     for connection in connections.all(initialized_only=True):
-        if connection.in_atomic_block and connection.commit_on_exit:
-            if not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks):
+        if internals.will_commit(connection):
+            if not internals.has_only_test_blocks(connection):
                 found.append(connection)
-        elif connection.alias == database and connection.connection is not None and not connection.autocommit:
+        elif connection.alias == database and internals.is_autocommit_off(connection):
             raise TransactionManagementError(
                 f"cannot enqueue on commit, because autocommit is off for the database {database!r}; use "
                 "transaction.atomic() with autocommit, or enqueue_mode('immediate')"
@@ -61,22 +62,21 @@ def open_transactions(database: str) -> list[BaseDatabaseWrapper]:
 def _defer_failures() -> None:
     """Make a commit raise the error of its first failed delivery, but only once all of its callbacks have run.
 
-    Django discards the remaining on-commit callbacks when one raises, and it has no hook that runs after the last.
+    Django discards the remaining on-commit callbacks when one raises.
     """
-    run_callbacks = BaseDatabaseWrapper.run_and_clear_commit_hooks
 
-    @functools.wraps(run_callbacks)
-    def run_callbacks_and_raise(self: BaseDatabaseWrapper) -> None:
+    @contextlib.contextmanager
+    def raising_first_failure() -> Iterator[None]:
         failures: list[Exception] = []
         token = _failures.set(failures)
         try:
-            run_callbacks(self)
+            yield
         finally:
             _failures.reset(token)
         if failures:
             raise failures[0]
 
-    BaseDatabaseWrapper.run_and_clear_commit_hooks = run_callbacks_and_raise  # type: ignore[method-assign]
+    internals.wrap_commit_hooks(raising_first_failure)
 
 
 class Uncommitted:

@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 from google.protobuf.message import DecodeError
+from google.protobuf.message_factory import GetMessageClass
 
 from fastcore_services.tasks.core.trace_context import read_trace_context
 from fastcore_services.tasks.rpc.errors import CallError, abort
@@ -32,8 +33,8 @@ def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHan
         make = grpc.stream_stream_rpc_method_handler if is_stream else grpc.unary_unary_rpc_method_handler
         handlers[method.name] = make(
             _with_error_handling(call, is_stream),
-            request_deserializer=method.input_type._concrete_class.FromString,
-            response_serializer=method.output_type._concrete_class.SerializeToString,
+            request_deserializer=GetMessageClass(method.input_type).FromString,
+            response_serializer=GetMessageClass(method.output_type).SerializeToString,
         )
     return grpc.method_handlers_generic_handler(service.full_name, handlers)
 

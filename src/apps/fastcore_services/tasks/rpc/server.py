@@ -63,7 +63,8 @@ class Server:
     """Serves the Queue service. The constructor raises OSError if an address cannot be bound."""
 
     def __init__(self, settings: ServerSettings, report: Reporter):
-        logging.getLogger("grpc._cython.cygrpc").addFilter(_is_server_fault)
+        for handler in logging.root.handlers:  # The name of the logger that grpcio uses is private.
+            handler.addFilter(_is_server_fault)
         self._settings = settings
         address = Address("", 0, settings.broker_path, settings.passwords[0] if settings.passwords else "", None)
         self._broker = BrokerClient(BrokerEndpoint(address, settings.line_bytes))

@@ -106,17 +106,10 @@ def _sqlalchemy_after_commit(target: Any, delivery: Delivery) -> None:
 def _observe_connection(connection: Any) -> _Savepoints:
     from sqlalchemy import event
 
-    savepoints, commit = _Savepoints(), connection._commit_impl
+    from fastcore._compat.sqlalchemy import after_commit
 
-    def commit_and_deliver() -> None:
-        is_committed = False
-        try:
-            commit()
-            is_committed = True
-        finally:
-            savepoints.end_transaction(is_committed)
-
-    connection._commit_impl = commit_and_deliver  # The "commit" event comes before the commit, which may still fail.
+    savepoints = _Savepoints()
+    after_commit(connection, savepoints.end_transaction)
     event.listen(connection, "rollback", lambda *_: savepoints.end_transaction(False))
     event.listen(connection, "savepoint", lambda *_: savepoints.begin())
     event.listen(connection, "release_savepoint", lambda *_: savepoints.end(True))
@@ -151,9 +144,9 @@ def _observe_session(session: Any) -> _Savepoints:
 
 def _run_in_sqlalchemy(operation: Operation[None]) -> None:
     """Run an operation from synchronous SQLAlchemy code, which may be running on behalf of a coroutine."""
-    from sqlalchemy.util import concurrency
+    from fastcore._compat.sqlalchemy import coroutine_bridge
 
-    if concurrency.in_greenlet():
-        concurrency.await_only(arun(operation))
+    if (wait_for := coroutine_bridge()) is not None:
+        wait_for(arun(operation))
     else:
         run(operation)

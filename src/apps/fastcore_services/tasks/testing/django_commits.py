@@ -17,7 +17,9 @@ _open_brokers: weakref.WeakSet[object] = weakref.WeakSet()
 
 def on_commit(connection: Any, callback: Callable[[], None]) -> None:
     """Call `callback` after the commit of a Django connection, or now if only the test's transaction is open."""
-    if _has_only_test_blocks(connection):
+    from fastcore._compat.django import has_only_test_blocks
+
+    if has_only_test_blocks(connection):
         callback()
     else:
         connection.on_commit(callback)
@@ -26,7 +28,7 @@ def on_commit(connection: Any, callback: Callable[[], None]) -> None:
 def observe_atomic_blocks(broker: object) -> None:
     """Observe the ends of atomic blocks while `broker` is open. This has no effect outside a test's block."""
     if "django.db.transaction" in sys.modules:
-        _wrap_atomic()
+        _install_observer()
         _open_brokers.add(broker)
 
 
@@ -35,37 +37,18 @@ def stop_observing(broker: object) -> None:
 
 
 @functools.cache
-def _wrap_atomic() -> None:
-    # Django sends no signal when an atomic block ends, and a block need not have a savepoint.
-    transaction = sys.modules["django.db.transaction"]
-    leave = transaction.Atomic.__exit__
+def _install_observer() -> None:
+    from fastcore._compat.django import observe_blocks_in_tests, take_commit_hooks
 
-    @functools.wraps(leave)
-    def leave_and_enqueue(self: Any, kind: object, *error: object) -> None:
-        leave(self, kind, *error)
-        connection = transaction.get_connection(self.using)
-        if _open_brokers and not self._from_testcase and _has_only_test_blocks(connection):
-            _run_own_callbacks(connection, is_committed=kind is None and not connection.needs_rollback)
+    def run_own_callbacks(connection: Any, is_committed: bool) -> None:
+        callbacks = take_commit_hooks(connection, _is_own) if _open_brokers else []
+        if is_committed:
+            with contextlib.ExitStack() as stack:
+                for callback in reversed(callbacks):
+                    stack.callback(callback)
 
-    transaction.Atomic.__exit__ = leave_and_enqueue
+    observe_blocks_in_tests(run_own_callbacks)
 
 
-def _has_only_test_blocks(connection: Any) -> bool:
-    return bool(connection.atomic_blocks) and all(block._from_testcase for block in connection.atomic_blocks)
-
-
-def _run_own_callbacks(connection: Any, is_committed: bool) -> None:
-    callbacks = []
-    for index, (savepoints, callback, *others) in enumerate(connection.run_on_commit):
-        if callback is not _already_run and (getattr(callback, "__module__", None) or "").startswith(_OWN_MODULES):
-            callbacks.append(callback)
-            # Leave an entry, because `captureOnCommitCallbacks` finds callbacks by position, and tests count them.
-            connection.run_on_commit[index] = (savepoints, _already_run, *others)
-    if is_committed:
-        with contextlib.ExitStack() as stack:
-            for callback in reversed(callbacks):
-                stack.callback(callback)
-
-
-def _already_run() -> None:
-    """Stand in for a callback that has enqueued its jobs."""
+def _is_own(callback: Callable[[], None]) -> bool:
+    return (getattr(callback, "__module__", None) or "").startswith(_OWN_MODULES)

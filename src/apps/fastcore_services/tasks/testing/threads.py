@@ -74,32 +74,27 @@ def _run_coroutine(coroutine: Coroutine[Any, Any, R], context: contextvars.Conte
     limited = until_deadline(coroutine)
     if not _uses_django():
         return contextvars.copy_context().run(run, limited)
-    from asgiref.sync import SyncToAsync, async_to_sync
+    from asgiref.sync import async_to_sync
+
+    from fastcore._compat.asgiref import keeping_remembered_loop
 
     async def bridge() -> R:
         return await _in_new_thread(functools.partial(run, _keep_sync_thread(limited)))
 
-    # A thread remembers the loop of the last `sync_to_async` call that it served, and would send the application's next
-    # `async_to_sync` call there.
-    remembered = vars(SyncToAsync.threadlocal)
-    before = remembered.copy()
-    try:
+    with keeping_remembered_loop():
         return async_to_sync(bridge, force_new_loop=True)()
-    finally:
-        remembered.clear()
-        remembered.update(before)
 
 
 def _keep_sync_thread(coroutine: Coroutine[Any, Any, R]) -> Coroutine[Any, Any, R]:
     """Prepare a coroutine for another event loop, so that its `sync_to_async` calls use the same thread as here."""
     if not _uses_django():
         return coroutine
-    from asgiref.sync import AsyncToSync
+    from fastcore._compat.asgiref import set_sync_executor, sync_executor
 
-    executor = getattr(AsyncToSync.executors, "current", None)
+    executor = sync_executor()
 
     async def with_executor() -> R:
-        AsyncToSync.executors.current = executor
+        set_sync_executor(executor)
         return await coroutine
 
     return with_executor()
