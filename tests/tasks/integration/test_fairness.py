@@ -43,14 +43,17 @@ never.set()
 
 
 @pytest.fixture(scope="module")
-def grpc_port() -> int:
-    return free_ports(1)[0]
+def grpc_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    (port,) = free_ports(1)
+    settings = f"password: {PASSWORD}\ngrpc: '127.0.0.1:{port}'\nlimits: {{connections: 20}}\n"
+    running = BrokerProcess(tmp_path_factory.mktemp("grpc") / "jobs", settings)
+    yield port
+    running.stop()
 
 
 @pytest.fixture(scope="module")
-def broker(tmp_path_factory: pytest.TempPathFactory, grpc_port: int) -> Iterator[BrokerProcess]:
-    settings = f"password: {PASSWORD}\ngrpc: {{listen: '127.0.0.1:{grpc_port}', calls: 20}}\n"
-    running = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs", settings)
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
+    running = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs", f"password: {PASSWORD}\n")
     yield running
     running.stop()
 
@@ -121,7 +124,7 @@ def test_broker_stops_executing_requests_of_a_client_that_does_not_read_its_repl
     ],
 )
 def test_unauthenticated_grpc_calls_do_not_use_up_the_concurrent_call_limit(
-    broker: BrokerProcess, grpc_port: int, held_method: str, expected: list[str]
+    grpc_port: int, held_method: str, expected: list[str]
 ) -> None:
     statuses = grpc_statuses(grpc_port, held_method, PASSWORD)
     assert [status for status in statuses if status != "RESOURCE_EXHAUSTED"] == expected

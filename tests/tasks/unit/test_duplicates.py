@@ -194,7 +194,7 @@ def test_two_pushes_of_the_same_job_id_in_one_store_call_create_one_job(broker: 
 
 @pytest.fixture
 def api() -> ControlPlane:
-    return ControlPlane("idempotency_ttl: 1h")
+    return ControlPlane()
 
 
 def post(api: ControlPlane, body: Any, key: str = "k", path: str = "/jobs") -> Any:
@@ -226,7 +226,7 @@ def test_reusing_the_id_of_a_dead_job_returns_409_with_a_remedy_that_works(api: 
 def test_idempotency_key_replays_the_response_until_it_expires(api: ControlPlane) -> None:
     first = post(api, [JOB, {"jobtype": "t"}])
     api.done(api.claim())
-    api.now += 3_599_000
+    api.now += 86_399_000
     replay = post(api, [JOB, {"jobtype": "t"}], '"k"')
     assert (replay.status_code, replay.content, ready(api)) == (200, first.content, 0)
     assert "Idempotent-Replayed" in replay.headers and "Idempotent-Replayed" not in first.headers

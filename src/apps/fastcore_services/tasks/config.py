@@ -12,7 +12,7 @@ from fastcore_services.common.config.postgres import PostgresUrl, SchemaName, ch
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
-from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
+from fastcore_services.common.config.units import Address, Size, SocketAddress, Timeout, Whole
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
 
 PREFIX = "FASTCORE_TASKS_"
@@ -45,7 +45,7 @@ class Timeouts(Section):
 class Limits(Section):
     connections: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
     """Maximum number of connections to each address of `listen`. Further ones receive `-UNAVAILABLE` and are closed.
-    The limit on open files can lower it."""
+    The limit on open files can lower it. It is also the maximum number of concurrent gRPC calls."""
     line_bytes: Size = 1 << 20
     """Maximum size of a request, such as a job or an array of jobs. A larger request is rejected and its connection is
     closed. It also limits jobs that are enqueued through HTTP, gRPC or SQL.
@@ -56,12 +56,8 @@ class Limits(Section):
     """
     jobs: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 10_000_000
     """Maximum number of waiting and leased jobs. Further pushes receive `-FULL`. A waiting job uses up to 110 bytes of
-    memory.
+    memory. The broker also remembers this many ids of ended jobs for deduplication, but at least 10,000,000.
     """
-    receipts: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 10_000_000
-    """Maximum number of ended jobs and `Idempotency-Key`s that are remembered for deduplication. At the limit, none is
-    forgotten early: new keys, and new jobs that need deduplication, are refused with `-FULL` or 507 until some expire.
-    Jobs that were already accepted still add theirs."""
     crashes: Annotated[int, Field(ge=1, le=1000), Whole] = 5
     """A job is moved to the dead set after its worker has crashed or disconnected this many times while running it."""
     dead_days: Annotated[float, Field(gt=0, le=36_500)] = 180.0
@@ -105,8 +101,6 @@ class Tasks(ProcessSettings):
     """Target for the 95th percentile of queue wait time. The metric `fastcore_tasks_wanted_slots` gives autoscalers the
     concurrency that each queue needs to meet it.
     """
-    idempotency_ttl: Annotated[Duration, Field(ge=1000, le=366 * 86_400_000)] = 86_400_000
-    """How long the HTTP API remembers a request's `Idempotency-Key` and its response. From 1s to 366 days."""
     timeouts: Timeouts = Timeouts()
     """Handshake, heartbeat and shutdown timeouts."""
     limits: Limits = Limits()

@@ -36,6 +36,7 @@ log = logging.getLogger("fastcore.tasks")
 
 # Seconds, in addition to `timeouts.drain`, to wait for the previous broker process to unlock the data directory.
 EXIT_GRACE_SECONDS = 5.0
+RECEIPTS_MIN = 10_000_000  # Receipts outlive their jobs, so a low `limits.jobs` must not limit them.
 
 
 class TaskService:
@@ -60,7 +61,7 @@ class TaskService:
         rules = StoreRules(
             jobs_max=limits.jobs,
             job_bytes_max=limits.line_bytes,
-            receipts_max=limits.receipts,
+            receipts_max=max(RECEIPTS_MIN, limits.jobs),
             crashes_max=limits.crashes,
             dead_days=limits.dead_days,
             history_max=limits.history,

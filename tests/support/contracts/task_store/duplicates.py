@@ -118,7 +118,7 @@ class Duplicates(Contract):
         assert outcomes(harness, *pushes) == ["FULL", "FULL", "DUPLICATE", "created"]
         assert outcomes(harness, job(enqueue_token="mine")) == ["created"]
         assert store_key("k") == record
-        with pytest.raises(RejectedError, match=r"limits\.receipts"):
+        with pytest.raises(RejectedError, match=r"deduplication records"):
             store_key("other")
         assert harness.counts() == {"ready": 1}
         harness.advance(900)

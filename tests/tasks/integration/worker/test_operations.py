@@ -233,7 +233,7 @@ def test_health_port_over_tls_requires_a_client_certificate(tmp_path: Path, star
     certificate.cert_chain_pems[0].write_to_path(str(tmp_path / "health.pem"))
     certificate.private_key_pem.write_to_path(str(tmp_path / "health.key"))
     (port,) = free_ports(1)
-    tls = ("--health-certificate", "health.pem", "--health-key", "health.key", "--health-ca", "ca.pem")
+    tls = ("--health-tls", "{certificate: health.pem, key: health.key, ca_file: ca.pem}")
     worker = start(*SINGLE_PROCESS, "--health", f"127.0.0.1:{port}", *tls)
     context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
     jobs.quick.enqueue(1)

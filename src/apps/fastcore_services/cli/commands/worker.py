@@ -132,10 +132,11 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     flag("--ca", "PEM file of CAs that verify the broker's certificate (default: the system's CAs)", metavar="FILE")
     flag("--certificate", "PEM file with a client certificate and private key for the broker", metavar="FILE")
     flag("--health", "serve /livez, /readyz and /metrics on this address", type=_address, metavar="HOST:PORT")
-    flag("--health-certificate", "serve --health over TLS with this certificate chain", metavar="FILE")
-    flag("--health-key", "private key for --health-certificate, if it is in a separate file", metavar="FILE")
-    flag("--health-ca", "require client certificates signed by a CA in this file", metavar="FILE")
-    flag("--health-tls", "the `tls` block of --health in YAML, as in '{minimum_version: \"1.3\"}'", metavar="BLOCK")
+    flag(
+        "--health-tls",
+        "serve --health over TLS with this `tls` block, as in '{certificate: server.pem, key: server.key}'",
+        metavar="BLOCK",
+    )
     parser.set_defaults(run=run)
 
 
@@ -208,22 +209,16 @@ def run(arguments: argparse.Namespace) -> int:
 def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | None]":
     """Return a function that creates the TLS context of the worker's health endpoint, or returns None without TLS.
 
-    Raises CommandError if the TLS flags, or the files that they name, are invalid.
+    Raises CommandError if --health-tls, or a file that it names, is invalid.
     """
-    shorthands = {
-        "certificate": ("--health-certificate", arguments.health_certificate),
-        "key": ("--health-key", arguments.health_key or arguments.health_certificate),
-        "ca_file": ("--health-ca", arguments.health_ca),
-    }
-    flags: dict[Any, Any] = {(key,): flag for key, flag in shorthands.items() if flag[1] is not None}
-    if not flags and arguments.health_tls is None:
+    if arguments.health_tls is None:
         return lambda: None
     from fastcore.shm import Region
     from fastcore_services.common.config.loader import load
     from fastcore_services.common.config.tls import Tls, check_tls
     from fastcore_services.common.runtime.tls import control_context
 
-    loaded = load(Tls, ENV_PREFIX, text=arguments.health_tls or "{}", file="--health-tls", flags=flags)
+    loaded = load(Tls, ENV_PREFIX, text=arguments.health_tls or "{}", file="--health-tls")
     problems = loaded.problems or [loaded.problem(*finding) for finding in check_tls(loaded.settings, ())]
     if problems:
         raise CommandError("\n".join(map(str, problems)), CONFIG)
@@ -234,12 +229,7 @@ def settings(arguments: argparse.Namespace) -> "Settings":
     """Build the worker's settings from its flags. Raises CommandError if the flags are invalid or conflict."""
     from fastcore.tasks._worker.settings import Settings
 
-    if arguments.health_certificate is None and arguments.health_tls is None:
-        if arguments.health_key is not None or arguments.health_ca is not None:
-            raise CommandError(
-                "--health-key and --health-ca require TLS: add --health-certificate or --health-tls", USAGE
-            )
-    elif arguments.health is None:
+    if arguments.health_tls is not None and arguments.health is None:
         raise CommandError("TLS is configured for the health endpoint, but --health HOST:PORT is missing", USAGE)
     if arguments.reload_dir and not arguments.reload:
         raise CommandError("--reload-dir requires --reload", USAGE)

@@ -35,7 +35,7 @@ PRODUCER_PATHS = ("/jobs", "/workflows", "/batches", "/batches/{bid}/commit")
 def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
     """Return the WSGI app that serves the HTTP API and web console of `service`."""
     access = StoreAccess(service)
-    idempotency = Idempotency(access, service.settings.idempotency_ttl)
+    idempotency = Idempotency(access)
     endpoints = [
         *QueueViews(access).endpoints,
         *JobViews(access).endpoints,

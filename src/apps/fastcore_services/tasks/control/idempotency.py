@@ -23,6 +23,7 @@ from fastcore_services.tasks.core.job import to_json
 
 HEADER = "Idempotency-Key"
 LOCK_MS = 10_000
+TTL_MS = 86_400_000  # How long a key and its response are kept.
 
 # Matches an Idempotency-Key value: a quoted string (RFC 8941) or unquoted text.
 _KEY = re.compile(r'"([ -~]{1,255})"|([!#-~][ -~]{0,254})')
@@ -50,9 +51,8 @@ _decode = msgspec.msgpack.Decoder(Record).decode
 class Idempotency:
     """Wraps POST endpoints so that a retry with the same key replays the first response."""
 
-    def __init__(self, access: StoreAccess, ttl: int):
-        """Keep each key and its response for `ttl` milliseconds."""
-        self._access, self._ttl = access, ttl
+    def __init__(self, access: StoreAccess):
+        self._access = access
 
     def protect(self, endpoint: Endpoint) -> Endpoint:
         """Return a copy of a POST endpoint that honours the Idempotency-Key header. Other endpoints are returned
@@ -87,7 +87,7 @@ class Idempotency:
                 raise falcon.HTTPError(record.status, description=record.response.decode())
             resp.status, resp.media = record.status, Raw(record.response)
             return
-        req.context.idempotency = record.seed, math.ceil(self._ttl / 1000)
+        req.context.idempotency = record.seed, math.ceil(TTL_MS / 1000)
         finish = functools.partial(msgspec.structs.replace, record, locked_until=0)
         try:
             handler(req, resp, **names)
@@ -124,7 +124,7 @@ class Idempotency:
     def _swap(self, key: str, expected: Record | None, record: Record | None) -> Record | None:
         old, new = (None if one is None else _encode(one) for one in (expected, record))
         current = self._access.change(
-            lambda store, now: store.swap_idempotency_record(key, old, new, now + self._ttl, now)
+            lambda store, now: store.swap_idempotency_record(key, old, new, now + TTL_MS, now)
         )
         return None if current is None else _decode(current)
 

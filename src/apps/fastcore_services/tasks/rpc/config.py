@@ -8,7 +8,7 @@ from pydantic import Field
 
 from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.tls import Tls, check_tls
-from fastcore_services.common.config.units import Size, SocketAddress, Whole
+from fastcore_services.common.config.units import SocketAddress
 from fastcore_services.common.config.yaml_source import Path
 
 LIBRARIES = ("grpc", "grpc_health", "grpc_reflection", "google.rpc")
@@ -21,10 +21,6 @@ class Grpc(Section):
     """Enables TLS. Without it, calls and the password are sent in plain text. The gRPC library requires the defaults of
     `minimum_version`, `ciphers` and `client_certificates`.
     """
-    message_bytes: Annotated[Size, Field(ge=1024, le=1 << 30)] = 16 << 20
-    """Maximum size of a request message."""
-    calls: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
-    """Maximum number of concurrent calls, including worker streams. Further calls are rejected."""
 
 
 def check_grpc(grpc: Grpc, has_password: bool, section: Path) -> Iterator[Finding]:

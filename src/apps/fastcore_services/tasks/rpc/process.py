@@ -98,4 +98,5 @@ def server_settings(settings: Tasks, path: str) -> dict[str, Any]:
         "broker_path": path,
         "passwords": accepted_values(settings, "password"),
         "line_bytes": settings.limits.line_bytes,
+        "calls": settings.limits.connections,
     }

@@ -25,6 +25,7 @@ from fastcore_services.tasks.rpc.tls import credentials
 log = logging.getLogger("fastcore.tasks.grpc")
 
 SERVICE = pb.services["Queue"]
+MESSAGE_BYTES = 16 << 20  # Maximum size of a request message, unless `limits.line_bytes` is larger.
 PROBE_SECONDS = 1.0  # Interval between health probes of the broker.
 
 OPTIONS = {
@@ -57,6 +58,8 @@ class ServerSettings(Grpc):
     passwords: tuple[str, ...]
     """The broker's password and its alternate, if they are set."""
     line_bytes: int
+    calls: int
+    """Maximum number of concurrent calls, including worker streams."""
 
 
 class Server:
@@ -68,7 +71,7 @@ class Server:
         self._settings = settings
         address = Address("", 0, settings.broker_path, settings.passwords[0] if settings.passwords else "", None)
         self._broker = BrokerClient(BrokerEndpoint(address, settings.line_bytes))
-        options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}
+        options = {**OPTIONS, "grpc.max_receive_message_length": max(MESSAGE_BYTES, settings.line_bytes)}
         # Allow client connections 3/8 of the open file limit. The rest is for their broker connections and other files.
         options["grpc.max_allowed_incoming_connections"] = raise_file_limit() * 3 // 8 // len(settings.listen)
         authenticator = Authenticator(settings.passwords, report, public_calls=max(1, settings.calls // 10))

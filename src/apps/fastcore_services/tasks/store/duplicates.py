@@ -59,7 +59,7 @@ def too_many_receipts(maximum: int) -> RejectedError:
 
     Old records are not evicted to make space, because a job could then run twice.
     """
-    return RejectedError("FULL", f"the limit of {maximum} deduplication records has been reached (limits.receipts)")
+    return RejectedError("FULL", f"the limit of {maximum} deduplication records has been reached (limits.jobs)")
 
 
 def resolve_id_conflict(job: Job, existing: IdHolder | None, is_running: bool = False) -> RejectedError | None:

@@ -61,7 +61,7 @@ class MemoryState:
         """Ids of jobs that have just ended. The server clears the set after waking the clients that wait for them."""
         self.counters = QueueCounters()
         self.receipts = ExpiryCounter()
-        """Counts the job deduplication records and Idempotency-Key records, for `limits.receipts`."""
+        """Counts the job deduplication records and Idempotency-Key records, for `StoreRules.receipts_max`."""
         self.dead = 0
         timers = db.workflow_timers.scan(limit=1, include_value=False)
         self.workflows_at = next((int.from_bytes(key[:8], "big") for key in timers), None)
