@@ -130,83 +130,6 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
     fc_resp_out_free(&one);
 }
 
-/* --- KEYRANGE ----------------------------------------------------------------------------------------------------- */
-
-typedef struct range_item { /* `key` and `value` are RESP-encoded; `text` is the raw key. */
-    fc_slice key, value, text;
-} range_item;
-
-static fc_slice read_blob(const char **p, fc_slice *text)
-{
-    const char *begin = *p, *bytes = next_line(begin);
-    int64_t n = strtoll(begin + 1, NULL, 10);
-    *text = (fc_slice){bytes, n > 0 ? (size_t)n : 0};
-    *p = n < 0 ? bytes : bytes + n + 2;
-    return (fc_slice){begin, (size_t)(*p - begin)};
-}
-
-static int compare_ascending(const void *a, const void *b)
-{
-    return fc_slice_compare(((const range_item *)a)->text, ((const range_item *)b)->text);
-}
-
-static int compare_descending(const void *a, const void *b) { return compare_ascending(b, a); }
-
-/* KEYRANGE: merges the results of all shards in key order. */
-static void join_ranges(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    fc_resp_out *out = &c->s->out, all = fc_resp_out_growing(c->s->settings.output_bytes, 2);
-    bool values = false, backwards = false;
-    int64_t limit = INT64_MAX;
-    for (uint32_t i = 3; i < argc; i++) {
-        values |= arg_is(args[i], "withvalues");
-        backwards |= arg_is(args[i], "rev");
-        if (arg_is(args[i], "limit") && i + 1 < argc && !arg_number(args[++i], &limit))
-            limit = 0; /* LIMIT is not a number. The first shard that runs the command will report the error. */
-    }
-    size_t last = 0;
-    for (shard *sh = next_served(c, 1); sh && !all.failed; sh = next_served(c, sh->number + 1)) {
-        fc_call call = kvs_shard_call(sh);
-        last = all.n;
-        fc_keyspace_run(sh->keyspace, command, args, argc, &call, &all);
-        if (!all.failed && all.p[last] == FC_RESP_ERROR)
-            break;
-    }
-    /* Each RESP-encoded key takes more than 4 bytes, which bounds the number of items. */
-    range_item *items = all.failed ? NULL : malloc((all.n / 4 + 1) * sizeof *items);
-    if (!items) {
-        out->failed = true;
-    } else if (all.n && all.p[last] == FC_RESP_ERROR) {
-        fc_resp_put_raw(out, all.p + last, all.n - last);
-    } else {
-        uint64_t n = 0;
-        for (const char *p = all.p, *end = p + all.n; p < end;) {
-            uint64_t count = strtoull(p + 1, NULL, 10) >> values;
-            for (p = next_line(p); count--; n++) {
-                fc_slice ignored;
-                items[n].key = read_blob(&p, &items[n].text);
-                if (values)
-                    items[n].value = read_blob(&p, &ignored);
-            }
-        }
-        qsort(items, n, sizeof *items, backwards ? compare_descending : compare_ascending);
-        n = n < (uint64_t)limit ? n : (uint64_t)limit;
-        bool pairs = values && out->protocol == 3;
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, n << (values && !pairs));
-        for (uint64_t i = 0; i < n; i++) {
-            if (pairs)
-                fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
-            fc_resp_put_raw(out, items[i].key.p, items[i].key.n);
-            if (values && items[i].value.p[1] == '-')
-                fc_resp_put_null(out);
-            else if (values)
-                fc_resp_put_raw(out, items[i].value.p, items[i].value.n);
-        }
-    }
-    free(items);
-    fc_resp_out_free(&all);
-}
-
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
 bool kvs_cross_shard_part_done(client *c, size_t from)
@@ -280,8 +203,6 @@ bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *a
         random_key(c, command, args, argc);
     else if (!strcmp(command->name, "scan"))
         scan(c, command, args, argc);
-    else if (!strcmp(command->name, "keyrange"))
-        join_ranges(c, command, args, argc);
     else
         join_keys(c, command, args, argc);
     return true;

@@ -42,7 +42,6 @@ void ks_flush_database(fc_keyspace *k, uint8_t db)
     if (k->tables[db] == NULL || k->tables[db]->keys == 0)
         return;
     table *old = ks_replace_table(k, db, NULL);
-    ks_index_flush(old, k->tables[db]);
     if (k->trial.on) {
         ks_trial_table_flushed(k, db, old);
     } else {

@@ -152,8 +152,6 @@ static void signal_if_stream(fc_keyspace *k, const entry *e)
 static void free_entry(fc_keyspace *k, entry *e)
 {
     signal_if_stream(k, e);
-    if (FC_UNLIKELY(k->t->key_index.on))
-        ks_index_remove(k, e);
     if (e->flags & EXPIRES)
         fc_wheel_cancel(&k->t->wheel, entry_timer(e));
     free((char *)e - entry_head(e));
@@ -253,8 +251,6 @@ static entry *add_entry(fc_keyspace *k, fc_slice key, kv_type type, uint32_t cap
     entry *e = new_entry(key, fc_hash(&k->key, key.p, key.n), type, capacity);
     e->accessed = k->access.now;
     table_add(k->t, e);
-    if (FC_UNLIKELY(k->t->key_index.on))
-        ks_index_add(k, e);
     if (FC_UNLIKELY(k->trial.on))
         ks_trial_entry_added(k, e);
     if (FC_UNLIKELY(k->observed))

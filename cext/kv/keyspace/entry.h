@@ -283,16 +283,6 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items);
  * unlimited. */
 bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit);
 
-/* --- keyrange.c --------------------------------------------------------------------------------------------------- */
-
-void ks_index_add(fc_keyspace *k, const entry *e);
-void ks_index_remove(fc_keyspace *k, const entry *e);
-/* Drops the index of a flushed table. If there was one, its empty replacement `t` gets one instead. */
-void ks_index_flush(table *old, table *t);
-void ks_index_drop(table *t);
-/* Adds a batch of a table's keys to its sorted index. Returns true if more remain. */
-bool ks_index_build_step(table *t, uint64_t now_ms);
-
 /* A growable array of entries. Commands collect their results in it, because a RESP array must start with its
  * length. */
 

@@ -31,7 +31,6 @@ void fc_keyspace_free(fc_keyspace *k)
     fc_keyspace_trial_rollback(k);
     fc_keyspace_snapshot_end(k);
     FOR_DATABASES (k, db) {
-        ks_index_drop(k->tables[db]);
         k->tables[db]->next = k->flushed;
         k->flushed = k->tables[db];
     }
@@ -51,10 +50,8 @@ uint64_t fc_keyspace_bytes(const fc_keyspace *k)
     uint64_t bytes = 0;
     if (FC_UNLIKELY(k->trial.on))
         return k->trial.stats.bytes;
-    FOR_DATABASES (k, db) {
-        const table *t = k->tables[db];
-        bytes += t->footprint + (FC_UNLIKELY(t->key_index.on) ? fc_skiplist_bytes(&t->key_index.list) : 0);
-    }
+    FOR_DATABASES (k, db)
+        bytes += k->tables[db]->footprint;
     return bytes;
 }
 

@@ -112,8 +112,6 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
         n += removed;
         more = removed > 0;
         more |= ks_lazy_free_step(k, 1024);
-        FOR_DATABASES (k, db)
-            more |= ks_index_build_step(k->tables[db], k->now_ms);
         more = more && fc_monotonic_ns() < until;
     }
     if (k->ready.len > 0)

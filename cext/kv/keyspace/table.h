@@ -12,7 +12,6 @@
 
 #include <string.h>
 
-#include "fc/ds/skiplist.h"
 #include "fc/ds/wheel.h"
 #include "internal.h"
 
@@ -65,21 +64,11 @@ struct bucket {
     uint8_t tag[7], used;
 };
 
-/* The sorted key index for KEYRANGE. It is built on first use and dropped when idle. */
-typedef struct key_index {
-    bool on, complete;
-    bool failed; /* The index was abandoned because memory ran out. */
-    uint64_t at; /* While the index is being built, the hash table position up to which keys have been added. */
-    uint64_t last_used_ms;
-    fc_skiplist list;
-} key_index;
-
 typedef struct table table;
 struct table {
     bucket *segment[48]; /* The bucket arrays. Array i has 2**i buckets; growth adds an array, so buckets never move. */
     uint64_t buckets, keys;
     uint64_t bytes, footprint; /* The sums of entry_bytes and entry_footprint. */
-    key_index key_index;
     /* The table's database when the running snapshot began. SWAPDB may have moved it since. */
     uint8_t snapshot_db;
     fc_wheel wheel; /* Expiry timers, in milliseconds. */

@@ -57,8 +57,6 @@ static void undo_change(const undo_record *r)
     entry *e = r->old;
     remove_live_entry(k, e);
     table_add(k->t, e);
-    if (k->t->key_index.on)
-        ks_index_add(k, e);
     if (e->flags & EXPIRES)
         fc_wheel_add(&k->t->wheel, entry_timer(e), r->number);
     e->queued = false;
@@ -122,7 +120,6 @@ static void undo_flush(const undo_record *r)
     fc_keyspace *k = r->target;
     table *empty = ks_replace_table(k, (uint8_t)r->number, r->old);
     fc_wheel_rewind(&((table *)r->old)->wheel, k->trial.now_ms);
-    ks_index_drop(empty);
     while (empty->buckets > 0)
         table_drop_last(empty);
     free(empty);

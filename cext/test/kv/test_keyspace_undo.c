@@ -55,7 +55,6 @@ static const char *const COMMANDS[] = {
     "xgroup delconsumer $x g ~",
     "xgroup destroy $x ~",
     "persist $*",
-    "keyrange - +",
     "move $* %",
     "swapdb % %",
 };

@@ -236,8 +236,6 @@ const command_spec kvs_data_specs[] = {
     {"checksum", SPEC_READONLY, .categories = CAT_KEYSPACE, .keys = {KEY(1, READS)}},
     {"delifeq", SPEC_WRITE | SPEC_FAST, .categories = CAT_STRING, .keys = {KEY(1, POPS)}},
     {"delseen", SPEC_WRITE | SPEC_FAST, .categories = CAT_STRING, .keys = {KEY(1, DELETES)}},
-    {"keyrange", SPEC_READONLY | SPEC_READS_ANY_KEY, .categories = CAT_KEYSPACE | CAT_DANGEROUS,
-     .tips = REQUEST("all_shards")},
     {"once", GROWS | SPEC_NOSCRIPT, .keys = {UNKNOWN_KEYS(UPDATES | KEY_ACCESS)}, .find_keys = kvs_find_once_keys},
     {"restorefrom", GROWS, .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES), KEY(3, POPS)}},
     {"siblings", SPEC_READONLY | SPEC_FAST, .categories = CAT_STRING, .keys = {KEY(1, READS)}},

@@ -43,12 +43,6 @@ def test_keyspace_wide_commands_cover_each_key_once_across_nodes(client: "RedisC
     names = {f"k{number}" for number in range(KEYS)}
     listed = [name for node in client.get_primaries() for name in client.keys("k*", target_nodes=node)]
     assert sorted(listed) == sorted(names) and set(client.scan_iter("k*", count=7)) == names
-    found = []
-    for node in client.get_primaries():
-        part = client.execute_command("KEYRANGE", "[k1", "(k2", "LIMIT", 5, "WITHVALUES", target_nodes=node)
-        assert part == sorted(part) or len(part) == 5
-        found += part
-    assert ["k1", "1"] in found
     with client.pipeline(transaction=False) as pipe:
         for number in range(KEYS):
             pipe.incr(f"k{number}")

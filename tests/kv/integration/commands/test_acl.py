@@ -246,7 +246,6 @@ def test_log_and_revocation_during_a_transaction_match_redis(
         "CHECKSUM w",
         "RESTOREFROM a 0 b",
         "SET w new IFEQ guess",
-        "KEYRANGE - + WITHVALUES",
         "BACKUP BEGIN 0",
         "GET cart:1",
         "SET cart:1 x",
@@ -263,7 +262,7 @@ def test_requests_that_redis_lacks_or_misparses_are_checked(connect: Connect, re
 
 def test_own_commands_work_on_permitted_keys(connect: Connect) -> None:
     _, user = log_in(connect, "~a ~cart:* %R~* +@all")
-    assert [user(line) for line in ("ONCE t 1000 SET a 1", "KEYRANGE - [b", "SET cart:2 x")] == ["OK", ["a"], "OK"]
+    assert [user(line) for line in ("ONCE t 1000 SET a 1", "SET cart:2 x")] == ["OK", "OK"]
     assert user.typed("SIBLINGS cart:2")[0] == "*"
 
 

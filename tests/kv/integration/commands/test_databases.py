@@ -50,7 +50,6 @@ def test_clearing_a_cache_database_keeps_the_other_databases(connect: Connect) -
         "db1": (1, 1),
     }
     assert (cache.dbsize(), cache.scan()[1], cache.randomkey()) == (1, ["name"], "name")
-    assert cache.execute_command("KEYRANGE", "-", "+", "WITHVALUES") == ["name", "page"]
     cache.flushdb()
     assert (cache.keys(), jobs.keys()) == ([], ["name"])
     cache.flushall()

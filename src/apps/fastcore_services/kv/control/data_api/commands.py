@@ -65,7 +65,7 @@ WHOLE_STORE = frozenset(
 """In a sharded cluster, these commands must be sent to every node."""
 KILLS = frozenset({"FUNCTION KILL", "SCRIPT KILL"})
 """These go to every node too, because the script may have been redirected."""
-ONE_NODE = frozenset({"KEYRANGE", "RANDOMKEY", "SCAN"})
+ONE_NODE = frozenset({"RANDOMKEY", "SCAN"})
 NODE_SETTINGS = frozenset({"ACL LOAD", "CONFIG SET"})
 SKIPS_LEADERLESS = ONE_NODE | {"DBSIZE", "FLUSHALL", "FLUSHDB", "KEYS"}
 
