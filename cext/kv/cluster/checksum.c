@@ -71,8 +71,7 @@ static void on_timer(fc_timer *timer, void *ctx)
 void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e)
 {
     server *s = sh->s;
-    if (e->entry.n != ENTRY_HEADER_BYTES || fc_get64(e->entry.p + 8) != CHECKSUM_MARK || sh->error ||
-        !shard_is_committed(sh))
+    if (e->entry.n != ENTRY_HEADER_BYTES || fc_get64(e->entry.p + 8) != CHECKSUM_MARK || sh->error)
         return;
     end_checksum(sh);
     if (fc_keyspace_checksum_begin(sh->keyspace, fc_get64(e->entry.p)) < 0)

@@ -86,10 +86,6 @@ static void fail_requests(shard *sh, bool was_leader)
 {
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     kvs_shard_reject_waiting(sh, NULL);
-    if (!shard_is_committed(sh) && !sh->diverged) {
-        sh->diverged = true;
-        fc_raft_group_rollback(sh->replica.group);
-    }
     if (was_leader && !is_replicated(sh)) {
         kvs_wait_leadership_lost(sh);
         kvs_unblock_all(sh, UNBLOCKED);
@@ -158,11 +154,7 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
     shard *sh = owner;
     if (sh->error)
         return;
-    if (e->is_local && e->index <= sh->speculative)
-        /* This node already applied the entry when it proposed it, so it is not applied again. */
-        kvs_shard_commit(sh, sh->committed = e->index);
-    else if (is_replicated(sh) && !sh->replica.is_leader ? kvs_forward_claim(sh, e)
-                                                         : e->is_local && is_next(sh, e->index))
+    if (is_replicated(sh) && !sh->replica.is_leader ? kvs_forward_claim(sh, e) : e->is_local && is_next(sh, e->index))
         kvs_shard_commit(sh, e->index);
     else
         replay_entry(sh, e);

@@ -4,7 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/commands/consistency.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/server.h"
 #include "peers.h"
@@ -108,18 +107,14 @@ static bool is_starting(const server *s)
     return fc_loop_now_ms(s->loop) < s->started_ms + 2 * (uint64_t)s->settings.election_ms;
 }
 
-/* Returns whether the leader may serve a read under its lease. It may not while it has applied uncommitted writes,
- * because those may still be lost. */
-static bool lease_holds(const shard *sh) { return shard_is_committed(sh) && fc_raft_group_lease(sh->replica.group); }
-
 /* In replicated mode, a follower queues requests even during an election, after which it submits them. */
-static exec_mode follower_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read)
+static exec_mode follower_exec_mode(const shard *sh, bool writes, fc_kv_read read)
 {
     if (!sh->replica.group)
         return is_starting(sh->s) ? EXEC_WAIT : EXEC_REDIRECT;
     if (sh->error)
         return EXEC_REDIRECT;
-    if (!writes && (read == FC_KV_ANY || (read == FC_KV_SESSION && kvs_session_exec_mode(c, sh) == EXEC_LOCAL)))
+    if (!writes && read == FC_KV_ANY)
         return EXEC_LOCAL;
     return sh->replica.forwarder.cut_off ? EXEC_REDIRECT : EXEC_VIA_LOG;
 }
@@ -131,14 +126,12 @@ exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_r
         return is_starting(s) ? EXEC_WAIT : EXEC_REDIRECT;
     const replica *r = &sh->replica;
     if (is_replicated(sh) && !r->is_leader)
-        return follower_exec_mode(c, sh, writes, read);
-    if (sh->diverged)
-        return r->leader && r->leader != s->settings.id ? EXEC_REDIRECT : EXEC_WAIT;
+        return follower_exec_mode(sh, writes, read);
     if (r->is_leader)
-        return !writes && (read >= FC_KV_SESSION || (read == FC_KV_LEASE && lease_holds(sh))) ? EXEC_LOCAL
-                                                                                              : EXEC_VIA_LOG;
-    if (!writes && read >= FC_KV_SESSION && r->group && !sh->error)
-        return read == FC_KV_ANY ? EXEC_LOCAL : kvs_session_exec_mode(c, sh);
+        return !writes && (read == FC_KV_ANY || (read == FC_KV_LEASE && fc_raft_group_lease(r->group))) ? EXEC_LOCAL
+                                                                                                        : EXEC_VIA_LOG;
+    if (!writes && read == FC_KV_ANY && r->group && !sh->error)
+        return EXEC_LOCAL;
     if (r->leader)
         return r->leader == s->settings.id ? EXEC_WAIT : EXEC_REDIRECT;
     return kvs_replica_is_electing(sh) ? EXEC_WAIT : EXEC_REDIRECT;

@@ -276,7 +276,7 @@ void kvs_batch_clear(batch *b)
     b->read_round = 0;
     b->accounted_bytes = b->evicted_bytes = 0;
     b->has_room = false;
-    b->write = FC_KV_LOCAL;
+    b->write = FC_KV_QUORUM;
     b->grows = b->scripts = b->effects = b->on_follower = false;
     b->memory = (fc_memory_limits){0, 0};
     b->next = NULL;
@@ -289,7 +289,7 @@ batch *kvs_batch_new(void)
 {
     batch *b = calloc(1, sizeof *b);
     if (b) {
-        b->write = FC_KV_LOCAL;
+        b->write = FC_KV_QUORUM;
         fc_grow_init(&b->entry, UINT32_MAX);
         fc_grow_init(&b->unlogged, UINT32_MAX);
     }

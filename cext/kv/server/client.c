@@ -102,7 +102,6 @@ static void free_client(client *c)
     fc_resp_request_free(&c->request);
     free(c->in.p);
     free(c->pushes.p);
-    free(c->seen);
     free(c->watched.p);
     free(c->name);
     free(c->lib_name);

@@ -128,12 +128,6 @@ struct client {
     uint64_t connected_ms, last_input_ms;
     /* Time by which the client must authenticate; 0 if it already has, or if there is no limit. */
     uint64_t auth_deadline_ms;
-    /* For each Raft group, the log index that this node must have applied before it serves the client's
-     * session-consistent reads. Set by CONSISTENCY AFTER. */
-    uint64_t *seen;
-    uint32_t seen_capacity;
-    /* Deadline for this replica to catch up before a session-consistent read is redirected; 0 if no read is waiting. */
-    uint64_t session_until_ms;
     /* Bitmask, indexed by group number modulo 64, of the Raft groups in which this client may have an uncommitted
      * write. WAIT uses it. */
     uint64_t written_groups;

@@ -320,7 +320,7 @@ static bool run_server_command(client *c, const server_command *handler, const f
         return broadcast(c, &handler->c, args, argc);
     shard *last = c->pending && (handler->flags & CMD_BATCHABLE) ? c->s->shards[c->last_shard] : NULL;
     if (last)
-        return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_LOCAL);
+        return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
     if (c->pending)
         return defer_request(c, HELD_ORDER);
     if (handler->must_wait && handler->must_wait(c, args))

@@ -388,7 +388,7 @@ static void start_next_snapshot(server *s)
     fc_kvserver_log_report(s, &log);
     for (uint32_t i = 0; i < s->shards_end && !s->snapshot_writer; i++) {
         shard *sh = s->shards[s->next_snapshot_shard++ % s->shards_end];
-        if (!sh || (s->host && !sh->replica.group) || sh->diverged || sh->error == -EILSEQ ||
+        if (!sh || (s->host && !sh->replica.group) || sh->error == -EILSEQ ||
             !(sh->snapshot_requested || is_snapshot_due(sh, log.full)))
             continue;
         sh->snapshot_requested = !shard_is_committed(sh);

@@ -253,14 +253,12 @@ static bool can_run_now(const shard *sh, const batch *b)
     return !b->entry.len && !sh->proposed && (!sh->log->ops->read_index || (b->on_follower && !sh->replica.is_leader));
 }
 
-/* Returns whether a batch may be applied before it is committed. This needs the durability level `local`, or `quorum`
- * on a standalone node. It is not allowed while a snapshot or checksum is requested, because those must cover only
- * committed data, or in replicated mode, where a deposed leader keeps serving its clients. */
+/* Returns whether a batch may be applied before it is committed, which only a standalone node does, at the durability
+ * level `quorum`. It is not allowed while a snapshot is requested, because that must cover only committed data. */
 static bool can_run_speculatively(const shard *sh, const batch *b)
 {
-    return b->write >= (sh->s->standalone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !b->refused &&
-           !sh->proposed && !sh->snapshot_requested && sh->checksum.proposed_index <= sh->committed &&
-           !is_replicated(sh);
+    return sh->s->standalone && b->write >= FC_KV_QUORUM && b->entry.len && !b->refused && !sh->proposed &&
+           !sh->snapshot_requested;
 }
 
 static void run_speculatively(shard *sh, batch *b)

@@ -38,11 +38,8 @@ struct shard {
 
     uint64_t applied;   /* Number of applied writes, which is the last write's fc_call.index. */
     uint64_t committed; /* Position of the last entry that is both committed and applied. */
-    /* Log position of the last entry that was applied before being committed. */
+    /* On a standalone node: the log position of the last entry that was applied before being committed. */
     uint64_t speculative;
-    /* An entry that was applied before its commit may have been lost, so the keyspace is invalid and is being
-     * replaced. */
-    bool diverged;
     uint64_t applied_bytes; /* Total size of the applied entries. */
     uint64_t written_ms;    /* Timestamp of the last applied entry. */
 
@@ -105,8 +102,7 @@ static inline bool shard_is_busy(const shard *sh)
 }
 /* Returns whether every applied entry is committed. */
 static inline bool shard_is_committed(const shard *sh) { return sh->speculative <= sh->committed; }
-/* Returns the log index of the last applied entry. That entry may be uncommitted, because writes with the durability
- * level `local` are applied before their commit. */
+/* Returns the log index of the last applied entry. That entry may be uncommitted; see `speculative`. */
 static inline uint64_t shard_visible_index(const shard *sh)
 {
     return shard_is_committed(sh) ? sh->committed : sh->speculative;

@@ -296,8 +296,7 @@ bool kvs_snapshot_cancel(shard *sh)
     sem_post(&w->ready);
     pthread_join(w->thread, NULL);
     fc_keyspace_snapshot_end(sh->keyspace);
-    /* The thread has completed the file and deleted the previous one, so readers must open the new file. The log is not
-     * compacted, because a rollback may still be loading the previous snapshot. */
+    /* The thread has completed the file and deleted the previous one, so readers must open the new file. */
     if (w->job_posted && w->last && !w->error)
         sh->snapshot = w->header;
     if (!w->job_posted) /* If a job is still posted, its callback on_written frees the writer instead. */

@@ -56,7 +56,6 @@ typedef struct snapshot_receiver {
     shard *sh;
     fc_file *file;
     uint64_t written;
-    fc_raft_snapshot_meta raft;
     fc_keyspace *keyspace;
     snapshot_header header;
     int error;
@@ -78,6 +77,7 @@ bool kvs_snapshot_is_installing(const shard *sh) { return sh->replica.receiver &
 
 int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
 {
+    (void)meta;
     shard *sh = owner;
     fc_disk *disk = sh->s->disk;
     char name[SNAPSHOT_NAME_MAX];
@@ -88,8 +88,6 @@ int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
     if (!t)
         return -ENOMEM;
     t->sh = sh;
-    /* Keep the Raft metadata, because a group without data sends an empty snapshot, which has no header to store it. */
-    t->raft = *meta;
     temp_name(name, sh);
     fc_disk_remove(disk, name);
     int error = fc_disk_file(disk, name, FC_FILE_CREATE, &t->file);
@@ -107,12 +105,6 @@ static void *load(void *arg)
     server *s = t->sh->s;
     char name[SNAPSHOT_NAME_MAX], temp[SNAPSHOT_NAME_MAX];
     temp_name(temp, t->sh);
-    if (!t->written) { /* An empty snapshot means that the group had no data. */
-        t->header.raft = t->raft;
-        t->header.position = t->raft.index;
-        fc_loop_post(s->loop, &t->job);
-        return NULL;
-    }
     t->error = fc_file_sync(t->file);
     if (!t->error)
         t->error = kvs_snapshot_load_file(s->disk, temp, t->keyspace, &t->header);
@@ -146,12 +138,8 @@ static void on_loaded(fc_loop *loop, fc_job *job)
         kvs_shard_set_keyspace(sh, t->keyspace);
         t->keyspace = NULL;
         kvs_snapshot_restore_position(sh, &t->header);
-        sh->speculative = 0;
-        sh->diverged = false;
         s->stats.snapshots_received++;
-        /* An empty snapshot has no file, and a restart expects one if a cancelled local snapshot was completed. */
-        if (t->written)
-            kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
+        kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
         if (sh->number == 0)
             kvs_notify_metadata_changed(s);
         if (is_replicated(sh))

@@ -17,7 +17,7 @@
 static void apply_committed(group *g)
 {
     uint64_t commit = fc_raft_status_of(g->r).commit_index, bytes = 0;
-    for (uint32_t n = 0; g->last_applied < commit && !g->closed && !g->diverged && !g->paused; n++) {
+    for (uint32_t n = 0; g->last_applied < commit && !g->closed && !g->paused; n++) {
         if (n == APPLY_MAX || bytes > APPLY_BYTES) {
             raft_group_schedule(g);
             return;
@@ -54,7 +54,7 @@ static void notify_leader_change(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);
     uint64_t leader_term = s.role == FC_RAFT_LEADER ? s.term : 0;
-    bool applying = g->last_applied < s.commit_index && !g->diverged && !g->paused;
+    bool applying = g->last_applied < s.commit_index && !g->paused;
     if ((s.leader == g->leader && leader_term == g->leader_term) || (g->leader_term && applying))
         return;
     log_leader_change(g, &s);
@@ -81,12 +81,16 @@ static void fail_reads(group *g)
     }
 }
 
+/* Return whether the state machine includes committed entries that a quorum has lost in a power failure. The Raft core
+ * has then discarded the local log, and the leader sends a snapshot. */
+static bool has_diverged(const group *g) { return g->last_applied > fc_raft_status_of(g->r).commit_index; }
+
 static void complete_reads(group *g)
 {
     while (g->reads && !g->closed) {
         fc_raft_pending_read *r = g->reads;
         int state = fc_raft_read_ready(g->r, &r->request);
-        if (state == 0 || (state > 0 && (g->last_applied < r->request.index || raft_has_diverged(g))))
+        if (state == 0 || (state > 0 && (g->last_applied < r->request.index || has_diverged(g))))
             return;
         pop_read(g);
         r->done(r, state < 0 ? state : 0);
@@ -134,7 +138,6 @@ void raft_group_process(group *g)
     if (g->failed)
         return;
     fc_raft_flush(g->r);
-    raft_rollback_step(g);
     apply_committed(g);
     if (!g->closed)
         notify_leader_change(g);
@@ -152,7 +155,7 @@ void raft_group_process(group *g)
 void raft_group_finish(group *g)
 {
     g->paused = false;
-    while (!g->failed && !g->closed && !g->diverged && g->last_applied < fc_raft_status_of(g->r).commit_index)
+    while (!g->failed && !g->closed && g->last_applied < fc_raft_status_of(g->r).commit_index)
         apply_committed(g);
     fail_reads(g);
 }
@@ -281,7 +284,6 @@ int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *op
     }
     uint64_t snapshot_index = fc_raft_status_of(g->r).snapshot_index;
     g->last_applied = options->snapshot.index > snapshot_index ? options->snapshot.index : snapshot_index;
-    g->has_snapshot = options->snapshot.index != 0;
     raft_image_delete(&h->images, number);
     raft_group_schedule(g);
     *out = g;
@@ -359,7 +361,7 @@ int fc_raft_group_read(group *g, fc_raft_pending_read *read)
  * locally. It reads the clock, because the event loop's cached time is stale if the process was paused. */
 bool fc_raft_group_lease(const group *g)
 {
-    return !g->failed && !g->diverged && g->last_applied == fc_raft_status_of(g->r).commit_index &&
+    return !g->failed && g->last_applied == fc_raft_status_of(g->r).commit_index &&
            fc_raft_has_lease(g->r, fc_monotonic_ns() / FC_NS_PER_MS);
 }
 
@@ -422,7 +424,7 @@ fc_raft_group_status fc_raft_group_status_of(const group *g)
 
 fc_raft_snapshot_meta fc_raft_group_snapshot_meta(const group *g)
 {
-    if (raft_has_diverged(g))
+    if (has_diverged(g))
         return (fc_raft_snapshot_meta){0};
     fc_raft_snapshot_meta snapshot = {.index = g->last_applied};
     fc_raft_snapshot_meta_at(g->r, snapshot.index, &snapshot.term, &snapshot.members);
@@ -436,6 +438,5 @@ void fc_raft_group_snapshot_saved(group *g, const fc_raft_snapshot_meta *snapsho
     if (snapshot->index > fc_raft_status_of(g->r).commit_index)
         return;
     g->compact_index = snapshot->index;
-    g->has_snapshot = true;
     raft_group_schedule(g);
 }

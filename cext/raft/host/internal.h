@@ -160,10 +160,7 @@ struct fc_raft_group {
     uint64_t leader_since_ms;
     fc_raft_pending_read *reads, **reads_end;
     uint64_t compact_index;  /* Index of a new snapshot to compact the log to, or 0. */
-    bool has_snapshot;       /* A snapshot has been created or received. */
     bool paused;             /* Applying is suspended by fc_raft_group_pause. */
-    bool diverged;           /* The state machine must be rolled back to the local snapshot. */
-    void *rollback_reader;   /* Handle of the local snapshot during a rollback. */
     bool snapshot_requested; /* A snapshot has been requested and is not saved yet. */
 
     fc_raft_state saved; /* Persistent state last appended to the WAL. */
@@ -340,13 +337,6 @@ bool raft_handle_snapshot_done(peer *p, fc_slice content);
 
 bool raft_handle_snapshot_offer(peer *p, fc_slice content);
 bool raft_handle_snapshot_chunk(peer *p, fc_slice content);
-
-/* --- divergence.c ------------------------------------------------------------------------------------------------- */
-
-/* Return whether the state machine includes entries that are not committed. */
-bool raft_has_diverged(const group *g);
-void raft_rollback_step(group *g);
-void raft_rollback_end(group *g); /* Close the snapshot that a rollback was reading. */
 
 /* --- disk_health.c ------------------------------------------------------------------------------------------------ */
 

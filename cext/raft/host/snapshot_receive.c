@@ -39,7 +39,6 @@ static void end_transfer(group *g, bool success)
 {
     snapshot_in t = g->snapshot_in;
     g->snapshot_in = (snapshot_in){0};
-    raft_rollback_end(g);
     send_done(g->h, t.from, g->number, t.snapshot.index, success);
 }
 
@@ -71,7 +70,6 @@ bool raft_handle_snapshot_offer(peer *p, fc_slice content)
     }
     snapshot_in *t = &g->snapshot_in;
     if (t->snapshot.index != snapshot.index || t->snapshot.term != snapshot.term || t->from != p->id) {
-        raft_rollback_end(g);
         /* The state machine may refuse the offer, for example while it is still loading an earlier snapshot. */
         if (g->ops->receive_begin(g->owner, &snapshot) < 0) {
             send_done(h, p->id, g->number, snapshot.index, false);
@@ -109,8 +107,6 @@ void fc_raft_group_snapshot_ack(group *g, uint64_t offset)
         return;
     g->snapshot_in.acked = offset;
     send_ack(g);
-    if (g->rollback_reader)
-        raft_group_schedule(g);
 }
 
 void fc_raft_group_snapshot_reject(group *g)
@@ -124,22 +120,13 @@ int fc_raft_group_restore(group *g, const fc_raft_snapshot_meta *snapshot)
     const snapshot_in *t = &g->snapshot_in;
     if (g->failed || !t->complete || t->snapshot.index != snapshot->index || t->snapshot.term != snapshot->term)
         return FC_RAFT_EUNKNOWN;
-    bool is_rollback = t->from == g->h->o.id;
-    int rc = is_rollback ? 0 : fc_raft_restore(g->r, snapshot->index, snapshot->term, &snapshot->members);
+    int rc = fc_raft_restore(g->r, snapshot->index, snapshot->term, &snapshot->members);
     if (rc == 0) {
-        if (is_rollback)
-            fc_event_log(FC_EVENT_WARNING, g->event_group,
-                         "discarded uncommitted writes by reloading the local snapshot "
-                         "(index %" PRIu64 ")",
-                         snapshot->index);
-        else
-            fc_event_log(FC_EVENT_INFO, g->event_group,
-                         "installed a snapshot from node %" PRIu64 " (index %" PRIu64 ", %" PRIu64 " bytes)", t->from,
-                         snapshot->index, t->received);
+        fc_event_log(FC_EVENT_INFO, g->event_group,
+                     "installed a snapshot from node %" PRIu64 " (index %" PRIu64 ", %" PRIu64 " bytes)", t->from,
+                     snapshot->index, t->received);
         g->last_applied = snapshot->index;
-        g->diverged = false;
-        g->has_snapshot = g->has_snapshot || !is_rollback;
-        g->compact_index = is_rollback ? g->compact_index : 0;
+        g->compact_index = 0;
     }
     end_transfer(g, true); /* Report success even for an obsolete snapshot: the local state is newer. */
     raft_group_schedule(g);

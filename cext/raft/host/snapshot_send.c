@@ -155,8 +155,6 @@ void raft_snapshot_tick(peer *p)
 
 void fc_raft_group_snapshot_ready(group *g)
 {
-    if (g->rollback_reader)
-        raft_group_schedule(g);
     for (uint32_t i = 0; i < g->h->peers.len; i++) {
         peer *p = g->h->peers.all[i];
         if (p->snapshot_out.g == g)

@@ -250,28 +250,7 @@ static shard *start_single_replica(void)
     return nodes[1].s->shards[1];
 }
 
-static void test_rollback_to_an_empty_state_keeps_a_first_snapshot_that_has_just_been_written(void)
-{
-    shard *sh = start_single_replica();
-    fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 200});
-    kvs_snapshot_start(sh);
-    usleep(
-        50000); /* Let the writer thread reach its sync, after which it completes the file even if it is cancelled. */
-    sh->diverged = true;
-    fc_raft_group_rollback(sh->replica.group);
-    sh->s->snapshot_retry_ms = UINT64_MAX; /* The node stops before it can repeat the snapshot. */
-    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; sh->diverged && fc_monotonic_ns() < until;)
-        fc_loop_run(loop, 1, FC_NS_PER_MS);
-    CHECK(!sh->diverged);
-    fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1});
-    stop(1, false);
-    start(1);
-    CHECK(eventually_replies("GET b\r\n", "$1"));
-    stop(1, false);
-    fc_disk_close(nodes[1].disk);
-}
-
-static void test_failed_rollback_is_repeated_with_the_snapshot_that_replaced_its_file(void)
+static void test_cancelled_snapshot_that_has_replaced_the_previous_file_is_sent_to_followers(void)
 {
     shard *sh = start_single_replica();
     CHECK(kvs_snapshot_save_blocking(sh) == 0);
@@ -279,15 +258,11 @@ static void test_failed_rollback_is_repeated_with_the_snapshot_that_replaced_its
     fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 200});
     kvs_snapshot_start(sh);
     usleep(50000); /* Let the writer thread reach its sync. */
-    sh->diverged = true;
-    fc_raft_group_rollback(sh->replica.group);
-    uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S;
-    while (sh->diverged && !kvs_snapshot_is_installing(sh) && fc_monotonic_ns() < until)
-        fc_loop_run(loop, 1, FC_NS_PER_MS);
-    fc_disk_remove(nodes[1].disk, "taken-1.copy~"); /* The loader thread is still syncing it, and then fails. */
-    while (sh->diverged && fc_monotonic_ns() < until)
-        fc_loop_run(loop, 1, FC_NS_PER_MS);
-    CHECK(!sh->diverged);
+    CHECK(kvs_snapshot_cancel(sh));
+    void *file = kvs_snapshot_send_open(sh, &(fc_raft_snapshot_meta){0});
+    CHECK(file != NULL);
+    if (file)
+        kvs_snapshot_send_close(sh, file);
     fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1});
     CHECK(eventually_replies("GET b\r\n", "$2"));
     stop(1, false);
@@ -377,8 +352,7 @@ int main(void)
         fc_disk_close(nodes[id].disk);
     test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_error_if_it_fills_midway();
     test_backup_waits_while_a_newer_snapshot_replaces_the_file();
-    test_rollback_to_an_empty_state_keeps_a_first_snapshot_that_has_just_been_written();
-    test_failed_rollback_is_repeated_with_the_snapshot_that_replaced_its_file();
+    test_cancelled_snapshot_that_has_replaced_the_previous_file_is_sent_to_followers();
     fc_loop_free(loop);
     return check_done("kvserver_cluster");
 }

@@ -299,21 +299,6 @@ static void test_script_at_a_weak_read_level_is_refused_on_a_node_that_is_cut_of
     CHECK(starts_with(call(fd, "EVAL_RO 'return 1' 0"), "-LOADING"));
 }
 
-static void test_transaction_at_the_session_level_waits_for_a_follower_that_lags(void)
-{
-    char after[128];
-    int reader = connect_to(follower), writer = connect_to(leader);
-    isolate(follower);
-    CHECK(starts_with(call(writer, "SET k v"), "+OK"));
-    snprintf(after, sizeof after, "CONSISTENCY AFTER %s", strchr(call(writer, "CONSISTENCY SEEN"), '\n') + 1);
-    CHECK(starts_with(call(reader, "CONSISTENCY READ session"), "+OK") && starts_with(call(reader, after), "+OK"));
-    CHECK(starts_with(call(reader, "MULTI"), "+OK") && starts_with(call(reader, "PING"), "+QUEUED"));
-    send_command(reader, "EXEC");
-    run_node(follower);
-    heal();
-    CHECK(starts_with(receive(reader), "*1\r\n+PONG"));
-}
-
 static void test_key_that_a_script_saw_expired_stays_expired_on_a_follower_with_a_slow_clock(void)
 {
     int fd = connect_to(follower);
@@ -671,7 +656,6 @@ int main(void)
         test_requests_of_clients_that_left_are_discarded_when_the_same_leader_returns,
         test_new_session_does_not_repeat_an_uncommitted_write_of_the_same_term,
         test_script_at_a_weak_read_level_is_refused_on_a_node_that_is_cut_off,
-        test_transaction_at_the_session_level_waits_for_a_follower_that_lags,
         test_key_that_a_script_saw_expired_stays_expired_on_a_follower_with_a_slow_clock,
         test_watch_notices_a_deletion_on_a_follower_with_a_fast_clock,
         test_follower_serves_no_stale_read_after_a_majority_lost_entries_that_it_has_applied,

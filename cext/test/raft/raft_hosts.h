@@ -40,7 +40,6 @@ typedef struct owner {
     uint64_t received_bytes, snapshots_begun, snapshots_installed, snapshots_opened;
     uint64_t leader, local_commits, failed, lost; /* `lost` counts proposals that were pending at a leader change. */
     uint64_t proposed;
-    uint64_t speculative, speculative_index; /* Number of speculatively applied proposals, and the index of the last. */
     bool snapshot_due;
 } owner;
 
@@ -58,7 +57,7 @@ static fc_loop *loop;
 static node nodes[NODES + 1];
 static fc_raft_members members_of_all;
 static uint32_t group_count = 1;
-static bool reject_snapshots, snapshot_not_ready, defer_restore, apply_speculatively;
+static bool reject_snapshots, snapshot_not_ready, defer_restore;
 static uint32_t write_flags;
 static bool acked[VALUES]; /* Values whose write has been acknowledged to the client. */
 static fc_raft_host_options host_options = {.secret = "correct secret", .heartbeat_ms = 20, .election_ms = 150};
@@ -76,7 +75,7 @@ static void take_snapshot(void *self)
 {
     owner *o = self;
     fc_raft_snapshot_meta meta = fc_raft_group_snapshot_meta(o->g);
-    o->snapshot_due = o->speculative || !meta.index;
+    o->snapshot_due = !meta.index;
     if (o->snapshot_due)
         return;
     o->snapshot = meta;
@@ -89,10 +88,7 @@ static void on_apply(void *self, const fc_raft_committed_entry *e)
     owner *o = self;
     uint64_t text = 0;
     memcpy(&text, e->entry.p, e->entry.n < 8 ? e->entry.n : 8);
-    if (o->speculative)
-        o->speculative--;
-    else
-        apply_value(o, text);
+    apply_value(o, text);
     if (o->snapshot_due)
         take_snapshot(o);
     o->local_commits += e->is_local;
@@ -107,9 +103,6 @@ static void on_leader_changed(void *self, uint64_t leader)
     o->leader = leader;
     o->lost += o->proposed;
     o->proposed = 0;
-    if (o->speculative)
-        fc_raft_group_rollback(o->g);
-    o->speculative = 0;
 }
 
 static void on_failed(void *self, int error)
@@ -158,9 +151,7 @@ static int receive_begin(void *self, const fc_raft_snapshot_meta *snapshot)
 
 static void restore(owner *o)
 {
-    CHECK(o->received_bytes == sizeof o->received || !o->received_bytes);
-    if (!o->received_bytes)
-        memset(&o->received, 0, sizeof o->received);
+    CHECK(o->received_bytes == sizeof o->received);
     o->receive_complete = false;
     if (fc_raft_group_restore(o->g, &o->received_meta) < 0)
         return;
@@ -218,7 +209,7 @@ static int open_group(node *n, uint64_t number, const fc_raft_members *members)
     o->n = n;
     o->number = number;
     o->applied_state = o->snapshot_state;
-    o->leader = o->proposed = o->speculative = 0;
+    o->leader = o->proposed = 0;
     fc_raft_group_options options = {.ops = &owner_ops, .owner = o, .members = *members, .snapshot = o->snapshot};
     return fc_raft_group_open(n->h, number, &options, &o->g);
 }
@@ -323,16 +314,9 @@ static bool write_one(uint64_t number, uint64_t value)
 {
     uint64_t index, id = leader_of(number);
     owner *o = &nodes[id].owners[number];
-    fc_raft_group_status s = id ? fc_raft_group_status_of(o->g) : (fc_raft_group_status){0};
     if (!id || fc_raft_group_propose(o->g, (const char *)&value, sizeof value, write_flags, &index) < 0)
         return false;
     o->proposed++;
-    bool in_order = o->speculative ? index == o->speculative_index + 1 : s.last_applied == s.raft.last_log_index;
-    if (apply_speculatively && in_order) {
-        apply_value(o, value);
-        o->speculative++;
-        o->speculative_index = index;
-    }
     return true;
 }
 

@@ -157,7 +157,7 @@ static void leadership_transfer_before_shutdown_is_fast_and_loses_no_writes(void
     end();
 }
 
-/* --- unsynced and speculatively applied entries ------------------------------------------------------------------- */
+/* --- unsynced entries --------------------------------------------------------------------------------------------- */
 
 static bool all_equal(void) { return leader_of(1) && have_all(1, nodes[1].owners[1].applied_state.count); }
 
@@ -189,41 +189,6 @@ static void entries_replicated_without_fsync_survive_power_loss_of_the_leader(vo
     AWAIT(write_one(1, 2));
     AWAIT(all_equal());
     write_flags = 0;
-    end();
-}
-
-/* The leader applies an entry that it cannot replicate, and then steps down. */
-static void deposed_leader_rolls_back_uncommitted_entries(bool has_snapshot)
-{
-    begin(3, 1);
-    apply_speculatively = true;
-    AWAIT(leader_of(1));
-    uint64_t first = leader_of(1);
-    owner *o = &nodes[first].owners[1];
-    for (uint64_t i = 0; i < 10; i++)
-        CHECK(write_one(1, i));
-    AWAIT(have_all(1, 10) && !o->speculative);
-    if (has_snapshot)
-        take_snapshot(o);
-    AWAIT(write_one(1, 10));
-    AWAIT(have_all(1, 11));
-    for (uint64_t id = 1; id <= 3; id++)
-        if (id != first)
-            stop(id, true);
-    CHECK(write_one(1, 77) && o->applied_state.count == 12 && o->speculative);
-    AWAIT(o->snapshots_begun == 1 && o->applied_state.count == 11);
-    fc_raft_host_delete_group(nodes[first].h, 1);
-    end();
-
-    begin(1, 1);
-    AWAIT(leader_of(1));
-    CHECK(write_one(1, 1));
-    AWAIT(have_all(1, 1) && !nodes[1].owners[1].speculative);
-    fc_raft_group_rollback(nodes[1].owners[1].g);
-    AWAIT(nodes[1].owners[1].snapshots_installed == 1 && have_all(1, 1));
-    AWAIT(write_one(1, 2));
-    AWAIT(have_all(1, 2));
-    apply_speculatively = false;
     end();
 }
 
@@ -354,8 +319,6 @@ int main(void)
     reads_are_linearizable_and_fail_without_quorum();
     leadership_transfer_before_shutdown_is_fast_and_loses_no_writes();
     entries_replicated_without_fsync_survive_power_loss_of_the_leader();
-    deposed_leader_rolls_back_uncommitted_entries(false);
-    deposed_leader_rolls_back_uncommitted_entries(true);
     leader_with_a_full_disk_accepts_only_proposals_flagged_urgent();
     proposal_that_exceeds_the_reserve_of_a_new_log_does_not_block_later_ones();
     snapshot_frees_space_on_full_disk();

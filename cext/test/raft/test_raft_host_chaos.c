@@ -1,5 +1,5 @@
 /* Chaos test of Raft hosts with power losses, disk failures, stalls and broken connections. Every acknowledged synced
- * write must be applied exactly once on all nodes. Some seeds add unsynced and speculatively applied writes. Set
+ * write must be applied exactly once on all nodes. Some seeds add unsynced writes. Set
  * FASTCORE_SOAK_SECONDS to run longer. */
 #include "raft_hosts.h"
 
@@ -81,7 +81,6 @@ static void run_seed(uint64_t seed)
     memset(acked, 0, sizeof acked);
     host_options.retained_bytes = pick(2) ? 1 : 0;
     some_unflushed = pick(2);
-    apply_speculatively = pick(2);
     begin(3, CHAOS_GROUPS);
     for (int i = 0; i < 80; i++) {
         write_random_values();

@@ -141,13 +141,11 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     ctypedef enum fc_kv_write:
         FC_KV_FLUSHED
         FC_KV_QUORUM
-        FC_KV_LOCAL
         FC_KV_MEMORY
 
     ctypedef enum fc_kv_read:
         FC_KV_LINEARIZABLE
         FC_KV_LEASE
-        FC_KV_SESSION
         FC_KV_ANY
 
     ctypedef struct fc_kv_rule:

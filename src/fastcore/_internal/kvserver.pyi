@@ -88,10 +88,10 @@ class Node:
 
     Args:
         write: When a write is acknowledged. "flushed": after fsync, in a cluster on a majority. "quorum": after a
-            majority has received it. "local": after the leader has it. "memory": immediately and without a log, so a
-            crash loses all writes since the last snapshot.
+            majority has received it. "memory": immediately and without a log, so a crash loses all writes since
+            the last snapshot.
         read: The consistency of reads in a cluster. "linearizable" sees all acknowledged writes. "lease" does too, if
-            clock rates agree. "session" sees everything that the connection has seen. "any" may be stale.
+            clock rates agree. "any" may be stale.
         rules: (prefix, read, write) overrides. The first matching prefix applies, and None keeps the default.
         clients_max: Maximum number of connections. Further ones receive an error and are closed.
         request_bytes: Maximum size of a request or a transaction.
@@ -143,7 +143,7 @@ class Node:
         self,
         path: str | PathLike[str],
         *,
-        write: Literal["flushed", "quorum", "local", "memory"] = "flushed",
+        write: Literal["flushed", "quorum", "memory"] = "flushed",
         clients_max: int = 10_000,
         request_bytes: int = ...,
         output_bytes: int = ...,
@@ -171,7 +171,7 @@ class Node:
         replicated: bool = False,
         cluster_id: str = "",
         failover: float = 0,
-        read: Literal["linearizable", "lease", "session", "any"] = "linearizable",
+        read: Literal["linearizable", "lease", "any"] = "linearizable",
         rules: Iterable[tuple[str | bytes, str | None, str | None]] = (),
         on_message: Callable[[int, bytes], object] | None = None,
         leaderless: Collection[tuple[str, str, int, int, int, int]] = (),

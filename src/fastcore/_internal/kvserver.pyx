@@ -59,11 +59,11 @@ __all__ = [
     "use_one_heap",
 ]
 
-cdef dict WRITES = {"flushed": FC_KV_FLUSHED, "quorum": FC_KV_QUORUM, "local": FC_KV_LOCAL, "memory": FC_KV_MEMORY}
+cdef dict WRITES = {"flushed": FC_KV_FLUSHED, "quorum": FC_KV_QUORUM, "memory": FC_KV_MEMORY}
 # The names of the values of fc_eviction_policy, in order.
 cdef tuple POLICIES = ("noeviction", "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "allkeys-lru",
                        "allkeys-lfu", "allkeys-random")
-cdef dict READS = {"linearizable": FC_KV_LINEARIZABLE, "lease": FC_KV_LEASE, "session": FC_KV_SESSION, "any": FC_KV_ANY}
+cdef dict READS = {"linearizable": FC_KV_LINEARIZABLE, "lease": FC_KV_LEASE, "any": FC_KV_ANY}
 
 
 cdef dict KINDS = {"register": FC_CRDT_REGISTER, "siblings": FC_CRDT_SIBLINGS, "set": FC_CRDT_SET,
@@ -166,10 +166,10 @@ cdef class Node:
 
     Args:
         write: When a write is acknowledged. "flushed": after fsync, in a cluster on a majority. "quorum": after a
-            majority has received it. "local": after the leader has it. "memory": immediately and without a log, so a
-            crash loses all writes since the last snapshot.
+            majority has received it. "memory": immediately and without a log, so a crash loses all writes since
+            the last snapshot.
         read: The consistency of reads in a cluster. "linearizable" sees all acknowledged writes. "lease" does too, if
-            clock rates agree. "session" sees everything that the connection has seen. "any" may be stale.
+            clock rates agree. "any" may be stale.
         rules: (prefix, read, write) overrides. The first matching prefix applies, and None keeps the default.
         clients_max: Maximum number of connections. Further ones receive an error and are closed.
         request_bytes: Maximum size of a request or a transaction.

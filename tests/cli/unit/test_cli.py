@@ -86,7 +86,7 @@ def test_check_prints_every_error_with_its_line(tmp_path: Path, capsys: pytest.C
         (
             "kv",
             "limits: {memory: 8GB}\nwrite: sometimes\n",
-            ":2:1: write: 'sometimes' is not one of flushed, quorum, local, memory",
+            ":2:1: write: 'sometimes' is not one of flushed, quorum, memory",
         ),
     ],
 )

@@ -23,7 +23,7 @@ SETTINGS = "limits: {segment: 1MB, request: 64KB}\nsnapshot: {log_size: 1MB}\nle
 CLUSTER_SETTINGS = """\
 peer_secret: a secret of all nodes
 timeouts: {stall: 10s}
-rules: [{prefix: 'quorum:', write: quorum}, {prefix: 'local:', write: local}]
+rules: [{prefix: 'quorum:', write: quorum}]
 """
 GROUPS = 4
 KEYS_PER_CLIENT = 16
@@ -152,7 +152,7 @@ class Writer:
         """Write other keys at the levels that a power cut may lose. This is a client for `power.Load`."""
         with contextlib.closing(self):
             while True:
-                self._execute("SET", f"{self._random.choice(['quorum', 'local'])}:{self._random.randrange(16)}", "x")
+                self._execute("SET", f"quorum:{self._random.randrange(16)}", "x")
                 yield False
 
     def verify(self) -> None:

@@ -47,12 +47,10 @@
 typedef struct fc_kvserver fc_kvserver;
 
 /* The durability that a write must reach before it is acknowledged. A connection may choose any level but FC_KV_MEMORY.
- * In a cluster, a linearizable read waits until the writes that it sees are committed; a standalone node exposes
- * acknowledged writes immediately. */
+ * With FC_KV_QUORUM, a standalone node acknowledges and exposes a write immediately. */
 typedef enum fc_kv_write {
     FC_KV_FLUSHED, /* Synced to disk; in a cluster, on a majority of the replicas. */
     FC_KV_QUORUM,  /* Received by a majority and synced within a second. Survives crashes, but not power loss. */
-    FC_KV_LOCAL,   /* Applied by the leader. Lost if the leader fails before replicating it. */
     FC_KV_MEMORY,  /* Standalone only. No log is written, so a crash loses all writes since the last snapshot. */
 } fc_kv_write;
 
@@ -60,7 +58,6 @@ typedef enum fc_kv_write {
 typedef enum fc_kv_read {
     FC_KV_LINEARIZABLE, /* Sees all acknowledged writes. The leader confirms its leadership with ReadIndex. */
     FC_KV_LEASE,        /* Linearizable if clock drift is bounded. The leader relies on its lease. */
-    FC_KV_SESSION,      /* Sees everything that this connection has seen. Served by any replica that has caught up. */
     FC_KV_ANY,          /* Served by any replica, and may be stale. */
 } fc_kv_read;
 

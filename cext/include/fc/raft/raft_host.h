@@ -19,8 +19,7 @@
  * that needs compacted entries receives the snapshot instead.
  *
  * A proposal commits when a quorum has synced it or, with FC_RAFT_UNSYNCED, written it; fc/raft/raft.h describes that
- * weaker guarantee. The owner may apply its own proposals speculatively. If it then loses leadership before they
- * commit, it must call fc_raft_group_rollback.
+ * weaker guarantee.
  *
  * Nodes authenticate each other by challenge-response with a shared secret (handshake.c). Use TLS to also protect
  * against eavesdropping and man-in-the-middle attacks.
@@ -113,9 +112,8 @@ typedef struct fc_raft_group_ops {
     int64_t (*snapshot_read)(void *owner, void *reader, uint64_t offset, char *p, size_t n);
     void (*snapshot_close)(void *owner, void *reader);
 
-    /* Begin to receive a snapshot, abandoning any earlier transfer. It comes from the leader or, after
-     * fc_raft_group_rollback, from this node. A zero-length snapshot means the empty initial state. Returns 0, or an
-     * error to reject the snapshot for now. */
+    /* Begin to receive a snapshot from the leader, abandoning any earlier transfer. Returns 0, or an error to reject
+     * the snapshot for now. */
     int (*receive_begin)(void *owner, const fc_raft_snapshot_meta *snapshot);
     /* Receive the next chunk of a snapshot; acknowledge it with fc_raft_group_snapshot_ack for flow control. After the
      * `last` chunk, call fc_raft_group_restore once the snapshot is durable and ready to use. Returns 0 or an error. */
@@ -238,12 +236,6 @@ typedef struct fc_raft_group_status {
 } fc_raft_group_status;
 
 fc_raft_group_status fc_raft_group_status_of(const fc_raft_group *g);
-
-/* Roll back a state machine that has speculatively applied uncommitted entries. The host feeds the latest local
- * snapshot (or an empty one) to ops->receive_begin, and replays the committed entries after fc_raft_group_restore.
- * Applies and reads are suspended until then; the log and elections are unaffected. A restart needs no rollback.
- * REQUIRES: the owner never starts a snapshot while its state includes uncommitted entries. */
-void fc_raft_group_rollback(fc_raft_group *g);
 
 /* Suspend or resume calls to ops->apply. Replication and elections continue. */
 void fc_raft_group_pause(fc_raft_group *g, bool paused);

@@ -43,7 +43,7 @@ static shard *require_current(client *c, fc_slice text)
         return sh;
     /* In replicated mode, a follower that can reach the leader has just caught up (CMD_READS_STATE). */
     if (s->settings.replicated && exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG &&
-        !sh->replica.is_leader && !sh->diverged)
+        !sh->replica.is_leader)
         return sh;
     if (s->settings.replicated)
         PUT_ERROR(&s->out, "TRYAGAIN This node cannot confirm that it is up to date. Retry, or use another node");

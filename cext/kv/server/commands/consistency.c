@@ -1,9 +1,7 @@
 /* Read consistency and write durability levels (fc/kv/kvserver.h).
  *
  * A level set with the CONSISTENCY command overrides the prefix rules, which override the server's defaults. */
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "consistency.h"
 #include "kv/cluster/routing.h"
@@ -12,8 +10,8 @@
 #include "kv/server/server.h"
 #include "once.h"
 
-static const char *const READS[] = {"linearizable", "lease", "session", "any"};
-static const char *const WRITES[] = {"flushed", "quorum", "local"};
+static const char *const READS[] = {"linearizable", "lease", "any"};
+static const char *const WRITES[] = {"flushed", "quorum"};
 
 static int8_t find_name(const char *const *names, size_t count, fc_slice name)
 {
@@ -59,72 +57,6 @@ levels kvs_strictest_levels(const client *c, levels l, const fc_command *command
     return l;
 }
 
-/* --- sessions ----------------------------------------------------------------------------------------------------- */
-
-/* Records that the client has seen log index `index` of Raft group `number` on another node, so that its
- * session-consistent reads wait until this node has caught up. Returns false if memory is exhausted. */
-static bool record_seen(client *c, uint32_t number, uint64_t index)
-{
-    if (number >= c->seen_capacity) {
-        uint32_t capacity = number < 64 ? 64 : FC_KV_GROUPS_MAX;
-        uint64_t *seen = realloc(c->seen, capacity * sizeof *seen);
-        if (!seen)
-            return false;
-        memset(seen + c->seen_capacity, 0, (capacity - c->seen_capacity) * sizeof *seen);
-        c->seen = seen;
-        c->seen_capacity = capacity;
-    }
-    if (c->seen[number] < index)
-        c->seen[number] = index;
-    return true;
-}
-
-exec_mode kvs_session_exec_mode(client *c, const shard *sh)
-{
-    uint64_t now = fc_loop_now_ms(c->s->loop);
-    bool caught_up = sh->number >= c->seen_capacity || c->seen[sh->number] <= shard_visible_index(sh);
-    if (caught_up)
-        c->session_until_ms = 0;
-    else if (!c->session_until_ms)
-        c->session_until_ms = now + c->s->settings.election_ms;
-    return caught_up ? EXEC_LOCAL : now < c->session_until_ms ? EXEC_WAIT : EXEC_REDIRECT;
-}
-
-/* Replies to CONSISTENCY SEEN with a token of the form `group:index,...`, which holds the latest log index that the
- * client may have read in each local shard. */
-static void put_seen(client *c)
-{
-    fc_grow text;
-    char one[40];
-    fc_grow_init(&text, SIZE_MAX / 2);
-    FOR_SHARDS (c->s, sh) {
-        uint64_t seen = sh->number < c->seen_capacity ? c->seen[sh->number] : 0, index = shard_visible_index(sh);
-        index = seen > index ? seen : index;
-        fc_grow_add(
-            &text, one,
-            (size_t)snprintf(one, sizeof one, "%s%u:%llu", text.len ? "," : "", sh->number, (unsigned long long)index));
-    }
-    fc_resp_put_blob(&c->s->out, text.p, text.len);
-    free(text.p);
-}
-
-/* Parses a session token and records its indexes. Returns false if it is invalid. */
-static bool read_seen(client *c, fc_slice text)
-{
-    char *copy = strndup(text.p, text.n);
-    bool valid = copy != NULL;
-    for (const char *p = copy; valid && *p; p += *p == ',') {
-        unsigned number;
-        unsigned long long index;
-        int used = 0;
-        valid = sscanf(p, "%u:%llu%n", &number, &index, &used) == 2 && number < FC_KV_GROUPS_MAX &&
-                record_seen(c, number, index);
-        p += used;
-    }
-    free(copy);
-    return valid;
-}
-
 /* --- CONSISTENCY -------------------------------------------------------------------------------------------------- */
 
 static void put_levels(client *c)
@@ -144,25 +76,14 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
         put_levels(c);
         return;
     }
-    if (argc == 2 && arg_is(args[1], "seen")) {
-        put_seen(c);
-        return;
-    }
-    if (argc == 3 && arg_is(args[1], "after")) {
-        if (read_seen(c, args[2]))
-            PUT_OK(out);
-        else
-            PUT_ERROR(out, "ERR invalid session token: pass a token that CONSISTENCY SEEN returned");
-        return;
-    }
     for (uint32_t i = 1; i < argc; i += 2) {
         bool reads = arg_is(args[i], "read"), is_default = i + 1 < argc && arg_is(args[i + 1], "default");
         int8_t level = i + 1 == argc ? (int8_t)-1
                        : reads       ? find_name(READS, FC_ARRAY_LEN(READS), args[i + 1])
                                      : find_name(WRITES, FC_ARRAY_LEN(WRITES), args[i + 1]);
         if ((!reads && !arg_is(args[i], "write")) || (level < 0 && !is_default)) {
-            PUT_ERROR(out, "ERR syntax error: expected CONSISTENCY [READ linearizable|lease|session|any|default] "
-                           "[WRITE flushed|quorum|local|default]");
+            PUT_ERROR(out, "ERR syntax error: expected CONSISTENCY [READ linearizable|lease|any|default] "
+                           "[WRITE flushed|quorum|default]");
             return;
         }
         *(reads ? &read : &write) = level;
@@ -180,8 +101,6 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
 const server_command kvs_consistency_commands[] = {
     {COMMAND("consistency", -1, "connection", "fastcore",
              "Gets or sets the connection's read consistency and write durability."),
-     .run = consistency,
-     .subcommands =
-         "READ (LINEARIZABLE|LEASE|SESSION|ANY|DEFAULT)\nWRITE (FLUSHED|QUORUM|LOCAL|DEFAULT)\nSEEN\nAFTER seen"},
+     .run = consistency, .subcommands = "READ (LINEARIZABLE|LEASE|ANY|DEFAULT)\nWRITE (FLUSHED|QUORUM|DEFAULT)"},
     {.c = {0}},
 };

@@ -22,8 +22,5 @@ static inline levels kvs_levels_of(const client *c, fc_slice key)
 /* Returns the strictest read and write consistency levels among `l` and those that apply to each of the command's
  * keys. */
 levels kvs_strictest_levels(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc);
-/* Decides how to serve a session-consistent read: locally if this replica has applied everything that the client has
- * seen. Otherwise the read waits for up to one election timeout, and is then redirected. */
-exec_mode kvs_session_exec_mode(client *c, const shard *sh);
 
 #endif

@@ -47,7 +47,7 @@ static bool save_must_wait(client *c, const fc_slice *args)
     if (kvs_snapshot_failed_for(c))
         return false;
     FOR_SHARDS (s, sh)
-        if (sh->snapshot_requested && !sh->diverged && (!s->host || sh->replica.group))
+        if (sh->snapshot_requested && (!s->host || sh->replica.group))
             return true;
     return s->snapshot_writer != NULL;
 }

@@ -20,9 +20,8 @@ static bool begin(client *c, int64_t timeout_ms)
         return false;
     c->wait_count = 0;
     FOR_SHARDS (s, sh)
-        if (is_replicated(sh) ? sh->replica.group != NULL
-                              : sh->number && sh->replica.is_leader && shard_visible_index(sh))
-            c->wait_for[c->wait_count++] = (wait_point){sh->number, shard_visible_index(sh)};
+        if (is_replicated(sh) ? sh->replica.group != NULL : sh->number && sh->replica.is_leader && sh->committed)
+            c->wait_for[c->wait_count++] = (wait_point){sh->number, sh->committed};
     if (c->wait_count && s->settings.replicated)
         kvs_forward_refresh_matches(s->shards[FC_KV_REPLICATED_GROUP]);
     c->wait_until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;

@@ -24,13 +24,13 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
     cluster.stop()
 
 
-def test_replica_checksums_match_while_keys_expire_and_writes_are_replicated_asynchronously(cluster: KvCluster) -> None:
+def test_replica_checksums_match_while_keys_expire_and_writes_continue(cluster: KvCluster) -> None:
     cluster.wait_until_balanced()
     leader, stop = cluster.leader(), threading.Event()
 
     def write() -> None:
         with leader.client() as client:
-            client.execute_command("CONSISTENCY", "WRITE", "local")
+            client.execute_command("CONSISTENCY", "WRITE", "quorum")
             while not stop.is_set():
                 number = client.incr("counter")
                 client.set(f"key{number % 500}", number, px=1 + number % 50)

@@ -1,6 +1,5 @@
 """Replication and failover in a three-node cluster with one data group."""
 
-import contextlib
 import os
 import random
 import signal
@@ -230,52 +229,41 @@ def test_restarted_follower_catches_up_by_snapshot_and_minority_rejects_commands
         assert client.get("last") == "one"
 
 
-def test_wait_command_does_not_count_replicas_that_missed_a_locally_acknowledged_write(cluster: KvCluster) -> None:
+def test_wait_command_does_not_count_replicas_that_missed_a_write(cluster: KvCluster) -> None:
     cluster.start()
     leader, followers = cluster.leader(), cluster.followers()
     with leader.client() as client:
         client.set("replicated", 1)
         assert client.wait(2, int(SECONDS * 1000)) == 2
-        client.execute_command("CONSISTENCY", "WRITE", "local")
-        for node in followers:
-            os.killpg(node.process.pid, signal.SIGKILL)
-        client.set("not replicated", 1)
-        assert client.wait(1, 100) == 0
+        os.killpg(followers[0].process.pid, signal.SIGKILL)
+        client.set("on two nodes", 1)
+        assert client.wait(2, 100) == 1
     for node in cluster.nodes.values():
         node.kill()
 
 
-def test_write_acknowledged_only_by_the_leader_is_rolled_back_after_failover(cluster: KvCluster) -> None:
-    """The write must also disappear from the memory of the old leader."""
+def test_write_that_only_the_leader_has_logged_is_discarded_after_failover(cluster: KvCluster) -> None:
     cluster.start()
     leader, followers = cluster.leader(), cluster.followers()
     with leader.client() as client:
-        client.execute_command("CONSISTENCY", "WRITE", "local")
         client.set("kept", "replicated")
         assert client.wait(2, int(SECONDS * 1000)) == 2
         for node in followers:
             os.killpg(node.process.pid, signal.SIGKILL)
-        client.set("lost", "leader only")
-        client.set("kept", "leader only")
+        with pytest.raises(redis.ResponseError, match="UNKNOWN The leader changed"):
+            client.mset({"{kept}lost": "leader only", "kept": "leader only"})
         client.execute_command("CONSISTENCY", "READ", "any")
-        assert client.get("lost") == "leader only"
         os.killpg(leader.process.pid, signal.SIGSTOP)
         for node in followers:
             node.kill()
         cluster.start()
         new = eventually(lambda: next((node for node in followers if is_leader(node)), None), "a new leader")
         with new.client() as other:
-            assert other.get("lost") is None and other.get("kept") == "replicated"
+            assert other.get("{kept}lost") is None and other.get("kept") == "replicated"
             other.set("later", 1)
         os.killpg(leader.process.pid, signal.SIGCONT)
-
-        def follows() -> bool:
-            with contextlib.suppress(redis.exceptions.MovedError):  # The node redirects while it reloads its snapshot.
-                return bool(client.get("later") == "1")
-            return False
-
-        eventually(follows, "the old leader to catch up")
-        assert client.get("lost") is None and client.get("kept") == "replicated"
+        eventually(lambda: client.get("later") == "1", "the old leader to catch up")
+        assert client.get("{kept}lost") is None and client.get("kept") == "replicated"
         with pytest.raises(redis.ResponseError, match=r"UNKNOWN .* lost leadership"):
             client.wait(2, 100)
         assert client.wait(0, 100) == 0, "the error is reported once"

@@ -176,23 +176,34 @@ def test_script_on_a_follower_is_isolated_from_concurrent_writes_until_it_times_
 
 
 @pytest.mark.full
-def test_per_prefix_consistency_level_applies_if_any_key_of_the_request_has_the_prefix(tmp_path: Path) -> None:
+def test_per_prefix_write_level_applies_if_any_key_of_the_request_has_the_prefix(tmp_path: Path) -> None:
     key = "money:{a}"
-    rules = "write: local\nread: any\nrules: [{prefix: 'money:', write: flushed, read: linearizable}]\n"
     writes: list[list[tuple[Word, ...]]] = [
         [("EVAL", "redis.call('set', KEYS[2], 1)", 2, "{a}", key)],
         [("ONCE", "token", 60_000, "SET", key, 1)],
         [("MULTI",), ("SET", "{a}", 1), ("SET", key, 1), ("EXEC",)],
         [("MSET", "{a}", 1, key, 1)],
     ]
-    cluster = KvCluster(tmp_path, settings=rules)
+    node = KvProcess(tmp_path, "write: quorum\nrules: [{prefix: 'money:', write: flushed}]\n")
+
+    def count_syncs() -> int:
+        return int(node.get("/metrics").split("\nfastcore_kv_log_sync_seconds_count ")[1].split()[0])
+
     try:
         for commands in writes:
-            cluster.retry("SET", key, 0)
-            leader, followers = cluster.leader(), cluster.followers()
-            with frozen(*followers), Pending(leader, *commands) as sent:
-                replies = [sent.reply() for _ in commands]
-            assert replies[-1][0] == "-", f"{commands} was acknowledged without a majority"
+            before = count_syncs()
+            with Pending(node, *commands) as sent:
+                assert all(sent.reply()[0] != "-" for _ in commands)
+            assert count_syncs() > before, f"{commands} was acknowledged before it was synced"
+    finally:
+        node.kill()
+
+
+@pytest.mark.full
+def test_per_prefix_read_level_applies_if_any_key_of_the_request_has_the_prefix(tmp_path: Path) -> None:
+    key = "money:{a}"
+    cluster = KvCluster(tmp_path, settings="read: any\nrules: [{prefix: 'money:', read: linearizable}]\n")
+    try:
         for read in ("EVAL_RO", "return 1", 1, key), ("MGET", "{a}", key):
             cluster.retry("SET", key, 0)
             with Pending(cluster.followers()[0], read) as sent:

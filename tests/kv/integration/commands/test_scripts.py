@@ -295,7 +295,7 @@ def test_a_script_does_not_see_keys_expire_while_it_runs(client: "redis.Redis") 
 def test_write_that_needs_no_fsync_is_acknowledged_while_a_snapshot_is_pending(
     kv: KvProcess, client: "redis.Redis", write: tuple[str | int, ...]
 ) -> None:
-    with Pending(kv, ("CONSISTENCY", "WRITE", "local"), ("BGSAVE",), write) as sent:
+    with Pending(kv, ("CONSISTENCY", "WRITE", "quorum"), ("BGSAVE",), write) as sent:
         assert [sent.reply() for _ in range(3)][-1] == (":", 1)
 
 
@@ -562,7 +562,7 @@ def test_script_writes_are_recovered_at_restart_without_running_the_scripts_agai
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("level", ["flushed", "quorum", "local", "memory"])
+@pytest.mark.parametrize("level", ["flushed", "quorum", "memory"])
 def test_script_writes_made_during_snapshots_survive_a_restart_at_every_durability_level(
     tmp_path: Path, level: str
 ) -> None:

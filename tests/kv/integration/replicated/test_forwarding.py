@@ -208,8 +208,8 @@ def test_wait_counts_the_replicas_through_any_node(nodes: Nodes) -> None:
         assert node.pipeline(transaction=False).set("k", 1).wait(2, 0).wait(3, 20).execute() == [True, 2, 2]
 
 
-@pytest.mark.parametrize("write", ["flushed", "quorum", "local"])
-@pytest.mark.parametrize("read", ["linearizable", "lease", "session", "any"])
+@pytest.mark.parametrize("write", ["flushed", "quorum"])
+@pytest.mark.parametrize("read", ["linearizable", "lease", "any"])
 def test_connection_reads_its_own_writes_at_every_level(nodes: Nodes, read: str, write: str) -> None:
     assert nodes[1].execute_command("CONSISTENCY", "READ", read, "WRITE", write)
     for i in range(5):

@@ -141,7 +141,7 @@ def test_failover_is_announced_and_keeps_the_replication_id_which_changes_once_a
 
 @pytest.mark.full
 def test_failover_changes_the_replication_id_if_it_can_lose_writes(tmp_path: Path) -> None:
-    cluster = KvCluster(tmp_path, settings="rules: [{prefix: cache, write: local}]\n", replicated=True)
+    cluster = KvCluster(tmp_path, settings="rules: [{prefix: cache, write: quorum}]\n", replicated=True)
     try:
         before = agreed_replication_id(cluster)
         cluster.leader().kill()

@@ -229,11 +229,8 @@ def test_node_refuses_to_start_with_a_damaged_snapshot(kv: KvProcess) -> None:
     kv.start()
 
 
-@pytest.mark.parametrize("level", ["local", pytest.param("quorum", marks=pytest.mark.full)])
-def test_standalone_node_appends_a_write_to_its_wal_even_if_the_write_needs_no_fsync(
-    tmp_path: Path, level: str
-) -> None:
-    node = KvProcess(tmp_path, f"write: {level}\n")
+def test_standalone_node_appends_a_write_to_its_wal_even_if_the_write_needs_no_fsync(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, "write: quorum\n")
     try:
         with node.client() as client:
             client.set("key", "value")

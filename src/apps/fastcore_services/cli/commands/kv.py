@@ -45,14 +45,14 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.add_argument("--data", metavar="DIR", help="data directory (var/kv)")
     parser.add_argument(
         "--write",
-        choices=["flushed", "quorum", "local", "memory"],
+        choices=["flushed", "quorum", "memory"],
         help="durability level at which writes are acknowledged (flushed)",
     )
     add_listen_flag(parser)
     parser.add_argument("--control", metavar="ADDRESS", help="address of the control plane (127.0.0.1:6381)")
     parser.add_argument(
         "--read",
-        choices=["linearizable", "lease", "session", "any"],
+        choices=["linearizable", "lease", "any"],
         help="consistency level of reads in a cluster (linearizable)",
     )
     parser.set_defaults(run=run)

@@ -153,7 +153,7 @@ class Scripting(Section):
     """
 
 
-ReadConsistency = Literal["linearizable", "lease", "session", "any"]
+ReadConsistency = Literal["linearizable", "lease", "any"]
 
 
 class Rule(Section):
@@ -161,7 +161,7 @@ class Rule(Section):
     """The key prefix to which the rule applies."""
     read: ReadConsistency | None = None
     """Overrides the top-level `read` for these keys."""
-    write: Literal["flushed", "quorum", "local"] | None = None
+    write: Literal["flushed", "quorum"] | None = None
     """Overrides the top-level `write` for these keys."""
 
 
@@ -174,12 +174,12 @@ class Kv(ProcessSettings):
     """Address of the control plane: health, metrics, settings."""
     data: Annotated[str, Field(min_length=1)] = "var/kv"
     """The data directory, which is created if it is missing. Only one node can use it at a time."""
-    write: Literal["flushed", "quorum", "local", "memory"] = "flushed"
+    write: Literal["flushed", "quorum", "memory"] = "flushed"
     """When a write is acknowledged. `flushed`: after it is synced to disk (in a cluster, on a majority of the
     replicas), so acknowledged writes are never lost. `quorum`: after a majority has received it; they sync within a
-    second, so it survives process crashes but not a power loss on the majority. `local`: after the leader has it; it is
-    lost if the leader fails before replicating it. `memory` (standalone only): immediately and without a log; a crash
-    loses all writes since the last snapshot. A connection can override this with `CONSISTENCY WRITE`.
+    second, so it survives process crashes but not a power loss on the majority. `memory` (standalone only): immediately
+    and without a log; a crash loses all writes since the last snapshot. A connection can override this with
+    `CONSISTENCY WRITE`.
     """
     password: SecretStr | None = None
     """The password of the default user. It or `acl_file` is required when `listen` is reachable from other machines."""
@@ -235,9 +235,8 @@ class Kv(ProcessSettings):
     read: ReadConsistency = "linearizable"
     """In a cluster: the consistency of reads. `linearizable`: a read sees every acknowledged write; the leader confirms
     its leadership with a quorum once per batch of reads (ReadIndex). `lease`: the same guarantee, provided that the
-    nodes' clocks run at about the same rate. `session`: any replica that has everything this connection has seen may
-    respond. `any`: any replica may respond, possibly with stale data. A connection can override this with `CONSISTENCY
-    READ`.
+    nodes' clocks run at about the same rate. `any`: any replica may respond, possibly with stale data. A connection
+    can override this with `CONSISTENCY READ`.
     """
     rules: Annotated[tuple[Rule, ...], Field(max_length=64)] = ()
     """Consistency levels for particular key prefixes. The first matching rule applies."""
@@ -330,7 +329,7 @@ def _check_cluster(settings: Kv) -> Iterator[Finding]:
     if settings.peer_secret is None:
         yield ("peers" if settings.peers else "join",), "cluster mode requires peer_secret"
     if settings.write == "memory":
-        yield ("write",), "cluster mode does not support `memory`: use `flushed`, `quorum` or `local`"
+        yield ("write",), "cluster mode does not support `memory`: use `flushed` or `quorum`"
     if settings.limits.request > CLUSTER_REQUEST_MAX:
         yield ("limits", "request"), "must be at most 32MB in a cluster"
     if settings.peer_listen.path:
