@@ -1,5 +1,4 @@
 /* The commands on the entries of a stream, and the table of all stream commands. */
-#include <inttypes.h>
 #include <stdio.h>
 
 #include "kv/keyspace/edit.h"
@@ -81,8 +80,7 @@ typedef struct trim {
     bool approximate, limited;
     int64_t count;
     stream_id id;
-    int64_t limit;                      /* The most entries to remove, or 0. */
-    uint32_t strategy_at, threshold_at; /* Indexes of the arguments. */
+    int64_t limit; /* The most entries to remove, or 0. */
 } trim;
 
 /* Parses `MAXLEN|MINID [=|~] threshold` or `LIMIT count` at args[*i], leaving *i on its last argument. Returns false
@@ -99,8 +97,7 @@ static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t,
     t->by = by_count ? BY_COUNT : BY_ID;
     bool sign = *i + 2 < argc && args[*i + 1].n == 1 && (args[*i + 1].p[0] == '~' || args[*i + 1].p[0] == '=');
     t->approximate = sign && args[*i + 1].p[0] == '~';
-    t->strategy_at = *i;
-    t->threshold_at = *i += 1 + sign;
+    *i += 1 + sign;
     return by_count ? read_count(args[*i], "ERR The MAXLEN argument must be >= 0.", &t->count, out)
                     : read_exact_id(args[*i], &t->id, NULL, out);
 }
@@ -119,35 +116,11 @@ static bool check_trim(const trim *t, fc_resp_out *out)
                                    : "ERR syntax error, LIMIT cannot be used without the special ~ option");
 }
 
-/* Returns the trimming options of XADD or XTRIM, or none if they are invalid. */
-static trim find_trim(const fc_slice *args, uint32_t argc)
-{
-    trim t = {0};
-    fc_resp_out errors = fc_resp_out_growing(1024, 2);
-    bool valid = true;
-    for (uint32_t i = 2; valid && i < argc && (is_trim(args, argc, i) || fc_arg_is(args[i], "nomkstream")); i++)
-        valid = !is_trim(args, argc, i) || read_trim(args, argc, &i, &t, &errors);
-    fc_resp_out_free(&errors);
-    return valid && t.approximate ? t : (trim){0};
-}
-
-bool fc_trim_has_limit(const fc_slice *args, uint32_t argc) { return find_trim(args, argc).limit > 0; }
-
-void fc_trim_rewrite(fc_keyspace *k, fc_slice *args, uint32_t argc, const fc_call *call, char text[FC_TRIM_TEXT_MAX])
-{
-    trim t = find_trim(args, argc);
-    use_database(k, call->db);
-    const entry *e = ks_peek(k, args[1], call->now_ms);
-    uint64_t length = e && entry_type(e) == KV_STREAM ? stream_count(entry_value(e)) : 0;
-    args[t.strategy_at] = (fc_slice){"MAXLEN", 6};
-    args[t.threshold_at] = (fc_slice){text, (size_t)snprintf(text, FC_TRIM_TEXT_MAX, "%" PRIu64, length)};
-}
-
 /* Trims the stream and returns the number of entries removed. */
-static uint64_t apply_trim(stream *s, const trim *t, const fc_call *call)
+static uint64_t apply_trim(stream *s, const trim *t)
 {
     uint64_t before = stream_count(s);
-    uint64_t kept = t->limit > 0 && !call->from_log && (uint64_t)t->limit < before ? before - (uint64_t)t->limit : 0;
+    uint64_t kept = t->limit > 0 && (uint64_t)t->limit < before ? before - (uint64_t)t->limit : 0;
     list_pos first = list_seek(s->entries, 1);
     while (
         t->by != ALL && stream_count(s) > kept &&
@@ -170,7 +143,7 @@ static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     edit x = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
     if (x.value == NULL)
         return 0;
-    uint64_t removed = apply_trim(x.value, &t, call);
+    uint64_t removed = apply_trim(x.value, &t);
     fc_resp_put_integer(out, (int64_t)removed);
     edit_end_with_event(&x, removed > 0, "xtrim");
     return 0;
@@ -227,7 +200,7 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         ks_reply_error(out, error);
     } else {
         stream_add(x.value, id, args + i + 1, argc - i - 1);
-        trimmed = apply_trim(x.value, &t, call) > 0;
+        trimmed = apply_trim(x.value, &t) > 0;
         stream_reply_id(id, out);
     }
     edit_end_with_event(&x, !error, "xadd");
@@ -374,7 +347,7 @@ const fc_command ks_stream_commands[] = {
                WRITES, ONE_KEY, STREAM, CHEAP),
     KS_COMMAND("xadd", -5, xadd, "5.0.0",
                "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
-               "Append an entry to a stream", GROWS | FC_COMMAND_TRIMS, ONE_KEY, STREAM, CHEAP),
+               "Append an entry to a stream", GROWS, ONE_KEY, STREAM, CHEAP),
     KS_COMMAND("xautoclaim", -6, ks_cmd_xautoclaim, "6.2.0",
                "key group consumer min-idle-time start [COUNT count] [JUSTID]",
                "Scan a group's pending list and transfer idle entries to a consumer", DELIVERS, ONE_KEY, STREAM),
@@ -404,6 +377,6 @@ const fc_command ks_stream_commands[] = {
     KS_COMMAND("xsetid", -3, xsetid, "5.0.0", "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
                "Set a stream's last ID and counters", GROWS, ONE_KEY, STREAM),
     KS_COMMAND("xtrim", -4, xtrim, "5.0.0", "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
-               "Remove the oldest entries", WRITES | FC_COMMAND_TRIMS, ONE_KEY, STREAM, CHEAP),
+               "Remove the oldest entries", WRITES, ONE_KEY, STREAM, CHEAP),
     {0},
 };

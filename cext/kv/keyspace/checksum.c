@@ -9,7 +9,7 @@
 #include "fc/base/crc32c.h"
 #include "fc/base/event.h"
 #include "snapshot.h"
-#include "stream_group.h"
+#include "stream.h"
 
 /* Length in bytes beyond which strings are hashed with CRC32C. It is several times faster than SipHash, which matters
  * because hashing one string cannot be interrupted. */
@@ -30,10 +30,6 @@ static uint64_t hash_text(fc_slice text)
 
 static void add_item(value_checksum *v, kv_type type, fc_slice text)
 {
-    if (type == KV_STREAM && (v->items > 0 || text.n == 0)) { /* The groups follow the first empty item. */
-        v->items++;
-        text = stream_checksummed_part(text);
-    }
     uint64_t hash = hash_text(text);
     if (type == KV_LIST || type == KV_STREAM)
         v->sum = combine(v->sum, hash);
@@ -99,8 +95,12 @@ static void add_key(fc_keyspace *k, uint8_t db, const entry *e)
     if (is_expired(e, c->now_ms))
         return;
     value_checksum v = {.key = combine(combine(hash_text(entry_key(e)), e->type), entry_expires(e))};
-    if (db != 0) /* The checksum of database 0 must agree with that of earlier releases. */
-        v.key = combine(v.key, db);
+    v.key = combine(v.key, db);
+    if (e->type == KV_STREAM) {
+        char counters[STREAM_COUNTERS_BYTES];
+        stream_write_counters(e->value, counters);
+        v.key = combine(v.key, hash_text((fc_slice){counters, sizeof counters}));
+    }
     if (e->type == KV_STRING) {
         v.sum = hash_text(string_of(e));
         c->work += string_of(e).n;

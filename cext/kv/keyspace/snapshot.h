@@ -1,15 +1,14 @@
 /* The keyspace snapshot format. The first byte of each record is its kind:
  *
- *     'K'         header: format version, timestamp, log index; in format 2, also each database's number of keys
+ *     'K'         header: format version, timestamp, log index, and each database's number of keys
  *     'D'         one byte: the database of the key that follows immediately. Omitted for database 0.
  *     'P'         part of a large value: 8-byte length, bytes
- *     a kv_type   key of that type: flags, version, optional expiry, key length, key, 8-byte length, value
+ *     a kv_type   key of that type: flags, version, optional expiry, key length, key, for a stream its
+ *                 counters (stream.h), 8-byte length, value
  *
  * Numbers are varints, except for the 8-byte lengths, which are filled in after the data is written. If a key has the
  * flag SNAPSHOT_IN_PARTS, its value is the concatenation of all 'P' records since the previous key with that flag.
- * Checksums are left to the storage or transport layer.
- *
- * A snapshot whose keys are all in database 0 is written in format 1, which earlier releases can read. */
+ * Checksums are left to the storage or transport layer. */
 #ifndef FC_KV_KEYSPACE_SNAPSHOT_H
 #define FC_KV_KEYSPACE_SNAPSHOT_H
 
@@ -17,17 +16,12 @@
 #include "fc/base/varint.h"
 
 #define SNAPSHOT_HEADER 'K'
-#define SNAPSHOT_FORMAT 1
-#define SNAPSHOT_FORMAT_DATABASES 2
+#define SNAPSHOT_FORMAT 3
 #define SNAPSHOT_DATABASE 'D'
 #define SNAPSHOT_PART 'P'
 /* Flag of a key record whose value is stored in the preceding SNAPSHOT_PART records. It shares a byte with entry.flags,
  * so it must use a bit that those flags do not. */
 #define SNAPSHOT_IN_PARTS 128u
-/* A stream's counters (stream.h) follow it as a string record with the same key and this expiry time. Earlier releases
- * skip that record as a duplicate, so they can still load the snapshot during a rolling upgrade. If the stream itself
- * is lost to corruption, the string has already expired. */
-#define SNAPSHOT_COUNTERS_EXPIRY 1u
 
 /* Returns whether an entry of table `t` belongs in the snapshot and has not been written yet. A table that was created
  * during the snapshot has only newer entries. */

@@ -9,6 +9,7 @@ typedef struct record {
     uint8_t db, type, flags;
     uint64_t version, expires;
     fc_slice key, value;
+    stream_counters counters;
 } record;
 
 static const char *read_long_slice(const char *p, const char *end, fc_slice *s)
@@ -34,15 +35,14 @@ static void reserve(fc_keyspace *k, uint8_t db, uint64_t keys)
 /* Reads the snapshot's time and log index, and presizes the databases. */
 static const char *load_header(fc_keyspace *k, const char *p, const char *end)
 {
-    if (end - p < 2 || (p[1] != SNAPSHOT_FORMAT && p[1] != SNAPSHOT_FORMAT_DATABASES))
+    if (end - p < 2 || p[1] != SNAPSHOT_FORMAT)
         return NULL;
-    bool has_databases = p[1] == SNAPSHOT_FORMAT_DATABASES;
     p = fc_get_varint(p + 2, end, &k->now_ms);
     fc_keyspace_set_access_time(k, k->now_ms);
     p = p != NULL ? fc_get_varint(p, end, &k->index) : NULL;
     for (uint8_t db = 0; p != NULL && db < TABLES; db++) {
-        uint64_t keys = k->expected_keys;
-        if (!has_databases || (p = fc_get_varint(p, end, &keys)) != NULL)
+        uint64_t keys;
+        if ((p = fc_get_varint(p, end, &keys)) != NULL)
             reserve(k, db, keys);
     }
     return p;
@@ -73,6 +73,8 @@ static const char *read_record(const char *p, const char *end, record *r)
         p = fc_get_varint(p, end, &r->expires);
     if (p != NULL)
         p = fc_get_slice(p, end, &r->key);
+    if (p != NULL && r->type == KV_STREAM)
+        p = stream_read_counters(&r->counters, p, end);
     return read_long_slice(p, end, &r->value);
 }
 
@@ -90,8 +92,6 @@ static bool load_key(fc_keyspace *k, const record *r)
     const fc_call call = {.index = r->version};
     use_database(k, r->db);
     entry *e = ks_find_at(k, r->key, 0);
-    if (e != NULL && e->type == KV_STREAM && r->type == KV_STRING && r->value.n == STREAM_COUNTERS_BYTES)
-        stream_read_counters(e->value, r->value.p);
     if (e != NULL)
         /* Ignore a duplicate. A snapshot saves a key early when a command is about to modify it. If the command then
          * changes nothing, the table scan writes the key again. */
@@ -103,6 +103,8 @@ static bool load_key(fc_keyspace *k, const record *r)
         void *value = ks_ops_of(r->type)->read(r->value.p, r->value.n, &k->key);
         if (value == NULL)
             return false;
+        if (r->type == KV_STREAM)
+            ((stream *)value)->counters = r->counters;
         e = ks_add_collection(k, r->key, r->type, value, &call);
     }
     if (r->expires)

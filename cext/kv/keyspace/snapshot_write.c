@@ -15,40 +15,27 @@
 /* --- records ------------------------------------------------------------------------------------------------------ */
 
 /* Writes a key record up to, but excluding, the value's length. */
-static bool write_head_as(uint8_t db, const entry *e, uint8_t type, uint8_t flags, uint64_t expires, fc_grow *out)
+static bool write_head(uint8_t db, const entry *e, uint8_t more_flags, fc_grow *out)
 {
-    if (!fc_grow_reserve(out, NUMBERS_MAX + e->key_n + 8))
+    if (!fc_grow_reserve(out, NUMBERS_MAX + e->key_n + STREAM_COUNTERS_BYTES + 8))
         return false;
     char *p = out->p + out->len;
     if (db != 0) {
         *p++ = SNAPSHOT_DATABASE;
         *p++ = (char)db;
     }
-    *p++ = (char)type;
-    *p++ = (char)flags;
+    *p++ = (char)e->type;
+    *p++ = (char)((e->flags & (EXPIRES | EDITED)) | more_flags);
     p = fc_put_varint(p, e->version);
-    if (flags & EXPIRES)
-        p = fc_put_varint(p, expires);
+    if (e->flags & EXPIRES)
+        p = fc_put_varint(p, entry_expires(e));
     p = fc_put_varint(p, e->key_n);
     memcpy(p, e->bytes, e->key_n);
-    out->len = (size_t)(p + e->key_n - out->p);
+    p += e->key_n;
+    if (e->type == KV_STREAM)
+        p = stream_write_counters(e->value, p);
+    out->len = (size_t)(p - out->p);
     return true;
-}
-
-static bool write_head(uint8_t db, const entry *e, uint8_t more_flags, fc_grow *out)
-{
-    return write_head_as(db, e, e->type, (e->flags & (EXPIRES | EDITED)) | more_flags, entry_expires(e), out);
-}
-
-/* Writes the record that follows a stream, if it needs one. */
-static bool write_counters(uint8_t db, const entry *e, fc_grow *out)
-{
-    char value[8 + STREAM_COUNTERS_BYTES];
-    if (e->type != KV_STREAM || !stream_write_counters(e->value, value + 8))
-        return true;
-    fc_put64(value, STREAM_COUNTERS_BYTES);
-    return write_head_as(db, e, KV_STRING, EXPIRES, SNAPSHOT_COUNTERS_EXPIRY, out) &&
-           fc_grow_add(out, value, sizeof value);
 }
 
 static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
@@ -60,8 +47,7 @@ static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
                                                : ks_write_collection(e, out) >= 0);
     if (written)
         fc_put64(out->p + value - 8, out->len - value);
-    written = written && write_counters(db, e, out);
-    if (!written)
+    else
         out->len = begin;
     return written;
 }
@@ -87,8 +73,7 @@ bool ks_queue_view(fc_keyspace *k, uint8_t db, const entry *e)
     view *p = &k->snapshot.views[k->snapshot.view_n];
     *p = (view){.value = e->value, .type = e->type};
     fc_grow_init(&p->head, SIZE_MAX);
-    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8) ||
-        !write_counters(db, e, &p->head))
+    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8))
         return false;
     k->snapshot.view_n++;
     ks_ops_of(p->type)->view_begin(p->value);
@@ -216,21 +201,19 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
         return -1;
     memset(&k->snapshot, 0, sizeof k->snapshot);
     k->snapshot.on = true;
-    bool has_databases = false;
     FOR_DATABASES (k, db) {
         k->snapshot.from[db] = k->tables[db];
         k->tables[db]->snapshot_db = db;
-        has_databases |= db != 0 && k->tables[db]->keys > 0;
     }
     k->snapshot.since = k->index;
     k->snapshot.saved = dict_new(false, &k->key);
     fc_grow_init(&k->snapshot.buffered, SIZE_MAX);
     char head[8 + NUMBERS_MAX + TABLES * FC_VARINT64_MAX], *p = head + 8;
     *p++ = SNAPSHOT_HEADER;
-    *p++ = has_databases ? SNAPSHOT_FORMAT_DATABASES : SNAPSHOT_FORMAT;
+    *p++ = SNAPSHOT_FORMAT;
     p = fc_put_varint(p, k->now_ms);
     p = fc_put_varint(p, k->index);
-    for (uint8_t db = 0; has_databases && db < TABLES; db++)
+    for (uint8_t db = 0; db < TABLES; db++)
         p = fc_put_varint(p, fc_keyspace_database_stats(k, db).keys);
     fc_put64(head, (uint64_t)(p - head - 8));
     if (!fc_grow_add(&k->snapshot.buffered, head, (size_t)(p - head)))

@@ -305,25 +305,26 @@ static void *read_stream(const char *p, size_t n, const fc_hash_key *key)
     stream *s =
         stream_of(ks_list_ops.read(p, (size_t)(groups - p), key),
                   groups < end ? ks_list_ops.read(groups, (size_t)(end - groups), key) : NULL, (stream_counters){0});
-    if (s->entries && entries_are_valid(s) && (groups == end || (s->groups && stream_groups_are_valid(s)))) {
-        s->counters.added = stream_count(s);
+    if (s->entries && entries_are_valid(s) && (groups == end || (s->groups && stream_groups_are_valid(s))))
         return s;
-    }
     while (!free_stream(s, UINT32_MAX))
         ;
     return NULL;
 }
 
-bool stream_write_counters(const stream *s, char out[STREAM_COUNTERS_BYTES])
+char *stream_write_counters(const stream *s, char out[STREAM_COUNTERS_BYTES])
 {
     put_id(out, s->counters.max_deleted);
     fc_put64(out + ID_BYTES, s->counters.added);
-    return s->counters.added != stream_count(s) || !stream_id_is_zero(s->counters.max_deleted);
+    return out + STREAM_COUNTERS_BYTES;
 }
 
-void stream_read_counters(stream *s, const char from[STREAM_COUNTERS_BYTES])
+const char *stream_read_counters(stream_counters *counters, const char *p, const char *end)
 {
-    s->counters = (stream_counters){fc_get64(from + ID_BYTES), id_of((fc_slice){from, ID_BYTES})};
+    if (end - p < (ptrdiff_t)STREAM_COUNTERS_BYTES)
+        return NULL;
+    *counters = (stream_counters){fc_get64(p + ID_BYTES), id_of((fc_slice){p, ID_BYTES})};
+    return p + STREAM_COUNTERS_BYTES;
 }
 
 static const char *encoding_of_stream(const void *value)

@@ -25,9 +25,8 @@ bool stream_id_increment(stream_id *id);
 bool stream_id_decrement(stream_id *id);
 size_t stream_id_write(char out[FC_STREAM_ID_TEXT_MAX], stream_id id);
 
-/* The counters from which the lag of a group is derived. Snapshots of earlier releases lack them, so replicas that were
- * upgraded with different snapshots may disagree about them. They must therefore only be reported: they are not part of
- * the serialized value or its checksum, and no write may depend on them, except to update stream_group.entries_read. */
+/* The counters from which the lag of a group is derived. They are not part of the serialized value, but of the key's
+ * snapshot record. */
 typedef struct stream_counters {
     uint64_t added;        /* Number of entries that were ever added. */
     stream_id max_deleted; /* The highest ID that XDEL removed. */
@@ -74,9 +73,9 @@ void stream_reply_id(stream_id id, fc_resp_out *out);
 void stream_reply(const stream *s, list_pos where, fc_resp_out *out);
 
 #define STREAM_COUNTERS_BYTES 24u
-/* Serializes the counters for a snapshot. Returns false if that is unnecessary, because nothing was ever removed. */
-bool stream_write_counters(const stream *s, char out[STREAM_COUNTERS_BYTES]);
-void stream_read_counters(stream *s, const char from[STREAM_COUNTERS_BYTES]);
+/* These functions serialize and parse the counters. They return the end, or NULL if the input is too short. */
+char *stream_write_counters(const stream *s, char out[STREAM_COUNTERS_BYTES]);
+const char *stream_read_counters(stream_counters *counters, const char *p, const char *end);
 
 /* --- sorted lists, whose first item is a header that is never compared -------------------------------------------- */
 

@@ -462,8 +462,3 @@ bool stream_groups_are_valid(const stream *s)
             return false;
     return records == l->count; /* Any other record belongs to no group or consumer. */
 }
-
-fc_slice stream_checksummed_part(fc_slice item)
-{
-    return (fc_slice){item.p, item.n - (item.n == GROUP_STATE_BYTES && is_group_state(item) ? WORD : 0)};
-}

@@ -94,7 +94,5 @@ uint64_t stream_pending_growth(const stream *s, const stream_group *g, fc_slice 
 
 /* Returns whether s->groups, which was loaded from a snapshot, is well-formed and consistent. */
 bool stream_groups_are_valid(const stream *s);
-/* Returns the part of an item of s->groups on which all replicas agree; see stream_counters. */
-fc_slice stream_checksummed_part(fc_slice record);
 
 #endif

@@ -340,8 +340,8 @@ static int load_parts(leaderless *a, space *keyspace)
 }
 
 /* Persist the replica count N and the write quorum W. If N has changed or W has grown, a read quorum may miss the
- * replicas that acknowledged an earlier write, so every partition must resynchronize. If no values are stored (older
- * versions), they count as unchanged. */
+ * replicas that acknowledged an earlier write, so every partition must resynchronize. A new prefix has no stored
+ * values. */
 static int record_quorum(leaderless *a, space *keyspace)
 {
     char name[FC_LEADERLESS_PREFIX + 1];

@@ -88,20 +88,6 @@ static void record_read(client *c, fc_slice key)
         require_memory(kvs_args_pack(&x->output->unlogged, 0, (fc_slice[]){{"", 0}, key}, 2));
 }
 
-/* Appends a write that has just run to the log entry. */
-static void record_write(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc,
-                         const fc_call *call)
-{
-    char text[FC_TRIM_TEXT_MAX];
-    fc_slice *exact = NULL;
-    if ((command->flags & FC_COMMAND_TRIMS) && fc_trim_has_limit(args, argc)) {
-        require_memory((exact = malloc(argc * sizeof *args)) != NULL);
-        fc_trim_rewrite(x->s->scripting->keyspace, memcpy(exact, args, argc * sizeof *args), argc, call, text);
-    }
-    require_memory(kvs_args_pack(&x->output->entry, call->db, exact ? exact : args, argc));
-    free(exact);
-}
-
 /* Returns whether writes that add data must fail, because the log has refused this batch or a recent one. */
 static bool lacks_disk_space(const scripts *x) { return x->input->refused || is_disk_full(x->s); }
 
@@ -113,7 +99,6 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     fc_call call = entry_call(entry->p, entry->len, x->applied + 1);
     bool writes = is_logged(command);
     uint64_t memory_max = x->s->settings.script_memory_bytes;
-    call.from_log = false;
     call.memory = x->memory;
     call.no_touch = x->client->no_touch;
     call.db = x->db;
@@ -140,7 +125,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         /* Once the script has written, raise its soft memory limit, so that it is unlikely to fail with only some of
          * its writes done. */
         x->memory = kvs_transaction_memory_limits(x->batch_memory);
-        record_write(x, command, args, argc, &call);
+        require_memory(kvs_args_pack(entry, call.db, args, argc));
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
         x->applied++;
         x->writes_ns += kvs_coarse_ns() - started_ns;
@@ -204,15 +189,6 @@ static void end_result(scripts *x, const item *it, script_result *result)
     out->n = 0;
 }
 
-/* Runs a command for which needs_trial is true. Returns false if it was rejected before it started. */
-static bool run_for_effects(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    if (command->flags & FC_COMMAND_SCRIPT)
-        return kvs_script_run(x, command, args, argc);
-    kvs_script_execute(x, command, args, argc, &x->s->out);
-    return true;
-}
-
 /* Runs a script that is wrapped in the idempotency command ONCE. An extra write stores its reply under the client's
  * idempotency token. Nothing is stored if the script was rejected (NOSCRIPT or OOM), so that the client can retry. */
 static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
@@ -223,7 +199,7 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
         return;
     uint64_t applied_before = x->applied;
     out->protocol = 2;
-    if (!run_for_effects(x, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
+    if (!kvs_script_run(x, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
         return;
     if (is_oom_error(out) && x->applied == applied_before)
         return;
@@ -255,7 +231,7 @@ static void run_script(scripts *x, const item *it)
     else if (it->command == &kvs_once_command)
         run_script_once(x, args, argc);
     else
-        run_for_effects(x, it->command, args, argc);
+        kvs_script_run(x, it->command, args, argc);
     s->coarse_ns = started_ns;
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_slowlog_add(it->client, it->command, args, argc, took_us);

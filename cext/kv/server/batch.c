@@ -118,7 +118,7 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
     fc_grow *to;
     if (!add_command(b, c, command, kind, &to) || !kvs_args_pack(to, client_db(c), args, argc))
         return false;
-    if (FC_UNLIKELY(needs_trial(command, args, argc)) && kind != ITEM_BARRIER)
+    if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER)
         b->scripts = b->items[b->count].script = true;
     /* Plain GET and SET have no weight, and skip the call. */
     if (b->items[b->count].logged && (!command->cheap || argc > 3))

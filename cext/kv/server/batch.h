@@ -32,7 +32,7 @@ typedef struct item {
     uint8_t weight; /* See kvs_write_weight. */
     bool logged;
     bool is_part; /* ITEM_RESULT: the request was an ITEM_PART. */
-    bool script;  /* The command runs before it is logged; see needs_trial. */
+    bool script;  /* The command runs before it is logged; see needs_interpreter. */
     /* For a transaction: WATCH has already been checked, so the versions of the watched keys are not stored or checked
      * again. */
     bool watches_checked;
@@ -98,7 +98,7 @@ typedef struct batch {
 #define ENTRY_LIMITS_BYTES 16u
 
 /* Encodes a command's argument count or a watched key's length together with its database, in at most FC_VARINT64_MAX
- * bytes. For database 0, the result is the plain number, as in earlier releases. Returns the end. */
+ * bytes. Returns the end. */
 static inline char *entry_put_count(char *p, uint32_t count, uint8_t db)
 {
     return fc_put_varint(p, (uint64_t)db << 32 | count);
@@ -127,8 +127,7 @@ bool kvs_batch_add_limits(batch *b, const shard *sh);
  * Each command has its own seed, which is the same on all replicas. */
 static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
 {
-    return (fc_call){
-        .now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + 8) + at), .index = index, .from_log = true};
+    return (fc_call){.now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + 8) + at), .index = index};
 }
 
 /* Appends a copy of item `it` of batch `from`, whose encoded arguments end at `end`. Returns false if memory is

@@ -41,6 +41,10 @@ void kvs_data_dir_report_log(int error, const fc_wal_report *r, fc_kv_diagnostic
              r->corrupt_offset);
     if (error == FC_WAL_ECORRUPT && r->corrupt_what)
         snprintf(diagnostic->text, sizeof diagnostic->text, "%s (%s); " REPAIR_ADVICE, r->corrupt_what, location);
+    else if (error == FC_WAL_EFORMAT)
+        snprintf(diagnostic->text, sizeof diagnostic->text,
+                 "the write-ahead log has the format of another version of fastcore; use the version that wrote it, "
+                 "or another directory");
     else if (error)
         snprintf(diagnostic->text, sizeof diagnostic->text, "cannot open the write-ahead log: %s",
                  fc_wal_strerror(error));

@@ -1,4 +1,4 @@
-/* Checks of the data directory at startup (data_dir.c, legacy_log.c). */
+/* Checks of the data directory at startup. */
 #ifndef FC_KV_SERVER_DATA_DIR_H
 #define FC_KV_SERVER_DATA_DIR_H
 
@@ -22,9 +22,5 @@ int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_k
 /* Fail if this node has stored leaderless keys before, but their directory is now missing or empty. */
 int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic);
 void kvs_data_dir_expect_leaderless(fc_disk *disk);
-
-/* Fail if the log contains a Lua script, which only older server versions wrote there. Does not modify the data
- * directory. */
-int kvs_legacy_log_check(fc_disk *disk, fc_kv_diagnostic *diagnostic);
 
 #endif

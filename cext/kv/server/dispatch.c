@@ -499,7 +499,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
         track_reads(c, command, args, argc);
         if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
             return true;
-        if (FC_LIKELY(!needs_trial(command, args, argc))) {
+        if (FC_LIKELY(!needs_interpreter(command, args))) {
             run_now(c, sh, command, args, argc);
             return true;
         }

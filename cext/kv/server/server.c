@@ -153,9 +153,7 @@ static int adopt_snapshot(server *s)
 static int load_standalone(server *s, fc_kv_diagnostic *diagnostic)
 {
     fc_wal_report log = {0};
-    int error = kvs_legacy_log_check(s->disk, diagnostic);
-    if (!error)
-        error = open_wal(s, &log, diagnostic);
+    int error = open_wal(s, &log, diagnostic);
     if (error)
         return error;
     int node_error = read_node_file(s, diagnostic);

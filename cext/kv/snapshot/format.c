@@ -7,7 +7,7 @@
 #include "fc/base/crc32c.h"
 #include "fc/base/varint.h"
 
-#define MAGIC "fckvcop2"
+#define MAGIC "fckvcop3"
 
 void kvs_snapshot_encode_header(const snapshot_header *h, char to[SNAPSHOT_HEADER_BYTES])
 {

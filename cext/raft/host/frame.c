@@ -97,6 +97,15 @@ static bool on_messages(peer *p, fc_slice content)
     return true;
 }
 
+static bool on_disk_status(peer *p, fc_slice content)
+{
+    uint64_t full;
+    if (!raft_frame_read_varints(&content, &full, 1) || content.n)
+        return false;
+    p->full = full != 0;
+    return true;
+}
+
 bool raft_frame_dispatch(peer *p, uint8_t kind, fc_slice content)
 {
     switch (kind) {
@@ -114,6 +123,8 @@ bool raft_frame_dispatch(peer *p, uint8_t kind, fc_slice content)
         if (p->h->o.on_message)
             p->h->o.on_message(p->h->o.owner, p->id, content);
         return true;
+    case FRAME_DISK_STATUS:
+        return on_disk_status(p, content);
     default:
         return false;
     }

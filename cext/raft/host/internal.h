@@ -209,10 +209,8 @@ enum {
     FRAME_SNAPSHOT_DONE,  /* Ends a snapshot transfer: group, index, success flag. */
     FRAME_SNAPSHOT_CHUNK, /* Snapshot data: group, index, offset, last-chunk flag, bytes. */
     FRAME_APPLICATION,    /* Opaque payload from fc_raft_host_send. */
+    FRAME_DISK_STATUS,    /* One varint: whether the sender's disk is full. */
 };
-/* No group has number 0. A FRAME_SNAPSHOT_ACK for it reports, in place of the index, whether the sender's disk is full.
- * Earlier releases ignore that frame, whereas a new frame kind would make them close the connection. */
-#define DISK_STATUS_GROUP 0u
 #define FRAME_HEAD 9u
 #define FRAME_MAX (64u << 20)
 
@@ -232,7 +230,7 @@ bool raft_frame_dispatch(peer *p, uint8_t kind, fc_slice content);
 
 #define NONCE 32u
 #define PROOF 32u
-/* Size of a hello message: "fcraft2\n", sender, recipient, nonce, cluster ID. */
+/* Size of a hello message: "fcraft3\n", sender, recipient, nonce, cluster ID. */
 #define HELLO (8u + 8u + 8u + NONCE + FC_RAFT_CLUSTER_ID)
 
 typedef struct handshake {

@@ -178,7 +178,7 @@ void fc_raft_host_send(host *h, uint64_t to, fc_slice text)
 static void announce_disk_status(peer *p)
 {
     if (p->connected && p->announced_full != p->h->full &&
-        raft_peer_write(p, FRAME_SNAPSHOT_ACK, (uint64_t[]){DISK_STATUS_GROUP, p->h->full, 0}, 3, (fc_slice){"", 0}))
+        raft_peer_write(p, FRAME_DISK_STATUS, (uint64_t[]){p->h->full}, 1, (fc_slice){"", 0}))
         p->announced_full = p->h->full;
 }
 

@@ -12,8 +12,7 @@ bool raft_save_head_write(fc_grow *out, const save_head *s)
         return false;
     char members[MEMBERS_MAX], *p = out->p + out->len;
     int n = fc_raft_members_write(&s->state.members, members, sizeof members);
-    /* Pack the `recovering` flag (bit 0) and promise_ms (the higher bits) into one integer. This keeps records from
-     * before promise_ms was added readable: they decode with a promise_ms of 0. */
+    /* Pack the `recovering` flag (bit 0) and promise_ms (the higher bits) into one integer. */
     uint64_t promise_recovers = (uint64_t)s->state.promise_ms << 1 | s->state.recovering;
     const uint64_t fields[] = {s->number,
                                s->state.current_term,

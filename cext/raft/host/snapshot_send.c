@@ -174,8 +174,6 @@ bool raft_handle_snapshot_ack(peer *p, fc_slice content)
     uint64_t fields[3]; /* Group number, snapshot index and offset. */
     if (!raft_frame_read_varints(&content, fields, 3) || content.n)
         return false;
-    if (fields[0] == DISK_STATUS_GROUP)
-        p->full = fields[1] != 0;
     snapshot_out *v = &p->snapshot_out;
     if (!matches_transfer(p, fields))
         return true;

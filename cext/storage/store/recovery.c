@@ -277,8 +277,6 @@ static int replay(fc_store *s, const fc_wal_record *record, replay_buffer *g, fc
     size_t at = 0;
     uint32_t n = 0;
     int more;
-    if (record->type == STORE_RECORD_CLOSED && record->payload.n == 0)
-        return 0;
     if (record->type != STORE_RECORD_BATCH || record->payload.n < STORE_RECORD_HEAD)
         return bad_record(damage, record->pos, "unknown WAL record type");
     uint64_t seq = fc_get64(record->payload.p);

@@ -17,10 +17,8 @@
 #define STORE(p, v) __atomic_store_n(p, v, __ATOMIC_RELAXED)
 #define COUNT(p, v) __atomic_fetch_add(p, v, __ATOMIC_RELAXED)
 
-#define STORE_NAME 32u        /* Buffer size for a table file name. */
-#define STORE_RECORD_BATCH 1u /* WAL record type of a write batch. */
-/* Type of the empty WAL record that older fastcore versions wrote on a clean shutdown. Replay ignores it. */
-#define STORE_RECORD_CLOSED 2u
+#define STORE_NAME 32u                /* Buffer size for a table file name. */
+#define STORE_RECORD_BATCH 1u         /* WAL record type of a write batch. */
 #define STORE_RECORD_HEAD 12u         /* Batch header size: sequence number and operation count. */
 #define STORE_STEP_BYTES (256u << 10) /* Input processed per flush or compaction step. */
 #define STORE_MANIFEST_HEADROOM 65536 /* Extra free disk space required to create a manifest. */

@@ -8,7 +8,7 @@
 #include "fc/base/unsafe.h"
 #include "fc/base/varint.h"
 
-#define MAGIC "fcwal001"
+#define MAGIC "fcwal002"
 #define TERMINATOR_SEARCH_BYTES (1u << 20)
 
 /* Return the initial CRC value for the record at log position `begin` in a segment with this `salt`. A record is thus

@@ -32,7 +32,7 @@ typedef struct wal_state {
 
 typedef struct wal_state_file {
     wal_state state;
-    /* Whether the state file exists. A new log has none, nor does a log written by an older fastcore version. */
+    /* Whether the state file exists. A new log has none, and a full disk can delay its creation. */
     bool present;
     bool log_existed; /* The directory has files that are only created after a log's first segment. */
     /* Which of the file's two slots was read. That slot is known to be valid, so it is overwritten last. */

@@ -159,17 +159,19 @@ static void test_pending_list_is_snapshotted_in_steps_while_it_changes(calls *c)
     calls_free(&to);
 }
 
-/* Replicas that were upgraded with different snapshots disagree about the counters. */
-static void test_checksum_ignores_the_counters_behind_the_lag(void)
+static void test_checksum_covers_the_counters_behind_the_lag(void)
 {
     calls a = calls_new(1), b = calls_new(2);
     for (calls *c = &a; c != NULL; c = c == &a ? &b : NULL) {
         run(c, "xadd s 5 f v");
         run(c, c == &a ? "xsetid s 5 entriesadded 9 maxdeletedid 3" : "xsetid s 5");
-        run(c, "xgroup create s g 0");
-        run(c, "xreadgroup group g alice streams s >");
     }
+    CHECK(checksum_of(&a) != checksum_of(&b));
+    run(&b, "xsetid s 5 entriesadded 9 maxdeletedid 3");
     CHECK(checksum_of(&a) == checksum_of(&b));
+    run(&a, "xgroup create s g 0 entriesread 1");
+    run(&b, "xgroup create s g 0 entriesread 2");
+    CHECK(checksum_of(&a) != checksum_of(&b));
     calls_free(&a);
     calls_free(&b);
 }
@@ -182,6 +184,6 @@ int main(void)
     test_xack_in_a_trial_saves_only_a_few_nodes(&c);
     test_pending_list_is_snapshotted_in_steps_while_it_changes(&c);
     calls_free(&c);
-    test_checksum_ignores_the_counters_behind_the_lag();
+    test_checksum_covers_the_counters_behind_the_lag();
     return check_done("kv_stream");
 }

@@ -417,14 +417,10 @@ static void test_reads_are_not_stale_after_a_quorum_change(void)
     check_no_stale_reads_after_change((fc_quorum){3, 2, 2}, (fc_quorum){3, 1, 3});
 }
 
-static void test_isolated_node_accepts_writes_after_restart_if_its_quorums_were_lowered_or_never_saved(void)
+static void test_isolated_node_accepts_writes_after_restart_if_its_quorums_were_lowered(void)
 {
     start_cluster(13, 3);
     split_network((uint32_t[NODES]){1, 0, 0});
-    fc_batch b = {0};
-    fc_batch_delete(&b, 0, text_of("c:\xff")); /* Older versions do not record n and w. */
-    CHECK(fc_store_write(nodes[0].a->store, &b, 0, &(fc_write_result){0}) == 0);
-    fc_batch_free(&b);
     settings.spaces[4].quorum = (fc_quorum){3, 1, 1};
     restart(0);
     CHECK(is(RUN(0, "INCR", "c:a"), ":1\r\n") && is(RUN(0, "SET", "R:a", "x"), "+OK\r\n"));
@@ -599,7 +595,7 @@ int main(void)
     test_unresponsive_peer_does_not_starve_anti_entropy();
     test_changing_the_cluster_secret_one_node_at_a_time_loses_no_keys();
     test_reads_are_not_stale_after_a_quorum_change();
-    test_isolated_node_accepts_writes_after_restart_if_its_quorums_were_lowered_or_never_saved();
+    test_isolated_node_accepts_writes_after_restart_if_its_quorums_were_lowered();
     test_standalone_node_serves_after_replica_count_changes();
     test_crdt_type_configured_for_a_key_prefix_cannot_change_once_the_node_stores_such_keys();
     test_read_error_names_the_setting_when_nodes_disagree_on_the_replica_count();

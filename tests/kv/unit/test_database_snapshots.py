@@ -64,14 +64,6 @@ def test_checksum_depends_on_the_database_of_a_key() -> None:
     assert checksum(keyspaces[0]) != checksum(keyspaces[1])
 
 
-def test_snapshot_keeps_the_previous_format_while_only_database_0_has_keys() -> None:
-    keyspace = Keyspace()
-    keyspace.run("SET", "k", "v", db=1)
-    assert b"".join(keyspace.snapshot())[:2] != b"K\x01"
-    keyspace.run("MOVE", "k", 0, db=1)
-    assert b"".join(keyspace.snapshot())[:2] == b"K\x01"
-
-
 @pytest.mark.parametrize("db", [-1, 16, 256])
 def test_database_outside_the_range_is_rejected(db: int) -> None:
     with pytest.raises(ValueError, match="between 0 and 15"):

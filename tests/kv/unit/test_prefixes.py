@@ -45,6 +45,6 @@ def test_key_prefix_uses_the_largest_read_and_write_quorums_if_node_configs_diff
     assert reconcile(*nodes) == [PrefixPolicy("a:", 2, 3)]
 
 
-def test_key_prefix_config_comparison_ignores_failed_nodes_and_nodes_running_older_versions() -> None:
-    others = replace(make_node(2), failed=True), replace(make_node(3), leaderless=None)
+def test_key_prefix_config_comparison_ignores_failed_nodes() -> None:
+    others = replace(make_node(2), failed=True), replace(make_node(3), failed=True)
     assert reconcile(make_node(1, REGISTER), *others) == [PrefixPolicy("a:", 1, 1)]

@@ -64,9 +64,6 @@ typedef struct fc_call {
     uint64_t index;
     /* The command blocked earlier and is now retried. It then skips keys of the wrong type instead of failing. */
     bool waited;
-    /* The command is in the log, where the LIMIT of XADD and XTRIM has no effect, because earlier releases ignored it.
-     * See fc_trim_has_limit. */
-    bool from_log;
     bool no_touch; /* The command does not count as a use of its keys, unless it is TOUCH. */
     uint8_t db;    /* The database in which the command runs. */
     /* For reads, the current Unix time, which now_ms may trail. TTL replies and key listings use the later of the
@@ -89,7 +86,6 @@ enum { /* Bit flags for fc_command.flags. */
        FC_COMMAND_CROSS_DB = 64, /* May use a database other than fc_call.db (MOVE, COPY, SWAPDB). */
        /* The command runs Lua code. Only commands that the server layer defines have this flag. */
        FC_COMMAND_SCRIPT = 128,
-       FC_COMMAND_TRIMS = 256, /* XADD and XTRIM. */
 };
 
 typedef struct fc_command {
@@ -126,12 +122,6 @@ int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, ui
 /* Returns whether this call of a command may add data. Unlike FC_COMMAND_GROWS, that excludes forms that only read or
  * delete, such as SORT without STORE and XGROUP DESTROY. */
 bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc);
-
-/* Returns whether a command with FC_COMMAND_TRIMS has a LIMIT. It must then run before it is logged, like a script. */
-bool fc_trim_has_limit(const fc_slice *args, uint32_t argc);
-#define FC_TRIM_TEXT_MAX 21u
-/* Rewrites such a command, which has just run, to trim to the length that it reached. `text` holds a new argument. */
-void fc_trim_rewrite(fc_keyspace *k, fc_slice *args, uint32_t argc, const fc_call *call, char text[FC_TRIM_TEXT_MAX]);
 
 /* Creates an empty keyspace, to be freed with fc_keyspace_free. Aborts if memory is exhausted. */
 fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options);

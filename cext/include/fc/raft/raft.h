@@ -147,7 +147,7 @@ typedef struct fc_raft_message {
         uint64_t prev_log_index; /* AppendEntries: index of the entry that precedes the new ones. */
         uint64_t last_log_index; /* RequestVote, PreVote and their responses: the candidate's last entry. */
         /* In a heartbeat and its response, how long the follower must refuse to vote for another candidate. The
-         * leader's read lease relies on this. Nodes that run an older release send 0. */
+         * leader's read lease relies on this. */
         uint64_t promise_ms;
     };
     union {

@@ -36,20 +36,12 @@ void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice r
  * is none. */
 bool kvs_once_put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64_t now_ms);
 
+/* Returns whether the command is a script, which runs before it is logged so that its effects are logged instead. */
 static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
 {
     if (FC_UNLIKELY(c == &kvs_once_command))
         c = kvs_command_find(args[ONCE_INNER]);
     return c && (c->flags & FC_COMMAND_SCRIPT);
-}
-
-/* Returns whether the command must run before it is logged, so that its effects can be logged in its place. */
-static inline bool needs_trial(const fc_command *c, const fc_slice *args, uint32_t argc)
-{
-    uint32_t at = FC_UNLIKELY(c == &kvs_once_command) ? ONCE_INNER : 0;
-    uint16_t flags = (at ? kvs_command_find(args[at]) : c)->flags;
-    return (flags & (FC_COMMAND_SCRIPT | FC_COMMAND_TRIMS)) &&
-           ((flags & FC_COMMAND_SCRIPT) || fc_trim_has_limit(args + at, argc - at));
 }
 
 #endif

@@ -38,7 +38,7 @@ from fastcore_services.kv.control.local_client import LocalCommandError, execute
 from fastcore_services.kv.events import flush_events, forward_events
 from fastcore_services.kv.loading import reject_clients
 from fastcore_services.kv.metrics import CHARTED, NodeMetrics
-from fastcore_services.kv.repair.directory import check_no_pending_repair, repair_command
+from fastcore_services.kv.repair.directory import check_no_pending_repair, check_snapshot_versions, repair_command
 from fastcore_services.kv.storage_errors import log_storage_errors
 
 log = logging.getLogger("fastcore.kv")
@@ -91,6 +91,7 @@ class KvService:
         try:
             in_thread(make_ignored_directory, self.settings.data)
             check_no_pending_repair(Path(self.settings.data))
+            check_snapshot_versions(Path(self.settings.data))
             self._monitor.check_predecessor()
             lock_timeout = 0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS
             with worker.interruptible(before_exit=self._monitor.record_interruption):

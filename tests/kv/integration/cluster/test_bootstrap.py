@@ -258,14 +258,14 @@ def test_cluster_recovers_after_all_nodes_change_their_addresses(make_cluster: C
     eventually(lambda: all(local_keys(node) == keys for node in cluster.running))
 
 
-def without_cluster_id(data: Path) -> None:
+def without_format(data: Path) -> None:
     stored = json.loads((data / node_record.NAME).read_text())
-    del stored["cluster_id"]
+    del stored["format"]
     (data / node_record.NAME).write_text(json.dumps(stored))
 
 
 DAMAGE: dict[str, tuple[Callable[[Path], object], str]] = {
-    "older format": (without_cluster_id, "older format without a cluster ID.*fastcore kv backup"),
+    "older format": (without_format, "cluster.json has the format of another version"),
     "no record": (lambda data: (data / node_record.NAME).unlink(), "cluster.json is missing"),
     "corrupt record": (lambda data: (data / node_record.NAME).write_text("{"), "is corrupt"),
     "only the record": (lambda data: (data / node_record.SERVER_ID_FILE).unlink(), "data has been lost"),

@@ -3,7 +3,6 @@
 import contextlib
 import re
 import resource
-import tarfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -25,8 +24,6 @@ SMALL = "limits: {request: 128KB, segment: 1MB}\n"
 SECRET = "peer_secret: a secret of all nodes\n"
 COUNTERS = "leaderless: [{prefix: 'cart:', kind: counter}]\n"
 FILLER = "f" * 60_000
-ARCHIVE = Path(__file__).parents[2] / "data" / "cluster_without_id.tar.xz"
-"""Written by the last version without cluster IDs: `data` of a one-node cluster, and its `backup`."""
 
 Make = Callable[..., KvProcess]
 
@@ -61,30 +58,6 @@ def wait_for_advice(node: KvProcess, problem: str, advice: str) -> None:
         problem,
         60,
     )
-
-
-def test_legacy_cluster_without_a_cluster_id_is_migrated_by_backup_and_restore(make: Make, tmp_path: Path) -> None:
-    with tarfile.open(ARCHIVE) as archive:
-        for member in archive:
-            if file := archive.extractfile(member):
-                (tmp_path / member.name).parent.mkdir(0o700, exist_ok=True)
-                (tmp_path / member.name).write_bytes(file.read())
-    address = f"127.0.0.1:{free_ports(1)[0]}"
-    settings = f"node: 1\npeers: ['1={address}']\npeer_listen: '{address}'\ngroups: 3\n{SECRET}{SMALL}{COUNTERS}"
-    node = make(settings, data=tmp_path / "data", start=False)
-    before = contents(node.data)
-    assert "then bootstrap a cluster in empty directories and run `fastcore kv restore`" in failed_start(node)
-    assert "another version" in kv_command("repair", "-c", node.file).stdout
-    assert contents(node.data) == before
-
-    node.data.rename(tmp_path / "old")
-    node.launch()
-    assert kv("bootstrap", "-c", node.file) == 0
-    eventually(node.ready)
-    assert kv("restore", tmp_path / "backup", "--port", node.port) == 0
-    with node.client() as client:
-        assert [client.get(key) for key in ("plain", "counted", "cart:1")] == ["value", "1", "5"]
-        assert client.lrange("list", 0, -1) == ["a", "b"] and client.hgetall("hash") == {"field": "1"}
 
 
 def test_switching_between_standalone_and_cluster_mode_requires_backup_and_restore(make: Make, tmp_path: Path) -> None:

@@ -229,7 +229,7 @@ def test_repair_refuses_and_leaves_unchanged_a_non_kv_directory_or_data_from_an_
     old_scripts = shutil.copytree(node.data, tmp_path / "old-scripts")
     append_entry(old_scripts, b"EVAL return(1) 0")
     [snapshot] = node.data.glob("*.copy")
-    snapshot.write_bytes(snapshot.read_bytes().replace(b"fckvcop2", b"fckvcop9"))
+    snapshot.write_bytes(snapshot.read_bytes().replace(b"fckvcop3", b"fckvcop9"))
     for path in tmp_path / "store", tmp_path / "empty", newer_log, old_scripts, node.data:
         before = contents(path)
         with pytest.raises(RepairError, match=r"not the data directory|another version"):

@@ -1,6 +1,5 @@
 """No pipeline or transaction can exhaust the server's memory, and replaying the log does not depend on the limits."""
 
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -79,21 +78,6 @@ def test_log_replay_keeps_accepted_writes_after_limits_are_lowered(node: KvProce
     with node.client() as client:
         assert client.mget("big", "last") == ["y", "1"]
         assert client.strlen("fastcore:once:token") > 2 * MB
-
-
-def test_log_of_the_previous_release_replays_with_the_same_writes_rejected(tmp_path: Path) -> None:
-    """That release wrote the archive while pipelines with all types of values repeatedly crossed its memory limit."""
-    (tmp_path / "data").mkdir(mode=0o700)
-    with tarfile.open(Path(__file__).parents[2] / "data" / "log_at_memory_limit.tar.xz") as archive:
-        for member in archive:
-            if file := archive.extractfile(member):
-                (tmp_path / member.name).write_bytes(file.read())
-    node = KvProcess(tmp_path, "limits: {request: 16KB, segment: 1MB}\n", tmp_path / "data")
-    try:
-        with node.client() as client:
-            assert sorted(client.keys()) == sorted((tmp_path / "acknowledged.txt").read_text().split())
-    finally:
-        node.kill()
 
 
 def test_requests_that_only_read_or_delete_work_at_the_memory_limit(node: KvProcess) -> None:

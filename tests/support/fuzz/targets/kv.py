@@ -65,7 +65,7 @@ def encode_peer_frame(payload: bytes) -> bytes:
 
 
 def peer_hello(cluster_id: str, sender: int = 2) -> bytes:
-    return b"fcraft2\n" + struct.pack("<QQ32x", sender, 1) + bytes.fromhex(cluster_id)
+    return b"fcraft3\n" + struct.pack("<QQ32x", sender, 1) + bytes.fromhex(cluster_id)
 
 
 def connect_peer(port: int, cluster_id: str, sender: int = 2) -> socket.socket:

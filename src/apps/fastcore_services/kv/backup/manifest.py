@@ -18,7 +18,7 @@ from msgspec import Struct
 from fastcore._internal import durable
 from fastcore._internal.kvsnapshot import SnapshotReader
 
-FORMAT = 1
+FORMAT = 2
 MANIFEST = "backup.json"
 
 Progress = Callable[[int, int], object]
@@ -49,7 +49,7 @@ class LeaderlessFile(Struct, frozen=True):
     checksum: str
 
 
-class Backup(Struct, frozen=True, rename={"leaderless": "spaces"}):
+class Backup(Struct, frozen=True):
     """The contents of the manifest, `backup.json`."""
 
     created: float
@@ -91,7 +91,7 @@ def write_manifest(directory: Path, backup: Backup) -> None:
 
 
 def read_manifest(directory: Path) -> Backup:
-    """Return the manifest of a backup. Raises OSError if it is missing, damaged or in a newer format."""
+    """Return the manifest of a backup. Raises OSError if it is missing, damaged or in another format."""
     file = directory / MANIFEST
     if not file.exists():
         raise FileNotFoundError(
@@ -106,9 +106,7 @@ def read_manifest(directory: Path) -> Backup:
     if not is_intact:
         raise _damaged(file, "the backup manifest is damaged")
     if backup.format != FORMAT:
-        raise OSError(
-            errno.ENOTSUP, "the backup was made by a later version of fastcore; upgrade to read it", str(file)
-        )
+        raise OSError(errno.ENOTSUP, "the backup was made by another version of fastcore; use that version", str(file))
     return backup
 
 

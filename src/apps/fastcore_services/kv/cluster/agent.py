@@ -100,7 +100,7 @@ class Agent:
         self._request_id = secrets.randbits(48)
         self._joining = self._confirming = False
         self._now = 0.0
-        self._invited_at = self._join_sent_at = -inf
+        self._invited_at = -inf
         if record.cluster:
             # `fastcore kv init` writes cluster metadata without marking the node as joined. Process the stored metadata
             # as if it had just arrived, which sets `record.joined`.
@@ -313,16 +313,11 @@ class Agent:
         known = cluster.nodes.get(self.me.id)
         if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
-        # If the stored entry lacks only the `leaderless` field, send Join at most once every JOIN_SECONDS. A leader
-        # that runs an older fastcore version drops that field, so this node would otherwise resend Join without pause.
-        is_dropped = known and replace(known, draining=False) == replace(self.me, leaderless=None)
-        if is_dropped and self._now < self._join_sent_at + JOIN_SECONDS:
-            return
 
         def callback(epoch: int, rejection: str) -> None:
             self._joining, self.rejection = False, rejection
 
-        self._joining, self._join_sent_at = True, self._now
+        self._joining = True
         self.submit(Join(self.me), callback)
 
     def _confirm_metadata(self) -> None:

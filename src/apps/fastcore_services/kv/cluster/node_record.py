@@ -13,6 +13,8 @@ from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.kv.cluster.metadata.state import Cluster, EntryId, NodeId
 
 NAME = "cluster.json"
+FORMAT = 2
+OTHER_FORMAT = "{} has the format of another version of fastcore; use the version that wrote it, or another directory"
 SERVER_ID_FILE = "node"
 """The C server writes its node ID to this file when it first opens the directory."""
 CLUSTER_NAME_PREFIX = b"0" * 24
@@ -30,7 +32,7 @@ the node stores any data.
 """
 
 
-class Record(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "home"}):
+class Record(Struct, frozen=True, omit_defaults=True):
     """The contents of `cluster.json`."""
 
     node: NodeId
@@ -49,7 +51,12 @@ class Record(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "h
     """The IDs of the clusters that this node has left with `fastcore kv repair --force-new-cluster`."""
 
 
-_decode = msgspec.json.Decoder(Record).decode
+def decode(text: bytes) -> Record:
+    """Parse `cluster.json`. Raises msgspec.DecodeError if it is damaged, and OSError if it has another format."""
+    fields = msgspec.json.decode(text, type=dict[str, object])
+    if "node" in fields and fields.get("format") != FORMAT:
+        raise OSError(errno.ENOTSUP, OTHER_FORMAT.format(NAME))
+    return msgspec.json.decode(text, type=Record)
 
 
 def load(directory: Path) -> Record | None:
@@ -61,7 +68,7 @@ def load(directory: Path) -> Record | None:
     directories.require(directory, directories.Format.KV)
     was_opened = (directory / SERVER_ID_FILE).exists()
     try:
-        record = _decode((directory / NAME).read_bytes())
+        record = decode((directory / NAME).read_bytes())
     except FileNotFoundError:
         if not was_opened:
             return None
@@ -73,12 +80,6 @@ def load(directory: Path) -> Record | None:
         ) from None
     except msgspec.DecodeError as error:
         raise OSError(errno.EILSEQ, f"the node's identity file {NAME} is corrupt ({error})") from None
-    if record.cluster and not record.cluster_id:
-        raise OSError(
-            errno.EINVAL,
-            "this directory has an older format without a cluster ID. Start the cluster with the version that wrote it "
-            "and run `fastcore kv backup`; then bootstrap a cluster in empty directories and run `fastcore kv restore`",
-        )
     if record.joined and not was_opened:
         raise OSError(
             errno.EILSEQ,
@@ -123,4 +124,4 @@ def save_with_new_node_id(directory: Path, record: Record) -> None:
 
 def save(directory: Path, record: Record) -> None:
     """Atomically write `record` to `cluster.json`, and block until it is on disk. Raises OSError."""
-    durable.write(directory / NAME, msgspec.json.encode(record))
+    durable.write(directory / NAME, msgspec.json.encode(msgspec.to_builtins(record) | {"format": FORMAT}))

@@ -29,8 +29,8 @@ def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPoli
     it holds the error with which commands on those keys are rejected.
     """
     others = cluster.nodes.values() if cluster else ()
-    nodes = [me, *(node for node in others if node.id != me.id and node.leaderless is not None and not node.failed)]
-    settings = {node.id: {entry.prefix: entry for entry in node.leaderless or ()} for node in nodes}
+    nodes = [me, *(node for node in others if node.id != me.id and not node.failed)]
+    settings = {node.id: {entry.prefix: entry for entry in node.leaderless} for node in nodes}
     for prefix in sorted({prefix for setting in settings.values() for prefix in setting}):
         definitions = {node: setting.get(prefix) for node, setting in settings.items()}
         own = _describe(definitions[me.id])

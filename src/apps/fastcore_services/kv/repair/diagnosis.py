@@ -48,10 +48,10 @@ class Diagnosis:
         self.is_clustered = (path / node_record.NAME).exists() or (self.node_name or b"").startswith(
             CLUSTER_NAME_PREFIX
         )
-        self.record = self._read_record() if self.is_clustered else None
-        if self.node_name is None and (not self.record or self.record.joined):
-            self.damage.append(f"the file `{node_record.SERVER_ID_FILE}` is missing or damaged")
         try:
+            self.record = self._read_record() if self.is_clustered else None
+            if self.node_name is None and (not self.record or self.record.joined):
+                self.damage.append(f"the file `{node_record.SERVER_ID_FILE}` is missing or damaged")
             self._scan_log()
             self._find_sources()
             for number in self.sources:
@@ -94,13 +94,10 @@ class Diagnosis:
 
     def _read_record(self) -> Record | None:
         try:
-            found = msgspec.json.decode((self.path / node_record.NAME).read_bytes(), type=Record)
+            return node_record.decode((self.path / node_record.NAME).read_bytes())
         except (FileNotFoundError, msgspec.DecodeError):
             self.damage.append(f"{node_record.NAME} is missing or damaged")
             return None
-        if found.cluster and not found.cluster_id:
-            raise RepairError(OTHER_FORMAT)
-        return found
 
     def _scan_log(self) -> None:
         self.log = LogScan(self.path)

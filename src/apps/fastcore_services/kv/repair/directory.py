@@ -24,7 +24,7 @@ LOCK = "wal.lock"
 LEADERLESS, LEADERLESS_MARKER = "available", "available.expected"
 SNAPSHOT = re.compile(r"(\d+)-([0-9a-f]{16})\.copy")
 SNAPSHOT_MARKER = re.compile(r"snapshot-(\d+)\.expected")
-SNAPSHOT_MAGIC = b"fckvcop2"
+SNAPSHOT_MAGIC = b"fckvcop3"
 SEGMENT = re.compile(r"[0-9a-f]{16}\.wal")
 PREALLOCATED = ("ballast.tmp", "spare.tmp", "next.tmp")
 """Preallocated files that hold no data. The write-ahead log recreates them, so a repair does not back them up."""
@@ -66,11 +66,22 @@ def check_format(path: Path) -> None:
     if found is not directories.Format.KV:
         contents = found.value if found else "no data"
         raise RepairError(f"this is not the data directory of a key-value node; it contains {contents}")
+    try:
+        check_snapshot_versions(path)
+    except OSError as error:
+        if error.errno == errno.ENOTSUP:
+            raise RepairError(error.strerror) from None
+        raise
+
+
+def check_snapshot_versions(path: Path) -> None:
+    """Raise OSError if a snapshot in `path` has the format of another version. The server would call it corrupt."""
     for match in names_matching(path, SNAPSHOT):
-        with (path / match[0]).open("rb") as file:
+        # The worker that still owns the directory during a reload may delete a snapshot.
+        with contextlib.suppress(FileNotFoundError), (path / match[0]).open("rb") as file:
             magic = file.read(len(SNAPSHOT_MAGIC))
-        if magic != SNAPSHOT_MAGIC and magic[:-1] == SNAPSHOT_MAGIC[:-1]:
-            raise RepairError(f"{match[0]} has the format of another version of fastcore; use that version")
+            if magic != SNAPSHOT_MAGIC and magic[:-1] == SNAPSHOT_MAGIC[:-1]:
+                raise OSError(errno.ENOTSUP, node_record.OTHER_FORMAT.format(match[0]))
 
 
 @contextlib.contextmanager

@@ -48,7 +48,7 @@ class Leaderless(Struct, frozen=True, array_like=True):
     w: int
 
 
-class Node(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "home", "leaderless": "available"}):
+class Node(Struct, frozen=True, omit_defaults=True):
     """A node's entry in the cluster metadata."""
 
     id: NodeId
@@ -75,8 +75,8 @@ class Node(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "hom
     """Whether a new node has taken over this node's configured number or address. A replaced node is removed from the
     cluster once it has no replicas.
     """
-    leaderless: tuple[Leaderless, ...] | None = None
-    """The node's `leaderless` setting; see prefixes.py. None if an older fastcore version wrote this entry."""
+    leaderless: tuple[Leaderless, ...] = ()
+    """The node's `leaderless` setting; see prefixes.py."""
     replicated: bool = False
     """Whether the node's `mode` setting is `replicated`."""
 
