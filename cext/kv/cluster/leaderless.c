@@ -9,6 +9,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "kv/commands/rows.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/dispatch.h"
@@ -221,6 +222,12 @@ fc_leaderless_stats kvs_leaderless_stats(const server *s)
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
+const fc_command kvs_leaderless_commands[] = {
+    {"delseen", -2, .flags = WRITE | FAST, GROUP_STRING, .keys = {KEY(1, DELETES)}},
+    {"siblings", -2, .flags = READONLY | FAST, GROUP_STRING, .keys = {KEY(1, READS)}},
+    {0},
+};
+
 bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     const fc_leaderless *store = s->leaderless->store;
@@ -230,9 +237,9 @@ bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc
         return argc > 1 && fc_leaderless_space_of(store, args[1]);
     if (as_server_command(command))
         return false;
+    uint32_t first = fc_command_first_key(command);
     if (has_fixed_key(command))
-        return command->first_key && (uint32_t)command->first_key < argc &&
-               fc_leaderless_space_of(store, args[command->first_key]);
+        return first && first < argc && fc_leaderless_space_of(store, args[first]);
     uint32_t *at = malloc(argc * sizeof *at);
     int n = at ? fc_command_keys(command, args, argc, at, argc) : 0;
     bool any = false;

@@ -38,8 +38,9 @@ bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t 
 {
     *slot = NO_SLOT;
     if (has_fixed_key(command)) {
-        if (command->first_key)
-            *slot = fc_crc16_slot(args[command->first_key].p, args[command->first_key].n);
+        uint32_t first = fc_command_first_key(command);
+        if (first)
+            *slot = fc_crc16_slot(args[first].p, args[first].n);
         return true;
     }
     uint32_t *at = malloc(argc * sizeof *at);

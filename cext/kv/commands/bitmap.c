@@ -5,6 +5,7 @@
 #include "bitmap.h"
 #include "commands.h"
 #include "kv/keyspace/entry.h"
+#include "rows.h"
 
 static bool bit_at(fc_slice s, uint64_t offset) { return bitmap_read(s, offset, 1); }
 
@@ -221,24 +222,25 @@ static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-#define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "bitmap"
-#define COSTLY .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, .group = "bitmap"
-
 const fc_command ks_bitmap_commands[] = {
     KS_COMMAND("bitcount", -2, bitcount, "2.6.0", "key [start end [BYTE|BIT]]", "Count the set bits of a string",
-               READS),
+               READONLY, GROUP_BITMAP, .keys = {KEY(1, READS)}),
     KS_COMMAND("bitfield", -2, ks_cmd_bitfield, "3.2.0",
                "key [(GET encoding offset)|([OVERFLOW overflow] ((SET encoding offset value)|(INCRBY encoding offset "
                "increment)))]...",
-               "Read and modify integers of any width in a string", COSTLY, ONE_KEY, CHEAP),
-    KS_COMMAND("bitfield_ro", -2, ks_cmd_bitfield_ro, "6.0.0", "key [(GET encoding offset)]...",
-               "Read integers of any width from a string", READS),
-    KS_COMMAND("bitop", -4, bitop, "2.6.0", "(AND|OR|XOR|NOT) destination key...",
-               "Combine strings bitwise and store the result", COSTLY, .first_key = 2, .last_key = -1, .key_step = 1),
-    KS_COMMAND("bitpos", -3, bitpos, "2.8.7", "key bit [start [end [BYTE|BIT]]]",
-               "Find the first set or clear bit of a string", READS),
-    KS_COMMAND("getbit", 3, getbit, "2.2.0", "key offset", "Get one bit of a string", READS),
-    KS_COMMAND("setbit", 4, setbit, "2.2.0", "key offset bit", "Set or clear one bit of a string", COSTLY, ONE_KEY,
+               "Read and modify integers of any width in a string", GROWS | COSTLY, GROUP_BITMAP,
+               .keys = {KEY(1, KEY_RW | KEY_ACCESS | KEY_UPDATE | KEY_VARIABLE)}, .find_keys = ks_find_bitfield_keys,
                CHEAP),
+    KS_COMMAND("bitfield_ro", -2, ks_cmd_bitfield_ro, "6.0.0", "key [(GET encoding offset)]...",
+               "Read integers of any width from a string", READONLY | FAST, GROUP_BITMAP, .keys = {KEY(1, READS)}),
+    KS_COMMAND("bitop", -4, bitop, "2.6.0", "(AND|OR|XOR|NOT) destination key...",
+               "Combine strings bitwise and store the result", GROWS | COSTLY, GROUP_BITMAP,
+               .keys = {KEY(2, OVERWRITES), KEYS(3, -1, 1, READS)}),
+    KS_COMMAND("bitpos", -3, bitpos, "2.8.7", "key bit [start [end [BYTE|BIT]]]",
+               "Find the first set or clear bit of a string", READONLY, GROUP_BITMAP, .keys = {KEY(1, READS)}),
+    KS_COMMAND("getbit", 3, getbit, "2.2.0", "key offset", "Get one bit of a string", READONLY | FAST, GROUP_BITMAP,
+               .keys = {KEY(1, READS)}),
+    KS_COMMAND("setbit", 4, setbit, "2.2.0", "key offset bit", "Set or clear one bit of a string", GROWS | COSTLY,
+               GROUP_BITMAP, .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
     {0},
 };

@@ -1,6 +1,7 @@
 /* Commands on whole databases. */
 #include "commands.h"
 #include "kv/keyspace/entry.h"
+#include "rows.h"
 
 static const char OUT_OF_RANGE[] = "ERR DB index is out of range";
 
@@ -67,14 +68,18 @@ static int swapdb(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
-#define WRITES .flags = FC_COMMAND_WRITES | FC_COMMAND_ALL, .group = "server"
-
 const fc_command ks_database_commands[] = {
     KS_COMMAND("dbsize", 1, dbsize, "1.0.0", NULL, "Get the number of keys in the selected database",
-               .flags = FC_COMMAND_READS | FC_COMMAND_ALL, .group = "server"),
-    KS_COMMAND("flushall", -1, flushall, "1.0.0", "[ASYNC|SYNC]", "Delete all keys of all databases", WRITES),
-    KS_COMMAND("flushdb", -1, flushdb, "1.0.0", "[ASYNC|SYNC]", "Delete all keys of the selected database", WRITES),
+               READONLY | FAST | FC_COMMAND_ALL, .group = "server", .categories = CAT_KEYSPACE,
+               .tips = REQUEST("all_shards") RESPONSE("agg_sum")),
+    KS_COMMAND("flushall", -1, flushall, "1.0.0", "[ASYNC|SYNC]", "Delete all keys of all databases",
+               WRITE | FC_COMMAND_ALL, .group = "server", .categories = CAT_KEYSPACE | CAT_DANGEROUS,
+               .tips = REQUEST("all_shards") RESPONSE("all_succeeded")),
+    KS_COMMAND("flushdb", -1, flushdb, "1.0.0", "[ASYNC|SYNC]", "Delete all keys of the selected database",
+               WRITE | FC_COMMAND_ALL, .group = "server", .categories = CAT_KEYSPACE | CAT_DANGEROUS,
+               .tips = REQUEST("all_shards") RESPONSE("all_succeeded")),
     KS_COMMAND("swapdb", 3, swapdb, "4.0.0", "index1 index2", "Exchange the contents of two databases",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_ALL | FC_COMMAND_CROSS_DB, .group = "server"),
+               WRITE | FAST | FC_COMMAND_ALL | FC_COMMAND_CROSS_DB, .group = "server",
+               .categories = CAT_KEYSPACE | CAT_DANGEROUS),
     {0},
 };

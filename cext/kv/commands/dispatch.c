@@ -67,7 +67,8 @@ static int compare(const void *a, const void *b)
     return strcmp((*(const fc_command *const *)a)->name, (*(const fc_command *const *)b)->name);
 }
 
-__attribute__((constructor)) static void register_commands(void)
+/* The priority lets the constructors of the server layer list the commands. */
+__attribute__((constructor(101))) static void register_commands(void)
 {
     static char texts[32768];
     size_t used = 0;
@@ -110,35 +111,4 @@ const char *fc_command_check(const fc_command *c, uint32_t argc)
     if (FC_LIKELY(c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity))
         return NULL;
     return arity_errors[find_slot(read_name((fc_slice){c->name, strlen(c->name)}))];
-}
-
-int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
-{
-    uint32_t n = 0;
-    if (c->first_key > 0) {
-        uint32_t last = c->last_key >= 0 ? (uint32_t)c->last_key : argc + (uint32_t)c->last_key;
-        for (uint32_t i = (uint32_t)c->first_key; i <= last && i < argc && n < capacity; i += (uint32_t)c->key_step)
-            at[n++] = i;
-    }
-    if (c->count_at > 0) {
-        uint32_t first = (uint32_t)c->count_at + 1;
-        int64_t numkeys;
-        if (first > argc || !ks_read_integer(args[c->count_at], &numkeys) || numkeys < 1 || numkeys > argc - first)
-            return -1;
-        for (uint32_t i = 0; i < numkeys && n < capacity; i++)
-            at[n++] = first + i;
-    }
-    /* Options follow the required arguments, which may look like keywords. */
-    for (uint32_t i = (uint32_t)-c->arity; c->key_keyword != NULL && i + 1 < argc && n < capacity; i++)
-        if (fc_arg_is(args[i], c->key_keyword) || (c->other_key_keyword && fc_arg_is(args[i], c->other_key_keyword)))
-            at[n++] = ++i;
-    for (uint32_t i = 1; c->keys_keyword != NULL && i < argc; i++)
-        if (fc_arg_is(args[i], "group")) { /* The names of a group and a consumer may equal the keyword. */
-            i += 2;
-        } else if (fc_arg_is(args[i], c->keys_keyword)) {
-            for (uint32_t more = (argc - i - 1) / 2; more > 0 && n < capacity; more--)
-                at[n++] = ++i;
-            break;
-        }
-    return (int)n;
 }

@@ -8,6 +8,7 @@
 #include "kv/keyspace/edit.h"
 #include "kv/keyspace/list.h"
 #include "kv/rdb/value.h"
+#include "rows.h"
 
 /* Returns a view of the entry's value, which must not be freed. */
 static rdb_value value_of(const entry *e)
@@ -207,20 +208,21 @@ static int restorefrom(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     return 0;
 }
 
-#define READS .flags = FC_COMMAND_READS, .group = "generic"
-#define RESTORES .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, .group = "generic"
 #define OPTIONS " [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
 
 const fc_command ks_dump_commands[] = {
     KS_COMMAND("checksum", 2, checksum, "fastcore", "key", "Get a checksum of a key's type, value and expiry time",
-               READS, ONE_KEY),
-    KS_COMMAND("dump", 2, dump, "2.6.0", "key", "Serialize a key's value in Redis's format", READS, ONE_KEY),
+               READONLY, GROUP_GENERIC, .keys = {KEY(1, READS)}),
+    KS_COMMAND("dump", 2, dump, "2.6.0", "key", "Serialize a key's value in Redis's format", READONLY, GROUP_GENERIC,
+               .keys = {KEY(1, READS)}, .tips = VARIES),
     KS_COMMAND("restore", -4, restore, "2.6.0", "key ttl serialized-value" OPTIONS,
-               "Create a key from the output of DUMP", RESTORES, ONE_KEY),
+               "Create a key from the output of DUMP", GROWS | COSTLY, .group = "generic",
+               .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES)}),
     KS_COMMAND("restore-asking", -4, restore, "3.0.0", "key ttl serialized-value" OPTIONS,
-               "Same as RESTORE; a Redis Cluster node sends it for MIGRATE", RESTORES, ONE_KEY),
+               "Same as RESTORE; a Redis Cluster node sends it for MIGRATE", GROWS | FC_COMMAND_ASKING | COSTLY,
+               .group = "generic", .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES)}),
     KS_COMMAND("restorefrom", -4, restorefrom, "fastcore", "key ttl source" OPTIONS,
-               "Create a key from the output of DUMP, stored in parts in a list", RESTORES, .first_key = 1,
-               .last_key = 3, .key_step = 2),
+               "Create a key from the output of DUMP, stored in parts in a list", GROWS | COSTLY, .group = "generic",
+               .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES), KEY(3, POPS)}),
     {0},
 };

@@ -2,6 +2,7 @@
 #include "expire.h"
 
 #include "commands.h"
+#include "rows.h"
 
 bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *command, const fc_call *call,
                     int64_t *at_ms, fc_resp_out *out)
@@ -116,23 +117,27 @@ static KS_VARIANT(pttl, reply_time, MILLISECONDS, true);
 static KS_VARIANT(expiretime, reply_time, SECONDS, false);
 static KS_VARIANT(pexpiretime, reply_time, MILLISECONDS, false);
 
-#define WRITES .flags = FC_COMMAND_WRITES, ONE_KEY, .group = "generic"
-#define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "generic"
-
 const fc_command ks_expire_commands[] = {
     KS_COMMAND("expire", -3, expire, "1.0.0", "key seconds [NX|XX|GT|LT]", "Set a key's time to live in seconds",
-               WRITES, CHEAP),
+               WRITE | FAST, GROUP_GENERIC, .keys = {KEY(1, UPDATES)}, CHEAP),
     KS_COMMAND("expireat", -3, expireat, "1.2.0", "key unix-time-seconds [NX|XX|GT|LT]",
-               "Set a key's expiry as a Unix time in seconds", WRITES, CHEAP),
-    KS_COMMAND("expiretime", 2, expiretime, "7.0.0", "key", "Get a key's expiry as a Unix time in seconds", READS),
-    KS_COMMAND("persist", 2, persist, "2.2.0", "key", "Remove a key's expiry", WRITES, CHEAP),
+               "Set a key's expiry as a Unix time in seconds", WRITE | FAST, GROUP_GENERIC, .keys = {KEY(1, UPDATES)},
+               CHEAP),
+    KS_COMMAND("expiretime", 2, expiretime, "7.0.0", "key", "Get a key's expiry as a Unix time in seconds",
+               READONLY | FAST, GROUP_GENERIC, .keys = {KEY(1, READS)}),
+    KS_COMMAND("persist", 2, persist, "2.2.0", "key", "Remove a key's expiry", WRITE | FAST, GROUP_GENERIC,
+               .keys = {KEY(1, UPDATES)}, CHEAP),
     KS_COMMAND("pexpire", -3, pexpire, "2.6.0", "key milliseconds [NX|XX|GT|LT]",
-               "Set a key's time to live in milliseconds", WRITES, CHEAP),
+               "Set a key's time to live in milliseconds", WRITE | FAST, GROUP_GENERIC, .keys = {KEY(1, UPDATES)},
+               CHEAP),
     KS_COMMAND("pexpireat", -3, pexpireat, "2.6.0", "key unix-time-milliseconds [NX|XX|GT|LT]",
-               "Set a key's expiry as a Unix time in milliseconds", WRITES, CHEAP),
+               "Set a key's expiry as a Unix time in milliseconds", WRITE | FAST, GROUP_GENERIC,
+               .keys = {KEY(1, UPDATES)}, CHEAP),
     KS_COMMAND("pexpiretime", 2, pexpiretime, "7.0.0", "key", "Get a key's expiry as a Unix time in milliseconds",
-               READS),
-    KS_COMMAND("pttl", 2, pttl, "2.6.0", "key", "Get a key's time to live in milliseconds", READS),
-    KS_COMMAND("ttl", 2, ttl, "1.0.0", "key", "Get a key's time to live in seconds", READS),
+               READONLY | FAST, GROUP_GENERIC, .keys = {KEY(1, READS)}),
+    KS_COMMAND("pttl", 2, pttl, "2.6.0", "key", "Get a key's time to live in milliseconds", READONLY | FAST,
+               GROUP_GENERIC, .keys = {KEY(1, READS)}, .tips = VARIES),
+    KS_COMMAND("ttl", 2, ttl, "1.0.0", "key", "Get a key's time to live in seconds", READONLY | FAST, GROUP_GENERIC,
+               .keys = {KEY(1, READS)}, .tips = VARIES),
     {0},
 };

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "kv/keyspace/zset.h"
+#include "rows.h"
 
 bool geo_read_point(const fc_slice *args, geo_point *p, fc_resp_out *out)
 {
@@ -139,9 +140,6 @@ static int reply_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, co
 static KS_VARIANT(geohash, reply_members, reply_geohash, fc_resp_put_null);
 static KS_VARIANT(geopos, reply_members, geo_reply_point, fc_resp_put_null_array);
 
-#define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "geo"
-#define STORES .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, .group = "geo"
-#define MAY_STORE STORES, ONE_KEY, .key_keyword = "store", .other_key_keyword = "storedist"
 #define UNIT "(M|KM|FT|MI)"
 #define ORDER "[ASC|DESC] [COUNT count [ANY]]"
 #define DETAILS "[WITHCOORD] [WITHDIST] [WITHHASH]"
@@ -153,23 +151,31 @@ static KS_VARIANT(geopos, reply_members, geo_reply_point, fc_resp_put_null_array
 
 const fc_command ks_geo_commands[] = {
     KS_COMMAND("geoadd", -5, geoadd, "3.2.0", "key [NX|XX] [CH] (longitude latitude member)...",
-               "Add members to a geospatial index", .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY,
-               .group = "geo", CHEAP),
+               "Add members to a geospatial index", GROWS, GROUP_GEO, .keys = {KEY(1, UPDATES)}, CHEAP),
     KS_COMMAND("geodist", -4, geodist, "3.2.0", "key member member [M|KM|FT|MI]",
-               "Get the distance between two members", READS),
-    KS_COMMAND("geohash", -2, geohash, "3.2.0", "key [member...]", "Get the geohash strings of members", READS),
-    KS_COMMAND("geopos", -2, geopos, "3.2.0", "key [member...]", "Get the coordinates of members", READS),
-    KS_COMMAND("georadius", -6, ks_cmd_georadius, "3.2.0", "key longitude latitude " RADIUS STORE,
-               "Find or store the members near a point", MAY_STORE),
+               "Get the distance between two members", READONLY, GROUP_GEO, .keys = {KEY(1, READS)}),
+    KS_COMMAND("geohash", -2, geohash, "3.2.0", "key [member...]", "Get the geohash strings of members", READONLY,
+               GROUP_GEO, .keys = {KEY(1, READS)}),
+    KS_COMMAND("geopos", -2, geopos, "3.2.0", "key [member...]", "Get the coordinates of members", READONLY, GROUP_GEO,
+               .keys = {KEY(1, READS)}),
+    KS_COMMAND(
+        "georadius", -6, ks_cmd_georadius, "3.2.0", "key longitude latitude " RADIUS STORE,
+        "Find or store the members near a point", GROWS | COSTLY, GROUP_GEO,
+        .keys = {KEY(1, READS), KEYS_AFTER("STORE", 6, 0, 0, OVERWRITES), KEYS_AFTER("STOREDIST", 6, 0, 0, OVERWRITES)},
+        .find_keys = ks_find_georadius_keys),
     KS_COMMAND("georadius_ro", -6, ks_cmd_georadius_ro, "3.2.10", "key longitude latitude " RADIUS,
-               "Find the members near a point", READS),
-    KS_COMMAND("georadiusbymember", -5, ks_cmd_georadiusbymember, "3.2.0", "key member " RADIUS STORE,
-               "Find or store the members near a member", MAY_STORE),
+               "Find the members near a point", READONLY, GROUP_GEO, .keys = {KEY(1, READS)}),
+    KS_COMMAND(
+        "georadiusbymember", -5, ks_cmd_georadiusbymember, "3.2.0", "key member " RADIUS STORE,
+        "Find or store the members near a member", GROWS | COSTLY, GROUP_GEO,
+        .keys = {KEY(1, READS), KEYS_AFTER("STORE", 5, 0, 0, OVERWRITES), KEYS_AFTER("STOREDIST", 5, 0, 0, OVERWRITES)},
+        .find_keys = ks_find_georadius_keys),
     KS_COMMAND("georadiusbymember_ro", -5, ks_cmd_georadiusbymember_ro, "3.2.10", "key member " RADIUS,
-               "Find the members near a member", READS),
+               "Find the members near a member", READONLY, GROUP_GEO, .keys = {KEY(1, READS)}),
     KS_COMMAND("geosearch", -7, ks_cmd_geosearch, "6.2.0", "key " SEARCH " " DETAILS,
-               "Find the members in a circle or a box", READS),
+               "Find the members in a circle or a box", READONLY, GROUP_GEO, .keys = {KEY(1, READS)}),
     KS_COMMAND("geosearchstore", -8, ks_cmd_geosearchstore, "6.2.0", "destination source " SEARCH " [STOREDIST]",
-               "Store the members in a circle or a box", STORES, TWO_KEYS),
+               "Store the members in a circle or a box", GROWS | COSTLY, GROUP_GEO,
+               .keys = {KEY(1, OVERWRITES), KEY(2, READS)}),
     {0},
 };

@@ -4,6 +4,7 @@
 #include "commands.h"
 #include "kv/keyspace/dict.h"
 #include "kv/keyspace/edit.h"
+#include "rows.h"
 
 static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                    const char *arity_error, bool return_count)
@@ -190,31 +191,39 @@ static int hvals(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return reply_all(read_hash(k, args[1], call, out, ks_reply_empty_array), FC_RESP_ARRAY, false, true, out);
 }
 
-#define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "hash"
-#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, .group = "hash"
-#define WRITES .flags = FC_COMMAND_WRITES, ONE_KEY, .group = "hash"
-
 const fc_command ks_hash_commands[] = {
-    KS_COMMAND("hset", -4, hset, "2.0.0", "key (field value)...", "Set fields of a hash", GROWS, CHEAP),
-    KS_COMMAND("hsetnx", 4, hsetnx, "2.0.0", "key field value", "Set a hash field if it does not exist", GROWS, CHEAP),
-    KS_COMMAND("hmset", -4, hmset, "2.0.0", "key (field value)...", "Set fields of a hash (superseded by HSET)", GROWS,
-               CHEAP),
-    KS_COMMAND("hget", 3, hget, "2.0.0", "key field", "Get the value of a hash field", READS),
-    KS_COMMAND("hmget", -3, hmget, "2.0.0", "key field...", "Get the values of several hash fields", READS),
-    KS_COMMAND("hdel", -3, ks_cmd_hdel, "2.0.0", "key field...", "Remove fields", WRITES, CHEAP),
-    KS_COMMAND("hlen", 2, ks_cmd_hlen, "2.0.0", "key", "Get the number of fields in a hash", READS),
-    KS_COMMAND("hstrlen", 3, hstrlen, "3.2.0", "key field", "Get the length of a hash field's value in bytes", READS),
-    KS_COMMAND("hexists", 3, hexists, "2.0.0", "key field", "Check whether a hash field exists", READS),
-    KS_COMMAND("hgetall", 2, hgetall, "2.0.0", "key", "Get all fields and values of a hash", READS),
-    KS_COMMAND("hkeys", 2, hkeys, "2.0.0", "key", "Get all field names of a hash", READS),
-    KS_COMMAND("hvals", 2, hvals, "2.0.0", "key", "Get all values of a hash", READS),
-    KS_COMMAND("hincrby", 4, hincrby, "2.0.0", "key field increment", "Add an integer to a field's value", GROWS,
-               CHEAP),
+    KS_COMMAND("hset", -4, hset, "2.0.0", "key (field value)...", "Set fields of a hash", GROWS | FAST, GROUP_HASH,
+               .keys = {KEY(1, UPDATES)}, CHEAP),
+    KS_COMMAND("hsetnx", 4, hsetnx, "2.0.0", "key field value", "Set a hash field if it does not exist", GROWS | FAST,
+               GROUP_HASH, .keys = {KEY(1, INSERTS)}, CHEAP),
+    KS_COMMAND("hmset", -4, hmset, "2.0.0", "key (field value)...", "Set fields of a hash (superseded by HSET)",
+               GROWS | FAST, GROUP_HASH, .keys = {KEY(1, UPDATES)}, CHEAP),
+    KS_COMMAND("hget", 3, hget, "2.0.0", "key field", "Get the value of a hash field", READONLY | FAST, GROUP_HASH,
+               .keys = {KEY(1, READS)}),
+    KS_COMMAND("hmget", -3, hmget, "2.0.0", "key field...", "Get the values of several hash fields", READONLY | FAST,
+               GROUP_HASH, .keys = {KEY(1, READS)}),
+    KS_COMMAND("hdel", -3, ks_cmd_hdel, "2.0.0", "key field...", "Remove fields", WRITE | FAST, GROUP_HASH,
+               .keys = {KEY(1, DELETES)}, CHEAP),
+    KS_COMMAND("hlen", 2, ks_cmd_hlen, "2.0.0", "key", "Get the number of fields in a hash", READONLY | FAST,
+               GROUP_HASH, .keys = {KEY(1, INSPECTS)}),
+    KS_COMMAND("hstrlen", 3, hstrlen, "3.2.0", "key field", "Get the length of a hash field's value in bytes",
+               READONLY | FAST, GROUP_HASH, .keys = {KEY(1, INSPECTS)}),
+    KS_COMMAND("hexists", 3, hexists, "2.0.0", "key field", "Check whether a hash field exists", READONLY | FAST,
+               GROUP_HASH, .keys = {KEY(1, INSPECTS)}),
+    KS_COMMAND("hgetall", 2, hgetall, "2.0.0", "key", "Get all fields and values of a hash", READONLY, GROUP_HASH,
+               .keys = {KEY(1, READS)}, .tips = UNORDERED),
+    KS_COMMAND("hkeys", 2, hkeys, "2.0.0", "key", "Get all field names of a hash", READONLY, GROUP_HASH,
+               .keys = {KEY(1, READS)}, .tips = UNORDERED),
+    KS_COMMAND("hvals", 2, hvals, "2.0.0", "key", "Get all values of a hash", READONLY, GROUP_HASH,
+               .keys = {KEY(1, READS)}, .tips = UNORDERED),
+    KS_COMMAND("hincrby", 4, hincrby, "2.0.0", "key field increment", "Add an integer to a field's value", GROWS | FAST,
+               GROUP_HASH, .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
     KS_COMMAND("hincrbyfloat", 4, hincrbyfloat, "2.6.0", "key field increment", "Add a number to a field's value",
-               GROWS),
+               GROWS | FAST, GROUP_HASH, .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
     KS_COMMAND("hrandfield", -2, ks_cmd_hrandfield, "6.2.0", "key [count [WITHVALUES]]", "Get random fields of a hash",
-               READS),
+               READONLY, GROUP_HASH, .keys = {KEY(1, READS)}, .tips = VARIES),
     KS_COMMAND("hscan", -3, ks_cmd_hscan, "2.8.0", "key cursor [MATCH pattern] [COUNT count]",
-               "Iterate over the fields and values of a hash", READS),
+               "Iterate over the fields and values of a hash", READONLY, GROUP_HASH, .keys = {KEY(1, READS)},
+               .tips = VARIES),
     {0},
 };

@@ -16,6 +16,7 @@
 #include "commands.h"
 #include "fc/base/varint.h"
 #include "kv/keyspace/entry.h"
+#include "rows.h"
 
 #define INDEX_BITS 14u
 #define REGISTERS (1u << INDEX_BITS)
@@ -292,14 +293,13 @@ static int pfmerge(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return 0;
 }
 
-#define GROUP .group = "hyperloglog"
-
 const fc_command ks_hyperloglog_commands[] = {
-    KS_COMMAND("pfadd", -2, pfadd, "2.8.9", "key [element...]", "Add elements to a HyperLogLog",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, GROUP, CHEAP),
+    KS_COMMAND("pfadd", -2, pfadd, "2.8.9", "key [element...]", "Add elements to a HyperLogLog", GROWS | FAST | COSTLY,
+               GROUP_HYPERLOGLOG, .keys = {KEY(1, INSERTS)}, CHEAP),
     KS_COMMAND("pfcount", -2, pfcount, "2.8.9", "key...", "Estimate the number of distinct elements in HyperLogLogs",
-               .flags = FC_COMMAND_READS, ALL_KEYS, GROUP),
+               READONLY, GROUP_HYPERLOGLOG, .keys = {KEYS(1, -1, 1, KEY_RW | KEY_ACCESS)}),
     KS_COMMAND("pfmerge", -2, pfmerge, "2.8.9", "destination [source...]", "Merge HyperLogLogs into the first one",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ALL_KEYS, GROUP),
+               GROWS | COSTLY, GROUP_HYPERLOGLOG,
+               .keys = {KEY(1, KEY_RW | KEY_ACCESS | KEY_INSERT), KEYS(2, -1, 1, READS)}),
     {0},
 };

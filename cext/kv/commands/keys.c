@@ -3,6 +3,7 @@
 
 #include "commands.h"
 #include "kv/keyspace/access.h"
+#include "rows.h"
 
 static int del(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -225,29 +226,31 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
-#define READS .flags = FC_COMMAND_READS, .group = "generic"
-#define WRITES .flags = FC_COMMAND_WRITES, .group = "generic"
-
 const fc_command ks_key_commands[] = {
     KS_COMMAND("copy", -3, copy, "6.2.0", "source destination [DB destination-db] [REPLACE]",
-               "Copy a value to another key",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY | FC_COMMAND_CROSS_DB,
-               .group = "generic", TWO_KEYS),
-    KS_COMMAND("del", -2, del, "1.0.0", "key...", "Delete keys", WRITES, ALL_KEYS, CHEAP),
-    KS_COMMAND("exists", -2, exists, "1.0.0", "key...", "Count the given keys that exist", READS, ALL_KEYS),
+               "Copy a value to another key", GROWS | COSTLY | FC_COMMAND_CROSS_DB, GROUP_GENERIC,
+               .keys = {KEY(1, READS), KEY(2, OVERWRITES)}),
+    KS_COMMAND("del", -2, del, "1.0.0", "key...", "Delete keys", WRITE, GROUP_GENERIC,
+               .keys = {KEYS(1, -1, 1, KEY_RM | KEY_DELETE)}, .tips = REQUEST("multi_shard") RESPONSE("agg_sum"),
+               CHEAP),
+    KS_COMMAND("exists", -2, exists, "1.0.0", "key...", "Count the given keys that exist", READONLY | FAST,
+               GROUP_GENERIC, .keys = {KEYS(1, -1, 1, INSPECTS)}, .tips = REQUEST("multi_shard") RESPONSE("agg_sum")),
     KS_COMMAND("memory", -3, memory, "4.0.0", "USAGE key [SAMPLES count]", "Estimate a key's memory usage in bytes",
-               .flags = FC_COMMAND_READS, .group = "server", .first_key = 2, .last_key = 2, .key_step = 1),
-    KS_COMMAND("move", 3, move, "1.0.0", "key db", "Move a key to another database",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_CROSS_DB, .group = "generic", ONE_KEY),
-    KS_COMMAND("object", -3, object, "2.2.3", NULL, "Inspect the internal encoding of a value", READS, .first_key = 2,
-               .last_key = 2, .key_step = 1),
-    KS_COMMAND("rename", 3, rename_, "1.0.0", "key newkey", "Rename a key, overwriting the destination", WRITES,
-               TWO_KEYS),
-    KS_COMMAND("renamenx", 3, renamenx, "1.0.0", "key newkey", "Rename a key if the destination does not exist", WRITES,
-               TWO_KEYS),
-    KS_COMMAND("touch", -2, touch, "3.2.1", "key...", "Mark keys as used, and count those that exist", READS, ALL_KEYS),
-    KS_COMMAND("type", 2, type, "1.0.0", "key", "Get the type of a key's value", READS, ONE_KEY),
-    KS_COMMAND("unlink", -2, del, "4.0.0", "key...", "Delete keys (same as DEL; both free memory lazily)", WRITES,
-               ALL_KEYS, CHEAP),
+               READONLY, .group = "server", .keys = {KEY(2, INSPECTS)}),
+    KS_COMMAND("move", 3, move, "1.0.0", "key db", "Move a key to another database", WRITE | FAST | FC_COMMAND_CROSS_DB,
+               GROUP_GENERIC, .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
+    KS_COMMAND("object", -3, object, "2.2.3", NULL, "Inspect the internal encoding of a value", READONLY,
+               .group = "generic", .keys = {KEY(2, INSPECTS)}),
+    KS_COMMAND("rename", 3, rename_, "1.0.0", "key newkey", "Rename a key, overwriting the destination", WRITE,
+               GROUP_GENERIC, .keys = {KEY(1, POPS), KEY(2, OVERWRITES)}),
+    KS_COMMAND("renamenx", 3, renamenx, "1.0.0", "key newkey", "Rename a key if the destination does not exist",
+               WRITE | FAST, GROUP_GENERIC, .keys = {KEY(1, POPS), KEY(2, KEY_OW | KEY_INSERT)}),
+    KS_COMMAND("touch", -2, touch, "3.2.1", "key...", "Mark keys as used, and count those that exist", READONLY | FAST,
+               GROUP_GENERIC, .keys = {KEYS(1, -1, 1, INSPECTS)}, .tips = REQUEST("multi_shard") RESPONSE("agg_sum")),
+    KS_COMMAND("type", 2, type, "1.0.0", "key", "Get the type of a key's value", READONLY | FAST, GROUP_GENERIC,
+               .keys = {KEY(1, INSPECTS)}),
+    KS_COMMAND("unlink", -2, del, "4.0.0", "key...", "Delete keys (same as DEL; both free memory lazily)", WRITE | FAST,
+               GROUP_GENERIC, .keys = {KEYS(1, -1, 1, KEY_RM | KEY_DELETE)},
+               .tips = REQUEST("multi_shard") RESPONSE("agg_sum"), CHEAP),
     {0},
 };

@@ -5,6 +5,7 @@
 
 #include "commands.h"
 #include "kv/keyspace/entry.h"
+#include "rows.h"
 
 typedef struct options {
     bool length, indexes, lengths;
@@ -133,7 +134,7 @@ static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 
 const fc_command ks_lcs_commands[] = {
     KS_COMMAND("lcs", -3, lcs, "7.0.0", "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
-               "Find the longest common subsequence of two strings", .flags = FC_COMMAND_READS, TWO_KEYS,
-               .group = "string"),
+               "Find the longest common subsequence of two strings", READONLY, GROUP_STRING,
+               .keys = {KEYS(1, 1, 1, READS)}),
     {0},
 };

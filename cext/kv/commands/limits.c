@@ -8,6 +8,7 @@
 #include "kv/keyspace/entry.h"
 #include "kv/rdb/format.h"
 #include "limits.h"
+#include "rows.h"
 #include "stream.h"
 
 /* Maximum bytes that a command may rescan because it names the same key several times. */
@@ -35,7 +36,8 @@ bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc)
     if (strcmp(c->name, "xgroup") == 0)
         return argc < 2 || fc_arg_is(args[1], "create") || fc_arg_is(args[1], "createconsumer");
     uint32_t at[2];
-    return c->key_keyword == NULL || fc_command_keys(c, args, argc, at, FC_ARRAY_LEN(at)) > 1;
+    bool may_store = c->find_keys == ks_find_sort_keys || c->find_keys == ks_find_georadius_keys;
+    return !may_store || fc_command_keys(c, args, argc, at, FC_ARRAY_LEN(at)) > 1;
 }
 
 bool ks_is_cheap(const fc_command *c, const fc_slice *args, uint32_t argc)
@@ -148,6 +150,14 @@ uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const
     return length > bytes && length <= FC_STRING_MAX ? length - bytes : 0;
 }
 
+static bool has_variable_keys(const fc_command *c)
+{
+    for (uint32_t i = 0; i < FC_KEY_SPECS_MAX; i++)
+        if (c->keys[i].last < 0 || c->keys[i].search == FC_SEARCH_COUNTED)
+            return true;
+    return false;
+}
+
 uint64_t ks_worst_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const fc_slice *args, uint32_t argc,
                        cost_forecast *f)
 {
@@ -167,7 +177,7 @@ uint64_t ks_worst_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const fc
     else if (strncmp(c->name, "restore", 7) == 0)
         worst = own = strcmp(c->name, "restorefrom") == 0 ? own : rdb_work_limit(args[3].n);
     else /* Only commands with a variable number of keys can name the same data many times. */
-        worst = own + f->unseen_bytes * (c->last_key < 0 || c->count_at || c->keys_keyword ? argc : 1);
+        worst = own + f->unseen_bytes * (has_variable_keys(c) ? argc : 1);
     /* The estimate of a delivery assumes entries of average size, but one entry may be as large as a request. */
     if (strcmp(c->group, "stream") == 0) {
         uint64_t stored = size_of_keys(k, c, args, argc, false);

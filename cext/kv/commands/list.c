@@ -3,6 +3,7 @@
 #include "commands.h"
 #include "fc/base/slice.h"
 #include "kv/keyspace/edit.h"
+#include "rows.h"
 
 /* --- adding ------------------------------------------------------------------------------------------------------- */
 
@@ -236,51 +237,55 @@ static int lpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
-#define LIST .group = "list"
-#define READS .flags = FC_COMMAND_READS
-#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
-#define WRITES .flags = FC_COMMAND_WRITES
-#define BLOCKS .flags = FC_COMMAND_WRITES | FC_COMMAND_BLOCKS
-
 const fc_command ks_list_commands[] = {
-    KS_COMMAND("lpush", -3, lpush, "1.0.0", "key element...", "Prepend elements to a list", GROWS, ONE_KEY, LIST,
-               CHEAP),
-    KS_COMMAND("rpush", -3, rpush, "1.0.0", "key element...", "Append elements to a list", GROWS, ONE_KEY, LIST, CHEAP),
-    KS_COMMAND("lpushx", -3, lpushx, "2.2.0", "key element...", "Prepend elements if the list exists", GROWS, ONE_KEY,
-               LIST, CHEAP),
-    KS_COMMAND("rpushx", -3, rpushx, "2.2.0", "key element...", "Append elements if the list exists", GROWS, ONE_KEY,
-               LIST, CHEAP),
+    KS_COMMAND("lpush", -3, lpush, "1.0.0", "key element...", "Prepend elements to a list", GROWS | FAST, GROUP_LIST,
+               .keys = {KEY(1, INSERTS)}, CHEAP),
+    KS_COMMAND("rpush", -3, rpush, "1.0.0", "key element...", "Append elements to a list", GROWS | FAST, GROUP_LIST,
+               .keys = {KEY(1, INSERTS)}, CHEAP),
+    KS_COMMAND("lpushx", -3, lpushx, "2.2.0", "key element...", "Prepend elements if the list exists", GROWS | FAST,
+               GROUP_LIST, .keys = {KEY(1, INSERTS)}, CHEAP),
+    KS_COMMAND("rpushx", -3, rpushx, "2.2.0", "key element...", "Append elements if the list exists", GROWS | FAST,
+               GROUP_LIST, .keys = {KEY(1, INSERTS)}, CHEAP),
     KS_COMMAND("linsert", 5, linsert, "2.2.0", "key (BEFORE|AFTER) pivot element",
-               "Insert an element before or after another element", GROWS | FC_COMMAND_COSTLY, ONE_KEY, LIST),
-    KS_COMMAND("llen", 2, ks_cmd_llen, "1.0.0", "key", "Get the length of a list", READS, ONE_KEY, LIST),
-    KS_COMMAND("lindex", 3, lindex, "1.0.0", "key index", "Get a list element by index", READS, ONE_KEY, LIST),
-    KS_COMMAND("lrange", 4, lrange, "1.0.0", "key start stop", "Get a range of list elements", READS, ONE_KEY, LIST),
+               "Insert an element before or after another element", GROWS | COSTLY, GROUP_LIST,
+               .keys = {KEY(1, INSERTS)}),
+    KS_COMMAND("llen", 2, ks_cmd_llen, "1.0.0", "key", "Get the length of a list", READONLY | FAST, GROUP_LIST,
+               .keys = {KEY(1, INSPECTS)}),
+    KS_COMMAND("lindex", 3, lindex, "1.0.0", "key index", "Get a list element by index", READONLY, GROUP_LIST,
+               .keys = {KEY(1, READS)}),
+    KS_COMMAND("lrange", 4, lrange, "1.0.0", "key start stop", "Get a range of list elements", READONLY, GROUP_LIST,
+               .keys = {KEY(1, READS)}),
     KS_COMMAND("lpos", -3, lpos, "6.0.6", "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
-               "Get the indexes of matching list elements", READS, ONE_KEY, LIST),
-    KS_COMMAND("lset", 4, lset, "1.0.0", "key index element", "Replace the item at an index", GROWS, ONE_KEY, LIST),
-    KS_COMMAND("ltrim", 4, ltrim, "1.0.0", "key start stop", "Remove all but the items between two indexes", WRITES,
-               ONE_KEY, LIST, CHEAP),
-    KS_COMMAND("lrem", 4, lrem, "1.0.0", "key count element", "Remove items by value", WRITES | FC_COMMAND_COSTLY,
-               ONE_KEY, LIST),
+               "Get the indexes of matching list elements", READONLY, GROUP_LIST, .keys = {KEY(1, READS)}),
+    KS_COMMAND("lset", 4, lset, "1.0.0", "key index element", "Replace the item at an index", GROWS, GROUP_LIST,
+               .keys = {KEY(1, UPDATES)}),
+    KS_COMMAND("ltrim", 4, ltrim, "1.0.0", "key start stop", "Remove all but the items between two indexes", WRITE,
+               GROUP_LIST, .keys = {KEY(1, DELETES)}, CHEAP),
+    KS_COMMAND("lrem", 4, lrem, "1.0.0", "key count element", "Remove items by value", WRITE | COSTLY, GROUP_LIST,
+               .keys = {KEY(1, DELETES)}),
     KS_COMMAND("lpop", -2, ks_cmd_lpop, "1.0.0", "key [count]", "Remove and return the first elements of a list",
-               WRITES, ONE_KEY, LIST, CHEAP),
-    KS_COMMAND("rpop", -2, ks_cmd_rpop, "1.0.0", "key [count]", "Remove and return the last elements of a list", WRITES,
-               ONE_KEY, LIST, CHEAP),
+               WRITE | FAST, GROUP_LIST, .keys = {KEY(1, POPS)}, CHEAP),
+    KS_COMMAND("rpop", -2, ks_cmd_rpop, "1.0.0", "key [count]", "Remove and return the last elements of a list",
+               WRITE | FAST, GROUP_LIST, .keys = {KEY(1, POPS)}, CHEAP),
     KS_COMMAND("lmpop", -4, ks_cmd_lmpop, "7.0.0", "numkeys key... (LEFT|RIGHT) [COUNT count]",
-               "Pop elements from the first non-empty list", WRITES, .count_at = 1, LIST),
+               "Pop elements from the first non-empty list", WRITE, GROUP_LIST, .keys = {COUNTED_KEYS(1, POPS)}),
     KS_COMMAND("lmove", 5, ks_cmd_lmove, "6.2.0", "source destination (LEFT|RIGHT) (LEFT|RIGHT)",
-               "Pop an element from one list and push it to another", GROWS, TWO_KEYS, LIST),
+               "Pop an element from one list and push it to another", GROWS, GROUP_LIST,
+               .keys = {KEY(1, POPS), KEY(2, INSERTS)}),
     KS_COMMAND("rpoplpush", 3, ks_cmd_rpoplpush, "1.2.0", "source destination",
-               "Pop the last element of one list and prepend it to another", GROWS, TWO_KEYS, LIST),
-    KS_COMMAND("blpop", -3, ks_cmd_blpop, "2.0.0", "key... timeout", "Blocking version of LPOP", BLOCKS, ALL_BUT_LAST,
-               LIST, CHEAP),
-    KS_COMMAND("brpop", -3, ks_cmd_brpop, "2.0.0", "key... timeout", "Blocking version of RPOP", BLOCKS, ALL_BUT_LAST,
-               LIST, CHEAP),
+               "Pop the last element of one list and prepend it to another", GROWS, GROUP_LIST,
+               .keys = {KEY(1, POPS), KEY(2, INSERTS)}),
+    KS_COMMAND("blpop", -3, ks_cmd_blpop, "2.0.0", "key... timeout", "Blocking version of LPOP",
+               WRITE | BLOCKING | NOSCRIPT, GROUP_LIST, .keys = {KEYS(1, -2, 1, POPS)}, CHEAP),
+    KS_COMMAND("brpop", -3, ks_cmd_brpop, "2.0.0", "key... timeout", "Blocking version of RPOP",
+               WRITE | BLOCKING | NOSCRIPT, GROUP_LIST, .keys = {KEYS(1, -2, 1, POPS)}, CHEAP),
     KS_COMMAND("blmpop", -5, ks_cmd_blmpop, "7.0.0", "timeout numkeys key... (LEFT|RIGHT) [COUNT count]",
-               "Blocking version of LMPOP", BLOCKS, .count_at = 2, LIST),
+               "Blocking version of LMPOP", WRITE | BLOCKING, GROUP_LIST, .keys = {COUNTED_KEYS(2, POPS)}),
     KS_COMMAND("blmove", 6, ks_cmd_blmove, "6.2.0", "source destination (LEFT|RIGHT) (LEFT|RIGHT) timeout",
-               "Blocking version of LMOVE", BLOCKS | FC_COMMAND_GROWS, TWO_KEYS, LIST),
+               "Blocking version of LMOVE", GROWS | BLOCKING | NOSCRIPT, GROUP_LIST,
+               .keys = {KEY(1, POPS), KEY(2, INSERTS)}),
     KS_COMMAND("brpoplpush", 4, ks_cmd_brpoplpush, "2.2.0", "source destination timeout",
-               "Blocking version of RPOPLPUSH", BLOCKS | FC_COMMAND_GROWS, TWO_KEYS, LIST),
+               "Blocking version of RPOPLPUSH", GROWS | BLOCKING | NOSCRIPT, GROUP_LIST,
+               .keys = {KEY(1, POPS), KEY(2, INSERTS)}),
     {0},
 };

@@ -3,6 +3,7 @@
 
 #include "commands.h"
 #include "kv/keyspace/entry.h"
+#include "rows.h"
 
 static int add_to(fc_keyspace *k, const fc_slice *args, int64_t by, const fc_call *call, fc_resp_out *out)
 {
@@ -74,16 +75,17 @@ static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     return 0;
 }
 
-#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, .group = "string"
-
 const fc_command ks_number_commands[] = {
-    KS_COMMAND("decr", 2, decr, "1.0.0", "key", "Decrement an integer value by one", GROWS, ONE_KEY, CHEAP),
-    KS_COMMAND("decrby", 3, decrby, "1.0.0", "key decrement", "Decrement an integer value by a given amount", GROWS,
-               ONE_KEY, CHEAP),
-    KS_COMMAND("incr", 2, incr, "1.0.0", "key", "Increment an integer value by one", GROWS, ONE_KEY, CHEAP),
-    KS_COMMAND("incrby", 3, incrby, "1.0.0", "key increment", "Increment an integer value by a given amount", GROWS,
-               ONE_KEY, CHEAP),
+    KS_COMMAND("decr", 2, decr, "1.0.0", "key", "Decrement an integer value by one", GROWS | FAST, GROUP_STRING,
+               .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
+    KS_COMMAND("decrby", 3, decrby, "1.0.0", "key decrement", "Decrement an integer value by a given amount",
+               GROWS | FAST, GROUP_STRING, .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
+    KS_COMMAND("incr", 2, incr, "1.0.0", "key", "Increment an integer value by one", GROWS | FAST, GROUP_STRING,
+               .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
+    KS_COMMAND("incrby", 3, incrby, "1.0.0", "key increment", "Increment an integer value by a given amount",
+               GROWS | FAST, GROUP_STRING, .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
     KS_COMMAND("incrbyfloat", 3, incrbyfloat, "2.6.0", "key increment",
-               "Increment a floating-point value by a given amount", GROWS, ONE_KEY),
+               "Increment a floating-point value by a given amount", GROWS | FAST, GROUP_STRING,
+               .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
     {0},
 };

@@ -5,6 +5,7 @@
 #include "fc/base/glob.h"
 #include "fc/base/text.h"
 #include "kv/keyspace/entry.h"
+#include "rows.h"
 
 /* --- options ------------------------------------------------------------------------------------------------------ */
 
@@ -132,11 +133,12 @@ static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 }
 
 const fc_command ks_scan_commands[] = {
-    KS_COMMAND("keys", 2, keys, "1.0.0", "pattern", "Get all keys that match a pattern",
-               .flags = FC_COMMAND_READS | FC_COMMAND_ALL, .group = "generic"),
-    KS_COMMAND("randomkey", 1, randomkey, "1.0.0", NULL, "Get a random key", .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
-               .group = "generic"),
+    KS_COMMAND("keys", 2, keys, "1.0.0", "pattern", "Get all keys that match a pattern", READONLY | FC_COMMAND_ALL,
+               .group = "generic", .categories = CAT_KEYSPACE | CAT_DANGEROUS, .tips = REQUEST("all_shards") UNORDERED),
+    KS_COMMAND("randomkey", 1, randomkey, "1.0.0", NULL, "Get a random key", READONLY | FC_COMMAND_ALL, GROUP_GENERIC,
+               .tips = REQUEST("all_shards") VARIES),
     KS_COMMAND("scan", -2, scan, "2.8.0", "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-               "Iterate over the keys with a cursor", .flags = FC_COMMAND_READS | FC_COMMAND_ALL, .group = "generic"),
+               "Iterate over the keys with a cursor", READONLY | FC_COMMAND_ALL, GROUP_GENERIC,
+               .tips = VARIES REQUEST("special")),
     {0},
 };

@@ -2,6 +2,7 @@
 #include "commands.h"
 #include "kv/keyspace/dict.h"
 #include "kv/keyspace/edit.h"
+#include "rows.h"
 
 static int sadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -100,38 +101,40 @@ static int smembers(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     return 0;
 }
 
-#define SET .group = "set"
-#define READS .flags = FC_COMMAND_READS
-#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
-#define WRITES .flags = FC_COMMAND_WRITES
-
 const fc_command ks_set_commands[] = {
-    KS_COMMAND("sadd", -3, sadd, "1.0.0", "key member...", "Add members", GROWS, ONE_KEY, SET, CHEAP),
-    KS_COMMAND("srem", -3, ks_cmd_srem, "1.0.0", "key member...", "Remove members", WRITES, ONE_KEY, SET, CHEAP),
-    KS_COMMAND("smove", 4, smove, "1.0.0", "source destination member", "Move a member to another set", WRITES,
-               TWO_KEYS, SET, CHEAP),
-    KS_COMMAND("spop", -2, spop, "1.0.0", "key [count]", "Remove members chosen at random", WRITES, ONE_KEY, SET,
-               CHEAP),
-    KS_COMMAND("sismember", 3, sismember, "1.0.0", "key member", "Check whether a value is a member of a set", READS,
-               ONE_KEY, SET),
+    KS_COMMAND("sadd", -3, sadd, "1.0.0", "key member...", "Add members", GROWS | FAST, GROUP_SET,
+               .keys = {KEY(1, INSERTS)}, CHEAP),
+    KS_COMMAND("srem", -3, ks_cmd_srem, "1.0.0", "key member...", "Remove members", WRITE | FAST, GROUP_SET,
+               .keys = {KEY(1, DELETES)}, CHEAP),
+    KS_COMMAND("smove", 4, smove, "1.0.0", "source destination member", "Move a member to another set", WRITE | FAST,
+               GROUP_SET, .keys = {KEY(1, POPS), KEY(2, INSERTS)}, CHEAP),
+    KS_COMMAND("spop", -2, spop, "1.0.0", "key [count]", "Remove members chosen at random", WRITE | FAST, GROUP_SET,
+               .keys = {KEY(1, POPS)}, .tips = VARIES, CHEAP),
+    KS_COMMAND("sismember", 3, sismember, "1.0.0", "key member", "Check whether a value is a member of a set",
+               READONLY | FAST, GROUP_SET, .keys = {KEY(1, INSPECTS)}),
     KS_COMMAND("smismember", -3, smismember, "6.2.0", "key member...", "Check whether each value is a member of a set",
-               READS, ONE_KEY, SET),
-    KS_COMMAND("scard", 2, ks_cmd_scard, "1.0.0", "key", "Get the number of members in a set", READS, ONE_KEY, SET),
-    KS_COMMAND("smembers", 2, smembers, "1.0.0", "key", "Get all members of a set", READS, ONE_KEY, SET),
-    KS_COMMAND("srandmember", -2, ks_cmd_srandmember, "1.0.0", "key [count]", "Get random members of a set", READS,
-               ONE_KEY, SET),
+               READONLY | FAST, GROUP_SET, .keys = {KEY(1, READS)}),
+    KS_COMMAND("scard", 2, ks_cmd_scard, "1.0.0", "key", "Get the number of members in a set", READONLY | FAST,
+               GROUP_SET, .keys = {KEY(1, INSPECTS)}),
+    KS_COMMAND("smembers", 2, smembers, "1.0.0", "key", "Get all members of a set", READONLY, GROUP_SET,
+               .keys = {KEY(1, READS)}, .tips = UNORDERED),
+    KS_COMMAND("srandmember", -2, ks_cmd_srandmember, "1.0.0", "key [count]", "Get random members of a set", READONLY,
+               GROUP_SET, .keys = {KEY(1, READS)}, .tips = VARIES),
     KS_COMMAND("sscan", -3, ks_cmd_sscan, "2.8.0", "key cursor [MATCH pattern] [COUNT count]",
-               "Iterate over the members of a set", READS, ONE_KEY, SET),
-    KS_COMMAND("sinter", -2, ks_cmd_sinter, "1.0.0", "key...", "Get the intersection of sets", READS, ALL_KEYS, SET),
-    KS_COMMAND("sunion", -2, ks_cmd_sunion, "1.0.0", "key...", "Get the union of sets", READS, ALL_KEYS, SET),
-    KS_COMMAND("sdiff", -2, ks_cmd_sdiff, "1.0.0", "key...", "Get the difference of sets", READS, ALL_KEYS, SET),
+               "Iterate over the members of a set", READONLY, GROUP_SET, .keys = {KEY(1, READS)}, .tips = VARIES),
+    KS_COMMAND("sinter", -2, ks_cmd_sinter, "1.0.0", "key...", "Get the intersection of sets", READONLY, GROUP_SET,
+               .keys = {KEYS(1, -1, 1, READS)}, .tips = UNORDERED),
+    KS_COMMAND("sunion", -2, ks_cmd_sunion, "1.0.0", "key...", "Get the union of sets", READONLY, GROUP_SET,
+               .keys = {KEYS(1, -1, 1, READS)}, .tips = UNORDERED),
+    KS_COMMAND("sdiff", -2, ks_cmd_sdiff, "1.0.0", "key...", "Get the difference of sets", READONLY, GROUP_SET,
+               .keys = {KEYS(1, -1, 1, READS)}, .tips = UNORDERED),
     KS_COMMAND("sinterstore", -3, ks_cmd_sinterstore, "1.0.0", "destination key...", "Store the intersection of sets",
-               GROWS | FC_COMMAND_COSTLY, ALL_KEYS, SET),
+               GROWS | COSTLY, GROUP_SET, .keys = {KEY(1, UPDATES), KEYS(2, -1, 1, READS)}),
     KS_COMMAND("sunionstore", -3, ks_cmd_sunionstore, "1.0.0", "destination key...", "Store the union of sets",
-               GROWS | FC_COMMAND_COSTLY, ALL_KEYS, SET),
+               GROWS | COSTLY, GROUP_SET, .keys = {KEY(1, OVERWRITES), KEYS(2, -1, 1, READS)}),
     KS_COMMAND("sdiffstore", -3, ks_cmd_sdiffstore, "1.0.0", "destination key...", "Store the difference of sets",
-               GROWS | FC_COMMAND_COSTLY, ALL_KEYS, SET),
+               GROWS | COSTLY, GROUP_SET, .keys = {KEY(1, OVERWRITES), KEYS(2, -1, 1, READS)}),
     KS_COMMAND("sintercard", -3, ks_cmd_sintercard, "7.0.0", "numkeys key... [LIMIT limit]",
-               "Get the size of the intersection of sets", READS, .count_at = 1, SET),
+               "Get the size of the intersection of sets", READONLY, GROUP_SET, .keys = {COUNTED_KEYS(1, READS)}),
     {0},
 };

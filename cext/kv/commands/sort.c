@@ -8,6 +8,7 @@
 #include "kv/keyspace/entry.h"
 #include "kv/keyspace/list.h"
 #include "kv/keyspace/zset.h"
+#include "rows.h"
 
 /* Maximum bytes that SORT may look up, compare and return for BY and GET patterns, which can refer to far more data
  * than the input holds. */
@@ -285,11 +286,13 @@ static KS_VARIANT(sort_ro, sort_items, false);
 const fc_command ks_sort_commands[] = {
     KS_COMMAND("sort", -2, sort, "1.0.0",
                "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]",
-               "Sort a list, set or sorted set, optionally storing the result",
-               .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, .group = "generic",
-               .key_keyword = "store"),
+               "Sort a list, set or sorted set, optionally storing the result", GROWS | COSTLY, .group = "generic",
+               .categories = CAT_SET | CAT_SORTEDSET | CAT_LIST | CAT_DANGEROUS,
+               .keys = {KEY(1, READS), UNKNOWN_KEYS(READS), UNKNOWN_KEYS(OVERWRITES)}, .find_keys = ks_find_sort_keys),
     KS_COMMAND("sort_ro", -2, sort_ro, "7.0.0",
                "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA]",
-               "Read-only version of SORT", .flags = FC_COMMAND_READS, ONE_KEY, .group = "generic"),
+               "Read-only version of SORT", READONLY, .group = "generic",
+               .categories = CAT_SET | CAT_SORTEDSET | CAT_LIST | CAT_DANGEROUS,
+               .keys = {KEY(1, READS), UNKNOWN_KEYS(READS)}, .find_keys = ks_find_sort_keys),
     {0},
 };

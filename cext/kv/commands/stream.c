@@ -3,6 +3,7 @@
 
 #include "kv/keyspace/edit.h"
 #include "kv/keyspace/entry.h"
+#include "rows.h"
 #include "stream.h"
 
 /* --- IDs in arguments --------------------------------------------------------------------------------------------- */
@@ -335,48 +336,47 @@ static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
-#define STREAM .group = "stream"
-#define READS .flags = FC_COMMAND_READS
-#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
-#define WRITES .flags = FC_COMMAND_WRITES
-#define DELIVERS WRITES | FC_COMMAND_COSTLY
-#define KEY_AFTER_SUBCOMMAND .first_key = 2, .last_key = 2, .key_step = 1
-
 const fc_command ks_stream_commands[] = {
     KS_COMMAND("xack", -4, ks_cmd_xack, "5.0.0", "key group id...", "Remove entries from a group's pending list",
-               WRITES, ONE_KEY, STREAM, CHEAP),
+               WRITE | FAST, GROUP_STREAM, .keys = {KEY(1, UPDATES)}, CHEAP),
     KS_COMMAND("xadd", -5, xadd, "5.0.0",
                "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
-               "Append an entry to a stream", GROWS, ONE_KEY, STREAM, CHEAP),
+               "Append an entry to a stream", GROWS | FAST, GROUP_STREAM, .keys = {KEY(1, UPDATES)}, .tips = VARIES,
+               CHEAP),
     KS_COMMAND("xautoclaim", -6, ks_cmd_xautoclaim, "6.2.0",
                "key group consumer min-idle-time start [COUNT count] [JUSTID]",
-               "Scan a group's pending list and transfer idle entries to a consumer", DELIVERS, ONE_KEY, STREAM),
+               "Scan a group's pending list and transfer idle entries to a consumer", WRITE | FAST | COSTLY,
+               GROUP_STREAM, .keys = {KEY(1, DELETES)}, .tips = VARIES),
     KS_COMMAND("xclaim", -6, ks_cmd_xclaim, "5.0.0",
                "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] "
                "[FORCE] [JUSTID] [LASTID id]",
-               "Transfer pending entries to a consumer", DELIVERS, ONE_KEY, STREAM),
-    KS_COMMAND("xdel", -3, xdel, "5.0.0", "key id...", "Remove entries by ID", WRITES, ONE_KEY, STREAM),
+               "Transfer pending entries to a consumer", WRITE | FAST | COSTLY, GROUP_STREAM, .keys = {KEY(1, UPDATES)},
+               .tips = VARIES),
+    KS_COMMAND("xdel", -3, xdel, "5.0.0", "key id...", "Remove entries by ID", WRITE | FAST, GROUP_STREAM,
+               .keys = {KEY(1, DELETES)}),
     KS_COMMAND("xgroup", -2, ks_cmd_xgroup, "5.0.0", NULL, "Manage consumer groups and their consumers", GROWS,
-               KEY_AFTER_SUBCOMMAND, STREAM),
-    KS_COMMAND("xinfo", -2, ks_cmd_xinfo, "5.0.0", NULL, "Inspect a stream, its groups or their consumers", READS,
-               KEY_AFTER_SUBCOMMAND, STREAM),
-    KS_COMMAND("xlen", 2, xlen, "5.0.0", "key", "Get the number of entries in a stream", READS, ONE_KEY, STREAM),
+               .group = "stream", .keys = {KEY(2, UPDATES)}),
+    KS_COMMAND("xinfo", -2, ks_cmd_xinfo, "5.0.0", NULL, "Inspect a stream, its groups or their consumers", READONLY,
+               .group = "stream", .keys = {KEY(2, INSPECTS)}),
+    KS_COMMAND("xlen", 2, xlen, "5.0.0", "key", "Get the number of entries in a stream", READONLY | FAST, GROUP_STREAM,
+               .keys = {KEY(1, INSPECTS)}),
     KS_COMMAND("xpending", -3, ks_cmd_xpending, "5.0.0", "key group [[IDLE min-idle-time] start end count [consumer]]",
-               "Inspect a group's pending list", READS, ONE_KEY, STREAM),
+               "Inspect a group's pending list", READONLY, GROUP_STREAM, .keys = {KEY(1, READS)}, .tips = VARIES),
     KS_COMMAND("xrange", -4, xrange, "5.0.0", "key start end [COUNT count]", "Get the stream entries in a range of IDs",
-               READS, ONE_KEY, STREAM),
+               READONLY, GROUP_STREAM, .keys = {KEY(1, READS)}),
     KS_COMMAND("xread", -4, ks_cmd_xread, "5.0.0", "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
-               "Read entries after the given IDs from one or more streams", READS | FC_COMMAND_BLOCKS,
-               .keys_keyword = "streams", STREAM),
+               "Read entries after the given IDs from one or more streams", READONLY | BLOCKING, GROUP_STREAM,
+               .keys = {KEYS_AFTER("STREAMS", 1, -1, 2, READS)}, .find_keys = ks_find_xread_keys),
     KS_COMMAND("xreadgroup", -7, ks_cmd_xreadgroup, "5.0.0",
                "GROUP (group consumer) [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
-               "Read new or pending entries as a consumer of a group", DELIVERS | FC_COMMAND_BLOCKS,
-               .keys_keyword = "streams", STREAM),
+               "Read new or pending entries as a consumer of a group", WRITE | BLOCKING | COSTLY, GROUP_STREAM,
+               .keys = {KEYS_AFTER("STREAMS", 4, -1, 2, READS)}, .find_keys = ks_find_xread_keys),
     KS_COMMAND("xrevrange", -4, xrevrange, "5.0.0", "key end start [COUNT count]",
-               "Get the stream entries in a range of IDs, in reverse order", READS, ONE_KEY, STREAM),
+               "Get the stream entries in a range of IDs, in reverse order", READONLY, GROUP_STREAM,
+               .keys = {KEY(1, READS)}),
     KS_COMMAND("xsetid", -3, xsetid, "5.0.0", "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
-               "Set a stream's last ID and counters", GROWS, ONE_KEY, STREAM),
+               "Set a stream's last ID and counters", GROWS | FAST, GROUP_STREAM, .keys = {KEY(1, UPDATES)}),
     KS_COMMAND("xtrim", -4, xtrim, "5.0.0", "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
-               "Remove the oldest entries", WRITES, ONE_KEY, STREAM, CHEAP),
+               "Remove the oldest entries", WRITE, GROUP_STREAM, .keys = {KEY(1, DELETES)}, .tips = VARIES, CHEAP),
     {0},
 };

@@ -2,6 +2,7 @@
 #include "commands.h"
 #include "expire.h"
 #include "fc/base/slice.h"
+#include "rows.h"
 
 static int get(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -269,34 +270,38 @@ static int msetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
-#define READS .flags = FC_COMMAND_READS, .group = "string"
-#define WRITES .flags = FC_COMMAND_WRITES, .group = "string"
-#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, .group = "string"
-#define PAIRS .first_key = 1, .last_key = -1, .key_step = 2
-
 const fc_command ks_string_commands[] = {
     KS_COMMAND("delifeq", 3, delifeq, "fastcore", "key value",
-               "Delete a key if it holds the given string (as in Valkey 9)", WRITES, ONE_KEY, CHEAP),
-    KS_COMMAND("get", 2, get, "1.0.0", "key", "Get the string value of a key", READS, ONE_KEY),
-    KS_COMMAND("getdel", 2, getdel, "6.2.0", "key", "Get a string value and delete its key", WRITES, ONE_KEY, CHEAP),
+               "Delete a key if it holds the given string (as in Valkey 9)", WRITE | FAST, GROUP_STRING,
+               .keys = {KEY(1, POPS)}, CHEAP),
+    KS_COMMAND("get", 2, get, "1.0.0", "key", "Get the string value of a key", READONLY | FAST, GROUP_STRING,
+               .keys = {KEY(1, READS)}),
+    KS_COMMAND("getdel", 2, getdel, "6.2.0", "key", "Get a string value and delete its key", WRITE | FAST, GROUP_STRING,
+               .keys = {KEY(1, POPS)}, CHEAP),
     KS_COMMAND("getex", -2, getex, "6.2.0",
                "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
-               "Get a string value and optionally set its expiry", WRITES, ONE_KEY),
-    KS_COMMAND("getset", 3, getset, "1.0.0", "key value", "Set a string value and return the previous one", GROWS,
-               ONE_KEY, CHEAP),
-    KS_COMMAND("mget", -2, mget, "1.0.0", "key...", "Get the string values of several keys", READS, ALL_KEYS),
-    KS_COMMAND("mset", -3, mset, "1.0.1", "(key value)...", "Set several strings", GROWS, PAIRS, CHEAP),
+               "Get a string value and optionally set its expiry", WRITE | FAST, GROUP_STRING,
+               .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
+    KS_COMMAND("getset", 3, getset, "1.0.0", "key value", "Set a string value and return the previous one",
+               GROWS | FAST, GROUP_STRING, .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
+    KS_COMMAND("mget", -2, mget, "1.0.0", "key...", "Get the string values of several keys", READONLY | FAST,
+               GROUP_STRING, .keys = {KEYS(1, -1, 1, READS)}, .tips = REQUEST("multi_shard")),
+    KS_COMMAND("mset", -3, mset, "1.0.1", "(key value)...", "Set several strings", GROWS, GROUP_STRING,
+               .keys = {KEYS(1, -1, 2, OVERWRITES)}, .tips = REQUEST("multi_shard") RESPONSE("all_succeeded"), CHEAP),
     KS_COMMAND("msetnx", -3, msetnx, "1.0.1", "(key value)...", "Set several strings if none of the keys exists", GROWS,
-               PAIRS, CHEAP),
+               GROUP_STRING, .keys = {KEYS(1, -1, 2, KEY_OW | KEY_INSERT)},
+               .tips = REQUEST("multi_shard") RESPONSE("agg_min"), CHEAP),
     KS_COMMAND("psetex", 4, psetex, "2.6.0", "key milliseconds value",
-               "Set a string value with a time to live in milliseconds", GROWS, ONE_KEY, CHEAP),
+               "Set a string value with a time to live in milliseconds", GROWS, GROUP_STRING,
+               .keys = {KEY(1, OVERWRITES)}, CHEAP),
     KS_COMMAND("set", -3, set, "1.0.0",
                "key value [NX|XX|IFEQ comparison-value] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|"
                "PXAT unix-time-milliseconds|KEEPTTL]",
-               "Set the string value of a key", GROWS, ONE_KEY, CHEAP),
+               "Set the string value of a key", GROWS, GROUP_STRING,
+               .keys = {KEY(1, KEY_RW | KEY_ACCESS | KEY_UPDATE | KEY_VARIABLE)}, .find_keys = ks_find_set_keys, CHEAP),
     KS_COMMAND("setex", 4, setex, "2.0.0", "key seconds value", "Set a string value with a time to live in seconds",
-               GROWS, ONE_KEY, CHEAP),
-    KS_COMMAND("setnx", 3, setnx, "1.0.0", "key value", "Set a string if the key does not exist", GROWS, ONE_KEY,
-               CHEAP),
+               GROWS, GROUP_STRING, .keys = {KEY(1, OVERWRITES)}, CHEAP),
+    KS_COMMAND("setnx", 3, setnx, "1.0.0", "key value", "Set a string if the key does not exist", GROWS | FAST,
+               GROUP_STRING, .keys = {KEY(1, KEY_OW | KEY_INSERT)}, CHEAP),
     {0},
 };

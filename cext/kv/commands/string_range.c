@@ -1,6 +1,7 @@
 /* Substring commands: STRLEN, APPEND, SETRANGE and GETRANGE. */
 #include "commands.h"
 #include "kv/keyspace/entry.h"
+#include "rows.h"
 
 static int strlen_(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -87,15 +88,16 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     return 0;
 }
 
-#define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "string"
-#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, .group = "string"
-#define COSTLY .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, .group = "string"
-
 const fc_command ks_string_range_commands[] = {
-    KS_COMMAND("append", 3, append, "2.0.0", "key value", "Append to a string", GROWS, CHEAP),
-    KS_COMMAND("getrange", 4, getrange, "2.4.0", "key start end", "Get a substring", READS),
-    KS_COMMAND("setrange", 4, setrange, "2.2.0", "key offset value", "Overwrite part of a string", COSTLY, CHEAP),
-    KS_COMMAND("strlen", 2, strlen_, "2.2.0", "key", "Get the length of a string in bytes", READS),
-    KS_COMMAND("substr", 4, getrange, "1.0.0", "key start end", "Get a substring (alias of GETRANGE)", READS),
+    KS_COMMAND("append", 3, append, "2.0.0", "key value", "Append to a string", GROWS | FAST, GROUP_STRING,
+               .keys = {KEY(1, INSERTS)}, CHEAP),
+    KS_COMMAND("getrange", 4, getrange, "2.4.0", "key start end", "Get a substring", READONLY, GROUP_STRING,
+               .keys = {KEY(1, READS)}),
+    KS_COMMAND("setrange", 4, setrange, "2.2.0", "key offset value", "Overwrite part of a string", GROWS | COSTLY,
+               GROUP_STRING, .keys = {KEY(1, UPDATES)}, CHEAP),
+    KS_COMMAND("strlen", 2, strlen_, "2.2.0", "key", "Get the length of a string in bytes", READONLY | FAST,
+               GROUP_STRING, .keys = {KEY(1, INSPECTS)}),
+    KS_COMMAND("substr", 4, getrange, "1.0.0", "key start end", "Get a substring (alias of GETRANGE)", READONLY,
+               GROUP_STRING, .keys = {KEY(1, READS)}),
     {0},
 };

@@ -175,4 +175,4 @@ static int evict(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-const fc_command fc_evict_command = {.name = "evict", .arity = 3, .flags = FC_COMMAND_WRITES, ONE_KEY, .run = evict};
+const fc_command fc_evict_command = {.name = "evict", .arity = 3, .flags = FC_COMMAND_WRITES, .run = evict};

@@ -189,18 +189,9 @@ void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items);
 
 /* --- command tables, each terminated by an entry with a NULL name ------------------------------------------------- */
 
-#define CHEAP .cheap = true
-#define ONE_KEY .first_key = 1, .last_key = 1, .key_step = 1
-#define TWO_KEYS .first_key = 1, .last_key = 2, .key_step = 1
-#define ALL_BUT_LAST .first_key = 1, .last_key = -2, .key_step = 1
-#define ALL_KEYS .first_key = 1, .last_key = -1, .key_step = 1
 extern const fc_command ks_string_commands[], ks_string_range_commands[], ks_number_commands[], ks_lcs_commands[],
     ks_key_commands[], ks_expire_commands[], ks_scan_commands[], ks_sort_commands[], ks_dump_commands[],
     ks_hash_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[], ks_stream_commands[],
     ks_bitmap_commands[], ks_hyperloglog_commands[], ks_geo_commands[], ks_database_commands[];
-
-/* One row of a command table. The remaining arguments initialize other fields of fc_command, such as the flags. */
-#define KS_COMMAND(name_, arity_, run_, since_, syntax_, summary_, ...) \
-    {name_, arity_, __VA_ARGS__, .run = run_, .since = since_, .syntax = syntax_, .summary = summary_}
 
 #endif

@@ -73,24 +73,24 @@ static bool counts_as_write(const fc_command *c)
     return (c->flags & FC_COMMAND_WRITES) || strstr(c->name, "publish") || !strcmp(c->name, "pfcount");
 }
 
-static bool is_complete(const fc_command *c, const command_spec *spec, uint32_t argc)
+static bool is_complete(const fc_command *c, const fc_command *spec, uint32_t argc)
 {
-    return has_arity(c, argc) && (!spec->arity || arity_allows(spec->arity, argc));
+    return has_arity(c, argc) && has_arity(spec, argc);
 }
 
 static void run(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->reply;
     const fc_command *c = kvs_command_find(args[0]);
-    const command_spec *spec = kvs_spec_of(args, argc);
+    const fc_command *spec = kvs_spec_of(args, argc);
     const char *refusal;
-    if (c && c->first_key >= (int)argc && kvs_find_keyless(c))
+    if (c && fc_command_first_key(c) >= argc && kvs_find_keyless(c))
         c = &kvs_find_keyless(c)->c;
     if (!c || !spec) {
         PUT_ERROR(out, "ERR Unknown Redis command called from script");
     } else if (!is_complete(c, spec, argc)) {
         PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
-    } else if ((spec->flags & SPEC_NOSCRIPT) || c == &kvs_once_command) {
+    } else if (spec->flags & FC_COMMAND_NOSCRIPT) {
         PUT_ERROR(out, "ERR This Redis command is not allowed from script");
     } else if ((refusal = kvs_acl_error(x->client, args, argc, IN_SCRIPT))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
@@ -100,7 +100,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         if (has_monitors(x->s))
             kvs_monitor_feed(x->client, x->db, true, args, argc);
         run_server_command(x, c, args, argc);
-    } else if (c->keys_keyword && has_block_option(args, argc)) {
+    } else if (reads_streams(c) && has_block_option(args, argc)) {
         kvs_reply_error(out, "ERR %.*s command is not allowed with BLOCK option from scripts", (int)args[0].n,
                         args[0].p);
     } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
@@ -188,7 +188,7 @@ static int redis_acl_check_cmd(lua_State *L)
     if (!args)
         return fail(L, error, true);
     const fc_command *c = kvs_command_find(args[0]);
-    const command_spec *spec = kvs_spec_of(args, argc);
+    const fc_command *spec = kvs_spec_of(args, argc);
     if (!c || !spec)
         return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
     const acl_user *user = kvs_script_context(L)->client->user;

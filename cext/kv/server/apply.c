@@ -125,7 +125,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         kvs_config_on_change(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
     else if (it->kind == ITEM_RETRY)
         kvs_blocked_retry_done(c, !would_block);
-    else if (would_block && in_transaction && it->command->last_key == 2)
+    else if (would_block && in_transaction && it->command->keys[1].flags)
         /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
         fc_resp_put_null(&s->out);
     else if (would_block && in_transaction)

@@ -94,47 +94,42 @@ void kvs_reply_error(fc_resp_out *out, const char *format, ...)
 
 void kvs_reply_text(fc_resp_out *out, const char *text) { fc_resp_put_blob(out, text, strlen(text)); }
 
-const char *kvs_find_subcommand(const char *subcommands, fc_slice word)
-{
-    for (const char *line = subcommands; line; line = strchr(line, '\n')) {
-        line += *line == '\n';
-        if (fc_slice_equal_nocase((fc_slice){line, strcspn(line, " \n")}, word))
-            return line;
-    }
-    return NULL;
-}
-
 bool kvs_has_invalid_subcommand(const fc_slice *args, uint32_t argc)
 {
-    const command_spec *spec = kvs_spec_of(args, argc);
-    return spec ? spec->arity && !arity_allows(spec->arity, argc) : kvs_spec_of(args, 1) != NULL;
+    const fc_command *spec = kvs_spec_of(args, argc);
+    return spec ? is_subcommand(spec) && !has_arity(spec, argc) : kvs_spec_of(args, 1) != NULL;
 }
 
 void kvs_reply_subcommand_error(client *c, const fc_slice *args)
 {
-    const fc_command *command = kvs_command_find(args[0]);
-    const server_command *handler = command->run ? kvs_find_keyless(command) : as_server_command(command);
-    const char *name = handler->c.name;
+    const fc_command *command = kvs_spec_of(args, 1), *subcommand = kvs_find_subcommand(command, args[1]);
     int n = (int)(args[1].n < 128 ? args[1].n : 128);
-    char upper[32] = {0}, lower[32] = {0};
-    for (size_t i = 0; name[i] && i < sizeof upper - 1; i++)
-        upper[i] = fc_ascii_upper(name[i]);
-    for (int i = 0; i < n && i < (int)sizeof lower - 1; i++)
-        lower[i] = fc_ascii_lower(args[1].p[i]);
-    if (kvs_find_subcommand(handler->subcommands, args[1]) || arg_is(args[1], "help"))
-        kvs_reply_error(&c->s->out, "ERR wrong number of arguments for '%s|%s' command", name, lower);
+    char upper[32] = {0};
+    for (size_t i = 0; command->name[i] && i < sizeof upper - 1; i++)
+        upper[i] = fc_ascii_upper(command->name[i]);
+    if (subcommand && subcommand->syntax)
+        kvs_reply_error(&c->s->out, "ERR wrong number of arguments for '%s' command", subcommand->name);
     else
         kvs_reply_error(&c->s->out, "ERR unknown subcommand '%.*s'. Try %s HELP.", n, args[1].p, upper);
 }
 
-static void put_help(fc_resp_out *out, const char *subcommands)
+static bool is_listed_in_help(const fc_command *row) { return row->syntax && !strstr(row->name, "|help"); }
+
+static void put_help(fc_resp_out *out, const fc_command *subcommands)
 {
-    uint64_t count = 1;
-    for (const char *p = subcommands; *p; p++)
-        count += *p == '\n';
+    uint64_t count = 0;
+    for (const fc_command *row = subcommands; row->name; row++)
+        count += is_listed_in_help(row);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
-    for (const char *line = subcommands; count--; line += strcspn(line, "\n") + 1)
-        fc_resp_put_simple(out, line, strcspn(line, "\n"));
+    for (const fc_command *row = subcommands; row->name; row++) {
+        if (!is_listed_in_help(row))
+            continue;
+        char line[256];
+        snprintf(line, sizeof line, "%s%s%s", strchr(row->name, '|') + 1, *row->syntax ? " " : "", row->syntax);
+        for (char *p = line; *p && *p != ' '; p++)
+            *p = fc_ascii_upper(*p);
+        fc_resp_put_simple(out, line, strlen(line));
+    }
 }
 
 /* As in Redis, the error quotes the command name and the first 128 bytes of the arguments. */
@@ -168,7 +163,7 @@ check_admission(const client *c, const fc_command *command, uint16_t server_flag
 {
     const char *reason;
     server *s = c->s;
-    if (FC_UNLIKELY(!c->authenticated) && !(server_flags & CMD_NO_AUTH))
+    if (FC_UNLIKELY(!c->authenticated) && !(command->flags & FC_COMMAND_NO_AUTH))
         return "NOAUTH Authentication required.";
     if (FC_UNLIKELY(c->protocol < 3 && kvs_subscription_count(c)) && !(server_flags & CMD_PUBSUB_OK))
         return SUBSCRIBED;
@@ -289,7 +284,7 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
         return false;
     const fc_slice name = {command->name, strlen(command->name)};
     batch *b = kvs_shard_open_batch(sh);
-    bool logs_time = command->first_key && kvs_has_overdue_key(sh, c->db, command, args, argc);
+    bool logs_time = fc_command_first_key(command) && kvs_has_overdue_key(sh, c->db, command, args, argc);
     if (!b || (logs_time && !kvs_batch_begin_entry(c->s, b)) || !kvs_batch_add(b, c, command, ITEM_BARRIER, &name, 1))
         return false;
     kvs_client_add_pending(c, sh);
@@ -300,13 +295,13 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
 
 static bool is_help(const server_command *handler, const fc_slice *args, uint32_t argc)
 {
-    return handler->subcommands && argc == 2 && arg_is(args[1], "help");
+    return handler->c.subcommands && argc == 2 && arg_is(args[1], "help");
 }
 
 void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
     if (is_help(handler, args, argc))
-        put_help(&c->s->out, handler->subcommands);
+        put_help(&c->s->out, handler->c.subcommands);
     else
         handler->run(c, args, argc);
 }
@@ -414,7 +409,7 @@ static bool reject(client *c, const fc_command *command, const char *reason, con
         snprintf(text, sizeof text, "ERR wrong number of arguments for '%s' command", command->name);
         reason = text;
     } else if (is_subscribed) {
-        const command_spec *spec = kvs_spec_of(args, argc);
+        const fc_command *spec = kvs_spec_of(args, argc);
         snprintf(text, sizeof text, SUBSCRIBED, spec ? spec->name : command->name);
         reason = text;
     }
@@ -487,7 +482,8 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
 {
     exec_mode mode;
     bool done = true;
-    levels wanted = kvs_levels_of(c, command->first_key > 0 ? args[command->first_key] : (fc_slice){NULL, 0});
+    uint32_t first_key = fc_command_first_key(command);
+    levels wanted = kvs_levels_of(c, first_key ? args[first_key] : (fc_slice){NULL, 0});
     if (FC_UNLIKELY(c->s->settings.rules_count) && !has_fixed_key(command))
         wanted = kvs_strictest_levels(c, wanted, command, args, argc);
     shard *sh = find_shard(c, command, args, argc, wanted, &mode, &done);
@@ -563,7 +559,7 @@ __attribute__((noinline)) static bool dispatch_server_command(client *c, const s
         if (is_change)
             return done;
     }
-    if (c->transaction && (handler->flags & CMD_NO_MULTI))
+    if (c->transaction && (handler->c.flags & FC_COMMAND_NO_MULTI))
         return reject(c, &handler->c, "ERR Command not allowed inside a transaction", args, argc);
     if (c->transaction && !(handler->flags & CMD_NOT_QUEUED))
         return kvs_transaction_queue(c, &handler->c, args, argc);
@@ -604,7 +600,7 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
 /* Returns whether the request exposes neither data nor secrets, and affects only its own connection. */
 static bool is_harmless(const fc_slice *args, uint32_t argc)
 {
-    const command_spec *spec = kvs_spec_of(args, argc);
+    const fc_command *spec = kvs_spec_of(args, argc);
     return !spec || (kvs_spec_categories(spec) & (CAT_CONNECTION | CAT_ADMIN)) == CAT_CONNECTION ||
            arg_is(args[0], "info") || arg_is(args[0], "role") || arg_is(args[0], "sentinel");
 }
@@ -652,7 +648,7 @@ bool kvs_handle_request(client *c)
     }
     uint32_t argc = c->request.argc;
     const fc_command *command = kvs_command_find(args[0]);
-    if (FC_UNLIKELY(command && command->first_key >= (int)argc) && kvs_find_keyless(command))
+    if (FC_UNLIKELY(command && fc_command_first_key(command) >= argc) && kvs_find_keyless(command))
         command = &kvs_find_keyless(command)->c;
     size_t from = s->out.n;
     bool is_observed = c->user->restricted || has_monitors(s) || s->users_unconfirmed;

@@ -17,16 +17,15 @@ typedef struct server_command {
     /* Optional. Returns the command that is routed and queued in place of this one for these arguments, or NULL. */
     const fc_command *(*delegate)(const fc_slice *args, uint32_t argc);
     uint16_t flags;
-    const char *subcommands; /* The syntax of each subcommand, one per line, for HELP. NULL if there are none. */
 } server_command;
 
-/* Initializes the fields of a server_command that COMMAND reports. */
-#define COMMAND(name_, arity_, group_, since_, summary_) \
-    .c = {.name = name_, .arity = arity_, .summary = summary_, .group = group_, .since = since_}
+/* Initializes the main fields of server_command.c; see kv/commands/rows.h. */
+#define COMMAND(name_, arity_, group_, since_, summary_, flags_, categories_)                               \
+    .c = {name_,           arity_,         .flags = flags_, .categories = categories_, .summary = summary_, \
+          .group = group_, .since = since_}
 
 /* Bits of server_command.flags. */
 enum {
-    CMD_NO_AUTH = 1,    /* Allowed before AUTH. */
     CMD_NOT_QUEUED = 2, /* Runs immediately inside MULTI. */
     CMD_PUBSUB_OK = 4,  /* Allowed for RESP2 subscribers. */
     /* The command may be queued behind the client's uncommitted writes, in the same batch, instead of pausing the
@@ -36,7 +35,6 @@ enum {
     CMD_BROADCAST = 64,
     /* In replicated mode, a follower first applies all committed entries, because they affect the command's result. */
     CMD_READS_STATE = 128,
-    CMD_NO_MULTI = 256, /* Rejected inside MULTI. */
 };
 
 extern const server_command kvs_connection_commands[], kvs_transaction_commands[], kvs_pubsub_commands[],
@@ -44,20 +42,20 @@ extern const server_command kvs_connection_commands[], kvs_transaction_commands[
     kvs_cluster_commands[], kvs_script_commands[], kvs_consistency_commands[], kvs_acl_commands[],
     kvs_backup_commands[], kvs_monitor_commands[], kvs_latency_commands[], kvs_save_commands[],
     kvs_unsupported_commands[], kvs_database_commands[], kvs_sentinel_commands[];
-/* Handlers for those subcommands of keyspace commands that take no key, such as MEMORY STATS. */
+/* Handlers for those subcommands of keyspace commands that take no key, such as MEMORY STATS. These rows also
+ * declare all subcommands, and COMMAND INFO reports them in place of the keyspace's rows. */
 extern const server_command kvs_keyless_commands[];
 /* Returns the handler for those subcommands of `c` that take no key (such as MEMORY STATS), or NULL if there is
  * none. */
 const server_command *kvs_find_keyless(const fc_command *c);
 
 const fc_command *kvs_command_find(fc_slice name);
-/* Returns the line of server_command.subcommands for the subcommand `word`, or NULL. */
-const char *kvs_find_subcommand(const char *subcommands, fc_slice word);
-static inline bool arity_allows(int arity, uint32_t argc)
+/* Returns whether the command is XREAD or XREADGROUP. */
+static inline bool reads_streams(const fc_command *c) { return c->keys[0].search == FC_SEARCH_KEYWORD; }
+static inline bool has_arity(const fc_command *c, uint32_t argc)
 {
-    return arity >= 0 ? argc == (uint32_t)arity : argc >= (uint32_t)-arity;
+    return c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
 }
-static inline bool has_arity(const fc_command *c, uint32_t argc) { return arity_allows(c->arity, argc); }
 /* Returns whether the request names an unknown subcommand, or gives a subcommand the wrong number of arguments. */
 bool kvs_has_invalid_subcommand(const fc_slice *args, uint32_t argc);
 /* Fills `to` with all commands, keyspace commands first, and returns their number. */

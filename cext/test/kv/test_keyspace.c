@@ -77,7 +77,7 @@ static void test_command_table_gives_arity_and_key_positions(void)
         CHECK(i == 0 || strcmp(all[i - 1]->name, all[i]->name) < 0);
         CHECK(all[i]->run != NULL && all[i]->summary != NULL && all[i]->group != NULL && all[i]->since != NULL);
         CHECK(all[i]->flags & (FC_COMMAND_READS | FC_COMMAND_WRITES));
-        CHECK(all[i]->first_key > 0 || all[i]->count_at > 0 || all[i]->keys_keyword || all[i]->flags & FC_COMMAND_ALL);
+        CHECK(all[i]->keys[0].flags || all[i]->flags & FC_COMMAND_ALL);
     }
     const fc_command *get = fc_command_find((fc_slice){"gEt", 3}), *mset = fc_command_find((fc_slice){"MSET", 4});
     CHECK(get != NULL && fc_command_check(get, 2) == NULL);

@@ -76,7 +76,7 @@ static void on_command(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_
         args[i].p = line + 2;
         p = args[i].p + args[i].n + 2;
     }
-    CHECK(p == text.p + text.n && fc_slice_equal(args[fc_command_find(args[0])->first_key], key));
+    CHECK(p == text.p + text.n && fc_slice_equal(args[fc_command_first_key(fc_command_find(args[0]))], key));
     CHECK(run_words(r->to, args, argc)[0] != '-');
     r->commands++;
     r->longest = text.n > r->longest ? text.n : r->longest;

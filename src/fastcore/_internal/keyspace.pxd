@@ -1,6 +1,6 @@
 # Cython API of the Redis-compatible keyspace (fc/kv/keyspace.h).
 from libc.stddef cimport size_t
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from fastcore._internal.cbase cimport fc_grow, fc_grow_init, fc_grow_reset, fc_slice
 
@@ -28,7 +28,7 @@ cdef extern from "fc/kv/keyspace.h" nogil:
         uint8_t db
     ctypedef struct fc_command:
         const char *name
-        uint16_t flags
+        uint32_t flags
     ctypedef struct fc_keyspace_stats:
         uint64_t keys, expires, bytes, hits, misses, expired
     const char *FC_KEYSPACE_FULL

@@ -74,40 +74,92 @@ typedef struct fc_call {
 
 #define FC_STRING_MAX (512u << 20) /* Maximum string length in bytes (Redis: proto-max-bulk-len). */
 
-enum { /* Bit flags for fc_command.flags. */
-       FC_COMMAND_READS = 1,
-       FC_COMMAND_WRITES = 2,
-       FC_COMMAND_GROWS = 4,  /* Rejected when the memory limit is exceeded. */
-       FC_COMMAND_BLOCKS = 8, /* May block the client; see fc_keyspace_ops. */
-       FC_COMMAND_ALL = 16,   /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
-       /* A write whose work can be far out of proportion to its arguments and to the data that it deletes, such as COPY
-        * or SUNIONSTORE. fc_keyspace_cost estimates that work. */
-       FC_COMMAND_COSTLY = 32,
-       FC_COMMAND_CROSS_DB = 64, /* May use a database other than fc_call.db (MOVE, COPY, SWAPDB). */
-       /* The command runs Lua code. Only commands that the server layer defines have this flag. */
-       FC_COMMAND_SCRIPT = 128,
+/* Bits of fc_command.flags. COMMAND reports those up to FC_COMMAND_ALLOW_BUSY, under Redis's names. */
+enum {
+    FC_COMMAND_WRITES = 1 << 0,
+    FC_COMMAND_READS = 1 << 1,
+    FC_COMMAND_GROWS = 1 << 2, /* Rejected when the memory limit is exceeded. */
+    FC_COMMAND_ADMIN = 1 << 3,
+    FC_COMMAND_PUBSUB = 1 << 4,
+    FC_COMMAND_NOSCRIPT = 1 << 5,
+    FC_COMMAND_BLOCKS = 1 << 6, /* May block the client; see fc_keyspace_ops. */
+    FC_COMMAND_LOADING = 1 << 7,
+    FC_COMMAND_STALE = 1 << 8,
+    FC_COMMAND_SKIP_MONITOR = 1 << 9,
+    FC_COMMAND_SKIP_SLOWLOG = 1 << 10,
+    FC_COMMAND_ASKING = 1 << 11,
+    FC_COMMAND_FAST = 1 << 12,
+    FC_COMMAND_NO_AUTH = 1 << 13, /* Allowed before AUTH. */
+    FC_COMMAND_NO_MANDATORY_KEYS = 1 << 14,
+    FC_COMMAND_NO_ASYNC_LOADING = 1 << 15,
+    FC_COMMAND_NO_MULTI = 1 << 16,    /* Rejected inside MULTI. */
+    FC_COMMAND_MOVABLEKEYS = 1 << 17, /* Derived from the keys; no row sets it. */
+    FC_COMMAND_ALLOW_BUSY = 1 << 18,
+    /* The command reveals keys that it does not name, so it requires read access to all keys. */
+    FC_COMMAND_READS_ANY_KEY = 1 << 19,
+    FC_COMMAND_ALL = 1 << 20, /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
+    /* A write whose work can be far out of proportion to its arguments and to the data that it deletes, such as COPY or
+     * SUNIONSTORE. fc_keyspace_cost estimates that work. */
+    FC_COMMAND_COSTLY = 1 << 21,
+    FC_COMMAND_CROSS_DB = 1 << 22, /* May use a database other than fc_call.db (MOVE, COPY, SWAPDB). */
+    /* The command runs Lua code. Only commands that the server layer defines have this flag. */
+    FC_COMMAND_SCRIPT = 1 << 23,
 };
 
+typedef enum fc_key_search { FC_SEARCH_RANGE, FC_SEARCH_COUNTED, FC_SEARCH_KEYWORD, FC_SEARCH_UNKNOWN } fc_key_search;
+
+#define FC_KEY_SPECS_MAX 3u
+
+/* The position of some keys among a command's arguments, as in Redis's key specifications. */
+typedef struct fc_key_spec {
+    uint16_t flags; /* How the keys are used (cext/kv/commands/permissions.h); 0 if the element is unused. */
+    uint8_t search; /* An fc_key_search. */
+    /* Index of the first key, of the numkeys argument, or of the argument at which the search for `keyword` starts. */
+    int8_t index;
+    int8_t last; /* Offset of the last key from the first; negative values count from the last argument. */
+    int8_t step;
+    int8_t limit; /* 2 if only the first half of the remaining arguments are keys. */
+    const char *keyword;
+} fc_key_spec;
+
+/* Receives each key of a command with its fc_key_spec.flags. */
+typedef struct fc_key_visitor {
+    void (*visit)(struct fc_key_visitor *v, const fc_slice *key, uint16_t flags);
+    /* Set to the option's name if the command reads keys whose names derive from a pattern (SORT's BY and GET). */
+    const char *pattern_option;
+} fc_key_visitor;
+
+/* The declaration of a command or subcommand. Execution, routing, access control and COMMAND all rely on it. */
 typedef struct fc_command {
-    const char *name; /* Command name in lower case. */
+    const char *name; /* In lower case. A subcommand is named like "config|get". */
     int16_t arity;    /* Argument count including the name; -N means at least N. */
-    uint16_t flags;
-    int16_t first_key, last_key, key_step; /* Key positions as in Redis COMMAND; 0 if there are none. */
-    int (*run)(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
-    const char *summary; /* Description for COMMAND DOCS. */
-    /* Argument syntax, parsed by cext/kv/server/commands/syntax.c; NULL if there are no arguments. */
-    const char *syntax;
-    const char *group;             /* Category as in COMMAND DOCS, such as string, sorted-set or generic. */
-    const char *since;             /* Redis version that added the command, or "fastcore". */
-    int16_t count_at;              /* Index of the numkeys argument (ZUNION: 1), or 0. */
-    const char *key_keyword;       /* Keyword that precedes an extra key (SORT: "store"), or NULL. */
-    const char *other_key_keyword; /* An alternative to key_keyword (GEORADIUS: "storedist"), or NULL. */
-    /* Keyword that is followed by n keys and then n other arguments (XREAD: "streams"), or NULL. */
-    const char *keys_keyword;
     /* The write's work depends only on its arguments and on the data that it deletes, however large its keys are. If
      * in doubt, leave this unset: long batches of the command are then merely timed before they are logged. */
     bool cheap;
+    uint32_t flags;
+    int (*run)(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
+    fc_key_spec keys[FC_KEY_SPECS_MAX];
+    /* Finds the keys instead of `keys`, if their positions or flags depend on options. */
+    void (*find_keys)(const fc_slice *args, uint32_t argc, fc_key_visitor *v);
+    uint32_t unreported; /* Flags that Redis does not give the command. COMMAND and the ACL categories omit them. */
+    uint32_t categories; /* ACL categories, without those that follow from the flags. */
+    const char *summary; /* Description for COMMAND DOCS. */
+    /* Argument syntax, parsed by cext/kv/server/commands/syntax.c. NULL for a command without arguments, and for a
+     * subcommand that is not implemented. */
+    const char *syntax;
+    const char *group; /* As in COMMAND DOCS, such as string, sorted-set or generic. */
+    const char *since; /* Redis version that added the command, or "fastcore". */
+    const char *tips;  /* Redis's command tips, each followed by a space. */
+    /* A table that ends with a row without a name, or NULL. If the rows have no arity, they are only documentation, and
+     * the command's own flags and permissions apply to them. */
+    const struct fc_command *subcommands;
 } fc_command;
+
+/* Returns the index of the command's first key if that is fixed, otherwise 0. */
+static inline uint32_t fc_command_first_key(const fc_command *c)
+{
+    return c->keys[0].search == FC_SEARCH_RANGE ? (uint32_t)c->keys[0].index : 0;
+}
 
 /* Looks up a command by case-insensitive name. Returns NULL if it is unknown. */
 const fc_command *fc_command_find(fc_slice name);
@@ -115,6 +167,9 @@ const fc_command *fc_command_find(fc_slice name);
 const fc_command *const *fc_commands(uint32_t *count);
 /* Returns NULL if `argc` matches the command's arity, otherwise a static error message. */
 const char *fc_command_check(const fc_command *c, uint32_t argc);
+/* Visits the keys of a request. Returns false if its numkeys argument is invalid. REQUIRES: `argc` matches the arity.
+ */
+bool fc_command_visit_keys(const fc_command *c, const fc_slice *args, uint32_t argc, fc_key_visitor *v);
 /* Stores the indexes of the key arguments in `at`, up to `capacity` of them. Returns their number, or -1 if the numkeys
  * argument is invalid. */
 int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);

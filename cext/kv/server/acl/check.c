@@ -17,7 +17,7 @@ static bool apply_rule(fc_slice rule, command_set *set)
 {
     bool is_category = rule.n > 1 && rule.p[1] == '@';
     uint32_t category = is_category ? kvs_category_find(tail(tail(rule))) : 0;
-    const command_spec *named = is_category ? NULL : kvs_spec_find(tail(rule)), *spec;
+    const fc_command *named = is_category ? NULL : kvs_spec_find(tail(rule)), *spec;
     if (!category && !named)
         return false;
     uint32_t id = named ? kvs_spec_id(named) : 0, last = named ? id + kvs_spec_subcommands(named) : SPECS_MAX;
@@ -36,7 +36,7 @@ void kvs_acl_compile(const acl_selector *sel, command_set *set)
 }
 
 /* Returns whether a rule such as "+select|0" allows the request, and no later rule revokes it. */
-static bool allows_first_argument(const acl_selector *sel, const command_spec *spec, fc_slice argument)
+static bool allows_first_argument(const acl_selector *sel, const fc_command *spec, fc_slice argument)
 {
     size_t n = strlen(spec->name);
     bool allowed = false;
@@ -53,12 +53,12 @@ static bool allows_first_argument(const acl_selector *sel, const command_spec *s
 /* --- keys and channels -------------------------------------------------------------------------------------------- */
 
 typedef struct key_check {
-    key_visitor visitor;
+    fc_key_visitor visitor;
     const acl_selector *sel;
     const fc_slice *denied;
 } key_check;
 
-static void check_key(key_visitor *v, const fc_slice *key, uint16_t flags)
+static void check_key(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
 {
     key_check *x = FC_CONTAINER_OF(v, key_check, visitor);
     uint8_t access,
@@ -99,26 +99,26 @@ bool kvs_acl_allows_channel(const acl_user *u, fc_slice name, bool is_pattern)
 }
 
 /* Returns how many arguments after the command's name are channels that require permission. */
-static uint32_t count_channels(const command_spec *spec, uint32_t argc)
+static uint32_t count_channels(const fc_command *spec, uint32_t argc)
 {
-    if (!(spec->flags & SPEC_PUBSUB) || argc < 2 || strstr(spec->name, "unsubscribe"))
+    if (!(spec->flags & FC_COMMAND_PUBSUB) || argc < 2 || strstr(spec->name, "unsubscribe"))
         return 0;
     return strstr(spec->name, "subscribe") ? argc - 1 : strstr(spec->name, "publish") != NULL;
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
-static denial check_selector(const acl_selector *sel, const command_set *set, const command_spec *spec,
+static denial check_selector(const acl_selector *sel, const command_set *set, const fc_command *spec,
                              const fc_slice *args, uint32_t argc)
 {
     uint32_t id = kvs_spec_id(spec);
-    if (!(set->bits[id / 64] >> id % 64 & 1) && !(spec->flags & SPEC_NO_AUTH) &&
+    if (!(set->bits[id / 64] >> id % 64 & 1) && !(spec->flags & FC_COMMAND_NO_AUTH) &&
         !(set->has_first_arguments && argc > 1 && allows_first_argument(sel, spec, args[1])))
         return (denial){DENIED_COMMAND, slice_of(spec->name)};
-    if ((spec->flags & SPEC_READS_ANY_KEY) && !reads_all_keys(sel))
+    if ((spec->flags & FC_COMMAND_READS_ANY_KEY) && !reads_all_keys(sel))
         return (denial){DENIED_KEY, {"*", 1}};
-    if (spec->find_keys == kvs_find_once_keys && argc > ONCE_INNER) {
-        const command_spec *inner = kvs_spec_of(args + ONCE_INNER, argc - ONCE_INNER);
+    if (spec == &kvs_once_command && argc > ONCE_INNER) {
+        const fc_command *inner = kvs_spec_of(args + ONCE_INNER, argc - ONCE_INNER);
         return inner && inner != spec ? check_selector(sel, set, inner, args + ONCE_INNER, argc - ONCE_INNER)
                                       : (denial){DENIED_COMMAND, args[ONCE_INNER]};
     }
@@ -140,7 +140,7 @@ denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc)
         return (denial){DENIED_NOTHING, {NULL, 0}};
     if (argc == 4 && arg_is(args[0], kvs_change_command.name))
         return kvs_acl_check(u, args + 2, 2);
-    const command_spec *spec = kvs_spec_of(args, argc);
+    const fc_command *spec = kvs_spec_of(args, argc);
     denial worst = {DENIED_COMMAND, spec ? slice_of(spec->name) : args[0]};
     for (uint32_t i = 0; spec && i < u->rules.count; i++) {
         denial d = check_selector(&u->rules.selectors[i], &u->commands[i], spec, args, argc);

@@ -3,6 +3,7 @@
 #include <sys/random.h>
 
 #include "acl.h"
+#include "kv/commands/rows.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/config/effective.h"
 #include "kv/server/dispatch.h"
@@ -247,13 +248,13 @@ static void put_denial(fc_resp_out *out, denial d)
 static void dry_run(server *s, fc_slice name, const fc_slice *args, uint32_t argc)
 {
     const acl_user *u = kvs_acl_find_user(s, name);
-    const command_spec *spec = kvs_spec_of(args, argc);
+    const fc_command *spec = kvs_spec_of(args, argc);
     denial d;
     if (!u)
         kvs_reply_error(&s->out, "ERR User '%.*s' not found", shown(name), name.p);
     else if (!spec)
         kvs_reply_error(&s->out, "ERR Command '%.*s' not found", shown(args[0]), args[0].p);
-    else if (!arity_allows(kvs_spec_arity(spec), argc))
+    else if (!has_arity(spec, argc))
         kvs_reply_error(&s->out, "ERR wrong number of arguments for '%s' command", spec->name);
     else if ((d = kvs_acl_check(u, args, argc)).reason)
         put_denial(&s->out, d);
@@ -331,10 +332,25 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
+static const fc_command acl_subcommands[] = {
+    {SUBCOMMAND("acl|cat", -2, "[category]", NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|deluser", -3, "username...", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|dryrun", -4, "username command [arg...]", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|genpass", -2, "[bits]", NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|getuser", 3, "username", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("acl|list", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|load", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|log", -2, "[count|RESET]", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|save", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|setuser", -3, "username [rule...]", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|users", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|whoami", 2, "", NOSCRIPT | ANY_STATE, 0)},
+    {0},
+};
+
 const server_command kvs_acl_commands[] = {
-    {COMMAND("acl", -2, "server", "6.0.0", "Manages users and their permissions."), .run = acl, .prepare = prepare,
-     .flags = CMD_READS_STATE,
-     .subcommands = "CAT [category]\nDELUSER username...\nDRYRUN username command [arg...]\nGENPASS [bits]\n"
-                    "GETUSER username\nLIST\nLOAD\nLOG [count|RESET]\nSAVE\nSETUSER username [rule...]\nUSERS\nWHOAMI"},
+    {COMMAND("acl", -2, "server", "6.0.0", "Manages users and their permissions.", 0, 0), .run = acl,
+     .prepare = prepare, .flags = CMD_READS_STATE, .c.subcommands = acl_subcommands},
     {.c = {0}},
 };

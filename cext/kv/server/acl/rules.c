@@ -334,8 +334,8 @@ static const char *check_name(fc_slice rule)
     size_t n = name.n;
     while (n && name.p[n - 1] != '|')
         n--;
-    const command_spec *spec = n && rule.p[0] == '+' ? kvs_spec_find((fc_slice){name.p, n - 1}) : NULL;
-    if (spec && spec->arity)
+    const fc_command *spec = n && rule.p[0] == '+' ? kvs_spec_find((fc_slice){name.p, n - 1}) : NULL;
+    if (spec && is_subcommand(spec))
         return "Allowing first-arg of a subcommand is not supported";
     return spec && n == name.n ? SYNTAX : spec && !kvs_spec_subcommands(spec) ? NULL : UNKNOWN;
 }

@@ -26,8 +26,6 @@ void kvs_put_arguments(fc_resp_out *out, fc_slice syntax);
 
 /* Writes the names of the commands and subcommands that are in one of the ACL `categories` and match `pattern`. */
 void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice pattern);
-struct command_spec;
-int kvs_spec_arity(const struct command_spec *spec);
 
 #define CLIENT_LINE_MAX 4096u
 #define CLIENT_ADDRESS_MAX (FC_ADDR_TEXT_MAX + 16u)

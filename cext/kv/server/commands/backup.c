@@ -18,6 +18,7 @@
 #include "admin.h"
 #include "kv/cluster/leaderless.h"
 #include "kv/cluster/routing.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/snapshot/snapshot.h"
@@ -189,9 +190,19 @@ static void backup(client *c, const fc_slice *args, uint32_t argc)
         kvs_reply_subcommand_error(c, args);
 }
 
+static const fc_command backup_subcommands[] = {
+    {.name = "backup|begin", .syntax = "slot"},
+    {.name = "backup|open", .syntax = "slot writes"},
+    {.name = "backup|read", .syntax = "offset count"},
+    {.name = "backup|spaces", .syntax = ""},
+    {.name = "backup|keys", .syntax = "prefix part after"},
+    {.name = "backup|help", .syntax = ""},
+    {0},
+};
+
 const server_command kvs_backup_commands[] = {
-    {COMMAND("backup", -2, "server", "fastcore", "Downloads the snapshot of a shard. Used by `fastcore kv backup`."),
-     .flags = CMD_READS_STATE, .run = backup,
-     .subcommands = "BEGIN slot\nOPEN slot writes\nREAD offset count\nSPACES\nKEYS prefix part after"},
+    {COMMAND("backup", -2, "server", "fastcore", "Downloads the snapshot of a shard. Used by `fastcore kv backup`.",
+             ADMIN | NOSCRIPT | FC_COMMAND_READS_ANY_KEY, 0),
+     .flags = CMD_READS_STATE, .run = backup, .c.subcommands = backup_subcommands},
     {.c = {0}},
 };

@@ -11,6 +11,8 @@
 #include "consistency.h"
 #include "fc/base/event.h"
 #include "kv/cluster/routing.h"
+#include "kv/commands/rows.h"
+#include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "wait.h"
 
@@ -91,7 +93,7 @@ static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t
 bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_stream_read r;
-    if (!command->keys_keyword)
+    if (!reads_streams(command))
         return command->flags & FC_COMMAND_BLOCKS;
     return !fc_stream_read_parse(args, argc, &r) && r.blocks;
 }
@@ -99,7 +101,7 @@ bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t arg
 bool kvs_finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
-    if (command->keys_keyword)
+    if (reads_streams(command))
         return groups_are_idle(c, sh, args, argc);
     if (is_follower(sh)) /* Its replica may be stale, so only the log can tell that the keys are missing. */
         return false;
@@ -107,14 +109,14 @@ bool kvs_finds_nothing(client *c, shard *sh, const fc_command *command, const fc
     for (int i = 0; i < n; i++)
         if (fc_keyspace_version(sh->keyspace, c->db, args[at[i]], kvs_shard_read_time(sh)))
             return false;
-    return n >= 0 && n < (int)KEYS_MAX;
+    return n > 0 && n < (int)KEYS_MAX;
 }
 
 /* Returns the timeout of a validated command; 0 means none. It is given in seconds as the last argument, or as the
  * first for BLMPOP and BZMPOP. */
 static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    fc_slice text = args[command->count_at > 0 ? 1 : argc - 1];
+    fc_slice text = args[command->keys[0].search == FC_SEARCH_COUNTED ? 1 : argc - 1];
     char digits[64];
     size_t n = text.n < sizeof digits - 1 ? text.n : sizeof digits - 1;
     memcpy(digits, text.p, n);
@@ -159,7 +161,7 @@ static bool must_yield(const membership *m)
     const client *c = m->client;
     for (const remote_clients *r = m->entry->remote; r; r = r->next)
         if ((uint8_t)r->value == c->db && r->value < waiter_rank(m->since_us, c->db) &&
-            !c->blocked->command->keys_keyword) {
+            !reads_streams(c->blocked->command)) {
             if (!m->entry->yielded_ms)
                 m->entry->yielded_ms = fc_loop_now_ms(c->s->loop);
             return c->s->yielding = true;
@@ -187,7 +189,8 @@ static int keep_blocking(fc_keyspace *k, const fc_slice *args, uint32_t argc, co
 static const fc_command confirm_idle_group = {.name = "xreadgroup",
                                               .flags = FC_COMMAND_READS | FC_COMMAND_BLOCKS,
                                               .run = keep_blocking,
-                                              .keys_keyword = "streams"};
+                                              .keys = {KEYS_AFTER("STREAMS", 4, -1, 2, READS)},
+                                              .find_keys = ks_find_xread_keys};
 
 /* Handles the timeout of a blocked client. A cluster node first retries the command through Raft: if it has been
  * deposed without noticing, the new leader may have data, and a timeout reply would be wrong. */
@@ -217,10 +220,10 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
         kvs_client_close_after_reply(c);
         return;
     }
-    if (command->keys_keyword && keys < (int)KEYS_MAX)
+    if (reads_streams(command) && keys < (int)KEYS_MAX)
         resolve_last_ids(sh, c->db, at, (uint32_t)keys, args, ids);
     fc_stream_read stream = {0};
-    if (command->keys_keyword)
+    if (reads_streams(command))
         fc_stream_read_parse(args, argc, &stream);
     size_t group_n = stream.group ? args[stream.group].n : 0;
     blocked_state *w = calloc(1, sizeof *w + group_n);
@@ -248,7 +251,7 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     fc_conn_resume(&c->conn);
     if (c->conn.readable)
         fc_conn_schedule_read(&c->conn);
-    uint64_t timeout = command->keys_keyword ? stream.timeout_ms : timeout_ms(command, args, argc);
+    uint64_t timeout = reads_streams(command) ? stream.timeout_ms : timeout_ms(command, args, argc);
     if (timeout)
         fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + timeout);
 }

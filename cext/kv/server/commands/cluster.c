@@ -4,9 +4,11 @@
 
 #include "kv/cluster/peers.h"
 #include "kv/cluster/routing.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/server/server.h"
+#include "kv/server/spec/spec.h"
 
 #define LAST_SLOT (FC_CRC16_SLOTS - 1)
 
@@ -341,10 +343,12 @@ static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
     fc_resp_out_free(&keys);
 }
 
-/* The subcommands with which the operator of a Redis Cluster changes its topology. */
-static const char TOPOLOGY_CHANGES[] =
-    "ADDSLOTS\nADDSLOTSRANGE\nBUMPEPOCH\nDELSLOTS\nDELSLOTSRANGE\nFAILOVER\nFLUSHSLOTS\n"
-    "FORGET\nMEET\nREPLICATE\nRESET\nSET-CONFIG-EPOCH\nSETSLOT";
+/* The subcommands that are declared but not implemented are those that change the topology of a Redis Cluster. */
+static bool changes_topology(const fc_slice *args)
+{
+    const fc_command *subcommand = kvs_spec_of(args, 2);
+    return subcommand && !subcommand->syntax;
+}
 
 static void cluster(client *c, const fc_slice *args, uint32_t argc)
 {
@@ -373,9 +377,9 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
         put_links(s);
     else if (arg_is(args[1], "saveconfig") && argc == 2) /* Every change of the cluster is saved when it is made. */
         PUT_OK(&s->out);
-    else if (kvs_find_subcommand(TOPOLOGY_CHANGES, args[1]) && !is_sharded(s))
+    else if (changes_topology(args) && !is_sharded(s))
         PUT_ERROR(&s->out, "ERR This instance has cluster support disabled");
-    else if (kvs_find_subcommand(TOPOLOGY_CHANGES, args[1]))
+    else if (changes_topology(args))
         PUT_ERROR(&s->out,
                   "ERR The cluster assigns slots, replicas and leaders automatically. Add a node with the `join` "
                   "setting, and remove one with `fastcore kv remove`");
@@ -398,15 +402,47 @@ static void asking(client *c, const fc_slice *args, uint32_t argc)
     PUT_OK(&c->s->out);
 }
 
+static const fc_command cluster_subcommands[] = {
+    {SUBCOMMAND("cluster|addslots", -3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|addslotsrange", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|bumpepoch", 2, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|count-failure-reports", 3, "node-id", ADMIN | STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|countkeysinslot", 3, "slot", STALE, 0)},
+    {SUBCOMMAND("cluster|delslots", -3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|delslotsrange", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|failover", -2, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|flushslots", 2, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|forget", 3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|getkeysinslot", 4, "slot count", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("cluster|info", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|keyslot", 3, "key", STALE, 0)},
+    {SUBCOMMAND("cluster|links", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|meet", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|myid", 2, "", STALE, 0)},
+    {SUBCOMMAND("cluster|nodes", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|replicas", 3, "node-id", ADMIN | STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|replicate", 3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|reset", -2, NULL, ADMIN | NOSCRIPT | STALE, 0)},
+    {SUBCOMMAND("cluster|saveconfig", 2, "", ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|set-config-epoch", 3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|setslot", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|shards", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|slaves", 3, "node-id", ADMIN | STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|slots", 2, "", STALE, 0), .tips = VARIES},
+    {0},
+};
+
 const server_command kvs_cluster_commands[] = {
-    {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots."),
-     .run = cluster,
-     .subcommands = "COUNT-FAILURE-REPORTS node-id\nCOUNTKEYSINSLOT slot\nGETKEYSINSLOT slot count\nINFO\nKEYSLOT "
-                    "key\nLINKS\nMYID\nNODES\nREPLICAS node-id\nSAVECONFIG\nSHARDS\nSLAVES node-id\nSLOTS"},
-    {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas."), .run = set_readonly},
-    {COMMAND("readwrite", 1, "cluster", "3.0.0", "Disables the reads from replicas that READONLY allowed."),
+    {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots.", 0, 0),
+     .run = cluster, .c.subcommands = cluster_subcommands},
+    {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas.", ANY_STATE | FAST, CAT_CONNECTION),
      .run = set_readonly},
-    {COMMAND("asking", 1, "cluster", "3.0.0", "Has no effect. Accepted for compatibility with Redis Cluster clients."),
+    {COMMAND("readwrite", 1, "cluster", "3.0.0", "Disables the reads from replicas that READONLY allowed.",
+             ANY_STATE | FAST, CAT_CONNECTION),
+     .run = set_readonly},
+    {COMMAND("asking", 1, "cluster", "3.0.0", "Has no effect. Accepted for compatibility with Redis Cluster clients.",
+             FAST, CAT_CONNECTION),
      .run = asking},
     {.c = {0}},
 };

@@ -6,6 +6,7 @@
 
 #include "admin.h"
 #include "blocking.h"
+#include "kv/commands/rows.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -456,27 +457,50 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
+static const fc_command client_subcommands[] = {
+    {SUBCOMMAND("client|caching", 3, "(YES|NO)", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|getname", 2, "", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|getredir", 2, "", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|help", 2, "", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|id", 2, "", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|info", 2, "", NOSCRIPT | ANY_STATE, CAT_CONNECTION), .tips = VARIES},
+    {SUBCOMMAND("client|kill", -3, "(ip:port|(filter value)...)", ADMIN | NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|list", -2, "[TYPE type|ID client-id...]", ADMIN | NOSCRIPT | ANY_STATE, CAT_CONNECTION),
+     .tips = VARIES},
+    {SUBCOMMAND("client|no-evict", 3, "(ON|OFF)", ADMIN | NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|no-touch", 3, "(ON|OFF)", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|pause", -3, "timeout [WRITE|ALL]", ADMIN | NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|reply", 3, "(ON|OFF|SKIP)", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|setinfo", 4, "(LIB-NAME libname|LIB-VER libver)", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|setname", 3, "connection-name", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|tracking", -3,
+                "(ON|OFF) [REDIRECT client-id] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+                NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|trackinginfo", 2, "", NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|unblock", -3, "client-id [TIMEOUT|ERROR]", ADMIN | NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("client|unpause", 2, "", ADMIN | NOSCRIPT | ANY_STATE, CAT_CONNECTION)},
+    {0},
+};
+
 const server_command kvs_connection_commands[] = {
-    {COMMAND("ping", -1, "connection", "1.0.0", "Checks that the server is responding."),
-     .flags = CMD_PUBSUB_OK | CMD_BATCHABLE, .c.syntax = "[message]", .run = ping},
-    {COMMAND("hello", -1, "connection", "6.0.0", "Handshakes with the server."), .flags = CMD_NO_AUTH | CMD_READS_STATE,
-     .c.syntax = "[protover [AUTH (username password)] [SETNAME clientname]]", .run = hello},
-    {COMMAND("auth", -2, "connection", "1.0.0", "Authenticates the connection."),
-     .flags = CMD_NO_AUTH | CMD_READS_STATE, .c.syntax = "[username] password", .run = auth},
-    {COMMAND("client", -2, "connection", "2.4.0", "Inspects and manages client connections."), .run = client_command,
-     .must_wait = client_must_wait,
-     .subcommands = "CACHING (YES|NO)\nGETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE "
-                    "type|ID client-id...]\n"
-                    "NO-EVICT (ON|OFF)\nNO-TOUCH (ON|OFF)\nPAUSE timeout [WRITE|ALL]\nREPLY (ON|OFF|SKIP)\n"
-                    "SETINFO (LIB-NAME libname|LIB-VER libver)\n"
-                    "SETNAME connection-name\n"
-                    "TRACKING (ON|OFF) [REDIRECT client-id] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]\n"
-                    "TRACKINGINFO\nUNBLOCK client-id [TIMEOUT|ERROR]\nUNPAUSE"},
-    {COMMAND("echo", 2, "connection", "1.0.0", "Returns the given string."), .flags = CMD_BATCHABLE,
-     .c.syntax = "message", .run = echo},
-    {COMMAND("quit", -1, "connection", "1.0.0", "Closes the connection."),
-     .flags = CMD_NO_AUTH | CMD_NOT_QUEUED | CMD_PUBSUB_OK, .run = quit},
-    {COMMAND("reset", 1, "connection", "6.2.0", "Resets the connection."),
-     .flags = CMD_NO_AUTH | CMD_NOT_QUEUED | CMD_PUBSUB_OK, .run = reset},
+    {COMMAND("ping", -1, "connection", "1.0.0", "Checks that the server is responding.", FAST, CAT_CONNECTION),
+     .c.tips = REQUEST("all_shards") RESPONSE("all_succeeded"), .flags = CMD_PUBSUB_OK | CMD_BATCHABLE,
+     .c.syntax = "[message]", .run = ping},
+    {COMMAND("hello", -1, "connection", "6.0.0", "Handshakes with the server.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_NO_AUTH | FC_COMMAND_ALLOW_BUSY, CAT_CONNECTION),
+     .flags = CMD_READS_STATE, .c.syntax = "[protover [AUTH (username password)] [SETNAME clientname]]", .run = hello},
+    {COMMAND("auth", -2, "connection", "1.0.0", "Authenticates the connection.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_NO_AUTH | FC_COMMAND_ALLOW_BUSY, CAT_CONNECTION),
+     .flags = CMD_READS_STATE, .c.syntax = "[username] password", .run = auth},
+    {COMMAND("client", -2, "connection", "2.4.0", "Inspects and manages client connections.", 0, 0),
+     .run = client_command, .must_wait = client_must_wait, .c.subcommands = client_subcommands},
+    {COMMAND("echo", 2, "connection", "1.0.0", "Returns the given string.", ANY_STATE | FAST, CAT_CONNECTION),
+     .flags = CMD_BATCHABLE, .c.syntax = "message", .run = echo},
+    {COMMAND("quit", -1, "connection", "1.0.0", "Closes the connection.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_NO_AUTH | FC_COMMAND_ALLOW_BUSY, CAT_CONNECTION),
+     .flags = CMD_NOT_QUEUED | CMD_PUBSUB_OK, .run = quit},
+    {COMMAND("reset", 1, "connection", "6.2.0", "Resets the connection.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_NO_AUTH | FC_COMMAND_ALLOW_BUSY, CAT_CONNECTION),
+     .flags = CMD_NOT_QUEUED | CMD_PUBSUB_OK, .run = reset},
     {.c = {0}},
 };

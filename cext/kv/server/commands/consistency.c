@@ -5,13 +5,14 @@
 
 #include "consistency.h"
 #include "kv/cluster/routing.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/server/server.h"
 #include "once.h"
 
-static const char *const READS[] = {"linearizable", "lease", "any"};
-static const char *const WRITES[] = {"flushed", "quorum"};
+static const char *const READ_LEVELS[] = {"linearizable", "lease", "any"};
+static const char *const WRITE_LEVELS[] = {"flushed", "quorum"};
 
 static int8_t find_name(const char *const *names, size_t count, fc_slice name)
 {
@@ -64,8 +65,8 @@ static void put_levels(client *c)
     fc_resp_out *out = &c->s->out;
     levels l = kvs_levels_of(c, (fc_slice){NULL, 0});
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
-    put_text_field(out, "read", READS[l.read]);
-    put_text_field(out, "write", l.write == FC_KV_MEMORY ? "memory" : WRITES[l.write]);
+    put_text_field(out, "read", READ_LEVELS[l.read]);
+    put_text_field(out, "write", l.write == FC_KV_MEMORY ? "memory" : WRITE_LEVELS[l.write]);
 }
 
 static void consistency(client *c, const fc_slice *args, uint32_t argc)
@@ -79,8 +80,8 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
     for (uint32_t i = 1; i < argc; i += 2) {
         bool reads = arg_is(args[i], "read"), is_default = i + 1 < argc && arg_is(args[i + 1], "default");
         int8_t level = i + 1 == argc ? (int8_t)-1
-                       : reads       ? find_name(READS, FC_ARRAY_LEN(READS), args[i + 1])
-                                     : find_name(WRITES, FC_ARRAY_LEN(WRITES), args[i + 1]);
+                       : reads       ? find_name(READ_LEVELS, FC_ARRAY_LEN(READ_LEVELS), args[i + 1])
+                                     : find_name(WRITE_LEVELS, FC_ARRAY_LEN(WRITE_LEVELS), args[i + 1]);
         if ((!reads && !arg_is(args[i], "write")) || (level < 0 && !is_default)) {
             PUT_ERROR(out, "ERR syntax error: expected CONSISTENCY [READ linearizable|lease|any|default] "
                            "[WRITE flushed|quorum|default]");
@@ -98,9 +99,17 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
     PUT_OK(out);
 }
 
+static const fc_command consistency_subcommands[] = {
+    {.name = "consistency|read", .syntax = "(LINEARIZABLE|LEASE|ANY|DEFAULT)"},
+    {.name = "consistency|write", .syntax = "(FLUSHED|QUORUM|DEFAULT)"},
+    {.name = "consistency|help", .syntax = ""},
+    {0},
+};
+
 const server_command kvs_consistency_commands[] = {
     {COMMAND("consistency", -1, "connection", "fastcore",
-             "Gets or sets the connection's read consistency and write durability."),
-     .run = consistency, .subcommands = "READ (LINEARIZABLE|LEASE|ANY|DEFAULT)\nWRITE (FLUSHED|QUORUM|DEFAULT)"},
+             "Gets or sets the connection's read consistency and write durability.", NOSCRIPT | ANY_STATE | FAST,
+             CAT_CONNECTION),
+     .run = consistency, .c.subcommands = consistency_subcommands},
     {.c = {0}},
 };

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "kv/commands/commands.h"
+#include "kv/commands/rows.h"
 #include "kv/server/reply.h"
 #include "once.h"
 
@@ -55,7 +56,8 @@ const char *kvs_find_database_error(const server *s, const fc_command *command, 
 }
 
 const server_command kvs_database_commands[] = {
-    {COMMAND("select", 2, "connection", "1.0.0", "Selects the connection's database."), .c.syntax = "index",
-     .run = select_database},
+    {COMMAND("select", 2, "connection", "1.0.0", "Selects the connection's database.", ANY_STATE | FAST,
+             CAT_CONNECTION),
+     .c.syntax = "index", .run = select_database},
     {.c = {0}},
 };

@@ -8,6 +8,7 @@
 #include "admin.h"
 #include "kv/cluster/peers.h"
 #include "kv/cluster/routing.h"
+#include "kv/commands/rows.h"
 #include "kv/server/config/parameter.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -353,11 +354,17 @@ static void role(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_admin_commands[] = {
-    {COMMAND("info", -1, "server", "1.0.0", "Returns information and statistics about the server."),
-     .c.syntax = "[section...]", .run = info},
-    {COMMAND("time", 1, "server", "2.6.0", "Returns the server's time."), .run = put_time},
-    {COMMAND("wait", 3, "server", "3.0.0", "Waits until replicas have received the connection's writes."),
-     .c.syntax = "numreplicas timeout", .run = wait_replicas, .must_wait = kvs_wait_must_block},
-    {COMMAND("role", 1, "server", "2.8.12", "Returns the node's replication role."), .run = role},
+    {COMMAND("info", -1, "server", "1.0.0", "Returns information and statistics about the server.", ANY_STATE,
+             CAT_DANGEROUS),
+     .c.tips = VARIES REQUEST("all_shards") RESPONSE("special"), .c.syntax = "[section...]", .run = info},
+    {COMMAND("time", 1, "server", "2.6.0", "Returns the server's time.", ANY_STATE | FAST, 0), .c.tips = VARIES,
+     .run = put_time},
+    {COMMAND("wait", 3, "server", "3.0.0", "Waits until replicas have received the connection's writes.", NOSCRIPT,
+             CAT_CONNECTION),
+     .c.tips = REQUEST("all_shards") RESPONSE("agg_min"), .c.syntax = "numreplicas timeout", .run = wait_replicas,
+     .must_wait = kvs_wait_must_block},
+    {COMMAND("role", 1, "server", "2.8.12", "Returns the node's replication role.", NOSCRIPT | ANY_STATE | FAST,
+             CAT_ADMIN | CAT_DANGEROUS),
+     .run = role},
     {.c = {0}},
 };

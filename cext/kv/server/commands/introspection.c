@@ -5,41 +5,34 @@
 #include "admin.h"
 #include "fc/base/glob.h"
 #include "fc/base/slice.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/server/spec/spec.h"
 
-static fc_slice name_of(const command_spec *spec) { return (fc_slice){spec->name, strlen(spec->name)}; }
+static fc_slice name_of(const fc_command *spec) { return (fc_slice){spec->name, strlen(spec->name)}; }
 
-/* Returns the specification if this server implements the command, or NULL. Leaderless keys have commands that are in
- * no command table, and are not reported. */
-static const command_spec *if_listed(const command_spec *spec)
+/* Returns the specification if this server implements the command, or NULL. Leaderless keys have commands of their own,
+ * which are not reported. */
+static const fc_command *if_listed(const fc_command *spec)
 {
     return spec && kvs_command_find((fc_slice){spec->name, strcspn(spec->name, "|")}) ? spec : NULL;
 }
 
 /* Fills `to` with the specifications of all commands, without subcommands, and returns their number. */
-static uint32_t list_specs(const command_spec *to[SPECS_MAX])
+static uint32_t list_specs(const fc_command *to[SPECS_MAX])
 {
-    const command_spec *spec;
+    const fc_command *spec;
     uint32_t count = 0;
     for (uint32_t id = 0; (spec = kvs_spec_at(id)); id++)
-        if (!spec->arity && if_listed(spec))
+        if (!is_subcommand(spec) && if_listed(spec))
             to[count++] = spec;
     return count;
 }
 
-int kvs_spec_arity(const command_spec *spec)
-{
-    const fc_command *c = spec->arity ? NULL : kvs_command_find(name_of(spec));
-    if (c && kvs_find_keyless(c))
-        c = &kvs_find_keyless(c)->c;
-    return c ? c->arity : spec->arity ? spec->arity : -2;
-}
-
 void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice pattern)
 {
-    const command_spec *chosen[SPECS_MAX], *spec;
+    const fc_command *chosen[SPECS_MAX], *spec;
     uint32_t count = 0;
     for (uint32_t id = 0; (spec = kvs_spec_at(id)); id++)
         if ((kvs_spec_categories(spec) & categories) && fc_glob(pattern, name_of(spec), true) && if_listed(spec))
@@ -85,12 +78,12 @@ static void begin_step(fc_resp_out *out, const char *step, const char *type, uin
     fc_resp_put_aggregate(out, FC_RESP_MAP, fields);
 }
 
-static void put_key_spec(fc_resp_out *out, const key_spec *k)
+static void put_key_spec(fc_resp_out *out, const fc_key_spec *k)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 3);
     PUT_TEXT(out, "flags");
     put_bits(out, k->flags, "", kvs_key_flag_names);
-    if (k->search == SEARCH_UNKNOWN) {
+    if (k->search == FC_SEARCH_UNKNOWN) {
         begin_step(out, "begin_search", "unknown", 0);
         begin_step(out, "find_keys", "unknown", 0);
         return;
@@ -99,7 +92,7 @@ static void put_key_spec(fc_resp_out *out, const key_spec *k)
     if (k->keyword)
         put_text_field(out, "keyword", k->keyword);
     put_integer_field(out, k->keyword ? "startfrom" : "index", k->index);
-    if (k->search == SEARCH_COUNTED) {
+    if (k->search == FC_SEARCH_COUNTED) {
         begin_step(out, "find_keys", "keynum", 3);
         put_integer_field(out, "keynumidx", 0);
         put_integer_field(out, "firstkey", 1);
@@ -112,7 +105,7 @@ static void put_key_spec(fc_resp_out *out, const key_spec *k)
     }
 }
 
-static void put_info(fc_resp_out *out, const command_spec *spec)
+static void put_info(fc_resp_out *out, const fc_command *spec)
 {
     if (!spec) {
         fc_resp_put_null(out);
@@ -120,10 +113,10 @@ static void put_info(fc_resp_out *out, const command_spec *spec)
     }
     /* Clients of earlier Redis versions know only one range of keys, which covers the keys at fixed positions. */
     int first = 0, last = 0, step = 0;
-    uint32_t flags = spec->flags, keys = 0, subcommands = kvs_spec_subcommands(spec);
-    for (const key_spec *k = spec->keys; keys < KEY_SPECS_MAX && k->flags; k++, keys++) {
-        if (k->search != SEARCH_RANGE) {
-            flags |= SPEC_MOVABLEKEYS;
+    uint32_t flags = reported_flags(spec), keys = 0, subcommands = kvs_spec_subcommands(spec);
+    for (const fc_key_spec *k = spec->keys; keys < FC_KEY_SPECS_MAX && k->flags; k++, keys++) {
+        if (k->search != FC_SEARCH_RANGE) {
+            flags |= FC_COMMAND_MOVABLEKEYS;
             continue;
         }
         step = first && k->index > last ? k->index - last : k->step;
@@ -132,7 +125,7 @@ static void put_info(fc_resp_out *out, const command_spec *spec)
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 10);
     kvs_reply_text(out, spec->name);
-    fc_resp_put_integer(out, kvs_spec_arity(spec));
+    fc_resp_put_integer(out, spec->arity);
     put_bits(out, flags, "", kvs_spec_flag_names);
     fc_resp_put_integer(out, first);
     fc_resp_put_integer(out, last);
@@ -143,73 +136,55 @@ static void put_info(fc_resp_out *out, const command_spec *spec)
     for (uint32_t i = 0; i < keys; i++)
         put_key_spec(out, &spec->keys[i]);
     fc_resp_put_aggregate(out, subcommands ? FC_RESP_ARRAY : FC_RESP_SET, subcommands);
-    for (uint32_t i = 1; i <= subcommands; i++)
-        put_info(out, spec + i);
+    for (uint32_t i = 0; i < subcommands; i++)
+        put_info(out, &spec->subcommands[i]);
 }
 
 /* --- COMMAND DOCS ------------------------------------------------------------------------------------------------- */
 
-static void put_doc(fc_resp_out *out, const fc_command *c, fc_slice syntax, bool has_subcommands)
+/* Writes the entry for `row`, which is the command `c` or one of its subcommands. These share its summary. */
+static void put_doc(fc_resp_out *out, const fc_command *c, const fc_command *row, bool has_subcommands)
 {
+    kvs_reply_text(out, row->name);
     fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + has_subcommands);
-    put_text_field(out, "summary", c->summary ? c->summary : "");
-    put_text_field(out, "since", c->since ? c->since : "1.0.0");
-    put_text_field(out, "group", c->group ? c->group : "generic");
+    put_text_field(out, "summary", c->summary);
+    put_text_field(out, "since", c->since);
+    put_text_field(out, "group", c->group);
     PUT_TEXT(out, "arguments");
-    kvs_put_arguments(out, syntax);
-}
-
-static const char *subcommands_of(const fc_command *c)
-{
-    const server_command *handler = c->run ? kvs_find_keyless(c) : as_server_command(c);
-    return handler ? handler->subcommands : NULL;
-}
-
-/* Writes the entry for one line of server_command.subcommands. It reuses the summary of the command. */
-static void put_subcommand_doc(fc_resp_out *out, const fc_command *c, const char *line)
-{
-    char name[64];
-    size_t word = strcspn(line, " \n");
-    size_t n = (size_t)snprintf(name, sizeof name, "%s|%.*s", c->name, (int)word, line);
-    for (size_t i = 0; i < n; i++)
-        name[i] = fc_ascii_lower(name[i]);
-    fc_resp_put_blob(out, name, n);
-    const char *syntax = line + word + (line[word] == ' ');
-    put_doc(out, c, (fc_slice){syntax, strcspn(syntax, "\n")}, false);
+    kvs_put_arguments(out, row->syntax ? (fc_slice){row->syntax, strlen(row->syntax)} : (fc_slice){"", 0});
 }
 
 static void put_docs(fc_resp_out *out, const fc_command *c)
 {
-    const char *subcommands = subcommands_of(c), *syntax = c->syntax ? c->syntax : "";
-    uint32_t count = 1;
-    kvs_reply_text(out, c->name);
-    put_doc(out, c, (fc_slice){syntax, strlen(syntax)}, subcommands);
+    const fc_command *subcommands = kvs_spec_find(name_of(c))->subcommands;
+    uint32_t count = 0;
+    put_doc(out, c, c, subcommands);
     if (!subcommands)
         return;
     PUT_TEXT(out, "subcommands");
-    for (const char *p = subcommands; *p; p++)
-        count += *p == '\n';
-    fc_resp_put_aggregate(out, FC_RESP_MAP, count + 1);
-    for (const char *line = subcommands; count--; line += strcspn(line, "\n") + 1)
-        put_subcommand_doc(out, c, line);
-    put_subcommand_doc(out, c, "HELP");
+    for (const fc_command *row = subcommands; row->name; row++)
+        count += row->syntax != NULL;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
+    for (const fc_command *row = subcommands; row->name; row++)
+        if (row->syntax)
+            put_doc(out, c, row, false);
 }
 
 /* Writes the entry for a name such as "get" or "config|get", unless `out` is NULL. Returns whether there is one. */
 static bool put_docs_by_name(fc_resp_out *out, fc_slice name)
 {
-    const char *bar = memchr(name.p, '|', name.n), *line = NULL;
+    const char *bar = memchr(name.p, '|', name.n);
     size_t n = bar ? (size_t)(bar - name.p) : name.n;
     const fc_command *c = kvs_command_find((fc_slice){name.p, n});
-    if (c && bar && subcommands_of(c)) {
-        fc_slice word = {bar + 1, name.n - n - 1};
-        line = arg_is(word, "help") ? "HELP" : kvs_find_subcommand(subcommands_of(c), word);
+    if (!c || !bar) {
+        if (c && out)
+            put_docs(out, c);
+        return c != NULL;
     }
-    if (out && line)
-        put_subcommand_doc(out, c, line);
-    else if (out && c && !bar)
-        put_docs(out, c);
-    return bar ? line != NULL : c != NULL;
+    const fc_command *row = kvs_find_subcommand(kvs_spec_find(name_of(c)), (fc_slice){bar + 1, name.n - n - 1});
+    if (out && row && row->syntax)
+        put_doc(out, c, row, false);
+    return row && row->syntax;
 }
 
 void fc_kvserver_command_docs(fc_resp_out *out)
@@ -234,13 +209,13 @@ static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
 /* --- COMMAND GETKEYS ---------------------------------------------------------------------------------------------- */
 
 typedef struct key_writer {
-    key_visitor visitor;
+    fc_key_visitor visitor;
     fc_resp_out *out; /* NULL to only count the keys. */
     bool with_flags;
     uint32_t count;
 } key_writer;
 
-static void put_key(key_visitor *v, const fc_slice *key, uint16_t flags)
+static void put_key(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
 {
     key_writer *w = FC_CONTAINER_OF(v, key_writer, visitor);
     w->count++;
@@ -255,19 +230,19 @@ static void put_key(key_visitor *v, const fc_slice *key, uint16_t flags)
 
 static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc, bool with_flags)
 {
-    const command_spec *spec = kvs_spec_of(args, argc);
+    const fc_command *spec = kvs_spec_of(args, argc);
     key_writer w = {.visitor.visit = put_key, .with_flags = with_flags};
     if (!spec) {
         PUT_ERROR(out, "ERR Invalid command specified");
     } else if (!(spec->keys[0].flags & ~KEY_NOT_KEY)) {
         PUT_ERROR(out, "ERR The command has no key arguments");
-    } else if (!arity_allows(kvs_spec_arity(spec), argc)) {
+    } else if (!has_arity(spec, argc)) {
         PUT_ERROR(out, "ERR Invalid number of arguments specified for command");
     } else if (kvs_spec_keys(spec, args, argc, &w.visitor) && w.count) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, w.count);
         w.out = out;
         kvs_spec_keys(spec, args, argc, &w.visitor);
-    } else if (spec->flags & SPEC_NO_MANDATORY_KEYS) {
+    } else if (spec->flags & FC_COMMAND_NO_MANDATORY_KEYS) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
     } else {
         PUT_ERROR(out, "ERR Invalid arguments specified for command");
@@ -290,7 +265,7 @@ static void list(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 static void command(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    const command_spec *all[SPECS_MAX];
+    const fc_command *all[SPECS_MAX];
     if (argc == 1 || (argc == 2 && arg_is(args[1], "info"))) {
         uint32_t count = list_specs(all);
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
@@ -315,9 +290,21 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
+static const fc_command command_subcommands[] = {
+    {SUBCOMMAND("command|count", 2, "", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("command|docs", -2, "[command-name...]", ANY_STATE, CAT_CONNECTION), .tips = UNORDERED},
+    {SUBCOMMAND("command|getkeys", -4, "command [arg...]", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("command|getkeysandflags", -4, "command [arg...]", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("command|help", 2, "", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("command|info", -2, "[command-name...]", ANY_STATE, CAT_CONNECTION), .tips = UNORDERED},
+    {SUBCOMMAND("command|list", -2, "[FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]", ANY_STATE,
+                CAT_CONNECTION),
+     .tips = UNORDERED},
+    {0},
+};
+
 const server_command kvs_introspection_commands[] = {
-    {COMMAND("command", -1, "server", "2.8.13", "Returns information about commands."), .run = command,
-     .subcommands = "COUNT\nDOCS [command-name...]\nGETKEYS command [arg...]\nGETKEYSANDFLAGS command [arg...]\n"
-                    "INFO [command-name...]\nLIST [FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]"},
+    {COMMAND("command", -1, "server", "2.8.13", "Returns information about commands.", ANY_STATE, CAT_CONNECTION),
+     .c.tips = UNORDERED, .run = command, .c.subcommands = command_subcommands},
     {.c = {0}},
 };

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "admin.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/server/spec/spec.h"
@@ -35,10 +36,10 @@ void kvs_update_timing(server *s)
 
 static void add_spike(server *s, const fc_command *command, uint64_t ms)
 {
-    const command_spec *spec = kvs_spec_find((fc_slice){command->name, strlen(command->name)});
+    const fc_command *spec = kvs_spec_find((fc_slice){command->name, strlen(command->name)});
     if (!s->latency && !(s->latency = calloc(FC_ARRAY_LEN(EVENTS), sizeof *s->latency)))
         return;
-    latency_event *e = &s->latency[spec && (spec->flags & SPEC_FAST)];
+    latency_event *e = &s->latency[spec && (spec->flags & FC_COMMAND_FAST)];
     uint64_t now_s = kvs_clock_ms(s) / 1000;
     if (!e->count || e->samples[e->count - 1].at_s != now_s) {
         if (e->count == SAMPLES_MAX)
@@ -244,9 +245,25 @@ static void latency(client *c, const fc_slice *args, uint32_t argc)
         kvs_reply_subcommand_error(c, args);
 }
 
+static const fc_command latency_subcommands[] = {
+    {SUBCOMMAND("latency|doctor", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|graph", 3, "event", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("latency|histogram", -2, "[command...]", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|history", 3, "event", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|latest", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|reset", -2, "[event...]", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = REQUEST("all_nodes") RESPONSE("all_succeeded")},
+    {0},
+};
+
 const server_command kvs_latency_commands[] = {
-    {COMMAND("latency", -2, "server", "2.8.13", "Reports latency spikes and the durations of commands."),
-     .run = latency,
-     .subcommands = "DOCTOR\nGRAPH event\nHISTOGRAM [command...]\nHISTORY event\nLATEST\nRESET [event...]"},
+    {COMMAND("latency", -2, "server", "2.8.13", "Reports latency spikes and the durations of commands.", 0, 0),
+     .run = latency, .c.subcommands = latency_subcommands},
     {.c = {0}},
 };

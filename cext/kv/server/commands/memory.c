@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "admin.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 
@@ -100,16 +101,53 @@ static void reject_subcommand(client *c, const fc_slice *args, uint32_t argc)
     kvs_reply_subcommand_error(c, args);
 }
 
+static const fc_command memory_subcommands[] = {
+    {SUBCOMMAND("memory|doctor", 2, "", 0, 0), .tips = VARIES REQUEST("all_shards") RESPONSE("special")},
+    {SUBCOMMAND("memory|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("memory|malloc-stats", 2, "", 0, 0), .tips = VARIES REQUEST("all_shards") RESPONSE("special")},
+    {SUBCOMMAND("memory|purge", 2, "", 0, 0), .tips = REQUEST("all_shards") RESPONSE("all_succeeded")},
+    {SUBCOMMAND("memory|stats", 2, "", 0, 0), .tips = VARIES REQUEST("all_shards") RESPONSE("special")},
+    {SUBCOMMAND("memory|usage", -3, "key [SAMPLES count]", READONLY, 0), .keys = {KEY(2, INSPECTS)}},
+    {0},
+};
+
+static const fc_command object_subcommands[] = {
+    {SUBCOMMAND("object|encoding", 3, "key", READONLY, CAT_KEYSPACE), .keys = {KEY(2, INSPECTS)}, .tips = VARIES},
+    {SUBCOMMAND("object|freq", 3, "key", READONLY, CAT_KEYSPACE), .keys = {KEY(2, INSPECTS)}, .tips = VARIES},
+    {SUBCOMMAND("object|help", 2, "", ANY_STATE, CAT_KEYSPACE)},
+    {SUBCOMMAND("object|idletime", 3, "key", READONLY, CAT_KEYSPACE), .keys = {KEY(2, INSPECTS)}, .tips = VARIES},
+    {SUBCOMMAND("object|refcount", 3, "key", READONLY, CAT_KEYSPACE), .keys = {KEY(2, INSPECTS)}, .tips = VARIES},
+    {0},
+};
+
+static const fc_command xgroup_subcommands[] = {
+    {SUBCOMMAND("xgroup|create", -5, "key group (id|$) [MKSTREAM] [ENTRIESREAD entries-read]", GROWS, CAT_STREAM),
+     .keys = {KEY(2, INSERTS)}},
+    {SUBCOMMAND("xgroup|createconsumer", 5, "key group consumer", GROWS, CAT_STREAM), .keys = {KEY(2, INSERTS)}},
+    {SUBCOMMAND("xgroup|delconsumer", 5, "key group consumer", WRITE, CAT_STREAM), .keys = {KEY(2, DELETES)}},
+    {SUBCOMMAND("xgroup|destroy", 4, "key group", WRITE, CAT_STREAM), .keys = {KEY(2, DELETES)}},
+    {SUBCOMMAND("xgroup|help", 2, "", ANY_STATE, CAT_STREAM)},
+    {SUBCOMMAND("xgroup|setid", -5, "key group (id|$) [ENTRIESREAD entries-read]", WRITE, CAT_STREAM),
+     .keys = {KEY(2, UPDATES)}},
+    {0},
+};
+
+static const fc_command xinfo_subcommands[] = {
+    {SUBCOMMAND("xinfo|consumers", 4, "key group", READONLY, CAT_STREAM), .keys = {KEY(2, READS)}, .tips = VARIES},
+    {SUBCOMMAND("xinfo|groups", 3, "key", READONLY, CAT_STREAM), .keys = {KEY(2, READS)}},
+    {SUBCOMMAND("xinfo|help", 2, "", ANY_STATE, CAT_STREAM)},
+    {SUBCOMMAND("xinfo|stream", -3, "key [FULL [COUNT count]]", READONLY, CAT_STREAM), .keys = {KEY(2, READS)}},
+    {0},
+};
+
 const server_command kvs_keyless_commands[] = {
-    {COMMAND("memory", -2, "server", "4.0.0", "Reports memory usage."), .run = memory,
-     .subcommands = "DOCTOR\nMALLOC-STATS\nPURGE\nSTATS\nUSAGE key [SAMPLES count]"},
-    {COMMAND("object", -2, "generic", "2.2.3", "Returns internal details of a key's value."), .run = reject_subcommand,
-     .subcommands = "ENCODING key\nFREQ key\nIDLETIME key\nREFCOUNT key"},
-    {COMMAND("xgroup", -2, "stream", "5.0.0", "Manages consumer groups."), .run = reject_subcommand,
-     .subcommands = "CREATE key group (id|$) [MKSTREAM] [ENTRIESREAD entries-read]\nCREATECONSUMER key group consumer\n"
-                    "DELCONSUMER key group consumer\nDESTROY key group\n"
-                    "SETID key group (id|$) [ENTRIESREAD entries-read]"},
-    {COMMAND("xinfo", -2, "stream", "5.0.0", "Inspects a stream."), .run = reject_subcommand,
-     .subcommands = "CONSUMERS key group\nGROUPS key\nSTREAM key [FULL [COUNT count]]"},
+    {COMMAND("memory", -2, "server", "4.0.0", "Reports memory usage.", 0, 0), .run = memory,
+     .c.subcommands = memory_subcommands},
+    {COMMAND("object", -2, "generic", "2.2.3", "Returns internal details of a key's value.", 0, 0),
+     .run = reject_subcommand, .c.subcommands = object_subcommands},
+    {COMMAND("xgroup", -2, "stream", "5.0.0", "Manages consumer groups.", 0, 0), .run = reject_subcommand,
+     .c.subcommands = xgroup_subcommands},
+    {COMMAND("xinfo", -2, "stream", "5.0.0", "Inspects a stream.", 0, 0), .run = reject_subcommand,
+     .c.subcommands = xinfo_subcommands},
     {.c = {0}},
 };

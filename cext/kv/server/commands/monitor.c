@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "admin.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/server/spec/spec.h"
@@ -50,8 +51,8 @@ void kvs_monitor_deliver(server *s, fc_slice line)
 
 void kvs_monitor_feed(client *c, uint8_t db, bool from_script, const fc_slice *args, uint32_t argc)
 {
-    const command_spec *spec = kvs_spec_of(args, argc);
-    if (!spec || (spec->flags & SPEC_ADMIN))
+    const fc_command *spec = kvs_spec_of(args, argc);
+    if (!spec || (spec->flags & FC_COMMAND_ADMIN))
         return;
     char address[CLIENT_ADDRESS_MAX] = "lua", head[64 + sizeof address];
     uint64_t now_us = kvs_clock_us(c->s);
@@ -85,7 +86,8 @@ static void monitor(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_monitor_commands[] = {
-    {COMMAND("monitor", 1, "server", "1.0.0", "Streams every command that the server receives."), .run = monitor,
-     .flags = CMD_NO_MULTI},
+    {COMMAND("monitor", 1, "server", "1.0.0", "Streams every command that the server receives.",
+             ADMIN | NOSCRIPT | ANY_STATE | FC_COMMAND_NO_MULTI, 0),
+     .run = monitor, .c.unreported = FC_COMMAND_NO_MULTI},
     {.c = {0}},
 };

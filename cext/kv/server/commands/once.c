@@ -8,6 +8,7 @@
 
 #include "blocking.h"
 #include "kv/cluster/leaderless.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "once.h"
@@ -107,7 +108,8 @@ static int once(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 const fc_command kvs_once_command = {.name = "once",
                                      .arity = -5,
-                                     .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS,
+                                     .flags = GROWS | NOSCRIPT,
+                                     .keys = {UNKNOWN_KEYS(UPDATES | KEY_ACCESS)},
                                      .run = once,
                                      .summary = "Executes a command at most once per token.",
                                      .syntax = "token milliseconds command [arg...]",

@@ -12,10 +12,10 @@ static inline bool may_be_costly(const fc_command *c)
 /* Finds a command's keys as fc_command_keys does, and also looks inside ONCE, the wrapper that makes a command
  * idempotent. */
 int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);
-/* Returns whether the command has at most one key, always at position first_key. */
+/* Returns whether the command has at most one key, always at the position fc_command_first_key. */
 static inline bool has_fixed_key(const fc_command *c)
 {
-    return c->first_key == c->last_key && !c->count_at && !c->key_keyword && !c->keys_keyword && c != &kvs_once_command;
+    return c->keys[0].search == FC_SEARCH_RANGE && c->keys[0].last == 0 && !c->keys[1].flags;
 }
 /* Validates the arguments of a ONCE command. Returns the error reply, or NULL if they are valid. */
 const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc);

@@ -4,6 +4,7 @@
 
 #include "fc/base/glob.h"
 #include "kv/cluster/peers.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "pubsub.h"
@@ -242,26 +243,44 @@ static void pubsub(client *c, const fc_slice *args, uint32_t argc)
         kvs_reply_subcommand_error(c, args);
 }
 
+static const fc_command pubsub_subcommands[] = {
+    {SUBCOMMAND("pubsub|channels", -2, "[pattern]", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|numpat", 2, "", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|numsub", -2, "[channel...]", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|shardchannels", -2, "[pattern]", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|shardnumsub", -2, "[shardchannel...]", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {0},
+};
+
 const server_command kvs_pubsub_commands[] = {
-    {COMMAND("publish", 3, "pubsub", "2.0.0", "Posts a message to a channel."), .flags = CMD_BATCHABLE | CMD_BROADCAST,
-     .c.syntax = "channel message", .run = publish},
-    {COMMAND("subscribe", -2, "pubsub", "2.0.0", "Listens for messages published to channels."),
+    {COMMAND("publish", 3, "pubsub", "2.0.0", "Posts a message to a channel.", FC_COMMAND_PUBSUB | ANY_STATE | FAST, 0),
+     .flags = CMD_BATCHABLE | CMD_BROADCAST, .c.syntax = "channel message", .run = publish},
+    {COMMAND("subscribe", -2, "pubsub", "2.0.0", "Listens for messages published to channels.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
      .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "channel...", .run = subscribe},
-    {COMMAND("unsubscribe", -1, "pubsub", "2.0.0", "Stops listening to channels."), .flags = CMD_PUBSUB_OK,
-     .c.syntax = "[channel...]", .run = unsubscribe},
-    {COMMAND("psubscribe", -2, "pubsub", "2.0.0", "Listens to channels that match patterns."),
+    {COMMAND("unsubscribe", -1, "pubsub", "2.0.0", "Stops listening to channels.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .flags = CMD_PUBSUB_OK, .c.syntax = "[channel...]", .run = unsubscribe},
+    {COMMAND("psubscribe", -2, "pubsub", "2.0.0", "Listens to channels that match patterns.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
      .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "pattern...", .run = psubscribe},
-    {COMMAND("punsubscribe", -1, "pubsub", "2.0.0", "Stops listening to patterns."), .flags = CMD_PUBSUB_OK,
-     .c.syntax = "[pattern...]", .run = punsubscribe},
-    {COMMAND("spublish", 3, "pubsub", "7.0.0", "Posts a message to a shard channel."),
-     .flags = CMD_BATCHABLE | CMD_BROADCAST, .c.syntax = "shardchannel message", .run = publish},
-    {COMMAND("ssubscribe", -2, "pubsub", "7.0.0", "Listens for messages of shard channels."),
-     .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "shardchannel...", .run = ssubscribe},
-    {COMMAND("sunsubscribe", -1, "pubsub", "7.0.0", "Stops listening to shard channels."), .flags = CMD_PUBSUB_OK,
-     .c.syntax = "[shardchannel...]", .run = sunsubscribe},
-    {COMMAND("pubsub", -2, "pubsub", "2.8.0", "Returns information about channels and their subscribers."),
-     .run = pubsub, .flags = CMD_READS_STATE,
-     .subcommands =
-         "CHANNELS [pattern]\nNUMPAT\nNUMSUB [channel...]\nSHARDCHANNELS [pattern]\nSHARDNUMSUB [shardchannel...]"},
+    {COMMAND("punsubscribe", -1, "pubsub", "2.0.0", "Stops listening to patterns.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .flags = CMD_PUBSUB_OK, .c.syntax = "[pattern...]", .run = punsubscribe},
+    {COMMAND("spublish", 3, "pubsub", "7.0.0", "Posts a message to a shard channel.",
+             FC_COMMAND_PUBSUB | ANY_STATE | FAST, 0),
+     .c.keys = {KEY(1, KEY_NOT_KEY)}, .flags = CMD_BATCHABLE | CMD_BROADCAST, .c.syntax = "shardchannel message",
+     .run = publish},
+    {COMMAND("ssubscribe", -2, "pubsub", "7.0.0", "Listens for messages of shard channels.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .c.keys = {KEYS(1, -1, 1, KEY_NOT_KEY)}, .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "shardchannel...",
+     .run = ssubscribe},
+    {COMMAND("sunsubscribe", -1, "pubsub", "7.0.0", "Stops listening to shard channels.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .c.keys = {KEYS(1, -1, 1, KEY_NOT_KEY)}, .flags = CMD_PUBSUB_OK, .c.syntax = "[shardchannel...]",
+     .run = sunsubscribe},
+    {COMMAND("pubsub", -2, "pubsub", "2.8.0", "Returns information about channels and their subscribers.", 0, 0),
+     .run = pubsub, .flags = CMD_READS_STATE, .c.subcommands = pubsub_subcommands},
     {.c = {0}},
 };

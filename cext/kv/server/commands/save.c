@@ -1,6 +1,7 @@
 /* SAVE and the other commands that request snapshots, and SHUTDOWN. */
 #include "admin.h"
 #include "fc/base/event.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 
@@ -126,14 +127,20 @@ static void shut_down(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_save_commands[] = {
-    {COMMAND("lastsave", 1, "server", "1.0.0", "Returns the Unix time of the last snapshot."), .run = last_save},
-    {COMMAND("bgsave", -1, "server", "1.0.0", "Starts a snapshot in the background."), .c.syntax = "[SCHEDULE]",
+    {COMMAND("lastsave", 1, "server", "1.0.0", "Returns the Unix time of the last snapshot.", ANY_STATE | FAST,
+             CAT_ADMIN | CAT_DANGEROUS),
+     .c.tips = VARIES, .run = last_save},
+    {COMMAND("bgsave", -1, "server", "1.0.0", "Starts a snapshot in the background.",
+             ADMIN | NOSCRIPT | FC_COMMAND_NO_ASYNC_LOADING, 0),
+     .c.syntax = "[SCHEDULE]", .run = background_save},
+    {COMMAND("save", 1, "server", "1.0.0", "Writes a snapshot and waits until it is complete.",
+             ADMIN | NOSCRIPT | FC_COMMAND_NO_MULTI | FC_COMMAND_NO_ASYNC_LOADING, 0),
+     .run = save, .must_wait = save_must_wait},
+    {COMMAND("bgrewriteaof", 1, "server", "1.0.0", "Starts a snapshot, after which the log is compacted.",
+             ADMIN | NOSCRIPT | FC_COMMAND_NO_ASYNC_LOADING, 0),
      .run = background_save},
-    {COMMAND("save", 1, "server", "1.0.0", "Writes a snapshot and waits until it is complete."), .run = save,
-     .must_wait = save_must_wait, .flags = CMD_NO_MULTI},
-    {COMMAND("bgrewriteaof", 1, "server", "1.0.0", "Starts a snapshot, after which the log is compacted."),
-     .run = background_save},
-    {COMMAND("shutdown", -1, "server", "1.0.0", "Stops this node."), .c.syntax = "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]",
-     .run = shut_down, .must_wait = shutdown_must_wait, .flags = CMD_NO_MULTI},
+    {COMMAND("shutdown", -1, "server", "1.0.0", "Stops this node.",
+             ADMIN | NOSCRIPT | ANY_STATE | FC_COMMAND_NO_MULTI | FC_COMMAND_ALLOW_BUSY, 0),
+     .c.syntax = "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", .run = shut_down, .must_wait = shutdown_must_wait},
     {.c = {0}},
 };

@@ -6,6 +6,7 @@
 #include <sys/socket.h>
 
 #include "kv/cluster/routing.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "pubsub.h"
@@ -251,10 +252,22 @@ static void sentinel(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
+static const fc_command sentinel_subcommands[] = {
+    {.name = "sentinel|ckquorum", .syntax = "master-name"},
+    {.name = "sentinel|get-master-addr-by-name", .syntax = "master-name"},
+    {.name = "sentinel|master", .syntax = "master-name"},
+    {.name = "sentinel|masters", .syntax = ""},
+    {.name = "sentinel|myid", .syntax = ""},
+    {.name = "sentinel|replicas", .syntax = "master-name"},
+    {.name = "sentinel|sentinels", .syntax = "master-name"},
+    {.name = "sentinel|slaves", .syntax = "master-name"},
+    {.name = "sentinel|help", .syntax = ""},
+    {0},
+};
+
 const server_command kvs_sentinel_commands[] = {
-    {COMMAND("sentinel", -2, "sentinel", "2.8.4", "Reports the leader and the other nodes as Redis Sentinel does."),
-     .run = sentinel, .must_wait = is_electing,
-     .subcommands = "CKQUORUM master-name\nGET-MASTER-ADDR-BY-NAME master-name\nMASTER master-name\nMASTERS\nMYID\n"
-                    "REPLICAS master-name\nSENTINELS master-name\nSLAVES master-name"},
+    {COMMAND("sentinel", -2, "sentinel", "2.8.4", "Reports the leader and the other nodes as Redis Sentinel does.",
+             ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .run = sentinel, .must_wait = is_electing, .c.subcommands = sentinel_subcommands},
     {.c = {0}},
 };

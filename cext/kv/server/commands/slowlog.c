@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "admin.h"
+#include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 
@@ -125,8 +126,16 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
+static const fc_command slowlog_subcommands[] = {
+    {SUBCOMMAND("slowlog|get", -2, "[count]", ADMIN | ANY_STATE, 0), .tips = REQUEST("all_nodes") VARIES},
+    {SUBCOMMAND("slowlog|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("slowlog|len", 2, "", ADMIN | ANY_STATE, 0), .tips = REQUEST("all_nodes") RESPONSE("agg_sum") VARIES},
+    {SUBCOMMAND("slowlog|reset", 2, "", ADMIN | ANY_STATE, 0), .tips = REQUEST("all_nodes") RESPONSE("all_succeeded")},
+    {0},
+};
+
 const server_command kvs_slowlog_commands[] = {
-    {COMMAND("slowlog", -2, "server", "2.2.12", "Reads or resets the log of slow commands."), .run = slowlog,
-     .subcommands = "GET [count]\nLEN\nRESET"},
+    {COMMAND("slowlog", -2, "server", "2.2.12", "Reads or resets the log of slow commands.", 0, 0), .run = slowlog,
+     .c.subcommands = slowlog_subcommands},
     {.c = {0}},
 };

@@ -9,6 +9,7 @@
 #include "consistency.h"
 #include "database.h"
 #include "kv/cluster/routing.h"
+#include "kv/commands/rows.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/capacity.h"
 #include "kv/server/dispatch.h"
@@ -153,8 +154,8 @@ static bool may_change_permissions(const batch *commands)
 {
     for (uint32_t i = 0; i < commands->count; i++) {
         const item *it = &commands->items[i];
-        const server_command *handler = as_server_command(it->command);
-        if (it->command == &kvs_change_command || (handler && (handler->flags & CMD_NO_AUTH))) /* AUTH or HELLO. */
+        if (it->command == &kvs_change_command ||
+            (it->command && (it->command->flags & FC_COMMAND_NO_AUTH))) /* AUTH or HELLO. */
             return true;
     }
     return false;
@@ -360,14 +361,21 @@ bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t 
 }
 
 const server_command kvs_transaction_commands[] = {
-    {COMMAND("multi", 1, "transactions", "1.2.0", "Starts a transaction."), .flags = CMD_NOT_QUEUED, .run = multi},
-    {COMMAND("exec", 1, "transactions", "1.2.0", "Executes all commands of a transaction."), .flags = CMD_NOT_QUEUED,
-     .run = exec, .must_wait = exec_must_wait},
-    {COMMAND("discard", 1, "transactions", "1.2.0", "Discards a transaction."), .flags = CMD_NOT_QUEUED,
-     .run = discard},
-    {COMMAND("watch", -2, "transactions", "1.2.0", "Makes the next transaction fail if any of the keys changes."),
-     .flags = CMD_NOT_QUEUED | CMD_READS_STATE, .c.syntax = "key...", .run = watch, .c.first_key = 1, .c.last_key = -1,
-     .c.key_step = 1},
-    {COMMAND("unwatch", 1, "transactions", "1.2.0", "Forgets about watched keys."), .run = unwatch},
+    {COMMAND("multi", 1, "transactions", "1.2.0", "Starts a transaction.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
+     .flags = CMD_NOT_QUEUED, .run = multi},
+    {COMMAND("exec", 1, "transactions", "1.2.0", "Executes all commands of a transaction.",
+             NOSCRIPT | ANY_STATE | FC_COMMAND_SKIP_SLOWLOG, CAT_TRANSACTION),
+     .flags = CMD_NOT_QUEUED, .run = exec, .must_wait = exec_must_wait},
+    {COMMAND("discard", 1, "transactions", "1.2.0", "Discards a transaction.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
+     .flags = CMD_NOT_QUEUED, .run = discard},
+    {COMMAND("watch", -2, "transactions", "1.2.0", "Makes the next transaction fail if any of the keys changes.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
+     .c.keys = {KEYS(1, -1, 1, INSPECTS)}, .flags = CMD_NOT_QUEUED | CMD_READS_STATE, .c.syntax = "key...",
+     .run = watch},
+    {COMMAND("unwatch", 1, "transactions", "1.2.0", "Forgets about watched keys.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
+     .run = unwatch},
     {.c = {0}},
 };

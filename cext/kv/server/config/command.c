@@ -1,6 +1,7 @@
 /* CONFIG GET, SET, RESETSTAT and REWRITE. */
 #include "effective.h"
 #include "fc/base/glob.h"
+#include "kv/commands/rows.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -133,9 +134,18 @@ static void config(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
+static const fc_command config_subcommands[] = {
+    {SUBCOMMAND("config|get", -3, "parameter...", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("config|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("config|resetstat", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("config|rewrite", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("config|set", -4, "(parameter value)...", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = REQUEST("all_nodes") RESPONSE("all_succeeded")},
+    {0},
+};
+
 const server_command kvs_config_commands[] = {
-    {COMMAND("config", -2, "server", "2.0.0", "Gets or sets configuration parameters."), .run = config,
-     .prepare = prepare, .flags = CMD_READS_STATE,
-     .subcommands = "GET parameter...\nSET (parameter value)...\nRESETSTAT\nREWRITE"},
+    {COMMAND("config", -2, "server", "2.0.0", "Gets or sets configuration parameters.", 0, 0), .run = config,
+     .prepare = prepare, .flags = CMD_READS_STATE, .c.subcommands = config_subcommands},
     {.c = {0}},
 };
