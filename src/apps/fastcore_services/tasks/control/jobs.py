@@ -6,7 +6,7 @@ import falcon
 import msgspec
 from msgspec import Raw
 
-from fastcore_services.common import redis_glob
+from fastcore._internal import redis_glob
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import (

@@ -13,8 +13,8 @@ from typing import Any, Literal, Protocol
 
 from msgspec import Struct
 
+from fastcore._internal import redis_glob
 from fastcore.tasks._internal.masking import mask_secrets
-from fastcore_services.common.redis_glob import compile_pattern
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError as StoreUnavailableError
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
@@ -145,7 +145,7 @@ class Filter(Struct, kw_only=True, frozen=True):
             (self.jids is None or job.jid in self.jids)
             and (self.jobtype is None or job.jobtype == self.jobtype)
             and (self.queue is None or job.queue == self.queue)
-            and (not self.text or bool(compile_pattern(self.text.encode()).fullmatch(mask_secrets(text()).encode())))
+            and (not self.text or redis_glob.matches(self.text.encode(), mask_secrets(text()).encode()))
         )
 
 

@@ -12,8 +12,8 @@ from collections.abc import Callable
 import falcon
 from msgspec import Struct
 
+from fastcore._internal import redis_glob
 from fastcore.resp import ReplyError
-from fastcore_services.common.redis_glob import compile_pattern
 from fastcore_services.kv.backup.leaderless import PARTITIONS
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX
 from fastcore_services.kv.cluster.view import GroupView
@@ -134,7 +134,7 @@ class Scan:
             if checked(reply) is None:  # The node has no replica of the partition.
                 continue
             quorum, cursor, *keys = reply
-            self._found |= dict.fromkeys(filter(self._regex.fullmatch, keys), LOCAL)
+            self._found |= dict.fromkeys((key for key in keys if redis_glob.matches(self._pattern, key)), LOCAL)
             cursors.append(cursor)
             if len(cursors) >= quorum:
                 self._position = next(filter(None, cursors), b"")
@@ -143,10 +143,6 @@ class Scan:
             self._skip(f"Some keys with the prefix {space.prefix} are missing, because too few replicas responded.")
         else:
             self._skip("Leaderless keys are missing. Listing them requires +backup and read access to all keys.")
-
-    @functools.cached_property
-    def _regex(self) -> re.Pattern[bytes]:
-        return compile_pattern(self._pattern)
 
     def _skip(self, warning: str) -> None:
         self._warnings[warning], self._position = None, b""
