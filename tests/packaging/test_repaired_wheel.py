@@ -119,7 +119,7 @@ def test_modules_load_only_the_bundled_copies_of_the_libraries(installation: Ins
 
 
 def test_kv_runs_lua_with_cjson_and_bit_over_tls(serve: Serve, ca_file: str) -> None:
-    port = serve("kv", "listen: $LISTEN, tls: {$TLS}, data: $DATA, limits: {request: 1MB, segment: 8MB}")
+    port = serve("kv", "listen: $LISTEN, tls: {$TLS}, data: $DATA, limits: {request: 1MB}")
     script = "return cjson.encode({bit.bxor(cjson.decode(ARGV[1]).n, 1)})"
     with redis.Redis("127.0.0.1", port, ssl=True, ssl_ca_certs=ca_file) as client:
         assert client.eval(script, 0, '{"n": 6}') == b"[7]"

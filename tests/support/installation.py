@@ -218,7 +218,7 @@ def check_realtime(installation: Installation, directory: Path) -> None:
 def check_kv(installation: Installation, directory: Path) -> None:
     """Increment a key over the Redis protocol."""
     with (
-        installation.serve("kv", directory, "data: keys\nlimits: {request: 4MB, segment: 16MB}\n") as (port, _),
+        installation.serve("kv", directory, "data: keys\nlimits: {request: 4MB}\n") as (port, _),
         socket.create_connection(("127.0.0.1", port), SECONDS) as client,
         client.makefile("rb") as replies,
     ):

@@ -180,7 +180,7 @@ class Trial:
                 "listen": [client],
                 "control": control,
                 "data": str(self._folder / "node-04"),
-                "limits": {"request": "4MB", "segment": "16MB"},
+                "limits": {"request": "4MB"},
             },
         )
         self.nodes.append(Node(file, self._shim))

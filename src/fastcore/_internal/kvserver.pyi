@@ -98,14 +98,11 @@ class Node:
         output_bytes: Maximum output buffer per client.
         memory_bytes: Memory limit for keys and values, above which keys are evicted or writes fail. 0: no limit.
         eviction: The eviction policy, named as in Redis's `maxmemory-policy`.
-        eviction_samples, lfu_log_factor, lfu_decay_minutes: As Redis's `maxmemory-samples`, `lfu-log-factor` and
-            `lfu-decay-time`.
         idle: Seconds until an idle client is disconnected. 0: never.
         auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
         segment_bytes: Size to which log segments grow. It is increased if `request_bytes` requires it.
         snapshot_log_bytes: Log growth that triggers a snapshot.
         snapshot_interval: Seconds between snapshots with write="memory".
-        linger: Maximum group commit delay, in seconds.
         slowlog_threshold: Commands that take this many seconds are recorded in SLOWLOG.
         slowlog_max_len: Maximum number of SLOWLOG entries.
         scripting: False makes EVAL and SCRIPT return an error.
@@ -165,7 +162,6 @@ class Node:
         secret: str | None = None,
         alternate_secret: str | None = None,
         alternate_password: str | None = None,
-        linger: float = 0.002,
         stall: float = 0.25,
         election: float = 0.75,
         replicated: bool = False,
@@ -182,9 +178,6 @@ class Node:
         script_memory_bytes: int = ...,
         progress: memoryview | None = None,
         eviction: str = "noeviction",
-        eviction_samples: int = 5,
-        lfu_log_factor: int = 10,
-        lfu_decay_minutes: int = 1,
     ) -> None: ...
     def start(self, reactor: Reactor) -> None:
         """Attach the node to `reactor`, which runs it from now on."""

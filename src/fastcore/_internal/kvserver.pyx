@@ -59,6 +59,14 @@ __all__ = [
     "use_one_heap",
 ]
 
+cdef enum:
+    # Redis's defaults, which CONFIG SET can change.
+    EVICTION_SAMPLES = 5
+    LFU_LOG_FACTOR = 10
+    LFU_DECAY_MINUTES = 1
+    # The longest time by which group commit delays an fsync to include more writes.
+    LINGER_MS = 2
+
 cdef dict WRITES = {"flushed": FC_KV_FLUSHED, "quorum": FC_KV_QUORUM, "memory": FC_KV_MEMORY}
 # The names of the values of fc_eviction_policy, in order.
 cdef tuple POLICIES = ("noeviction", "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "allkeys-lru",
@@ -176,14 +184,11 @@ cdef class Node:
         output_bytes: Maximum output buffer per client.
         memory_bytes: Memory limit for keys and values, above which keys are evicted or writes fail. 0: no limit.
         eviction: The eviction policy, named as in Redis's `maxmemory-policy`.
-        eviction_samples, lfu_log_factor, lfu_decay_minutes: As Redis's `maxmemory-samples`, `lfu-log-factor` and
-            `lfu-decay-time`.
         idle: Seconds until an idle client is disconnected. 0: never.
         auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
         segment_bytes: Size to which log segments grow. It is increased if `request_bytes` requires it.
         snapshot_log_bytes: Log growth that triggers a snapshot.
         snapshot_interval: Seconds between snapshots with write="memory".
-        linger: Maximum group commit delay, in seconds.
         slowlog_threshold: Commands that take this many seconds are recorded in SLOWLOG.
         slowlog_max_len: Maximum number of SLOWLOG entries.
         scripting: False makes EVAL and SCRIPT return an error.
@@ -225,11 +230,10 @@ cdef class Node:
                  str host="", uint16_t port=6380, password=None, str master_name="mymaster", acl_file=None,
                  str notify_events="",
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
-                 double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
+                 double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
                  uint64_t[::1] progress=None, alternate_secret=None, alternate_password=None, bint replicated=False,
-                 str cluster_id="", double failover=0, str eviction="noeviction", uint32_t eviction_samples=5,
-                 uint32_t lfu_log_factor=10, uint32_t lfu_decay_minutes=1):
+                 str cluster_id="", double failover=0, str eviction="noeviction"):
         cdef fc_kv_settings settings
         cdef fc_kv_diagnostic open_error
         cdef fc_disk *disk
@@ -254,9 +258,9 @@ cdef class Node:
         settings.output_bytes = output_bytes
         settings.memory_bytes = memory_bytes
         settings.eviction.policy = <fc_eviction_policy><int>POLICIES.index(eviction)
-        settings.eviction.samples = eviction_samples
-        settings.eviction.lfu_log_factor = lfu_log_factor
-        settings.eviction.lfu_decay_minutes = lfu_decay_minutes
+        settings.eviction.samples = EVICTION_SAMPLES
+        settings.eviction.lfu_log_factor = LFU_LOG_FACTOR
+        settings.eviction.lfu_decay_minutes = LFU_DECAY_MINUTES
         settings.auth_ms = <uint32_t>(auth_timeout * 1000)
         settings.idle_ms = <uint32_t>(idle * 1000)
         settings.segment_bytes = segment_bytes
@@ -289,7 +293,7 @@ cdef class Node:
                 )
             self.contexts.append(progress)
             settings.progress = <fc_kv_entry_id *>&progress[0]
-        settings.linger_ms = <uint32_t>round(linger * 1000)
+        settings.linger_ms = LINGER_MS
         settings.stall_ms = <uint32_t>round(stall * 1000)
         settings.election_ms = <uint32_t>(election * 1000)
         settings.failover_ms = <uint32_t>round(failover * 1000)

@@ -59,7 +59,7 @@ SERVICES = {
         http_ok(7420, "/jobs/kept"),
     ),
     "kv": Service(
-        "data: {volume}\nlimits: {{request: 1MB, segment: 4MB}}\n",
+        "data: {volume}\nlimits: {{request: 1MB}}\n",
         "127.0.0.1:6381",
         http_ok(6381),
         "redis-cli -p 6380 set key kept | grep OK",

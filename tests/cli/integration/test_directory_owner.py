@@ -107,7 +107,7 @@ def test_kv_cluster_does_not_overwrite_linked_files(home: Path) -> None:
 
 @pytest.mark.full
 def test_kv_backup_creates_files_as_the_owner_of_its_directory(home: Path) -> None:
-    node = KvProcess(home / "private", "limits: {request: 64KB, segment: 1MB}\n")
+    node = KvProcess(home / "private", "limits: {request: 64KB}\n")
     try:
         result = run("kv", "backup", home / "own/new", "--port", str(node.port))
     finally:
@@ -118,7 +118,7 @@ def test_kv_backup_creates_files_as_the_owner_of_its_directory(home: Path) -> No
 
 @pytest.mark.full
 def test_kv_backup_with_a_password_of_root_is_only_for_root(home: Path) -> None:
-    node = KvProcess(home / "private", "password: secret\nlimits: {request: 64KB, segment: 1MB}\n")
+    node = KvProcess(home / "private", "password: secret\nlimits: {request: 64KB}\n")
     try:
         options = ["--port", str(node.port), "--password-file", str(home / "private/secret")]
         refused, kept = (run("kv", "backup", home / name / "new", *options) for name in ("own", "private"))

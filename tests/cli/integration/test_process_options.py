@@ -27,7 +27,7 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
 # Port 443 is privileged. Each test process has its own loopback address, so the port is always free.
 PRIVILEGED = (str(socket.inet_ntoa((0x7F800000 + os.getpid()).to_bytes(4))), 443)
-SMALL_KV = {"limits": {"request": "1MB", "segment": "4MB"}}
+SMALL_KV = {"limits": {"request": "1MB"}}
 
 
 class Service(ServiceProcess):

@@ -45,7 +45,7 @@ class Service(ServiceProcess):
             "gateway": {"workers": 1, "reload": {"watch": False}},
             "realtime": {"workers": 1},
             "tasks": {"data": str(directory / "data")},
-            "kv": {"data": str(directory / "data"), "limits": {"request": "1MB", "segment": "4MB"}},
+            "kv": {"data": str(directory / "data"), "limits": {"request": "1MB"}},
         }[name]
         (file := directory / "settings.yaml").write_text(json.dumps(self.settings))
         super().__init__(name, file, control)

@@ -13,7 +13,7 @@ from tests.support.processes import children
 from tests.support.service_process import ServiceProcess
 from tests.support.waiting import SECONDS, eventually
 
-SMALL = {"kv": "limits: {request: 1MB, segment: 4MB}\n", "tasks": ""}
+SMALL = {"kv": "limits: {request: 1MB}\n", "tasks": ""}
 
 
 def write_settings(file: Path, more: str) -> int:

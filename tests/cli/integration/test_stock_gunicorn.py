@@ -87,7 +87,7 @@ routes:
 
 
 def kv_settings(directory: Path, listen: str) -> str:
-    return f"listen: ['{listen}']\ndata: {directory / 'data/kv'}\nlimits: {{request: 1MB, segment: 4MB}}\n"
+    return f"listen: ['{listen}']\ndata: {directory / 'data/kv'}\nlimits: {{request: 1MB}}\n"
 
 
 def worker_pid(gateway: StockGunicorn) -> int:

@@ -133,7 +133,7 @@ def test_check_detects_the_service_of_a_valid_file(tmp_path: Path, capsys: pytes
     [
         ("a.yaml", "data: var/x\nwrite: sometimes\n", ["kv"]),  # invalid for every service
         ("a.yaml", "data: var/x\n", ["tasks", "kv"]),  # valid for two
-        ("a.yaml", "limits: {segment: 16MB, request: 4MB}\n", ["kv"]),  # only top-level keys that the gateway has too
+        ("a.yaml", "limits: {output: 16MB, request: 4MB}\n", ["kv"]),  # only top-level keys that the gateway has too
         ("gateway.yaml", "write: memory\n", ["kv"]),  # named as a gateway file
         ("a.yaml", GOOD + "data: var/x\n", []),
         ("a.yaml", "listen: [\n", []),

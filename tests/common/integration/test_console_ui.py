@@ -57,7 +57,7 @@ def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
         file = directory / "gateway.yaml"
         file.write_text(f"listen: ['127.0.0.1:{port}']\ncontrol: '127.0.0.1:{control}'\n{SHARED}{ROUTES}")
         gateway = ServiceProcess("gateway", file, control, start=False)
-        kv = KvProcess(directory, f"{SHARED}limits: {{request: 1MB, segment: 4MB}}\n", start=False)
+        kv = KvProcess(directory, f"{SHARED}limits: {{request: 1MB}}\n", start=False)
         # The test's client does not answer pings while it is idle.
         realtime = RealtimeProcess(directory, f"{SHARED}{OPEN}timeouts: {{ping: 1h}}\n", workers=1, start=False)
         for service in (gateway, kv, realtime):

@@ -36,7 +36,7 @@ VARIANTS = pytest.mark.parametrize(
 )
 EVERY_SERVICE = pytest.mark.parametrize("name", ["gateway", "realtime", "tasks", "kv"])
 EVERY_LAUNCHER = pytest.mark.parametrize("stock", [False, True], ids=["command", "stock-gunicorn"])
-SMALL_LOG = "limits: {request: 256KB, segment: 1MB}\nsnapshot: {log_size: 1MB}\n"
+SMALL_LOG = "limits: {request: 256KB}\nsnapshot: {log_size: 1MB}\n"
 
 
 @pytest.fixture

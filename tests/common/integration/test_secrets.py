@@ -269,7 +269,7 @@ def test_broker_password_protects_the_admin_port(stack: contextlib.ExitStack, tm
 def test_kv_data_and_backups_are_accessible_only_to_their_owner(stack: contextlib.ExitStack, tmp_path: Path) -> None:
     (peer,) = free_ports(1)
     settings = (
-        f"data: {tmp_path}/data\npassword: CANARY-1\nlimits: {{request: 256KB, segment: 1MB}}\ngroups: 1\n"
+        f"data: {tmp_path}/data\npassword: CANARY-1\nlimits: {{request: 256KB}}\ngroups: 1\n"
         f"{single_node_cluster(tmp_path / 'data', peer)}peer_secret: CANARY-2-of-all-peers\n"
     )
     kv = start(stack, "kv", tmp_path, settings)

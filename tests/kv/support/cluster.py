@@ -15,7 +15,7 @@ from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
 
-SMALL_LOG = "limits: {request: 2MB, segment: 8MB}\n"
+SMALL_LOG = "limits: {request: 2MB}\n"
 """With the default limits, each node writes 430 MB to preallocate its log, which doubles the cost of starting it."""
 
 

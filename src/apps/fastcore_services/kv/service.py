@@ -32,6 +32,7 @@ from fastcore_services.kv.apply_monitor import ApplyMonitor
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
 from fastcore_services.kv.cluster.startup import client_address, create_runtime, load_identity
 from fastcore_services.kv.config import Flags, Kv
+from fastcore_services.kv.config.leaderless import SIBLINGS_MAX
 from fastcore_services.kv.config.peer_tls import PeerTlsWatcher
 from fastcore_services.kv.control.app import create_app
 from fastcore_services.kv.control.local_client import LocalCommandError, execute
@@ -267,12 +268,9 @@ def open_node(
         output_bytes=limits.output,
         memory_bytes=limits.memory,
         eviction=settings.eviction.policy,
-        eviction_samples=settings.eviction.samples,
-        lfu_log_factor=settings.eviction.lfu_log_factor,
-        lfu_decay_minutes=settings.eviction.lfu_decay_minutes,
         idle=settings.timeouts.idle / 1000,
         auth_timeout=settings.timeouts.auth / 1000,
-        segment_bytes=limits.segment,
+        segment_bytes=limits.segment_bytes,
         snapshot_log_bytes=settings.snapshot.log_size,
         snapshot_interval=settings.snapshot.interval / 1000,
         slowlog_threshold=settings.slowlog.threshold / 1000,
@@ -296,14 +294,13 @@ def open_node(
         secret=settings.peer_secret.get_secret_value() if settings.peer_secret else None,
         alternate_secret=settings.peer_secret_alternate.get_secret_value() if settings.peer_secret_alternate else None,
         notify_events=settings.notify_keyspace_events,
-        linger=settings.timeouts.linger / 1000,
         stall=settings.timeouts.stall / 1000,
         election=settings.timeouts.election / 1000,
         failover=settings.timeouts.failover / 1000,
         read=settings.read,
         rules=[(rule.prefix, rule.read, rule.write) for rule in settings.rules],
         leaderless=[
-            (entry.prefix, entry.kind, entry.n, entry.r, entry.w, entry.siblings) for entry in settings.leaderless
+            (entry.prefix, entry.kind, entry.n, entry.r, entry.w, SIBLINGS_MAX) for entry in settings.leaderless
         ],
     )
 

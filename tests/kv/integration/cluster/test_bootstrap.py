@@ -23,7 +23,7 @@ from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
 
-SMALL = "limits: {request: 1MB, segment: 8MB}\n"
+SMALL = "limits: {request: 1MB}\n"
 LEADERLESS = "leaderless: [{prefix: 'any:', kind: register, w: 1, r: 1}]\n"
 
 

@@ -19,7 +19,7 @@ from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full
 
-SMALL = "limits: {request: 1MB, segment: 4MB}\n"
+SMALL = "limits: {request: 1MB}\n"
 ELECTION = "FASTCORE_KV_TIMEOUTS_ELECTION"
 
 

@@ -14,7 +14,7 @@ from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
-SETTINGS = "limits: {request: 1MB, segment: 4MB}\nchecksum_interval: 1s\n"
+SETTINGS = "limits: {request: 1MB}\nchecksum_interval: 1s\n"
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ def started_node(file: Path) -> Iterator[Node]:
 
 @pytest.mark.parametrize("is_open", [True, False], ids=["open group", "removal resumed after a restart"])
 def test_raft_replica_deleted_from_a_node_does_not_reappear_after_a_crash(tmp_path: Path, is_open: bool) -> None:
-    cluster = KvCluster(tmp_path, 1, "limits: {request: 1MB, segment: 4MB}\n")
+    cluster = KvCluster(tmp_path, 1, "limits: {request: 1MB}\n")
     process = cluster.nodes[1]
     try:
         cluster.retry("SET", "key", "value")

@@ -216,7 +216,7 @@ def test_per_prefix_read_level_applies_if_any_key_of_the_request_has_the_prefix(
 def test_follower_applies_a_log_entry_that_exceeds_its_own_request_size_limit(tmp_path: Path) -> None:
     """The value exceeds the follower's limits on requests and replies, and the size of its log segments."""
     size = 20 << 20
-    cluster = KvCluster(tmp_path, settings="limits: {request: 24MB, segment: 1MB}\n", start=False)
+    cluster = KvCluster(tmp_path, settings="limits: {request: 24MB}\n", start=False)
     small = cluster.nodes[3]
     small.file.write_text(small.file.read_text().replace("24MB", "64KB, output: 64KB"))
     bootstrap_nodes([node.file for node in cluster.nodes.values()])

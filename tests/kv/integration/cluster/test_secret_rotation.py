@@ -16,7 +16,7 @@ from tests.support.waiting import eventually
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]  # Ten restarts in sequence.
 
 OLD, NEW = "a secret of all nodes", "the next secret of all nodes"
-SETTINGS = "limits: {request: 1MB, segment: 4MB}\nleaderless: [{prefix: 'a:', kind: register, n: 3, r: 1, w: 3}]\n"
+SETTINGS = "limits: {request: 1MB}\nleaderless: [{prefix: 'a:', kind: register, n: 3, r: 1, w: 3}]\n"
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ ORIGINAL = "leaderless: [{prefix: 'a:', kind: register, n: 3}]\n"
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[KvCluster]:
-    cluster = KvCluster(tmp_path, settings="limits: {request: 1MB, segment: 4MB}\n" + ORIGINAL)
+    cluster = KvCluster(tmp_path, settings="limits: {request: 1MB}\n" + ORIGINAL)
     try:
         for node in cluster.running:
             eventually(partial(has_joined_partitions, node), "the node to join its partitions", 60)

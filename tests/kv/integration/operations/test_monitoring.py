@@ -11,7 +11,7 @@ from tests.kv.support.process import KvProcess
 from tests.support.contracts.monitoring import MonitoringContract
 from tests.support.waiting import eventually
 
-SMALL = "limits: {request: 1MB, segment: 4MB}\n"
+SMALL = "limits: {request: 1MB}\n"
 
 
 @pytest.fixture(scope="module")
@@ -53,8 +53,8 @@ def test_metrics_count_keys_hits_misses_and_syncs(node: KvProcess) -> None:
     assert read_metrics(node)["commands_total"] > now["commands_total"], "CONFIG RESETSTAT must not reset metrics"
 
 
-def test_log_segment_size_is_configurable_and_can_change_at_restart(node: KvProcess, tmp_path: Path) -> None:
-    standalone = KvProcess(tmp_path, "limits: {request: 1MB, segment: 8MB}\n")
+def test_log_segment_size_follows_the_request_limit_and_can_change_at_restart(node: KvProcess, tmp_path: Path) -> None:
+    standalone = KvProcess(tmp_path, "limits: {request: 1MB}\n")
     with standalone.client() as client:
         client.set("k", "v")
         assert sum(file.stat().st_size for file in standalone.data.iterdir()) < 1_000_000
@@ -63,7 +63,7 @@ def test_log_segment_size_is_configurable_and_can_change_at_restart(node: KvProc
         client.delete("filler")
     assert max(file.stat().st_size for file in standalone.data.glob("*.wal")) == 8 << 20
     standalone.stop()
-    standalone.file.write_text(standalone.file.read_text().replace("segment: 8MB", "segment: 16MB"))
+    standalone.file.write_text(standalone.file.read_text().replace("request: 1MB", "request: 4MB"))
     standalone.start()
     with standalone.client() as client:
         assert client.get("k") == "v"

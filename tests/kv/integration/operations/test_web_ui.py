@@ -13,7 +13,7 @@ from tests.kv.support.process import KvProcess
 from tests.support.browser import Browser, audit
 from tests.support.waiting import eventually
 
-SMALL = "limits: {request: 1MB, segment: 4MB}\n"
+SMALL = "limits: {request: 1MB}\n"
 HOSTILE = "<img src=x onerror=\"window.owned='yes'\">"
 BUSY = "for i = 1, tonumber(ARGV[2]) do end"
 

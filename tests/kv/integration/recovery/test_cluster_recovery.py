@@ -21,7 +21,7 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.full
 
 DAY = 86_400
-SMALL = "limits: {request: 1MB, segment: 8MB}\n"
+SMALL = "limits: {request: 1MB}\n"
 FAKE_SSH = 'ssh() { echo "$@"; read status; return $status; }\n'
 """Lets the test run each remote command and return its exit status."""
 

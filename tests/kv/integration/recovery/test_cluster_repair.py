@@ -17,7 +17,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(300)
 
-SETTINGS = "limits: {request: 1MB, segment: 4MB}\n"
+SETTINGS = "limits: {request: 1MB}\n"
 VALUES = {f"key{number}": f"value-{number}-" for number in range(40)}
 
 Start = Callable[..., KvCluster]

@@ -16,7 +16,7 @@ from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
-SMALL = "limits: {request: 1MB, segment: 4MB}\n"
+SMALL = "limits: {request: 1MB}\n"
 WRITE_TO_ALL = "leaderless: [{prefix: 'cart:', kind: register, w: 3}]\n"
 
 Start = Callable[..., KvCluster]

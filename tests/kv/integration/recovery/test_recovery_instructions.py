@@ -20,7 +20,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
 
-SMALL = "limits: {request: 128KB, segment: 1MB}\n"
+SMALL = "limits: {request: 128KB}\n"
 SECRET = "peer_secret: a secret of all nodes\n"
 COUNTERS = "leaderless: [{prefix: 'cart:', kind: counter}]\n"
 FILLER = "f" * 60_000

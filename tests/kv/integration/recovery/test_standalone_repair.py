@@ -21,7 +21,7 @@ from tests.kv.support.damage import contents, failed_start, flip_byte, follow_ad
 from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
-SETTINGS = "limits: {request: 128KB, segment: 1MB}\nsnapshot: {log_size: 1GB}\n"
+SETTINGS = "limits: {request: 128KB}\nsnapshot: {log_size: 1GB}\n"
 KEYS = {f"key{number}" for number in range(20)}
 FILLER = "f" * 100_000
 

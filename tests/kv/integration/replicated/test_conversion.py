@@ -21,7 +21,7 @@ from tests.support.ports import free_ports
 from tests.support.service_process import ServiceProcess
 from tests.support.waiting import SECONDS, eventually
 
-SMALL = {"FASTCORE_KV_LIMITS_REQUEST": "16KB", "FASTCORE_KV_LIMITS_SEGMENT": "1MB"}
+SMALL = {"FASTCORE_KV_LIMITS_REQUEST": "16KB"}
 SETTINGS = "password: old password\nleaderless: [{prefix: 'views:', kind: counter}]\n"
 ONCE = ("ONCE", "token", 600_000, "INCR", "counter")
 

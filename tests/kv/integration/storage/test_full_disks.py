@@ -23,7 +23,7 @@ from tests.support.small_disk import SmallDisk
 from tests.support.stock_gunicorn import StockGunicorn
 from tests.support.waiting import SECONDS, eventually
 
-SMALL = "limits: {request: 64KB, segment: 1MB}\n"
+SMALL = "limits: {request: 64KB}\n"
 VALUE = "x" * 10_000
 REFUSAL = "cannot save its data"
 

@@ -13,7 +13,7 @@ from fastcore_services.kv.repair.procedures import Options, repair
 from tests.kv.support.damage import contents, failed_start
 from tests.kv.support.process import KvProcess
 
-SETTINGS = "limits: {request: 16KB, segment: 1MB}\n"
+SETTINGS = "limits: {request: 16KB}\n"
 VERSION = 7  # The last byte of the magic number of a log segment or snapshot.
 
 

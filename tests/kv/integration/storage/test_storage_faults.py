@@ -20,7 +20,7 @@ from tests.support.ports import free_ports
 from tests.support.small_disk import SmallDisk
 from tests.support.waiting import eventually
 
-SMALL = "limits: {request: 64KB, segment: 1MB}\n"
+SMALL = "limits: {request: 64KB}\n"
 LEADERLESS = "leaderless: [{prefix: 'cart:', kind: register}]\n"
 KEYS = 100
 

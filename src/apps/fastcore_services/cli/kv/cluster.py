@@ -30,7 +30,7 @@ CONFIG_FILES = "node-*.yaml"
 NODES_MAX = 15
 START_SECONDS = 30.0
 STOP_SECONDS = 15.0
-SMALL_LIMITS = {"request": "4MB", "segment": "16MB"}
+SMALL_LIMITS = {"request": "4MB"}
 """These limits reduce each node's initial disk usage from 430 MB to 150 MB."""
 EXAMPLES = """\
   fastcore kv cluster                          three nodes under var/kv-cluster, each with a config file

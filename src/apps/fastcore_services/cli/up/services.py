@@ -182,8 +182,8 @@ class Services:
             service.add_defaults(password=files.ensure_secret(service.name))
         directory = files.directory.absolute()
         self.tasks.add_defaults(data=directory / "tasks")
-        # Smaller segments limit the log's preallocated files to 48 MB instead of 192 MB.
-        self.kv.add_defaults(data=directory / "kv", limits={"request": "4MB", "segment": "16MB"})
+        # A lower request size limits the log's preallocated files to 48 MB instead of 192 MB.
+        self.kv.add_defaults(data=directory / "kv", limits={"request": "4MB"})
         self.realtime.add_defaults(
             trusted_proxies=["127.0.0.1"],
             api_key=files.ensure_secret("realtime-api"),

@@ -26,6 +26,7 @@ REQUEST_MAX = 512 << 20
 """The maximum size of a value in Redis."""
 CLUSTER_REQUEST_MAX = 32 << 20
 """The maximum request size in a cluster, where each log entry is replicated as a single message."""
+SEGMENT_MAX = 64 << 20
 PEERS_MAX = 100
 SECRET_MIN = 16
 """The minimum length of a peer secret in bytes. A shorter one could be guessed by brute force over the network."""
@@ -37,12 +38,6 @@ PEER_SECRETS = ("peer_secret", "peer_secret_alternate")
 def _check_request_size(size: int) -> int:
     if not 16 << 10 <= size <= REQUEST_MAX:
         raise ValueError("the request size limit must be between 16KB and 512MB")
-    return size
-
-
-def _check_segment_size(size: int) -> int:
-    if not 1 << 20 <= size <= 1 << 30:
-        raise ValueError("the log segment size must be between 1MB and 1GB")
     return size
 
 
@@ -60,11 +55,6 @@ class Timeouts(Section):
     """A client that has not finished its TLS handshake and sent the password, if any, in this time is closed."""
     drain: Timeout = 10_000
     """On shutdown, the maximum time to wait for pending writes to reach the disk."""
-    linger: Annotated[Duration, Field(le=100)] = 2
-    """Group commit delay: the maximum time by which an fsync is delayed to include more writes. It waits only for the
-    clients whose writes were in the previous fsync. The delay never exceeds the duration of that fsync, and does not
-    apply to a single writer. 0 disables it.
-    """
     election: Annotated[Duration, Field(ge=200, le=60_000)] = 750
     """In a cluster: the Raft election timeout. A follower starts an election after one to two times this long without a
     message from the leader. If nodes have different values, a follower waits at least as long as its leader's value,
@@ -85,8 +75,8 @@ class Limits(Section):
     clients: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
     """Maximum number of clients. Further ones receive an error and are closed. The limit on open files can lower it."""
     request: Annotated[Size, AfterValidator(_check_request_size)] = 16 << 20
-    """Maximum size of a request or a transaction. Larger ones are rejected. Up to 512MB is allowed, as in Redis, but
-    log segments grow to more than twice this size.
+    """Maximum size of a request or a transaction. Larger ones are rejected. Up to 512MB is allowed, as in Redis. The
+    three preallocated log segments grow to about four times this size.
     """
     output: Size = 256 << 20
     """Maximum output buffer per client. A client that exceeds it is disconnected. Also limits the size of one reply.
@@ -96,10 +86,11 @@ class Limits(Section):
     """Maximum memory for keys and values. Above it, keys are evicted, or commands that may use more memory are
     rejected (see `eviction`). 0 means no limit. Redis's `maxmemory`.
     """
-    segment: Annotated[Size, AfterValidator(_check_segment_size)] = 64 << 20
-    """Size to which write-ahead log segments grow from 64KB; three are preallocated. The size is larger if `request`
-    requires it. Writers wait while a quarter of this size is waiting to be written to disk.
-    """
+
+    @property
+    def segment_bytes(self) -> int:
+        """The size to which log segments grow, unless they need more to hold two entries of the largest size."""
+        return min(max(4 * self.request >> 20, 1) << 20, SEGMENT_MAX)
 
 
 class Eviction(Section):
@@ -117,12 +108,6 @@ class Eviction(Section):
     the least recently used (`lru`), the least frequently used (`lfu`) or the first to expire (`ttl`). Redis's
     `maxmemory-policy`.
     """
-    samples: Annotated[int, Field(ge=1, le=64), Whole] = 5
-    """Higher values choose keys more precisely and take more CPU time. Redis's `maxmemory-samples`."""
-    lfu_log_factor: Annotated[int, Field(ge=0, lt=1 << 31), Whole] = 10
-    """Higher values make a key's access counter grow more slowly. Redis's `lfu-log-factor`."""
-    lfu_decay_minutes: Annotated[int, Field(ge=0, lt=1 << 31), Whole] = 1
-    """A key's access counter decreases by one in this many minutes. 0 means never. Redis's `lfu-decay-time`."""
 
 
 class Snapshot(Section):
@@ -256,7 +241,7 @@ class Kv(ProcessSettings):
     timeouts: Timeouts = Timeouts()
     """Timeouts for clients, the disk and elections."""
     limits: Limits = Limits()
-    """Limits on clients, memory and the log."""
+    """Limits on clients, requests and memory."""
     eviction: Eviction = Eviction()
     """What happens when the keys reach `limits.memory`."""
     snapshot: Snapshot = Snapshot()

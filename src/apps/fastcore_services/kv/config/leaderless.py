@@ -10,6 +10,8 @@ from fastcore_services.common.config.units import Whole
 
 PREFIXES_MAX = 16
 REPLICAS_MAX = 32
+SIBLINGS_MAX = 16
+"""The number of concurrent values of a key at which a write must pass a causal context."""
 
 
 def _check_prefix(text: str) -> str:
@@ -33,10 +35,6 @@ class Leaderless(Section):
     w: Replicas = 1
     """The write quorum: the number of replicas that must store a write before it is acknowledged. With 1, a write
     succeeds as long as any replica is reachable.
-    """
-    siblings: Annotated[int, Field(ge=1, le=1000), Whole] = 16
-    """With `kind: siblings`: the maximum number of concurrent values. At the limit, a write must pass a causal
-    context.
     """
 
 
