@@ -41,8 +41,6 @@ static uint64_t body_deadline(const fc_http_conn *c, uint64_t seen_ms)
 {
     const fc_http_settings *s = &c->server->settings;
     uint64_t at = seen_ms + s->body_timeout_ms;
-    if (FC_UNLIKELY(c->req->body_idle_ms) && c->req->body_idle_ms < s->body_timeout_ms)
-        at = seen_ms + c->req->body_idle_ms;
     if (c->req->body_rate_min) {
         uint64_t earned = c->body_clock_ms + s->body_timeout_ms + c->req->body_in * 1000 / c->req->body_rate_min;
         if (earned < at)

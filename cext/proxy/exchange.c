@@ -203,11 +203,6 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
     fc_exchange *ex = exchange_of(req);
     if (ex->finished)
         return;
-    if (why == FC_HTTP_BODY_TIMEOUT && req->body_idle_ms && !req->ended) { /* See upstream/grpc_probe.c. */
-        exchange_fail(ex, PROBLEM_BAD_RESPONSE, "gRPC detection failed: the upstream is down or needs `grpc: true`",
-                      NULL);
-        return;
-    }
     count(proxy_of(req), FC_CELL_CLIENT_ABORTS, !ex->background);
     fc_lease_cancel(&ex->lease);
     if (failures[why].text && !ex->response_started && !req->ended) {
@@ -495,7 +490,7 @@ static bool overrides_with_write(const fc_http_req *req)
 
 void exchange_send_upstream(fc_exchange *ex)
 {
-    if (cancel_if_client_left(ex) || (FC_UNLIKELY(ex->grpc) && exchange_probe_grpc(ex)))
+    if (cancel_if_client_left(ex))
         return;
     if (exchange_is_unsafe(ex->req) && exchange_refuse_unread(ex))
         return;

@@ -49,9 +49,6 @@ struct fc_exchange {
     bool response_started; /* a final response head has been queued for the client */
     bool upgrade;          /* The client's Upgrade header is forwarded. */
     bool grpc;             /* The request is a gRPC call. */
-    bool grpc_checked;     /* exchange_probe_grpc has been called. */
-    bool grpc_fallback;    /* The probe calls the health check instead of an unknown method. */
-    bool grpc_transient;   /* The unknown method got a transient error, so a negative result is inconclusive. */
     bool grpc_timeouts;    /* The timeouts and the body limit in route->grpc apply. */
     int8_t grpc_status;    /* The response's grpc-status, or -1 if unknown. */
     bool keep_client;
@@ -343,10 +340,6 @@ void exchange_preflight(fc_exchange *ex, fc_slice method);
 
 /* Return whether the request is a gRPC call over HTTP/2. */
 bool exchange_is_grpc(const fc_http_req *req);
-bool exchange_is_grpc_response(const char *base, const fc_http1_head *head);
-/* Probe the upstream if it is unknown whether it serves gRPC (upstream/grpc_probe.c). Returns true if the probe has
- * taken over the exchange, which then continues with exchange_send_upstream. REQUIRES ex->grpc. */
-bool exchange_probe_grpc(fc_exchange *ex);
 /* Return the request's grpc-timeout header in milliseconds, or 0 if it is absent or invalid. */
 uint32_t exchange_grpc_timeout(const fc_http_req *req);
 /* Write the grpc-status and grpc-message headers for `problem`. REQUIRES ex->grpc. */
@@ -572,11 +565,8 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_outq *to, const char *base, cons
 
 /* --- buffering/request.c, buffering/response.c -------------------------------------------------------------------- */
 
-/* Return whether this is a gRPC call to an upstream that is known to serve gRPC, so that it must be streamed. */
-static inline bool exchange_is_duplex(const fc_exchange *ex)
-{
-    return ex->grpc && ex->route->grpc.enabled && (ex->route->grpc.declared || ex->route->upstream->grpc_detected);
-}
+/* Return whether this is a gRPC call to an upstream that is declared to serve gRPC, so that it must be streamed. */
+static inline bool exchange_is_duplex(const fc_exchange *ex) { return ex->grpc && ex->route->grpc.enabled; }
 /* Create ex->body. Returns false if allocation fails. */
 bool exchange_open_body(fc_exchange *ex, spool_kind kind);
 /* Start receiving the request body. The exchange continues with exchange_send_upstream. Returns false if the

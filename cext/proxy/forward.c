@@ -28,7 +28,6 @@ static void select_timeouts(fc_exchange *ex)
 {
     ex->grpc_timeouts = ex->req->no_body_timeout = exchange_is_duplex(ex);
     if (FC_UNLIKELY(ex->grpc || !ex->route->first_byte_ms || !ex->route->between_bytes_ms)) {
-        ex->req->body_idle_ms = 0; /* It applies only while a call is buffered. */
         fc_conn_keepalive(fc_h2_underlying(&ex->req->conn->conn));
         fc_conn_keepalive(fc_h2_underlying(exchange_upstream(ex)));
     }

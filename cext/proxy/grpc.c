@@ -132,7 +132,7 @@ static int read_status(const char *base, const fc_http1_head *fields)
     return -1;
 }
 
-bool exchange_is_grpc_response(const char *base, const fc_http1_head *head)
+static bool is_grpc_response(const char *base, const fc_http1_head *head)
 {
     return head->status == 200 && (has_grpc_type(base, head) || read_status(base, head) >= 0);
 }
@@ -159,7 +159,7 @@ static void restore_timeouts(fc_exchange *ex)
 bool exchange_grpc_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
     int status = read_status(base, head);
-    if (!exchange_is_grpc_response(base, head)) {
+    if (!is_grpc_response(base, head)) {
         restore_timeouts(ex);
         if (exchange_retry_status(ex, head->status, false))
             return true;

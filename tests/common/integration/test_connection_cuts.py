@@ -134,7 +134,7 @@ def gateway(directory: Path, short_timeouts: bool) -> Iterator[Server]:
     ):
         settings = (
             f"workers: 1\ntls: {pki.block(f'listen: 127.0.0.1:{secure}')}\n"
-            f"upstreams: {{u: {{targets: ['{upstream.address}']}}, g: {{targets: ['127.0.0.1:{grpc}'], http2: true}}}}\n"
+            f"upstreams: {{u: {{targets: ['{upstream.address}']}}, g: {{targets: ['127.0.0.1:{grpc}'], http2: true, grpc: true}}}}\n"
             "routes: [{path: /, upstream: u}, {path: /fastcore.tasks.v1.Queue, upstream: g}]"
         )
         with service("gateway", directory, settings, "header idle body total" * short_timeouts) as (port, server):

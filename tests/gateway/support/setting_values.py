@@ -387,7 +387,6 @@ changes(
 changes(
     "upstreams.idle.grpc",
     {"upstreams.idle": {"targets": ["$closed"], "http2": True}},
-    enabled=False,
     failure_statuses=["INTERNAL"],
     ping_interval="10m",
 )

@@ -149,7 +149,7 @@ def test_invalid_health_setting_is_reported_with_location(upstream: str, problem
         "grpc: true",
         "retries: {on: [unavailable]}",
         "http2: true\n    grpc: {failure_statuses: [OK]}",
-        "http2: true\n    grpc: {enabled: false, ping_interval: 1m}",
+        "http2: true\n    retries: {on: [unavailable]}",
     ],
 )
 def test_grpc_settings_that_cannot_work_are_rejected(upstream: str) -> None:
@@ -157,13 +157,13 @@ def test_grpc_settings_that_cannot_work_are_rejected(upstream: str) -> None:
 
 
 def test_per_try_timeout_applies_when_first_byte_is_unlimited() -> None:
-    retries = "http2: true\n    retries: {on: [timeout], per_try_timeout: 2s}"
+    retries = "http2: true\n    grpc: true\n    retries: {on: [timeout], per_try_timeout: 2s}"
     route = engine_route(settings(retries, "{path: /, upstream: u, timeouts: {first_byte: 0}}"))
     assert route.first_byte_timeout == route.grpc.first_byte_timeout == 2
 
 
 def test_reload_that_states_the_default_body_limit_applies_it_to_grpc_calls() -> None:
-    implicit = settings("http2: true")
+    implicit = settings("http2: true\n    grpc: true")
     limits = implicit.limits.model_copy(update={"body_bytes": implicit.limits.body_bytes})
     explicit = implicit.model_copy(update={"limits": limits})  # As in a reload, the route objects stay the same.
     factory, dependencies = RouteFactory(), RouteDependencies(lambda name: None)

@@ -182,7 +182,6 @@ struct fc_http_req {
     bool no_body_timeout; /* Set for streaming requests, whose body may pause indefinitely. */
     /* Set by the application: once the body is complete, a reset fails the request only when a write fails. */
     bool ignore_reset;
-    uint16_t body_idle_ms; /* If nonzero, a further limit on the time between two reads of the body. */
     /* The header array and the application's state (app_bytes) follow in memory. */
 };
 

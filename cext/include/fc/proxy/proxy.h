@@ -181,8 +181,7 @@ typedef struct fc_mirror {
 
 /* How a route treats gRPC calls. */
 typedef struct fc_grpc_policy {
-    bool enabled;        /* The upstream may serve gRPC. If false, a call has the timeouts of any other request. */
-    bool declared;       /* The configuration says that the upstream serves gRPC, so no probe is needed. */
+    bool enabled;        /* The upstream serves gRPC. If false, a call has the timeouts of any other request. */
     bool unlimited_body; /* The route's body_bytes_max does not apply. */
     uint32_t first_byte_ms, between_bytes_ms; /* These replace the route's timeouts; 0 disables one. */
     uint32_t failures; /* Bitmask of the statuses that count for breakers and outlier ejection. */

@@ -121,8 +121,6 @@ struct fc_upstream {
     fc_adaptive *adaptive;                 /* NULL if adaptive concurrency is disabled. */
     uint64_t shed;                         /* Requests rejected by the adaptive concurrency limit. */
     uint64_t grpc_calls[FC_GRPC_STATUSES]; /* Finished gRPC calls by status. */
-    uint64_t next_grpc_probe_ms;           /* Until this time, the upstream is assumed not to serve gRPC. */
-    bool grpc_detected;                    /* It has sent a gRPC response to a probe. */
 };
 
 typedef enum fc_lease_failure {

@@ -120,7 +120,7 @@ class EngineMetrics:
         self._unreachable = set()
         for member in self._upstreams:
             self._publish_upstream(member.engine, is_leader, published)
-            if member.model.grpc_settings():
+            if member.model.grpc:
                 self._publish_grpc(member.engine)
         for removed in self._endpoint_gauges.keys() - published:
             self._endpoint_gauges.pop(removed).set(0)

@@ -266,7 +266,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_status_set statuses
         bint any_method
     ctypedef struct fc_grpc_policy:
-        bint declared, unlimited_body
+        bint unlimited_body
         bint enabled
         uint32_t first_byte_ms, between_bytes_ms, failures
     ctypedef enum fc_split_on:

@@ -303,14 +303,12 @@ class GrpcPolicy:
 
     Attributes:
         failures: gRPC status codes that count for circuit breakers and outlier ejection.
-        declared: The upstream is known to serve gRPC. Otherwise it is probed before the first call.
         unlimited_body: Exempt calls that use these timeouts from the route's `body_bytes_max`.
     """
 
     failures: tuple[int, ...]
     first_byte_timeout: float = 0.0
     between_bytes_timeout: float = 0.0
-    declared: bool = False
     unlimited_body: bool = False
 
 @dataclass(frozen=True)

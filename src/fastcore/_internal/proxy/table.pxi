@@ -193,7 +193,7 @@ cdef class _Table:
         r.retry.any_method = spec.retry.any_method
         if spec.grpc is not None:
             r.grpc.enabled = True
-            r.grpc.declared, r.grpc.unlimited_body = spec.grpc.declared, spec.grpc.unlimited_body
+            r.grpc.unlimited_body = spec.grpc.unlimited_body
             r.grpc.first_byte_ms = _ms(spec.grpc.first_byte_timeout, "grpc.first_byte_timeout")
             r.grpc.between_bytes_ms = _ms(spec.grpc.between_bytes_timeout, "grpc.between_bytes_timeout")
             r.grpc.failures = sum({1 << status for status in spec.grpc.failures})

@@ -65,10 +65,10 @@ access_log: '-'
 rate_limits: {{few: {{rate: 1, period: 1h, burst: 1}}}}
 auth: {{providers: {{k: {{api_keys: {{header: x-key, keys: [{{subject: a, sha256: '{"0" * 64}'}}]}}}}}}}}
 upstreams: {{
-  calls: {{targets: ['{service.address}'], http2: true}},
-  errors: {{targets: ['{service.address}'], http2: true}},
-  guarded: {{targets: ['{service.address}'], http2: true, breaker: {{failures: 1, open: 1h}}}},
-  down: {{targets: ['127.0.0.1:{free_ports(1)[0]}'], http2: true}},
+  calls: {{targets: ['{service.address}'], http2: true, grpc: true}},
+  errors: {{targets: ['{service.address}'], http2: true, grpc: true}},
+  guarded: {{targets: ['{service.address}'], http2: true, grpc: true, breaker: {{failures: 1, open: 1h}}}},
+  down: {{targets: ['127.0.0.1:{free_ports(1)[0]}'], http2: true, grpc: true}},
   {upstreams}}}
 routes: [
   {{path: /test.Calls/, upstream: calls}},

@@ -37,8 +37,6 @@ def stall(request: ReceivedRequest) -> None:
         request.head(GRPC[0])
         request.session.h2.send_headers(request.stream, list(LARGE_TRAILERS.items()), end_stream=True)
         request.session.flush()
-    elif str(request[":path"]).endswith("Health/FastcoreProbe"):
-        request.head(GRPC[0], ("grpc-status", "12"), ends=True)
     elif str(request[":path"]).endswith("/ok"):
         request.respond()
     elif str(request[":path"]).endswith("/freeze"):
@@ -54,20 +52,20 @@ def site(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.
         contextlib.closing(Http2Target(stall)) as http2,
     ):
         good, bad = process.map(grpc_scenarios.serve, [pki.pem.read_bytes()] * 2, [False, True])
-        one, two = (f"targets: {t}, http2: true, tls: {{ca_file: {pki.ca_file}}}" for t in ([bad], [good, bad]))
+        secure = f"http2: true, tls: {{ca_file: {pki.ca_file}}}"
+        one, two = (f"targets: {targets}, {secure}, grpc: true" for targets in ([bad], [good, bad]))
         upstreams = {
             "plain": one,
             "early": two + ", outlier: {failures: 3, ejection: 5m}",
             "late": two + ", outlier: {failures: 3, ejection: 5m}",
             "retried": two + ", retries: {on: [unavailable]}",
             "guarded": one + ", breaker: {failures: 1, open: 1h}",
-            "custom": one + ", breaker: {failures: 1, open: 100ms}, grpc: {failure_statuses: [13]}",
+            "custom": f"targets: [{bad}], {secure}, grpc: {{failure_statuses: [13]}}, breaker: {{failures: 1, open: 100ms}}",
             "http1": f"targets: ['{http1.address}'], keepalive: 0",
-            "http2": f"targets: ['{http2.address}'], http2: true",
+            "http2": f"targets: ['{http2.address}'], http2: true, grpc: true",
             "pinged": f"targets: ['{http2.address}'], http2: true, grpc: {{ping_interval: 1s}}",
-            "web": f"targets: ['{http2.address}'], http2: true",
             "declared": f"targets: ['{http2.address}'], http2: true, grpc: true",
-            "ordinary": f"targets: ['{http2.address}'], http2: true, grpc: false",
+            "ordinary": f"targets: ['{http2.address}'], http2: true",
         }
         gateway = start_shared_gateway(f"""
 access_log: {{path: '-', sample: 0}}
@@ -178,9 +176,8 @@ def test_plain_http_response_does_not_impose_timeouts_on_later_calls(site: Site)
             client.send_request(h2.request(path, *GRPC, ("grpc-timeout", "600m"), method="POST"), ends=False)
             return str(site.gateway.access_of(path)["error"])
 
-    for name in ("web", "declared"):
-        assert site.gateway.request(get(f"/{name}/ok")).status == 200
-    assert stalled_call("/web/After") == stalled_call("/declared/Call") == "total_timeout"
+    assert site.gateway.request(get("/declared/ok")).status == 200
+    assert stalled_call("/declared/Call") == "total_timeout"
 
 
 def test_quiet_calls_give_up_their_adaptive_permits_and_stay_open(start_gateway: Callable[..., Gateway]) -> None:

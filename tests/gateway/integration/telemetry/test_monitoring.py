@@ -28,7 +28,7 @@ redis: {{url: 'redis://127.0.0.1:{closed_port}/0', wait_for_revocations: false}}
 rate_limits: {{few: {{rate: 1000, by: ip}}, everywhere: {{rate: 1000, shared: true}}}}
 default_rate_limits: [few]
 upstreams:
-  calls: {{targets: ['127.0.0.1:{closed_port}'], http2: true}}
+  calls: {{targets: ['127.0.0.1:{closed_port}'], http2: true, grpc: true}}
   u:
     targets: ['{address}']
     health_check: {{path: /, interval: 100ms, timeout: 100ms}}

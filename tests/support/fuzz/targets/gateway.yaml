@@ -34,7 +34,7 @@ auth:
 upstreams:
   http1: {targets: ["127.0.0.1:$http1"]}
   http2: {targets: ["127.0.0.1:$http2"], http2: true}
-  grpc: {targets: ["127.0.0.1:$http2"], http2: true, retries: {on: [reset, unavailable]}}
+  grpc: {targets: ["127.0.0.1:$http2"], http2: true, grpc: true, retries: {on: [reset, unavailable]}}
   side: {targets: ["127.0.0.1:$side"], max_connections: 1, max_pending: 1}
   tls: {targets: ["127.0.0.1:$side"], tls: {verify: false}}
   retry:

@@ -1,11 +1,11 @@
 """Settings for gRPC upstreams."""
 
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator
 
-from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed, Section
+from fastcore_services.common.config.base import Finding, Listed, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Duration
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.health import Retries
@@ -40,10 +40,6 @@ def _error_status(value: Any) -> str:
 
 
 class Grpc(Section):
-    enabled: bool = True
-    """Whether the targets may serve gRPC. With `grpc: false`, a request that claims to be a gRPC call has the same
-    timeouts as any other.
-    """
     failure_statuses: Annotated[tuple[Annotated[str, BeforeValidator(_error_status)], ...], Listed] = (
         "UNAVAILABLE",
         "DATA_LOSS",
@@ -58,15 +54,12 @@ class Grpc(Section):
     """
 
 
-GrpcOrSwitch = Annotated[Grpc, BoolAsEnabled]
+GrpcOrSwitch = Annotated[Grpc | Literal[False], TrueAsDefaults]
 
 
-def check_grpc(at: Path, grpc: Grpc | None, http2: bool, retries: Retries) -> Iterator[Finding]:
+def check_grpc(at: Path, serves_grpc: bool, http2: bool, retries: Retries) -> Iterator[Finding]:
     """Yield errors for gRPC settings on an upstream that cannot serve gRPC."""
-    disabled = grpc is not None and not grpc.enabled
-    if grpc is not None and grpc.enabled and not http2:
+    if serves_grpc and not http2:
         yield (*at, "grpc"), "grpc requires `http2: true` on the upstream"
-    if disabled and grpc != Grpc(enabled=False):
-        yield (*at, "grpc"), "the other grpc settings have no effect with `enabled: false`"
-    if "unavailable" in retries.on and (disabled or not http2):
-        yield (*at, "retries", "on"), "`unavailable` requires an upstream with `http2: true` and without `grpc: false`"
+    if "unavailable" in retries.on and not serves_grpc:
+        yield (*at, "retries", "on"), "`unavailable` requires an upstream with `grpc: true`"

@@ -25,7 +25,7 @@ from fastcore_services.gateway.config.buffering import (
 )
 from fastcore_services.gateway.config.cache import Cache, RouteCacheOrTrue
 from fastcore_services.gateway.config.compression import CompressOrSwitch
-from fastcore_services.gateway.config.grpc import Grpc, GrpcOrSwitch
+from fastcore_services.gateway.config.grpc import GrpcOrSwitch
 from fastcore_services.gateway.config.health import (
     AdaptiveOrTrue,
     Breaker,
@@ -237,8 +237,10 @@ class Upstream(Section):
     Requests are multiplexed over a few connections per target, and `max_connections` limits concurrent requests
     instead.
     """
-    grpc: GrpcOrSwitch | None = None
-    """Handling of gRPC calls: a mapping, or whether the targets serve gRPC. With `http2`, it is detected by default."""
+    grpc: GrpcOrSwitch = False
+    """Declares that the targets serve gRPC: `true` or a mapping. It requires `http2`. Calls are then streamed, and may
+    be quiet indefinitely. Otherwise they are buffered and time out like other requests.
+    """
     retries: Retries = Retries()
     """Retry policy for failed requests."""
     health_check: HealthCheck | None = None
@@ -263,10 +265,6 @@ class Upstream(Section):
     slow_start: Duration = 0
     """Time over which a recovered target ramps up to its full share of traffic. 0 disables slow start."""
 
-    def grpc_settings(self) -> Grpc | None:
-        """Return the settings for gRPC calls, or None if the upstream does not serve gRPC."""
-        settings = self.grpc or Grpc()
-        return settings if self.http2 and settings.enabled else None
 
 
 class Condition(Section):

@@ -69,7 +69,7 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
     breakers = {"breaker": upstream.breaker, "target_breaker": upstream.target_breaker}
     yield from check_health(at, upstream.health_check, upstream.outlier, breakers, upstream.http2)
     yield from check_retries(at, upstream.retries)
-    yield from check_grpc(at, upstream.grpc, upstream.http2, upstream.retries)
+    yield from check_grpc(at, bool(upstream.grpc), upstream.http2, upstream.retries)
     if upstream.tls is not None:
         findings = list(check_upstream_tls(name, upstream.tls))
         yield from findings

@@ -202,13 +202,12 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         return min(filter(None, candidates), default=0)
 
     grpc = None
-    if calls := target.grpc_settings():
+    if calls := target.grpc:
         # With ignore_client_abort, only a timeout can end a quiet call whose client has left.
         grpc = GrpcPolicy(
             tuple(map(GRPC_STATUSES.index, calls.failure_statuses)),
             first_byte(timeouts.first_byte if route.ignore_client_abort else 0),
             seconds(overrides.between_bytes, timeouts.between_bytes if route.ignore_client_abort else 0),
-            declared=target.grpc is not None,
             unlimited_body=route.limits.body_bytes is None and "body_bytes" not in settings.limits.model_fields_set,
         )
     return EngineRoute(

@@ -133,7 +133,7 @@ class UpstreamSet:
             health=engine_health(model),
             tls=upstream_context(model.tls, model.http2) if model.tls else None,
             http2=model.http2,
-            ping_interval=grpc.ping_interval / 1000 if (grpc := model.grpc_settings()) else 0,
+            ping_interval=model.grpc.ping_interval / 1000 if model.grpc else 0,
             adaptive=model.adaptive.engine() if model.adaptive else None,
         )
         checker = self._checker(engine, model) if model.health_check else None
