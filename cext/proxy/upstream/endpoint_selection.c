@@ -45,8 +45,7 @@ static bool in_panic_mode(const fc_upstream *u, uint64_t now)
     for (uint32_t i = 0; i < u->endpoints_len; i++) {
         const fc_endpoint *e = u->endpoints[i];
         all += e->spec.weight > 0;
-        healthy +=
-            e->spec.weight > 0 && fc_health_target_status(&u->health->settings, e->cell, now) != FC_HEALTH_UNHEALTHY;
+        healthy += e->spec.weight > 0 && fc_health_is_available(&u->health->settings, e->cell, now);
     }
     return (uint64_t)healthy * 100 < (uint64_t)all * u->health->settings.panic_percent;
 }
@@ -54,9 +53,7 @@ static bool in_panic_mode(const fc_upstream *u, uint64_t now)
 typedef struct tier_sets {
     uint64_t set[TIER_COUNT][FC_BALANCE_WORDS_MAX];
     bool untried[TIER_COUNT], available[TIER_COUNT];
-    /* Whether any endpoint that the request has not tried is unhealthy, and whether any has an open circuit
-     * breaker. */
-    bool unhealthy, breaker_open;
+    bool unhealthy; /* Whether any endpoint that the request has not tried is unhealthy. */
 } tier_sets;
 
 static void classify(fc_upstream *u, const fc_lease *lease, bool use_unhealthy, tier_sets *s)
@@ -65,7 +62,7 @@ static void classify(fc_upstream *u, const fc_lease *lease, bool use_unhealthy, 
     uint32_t words = FC_BALANCE_WORDS(u->endpoints_len);
     memset(s->untried, 0, sizeof s->untried);
     memset(s->available, 0, sizeof s->available);
-    s->unhealthy = s->breaker_open = false;
+    s->unhealthy = false;
     for (int t = 0; t < TIER_COUNT; t++)
         memset(s->set[t], 0, words * sizeof s->set[t][0]);
     for (uint32_t i = 0; i < u->endpoints_len; i++) {
@@ -75,10 +72,9 @@ static void classify(fc_upstream *u, const fc_lease *lease, bool use_unhealthy, 
             continue;
         enum tier tier = TIER_HEALTHY;
         if (u->health) {
-            fc_target_status status = fc_health_target_status(&u->health->settings, e->cell, now);
-            s->breaker_open |= status == FC_HEALTH_BREAKER_OPEN;
-            s->unhealthy |= status == FC_HEALTH_UNHEALTHY;
-            if (status == FC_HEALTH_BREAKER_OPEN || (status == FC_HEALTH_UNHEALTHY && !use_unhealthy))
+            bool available = fc_health_is_available(&u->health->settings, e->cell, now);
+            s->unhealthy |= !available;
+            if (!available && !use_unhealthy)
                 continue;
             if (skip_for_slow_start(u, e, lease, now))
                 tier = TIER_STARTING;
@@ -111,5 +107,5 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
         memcpy(from, s.set[t], FC_BALANCE_WORDS(u->endpoints_len) * sizeof from[0]);
         return FC_CHOICE_SOME;
     }
-    return s.breaker_open ? FC_CHOICE_BREAKER_OPEN : s.unhealthy ? FC_CHOICE_UNHEALTHY : FC_CHOICE_NONE;
+    return s.unhealthy ? FC_CHOICE_UNHEALTHY : FC_CHOICE_NONE;
 }

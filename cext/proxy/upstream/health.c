@@ -103,25 +103,18 @@ bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now)
 
 /* --- a target ----------------------------------------------------------------------------------------------------- */
 
-fc_target_status fc_health_target_status(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
+bool fc_health_is_available(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
 {
-    uint64_t breaker = load(&cell->breaker);
-    if (breaker && fc_breaker_enabled(&s->target_breaker) &&
-        fc_breaker_admit(&s->target_breaker, &breaker, now) == FC_BREAKER_REJECT)
-        return FC_HEALTH_BREAKER_OPEN;
     if (s->probe.unhealthy && fc_probe_state_of(load(&cell->probe)) == FC_PROBE_UNHEALTHY)
-        return FC_HEALTH_UNHEALTHY;
-    return fc_outlier_enabled(&s->outlier) && fc_outlier_ejected(load(&cell->eject), now) ? FC_HEALTH_UNHEALTHY
-                                                                                          : FC_HEALTH_AVAILABLE;
+        return false;
+    return !fc_outlier_enabled(&s->outlier) || !fc_outlier_ejected(load(&cell->eject), now);
 }
 
 uint32_t fc_health_slow_start_factor(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
 {
-    uint64_t since = s->probe.unhealthy ? fc_probe_since_ms(load(&cell->probe)) : 0;
-    uint64_t others[] = {fc_outlier_enabled(&s->outlier) ? fc_outlier_until_ms(load(&cell->eject)) : 0,
-                         fc_breaker_enabled(&s->target_breaker) ? fc_breaker_closed_since_ms(load(&cell->breaker)) : 0};
-    for (unsigned i = 0; i < FC_ARRAY_LEN(others); i++)
-        since = others[i] > since ? others[i] : since;
+    uint64_t checked = s->probe.unhealthy ? fc_probe_since_ms(load(&cell->probe)) : 0;
+    uint64_t restored = fc_outlier_enabled(&s->outlier) ? fc_outlier_until_ms(load(&cell->eject)) : 0;
+    uint64_t since = checked > restored ? checked : restored;
     uint64_t elapsed = now > since ? now - since : 0;
     if (since == 0 || elapsed >= s->slow_start_ms)
         return 65536;

@@ -33,10 +33,9 @@ void fc_ping_stop(fc_endpoint *e);
 /* --- endpoint_selection.c ----------------------------------------------------------------------------------------- */
 
 typedef enum fc_choice {
-    FC_CHOICE_NONE,         /* every endpoint has been tried, or there is none */
-    FC_CHOICE_UNHEALTHY,    /* All endpoints that the request has not tried yet are unhealthy. */
-    FC_CHOICE_BREAKER_OPEN, /* The remaining endpoints have open breakers. */
-    FC_CHOICE_WAIT,         /* All candidates are at their connection limit. */
+    FC_CHOICE_NONE,      /* every endpoint has been tried, or there is none */
+    FC_CHOICE_UNHEALTHY, /* All endpoints that the request has not tried yet are unhealthy. */
+    FC_CHOICE_WAIT,      /* All candidates are at their connection limit. */
     FC_CHOICE_SOME,
 } fc_choice;
 
@@ -45,15 +44,13 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
 
 /* --- passive_health.c --------------------------------------------------------------------------------------------- */
 
-/* These functions return whether the circuit breaker of the whole upstream, or of one endpoint, admits the request. If
- * a half-open breaker admits it as a trial request, that is recorded in lease->trials. */
+/* Return whether the upstream's circuit breaker admits the request. If a half-open breaker admits it as a trial
+ * request, that is recorded in lease->is_trial. */
 bool fc_lease_admit_upstream(fc_lease *lease);
-bool fc_lease_admit_endpoint(fc_lease *lease, fc_endpoint *e);
 /* Return whether the upstream's breaker would reject a request now. */
 bool fc_upstream_breaker_rejects(const fc_upstream *u);
-/* Give back the trial request that the endpoint's half-open circuit breaker granted, because the attempt neither
+/* Give back the trial request that the upstream's half-open circuit breaker granted, because the attempt neither
  * succeeded nor failed. */
-void fc_lease_drop_endpoint_trial(fc_lease *lease, fc_endpoint *e);
 void fc_lease_drop_upstream_trial(fc_lease *lease);
 /* Record an attempt's outcome for endpoint `e`. The lease does not need a connection. */
 void fc_lease_record_for(fc_lease *lease, fc_endpoint *e, fc_outcome outcome);

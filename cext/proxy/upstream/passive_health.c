@@ -1,4 +1,4 @@
-/* Passive health tracking: records the outcome of each attempt in the shared breakers, outlier detection and retry
+/* Passive health tracking: records the outcome of each attempt in the shared breaker, outlier detection and retry
  * budget (fc/proxy/health.h). */
 #include <errno.h>
 #include <stdlib.h>
@@ -6,10 +6,6 @@
 
 #include "fc/base/hash.h"
 #include "internal.h"
-
-/* Bits of fc_lease.trials. Each marks the request as a trial request of a half-open circuit breaker: the endpoint's or
- * the whole upstream's. */
-enum { TRIAL_ENDPOINT = 1, TRIAL_UPSTREAM = 2 };
 
 /* The key is fixed, so that all workers compute the same hashes. */
 static const fc_hash_key cell_key = {0x6865616c74680000ull, 0x63656c6c73000000ull};
@@ -71,11 +67,11 @@ bool fc_lease_admit_upstream(fc_lease *lease)
 {
     fc_upstream *u = lease->upstream;
     const fc_breaker_settings *s = &u->health->settings.upstream_breaker;
-    lease->trials = 0;
+    lease->is_trial = false;
     if (!fc_breaker_enabled(s))
         return true;
     fc_breaker_decision decision = fc_health_breaker_admit(s, u->health->cell, now_of(u));
-    lease->trials = decision == FC_BREAKER_TRIAL ? TRIAL_UPSTREAM : 0;
+    lease->is_trial = decision == FC_BREAKER_TRIAL;
     u->health->breaker_rejections += decision == FC_BREAKER_REJECT;
     return decision != FC_BREAKER_REJECT;
 }
@@ -88,35 +84,10 @@ bool fc_upstream_breaker_rejects(const fc_upstream *u)
     return fc_breaker_admit(&u->health->settings.upstream_breaker, &word, now_of(u)) == FC_BREAKER_REJECT;
 }
 
-bool fc_lease_admit_endpoint(fc_lease *lease, fc_endpoint *e)
-{
-    const fc_breaker_settings *s = &e->upstream->health->settings.target_breaker;
-    lease->outcome_recorded = false;
-    lease->trials &= (uint8_t)~TRIAL_ENDPOINT;
-    if (!fc_breaker_enabled(s))
-        return true;
-    fc_breaker_decision decision = fc_health_breaker_admit(s, e->cell, now_of(e->upstream));
-    if (decision == FC_BREAKER_TRIAL)
-        lease->trials |= TRIAL_ENDPOINT;
-    return decision != FC_BREAKER_REJECT;
-}
-
 uint64_t fc_upstream_wait_ms(const fc_upstream *u)
 {
     const fc_upstream_health *h = u->health;
-    if (!h)
-        return 0;
-    uint64_t now = now_of(u), min_wait = UINT64_MAX;
-    if (fc_breaker_enabled(&h->settings.upstream_breaker)) {
-        uint64_t wait = fc_breaker_wait_ms(&h->settings.upstream_breaker, h->cell->breaker, now);
-        if (wait)
-            return wait;
-    }
-    for (uint32_t i = 0; i < u->endpoints_len; i++) {
-        uint64_t wait = fc_breaker_wait_ms(&h->settings.target_breaker, u->endpoints[i]->cell->breaker, now);
-        min_wait = wait < min_wait ? wait : min_wait;
-    }
-    return min_wait == UINT64_MAX ? 0 : min_wait;
+    return fc_breaker_wait_ms(&h->settings.upstream_breaker, h->cell->breaker, now_of(u));
 }
 
 /* --- ejection ----------------------------------------------------------------------------------------------------- */
@@ -169,22 +140,17 @@ static void record_upstream(fc_lease *lease, fc_outcome outcome)
     fc_upstream_health *h = lease->upstream->health;
     bool opened = false;
     if (fc_breaker_enabled(&h->settings.upstream_breaker))
-        fc_health_breaker_record(&h->settings.upstream_breaker, h->cell, now_of(lease->upstream),
-                                 lease->trials & TRIAL_UPSTREAM, outcome, &opened);
+        fc_health_breaker_record(&h->settings.upstream_breaker, h->cell, now_of(lease->upstream), lease->is_trial,
+                                 outcome, &opened);
     h->opened += opened;
-    lease->trials &= (uint8_t)~TRIAL_UPSTREAM;
+    lease->is_trial = false;
 }
 
-static void record_endpoint(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
+static void record_endpoint(fc_endpoint *e, fc_outcome outcome)
 {
     const fc_health_settings *s = &e->upstream->health->settings;
-    bool opened = false, trial = lease->trials & TRIAL_ENDPOINT;
-    lease->trials &= (uint8_t)~TRIAL_ENDPOINT;
     if (e->index < 0) /* The endpoint was removed, and its shared health record may now belong to another endpoint. */
         return;
-    if (fc_breaker_enabled(&s->target_breaker))
-        fc_health_breaker_record(&s->target_breaker, e->cell, now_of(e->upstream), trial, outcome, &opened);
-    e->opened += opened;
     if (!fc_outlier_enabled(&s->outlier) || outcome == FC_OUTCOME_NONE)
         return;
     if (fc_health_count(&s->outlier, e->cell, now_of(e->upstream), outcome == FC_OUTCOME_FAILURE))
@@ -197,7 +163,7 @@ void fc_lease_record_for(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
     if (!lease->upstream->health || lease->outcome_recorded)
         return;
     lease->outcome_recorded = true;
-    record_endpoint(lease, e, outcome);
+    record_endpoint(e, outcome);
     record_upstream(lease, outcome);
 }
 
@@ -208,7 +174,7 @@ void fc_lease_record(fc_lease *lease, fc_outcome outcome)
 
 void fc_endpoint_report_failure(fc_endpoint *e)
 {
-    fc_lease lease = {.upstream = e->upstream, .trials = TRIAL_ENDPOINT | TRIAL_UPSTREAM};
+    fc_lease lease = {.upstream = e->upstream, .is_trial = true};
     fc_lease_record_for(&lease, e, FC_OUTCOME_FAILURE);
 }
 
@@ -219,42 +185,25 @@ void fc_lease_record_status(fc_lease *lease, uint32_t status)
         fc_lease_record(lease, fc_status_has(&h->settings.failures, status) ? FC_OUTCOME_FAILURE : FC_OUTCOME_SUCCESS);
 }
 
-void fc_lease_drop_endpoint_trial(fc_lease *lease, fc_endpoint *e)
-{
-    if (lease->upstream->health && !lease->outcome_recorded && (lease->trials & TRIAL_ENDPOINT))
-        record_endpoint(lease, e, FC_OUTCOME_NONE);
-}
-
 void fc_lease_drop_upstream_trial(fc_lease *lease)
 {
-    if (lease->upstream && lease->upstream->health && (lease->trials & TRIAL_UPSTREAM))
+    if (lease->upstream && lease->upstream->health && lease->is_trial)
         record_upstream(lease, FC_OUTCOME_NONE);
 }
 
 void fc_lease_suspend(fc_lease *lease)
 {
     lease->started_ns = 0;
-    fc_lease_drop_endpoint_trial(lease, lease->conn->endpoint);
     fc_lease_drop_upstream_trial(lease);
-}
-
-static void take_trial(fc_lease *lease, uint8_t trial, const fc_breaker_settings *s, fc_health_cell *cell)
-{
-    if (!(lease->trials & trial) && fc_breaker_enabled(s) &&
-        fc_health_breaker_admit(s, cell, now_of(lease->upstream)) == FC_BREAKER_TRIAL)
-        lease->trials |= trial;
 }
 
 void fc_lease_resume(fc_lease *lease)
 {
     fc_upstream_health *h = lease->upstream->health;
-    fc_endpoint *e = lease->conn->endpoint;
     lease->started_ns = lease->upstream->loop->now_ns;
-    if (!h || lease->outcome_recorded)
-        return;
-    take_trial(lease, TRIAL_UPSTREAM, &h->settings.upstream_breaker, h->cell);
-    if (e->index >= 0)
-        take_trial(lease, TRIAL_ENDPOINT, &h->settings.target_breaker, e->cell);
+    if (h && !lease->outcome_recorded && !lease->is_trial && fc_breaker_enabled(&h->settings.upstream_breaker))
+        lease->is_trial = fc_health_breaker_admit(&h->settings.upstream_breaker, h->cell, now_of(lease->upstream)) ==
+                          FC_BREAKER_TRIAL;
 }
 
 /* --- retries ------------------------------------------------------------------------------------------------------ */

@@ -106,8 +106,7 @@ void fc_lease_report_close(fc_lease *lease)
         return;
     fc_lease_record(lease, FC_OUTCOME_NONE);
     const fc_health_settings *s = &u->health->settings;
-    bool counted = fc_breaker_enabled(&s->upstream_breaker) || fc_breaker_enabled(&s->target_breaker) ||
-                   fc_outlier_enabled(&s->outlier);
+    bool counted = fc_breaker_enabled(&s->upstream_breaker) || fc_outlier_enabled(&s->outlier);
     /* HTTP/2 endpoints need no ping. If one is dead, the next connection fails its HTTP/2 handshake, which already
      * counts as a failure. */
     if (!counted || u->settings.h2 || e->index < 0)

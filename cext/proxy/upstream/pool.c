@@ -102,7 +102,6 @@ static void lease_attach(fc_lease *lease, fc_upconn *c)
 static void lease_detach(fc_upconn *c, uint64_t latency_ns, bool failed)
 {
     fc_endpoint *e = c->endpoint;
-    fc_lease_drop_endpoint_trial(c->lease, e);
     uint64_t now = c->conn.loop->now_ns;
     if (!latency_ns && c->lease->started_ns)
         /* The request ended before a response arrived, so use the elapsed time as a lower bound on the latency. */
@@ -212,9 +211,7 @@ static fc_lease_failure failure_of(const fc_lease *lease, fc_choice choice, bool
 {
     if (lease->attempts)
         return timed_out ? FC_LEASE_TIMEOUT : FC_LEASE_UNREACHABLE;
-    return choice == FC_CHOICE_BREAKER_OPEN ? FC_LEASE_BREAKER_OPEN
-           : choice == FC_CHOICE_UNHEALTHY  ? FC_LEASE_UNHEALTHY
-                                            : FC_LEASE_NO_ENDPOINT;
+    return choice == FC_CHOICE_UNHEALTHY ? FC_LEASE_UNHEALTHY : FC_LEASE_NO_ENDPOINT;
 }
 
 static void wait_remove(fc_lease *lease)
@@ -290,10 +287,7 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
                 defer(u, lease);
             return true;
         }
-        if (u->health && !fc_lease_admit_endpoint(lease, e))
-            /* Another worker took the last trial request that this endpoint's half-open circuit breaker allows, so pick
-             * again. */
-            continue;
+        lease->outcome_recorded = false;
         if (e->idle && !lease->fresh) {
             fc_upconn *c = e->idle;
             idle_remove(c);
@@ -310,12 +304,10 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
             return true;
         /* Running out of local descriptors or memory does not count as an endpoint failure. */
         if (rc == -EMFILE || rc == -ENFILE) {
-            fc_lease_drop_endpoint_trial(lease, e);
             u->out_of_descriptors = true;
             return false;
         }
         if (rc == -ENOMEM || rc == -ENOBUFS) {
-            fc_lease_drop_endpoint_trial(lease, e);
             fail(lease, FC_LEASE_BUSY);
             return true;
         }

@@ -47,39 +47,28 @@ static void test_health_table_returns_the_same_entry_for_the_same_key_and_reclai
     munmap(base, size);
 }
 
-static void test_target_availability_follows_probes_ejection_and_breaker(void)
+static void test_target_availability_follows_probes_and_ejection(void)
 {
     fc_health_settings s = {.probe = {2, 3},
                             .outlier = {.failures = 1, .eject_ms = 100, .eject_max_ms = 100, .max_percent = 100},
-                            .target_breaker = {.failures = 1, .open_ms = 50, .trials = 1, .trial_ms = 40},
                             .slow_start_ms = 1000};
     fc_health_cell c = {0};
     uint64_t now = 10000, before;
-    bool opened;
-    CHECK(fc_health_target_status(&s, &c, now) == FC_HEALTH_AVAILABLE &&
-          fc_health_slow_start_factor(&s, &c, now) == 65536);
+    CHECK(fc_health_is_available(&s, &c, now) && fc_health_slow_start_factor(&s, &c, now) == 65536);
     CHECK(fc_health_record_probe(&s.probe, &c, now, false) == FC_PROBE_UNHEALTHY);
-    CHECK(fc_health_target_status(&s, &c, now) == FC_HEALTH_UNHEALTHY);
+    CHECK(!fc_health_is_available(&s, &c, now));
     fc_health_settings unprobed = s;
     unprobed.probe.unhealthy = 0;
     /* Old results are ignored once checks are disabled. */
-    CHECK(fc_health_target_status(&unprobed, &c, now) == FC_HEALTH_AVAILABLE);
+    CHECK(fc_health_is_available(&unprobed, &c, now));
     fc_health_record_probe(&s.probe, &c, now, true);
     CHECK(fc_health_record_probe(&s.probe, &c, now, true) == FC_PROBE_HEALTHY);
-    CHECK(fc_health_target_status(&s, &c, now) == FC_HEALTH_AVAILABLE &&
-          fc_health_slow_start_factor(&s, &c, now) == 6554);
+    CHECK(fc_health_is_available(&s, &c, now) && fc_health_slow_start_factor(&s, &c, now) == 6554);
     CHECK(fc_health_slow_start_factor(&s, &c, now + 500) == 32768 &&
           fc_health_slow_start_factor(&s, &c, now + 1000) == 65536);
     CHECK(fc_health_count(&s.outlier, &c, now, true) && fc_health_eject(&s.outlier, &c, now, &before));
-    CHECK(!fc_health_eject(&s.outlier, &c, now, &before) &&
-          fc_health_target_status(&s, &c, now) == FC_HEALTH_UNHEALTHY);
-    CHECK(fc_health_target_status(&s, &c, now + 100) == FC_HEALTH_AVAILABLE);
-    fc_health_breaker_record(&s.target_breaker, &c, now, false, FC_OUTCOME_FAILURE, &opened);
-    CHECK(opened && fc_health_target_status(&s, &c, now) == FC_HEALTH_BREAKER_OPEN);
-    CHECK(fc_health_target_status(&s, &c, now + 100) == FC_HEALTH_AVAILABLE);
-    CHECK(fc_health_breaker_admit(&s.target_breaker, &c, now + 100) == FC_BREAKER_TRIAL);
-    CHECK(fc_health_target_status(&s, &c, now + 101) == FC_HEALTH_BREAKER_OPEN); /* The only trial is in flight. */
-    CHECK(fc_health_target_status(&s, &c, now + 140) == FC_HEALTH_AVAILABLE);    /* The trial has expired. */
+    CHECK(!fc_health_eject(&s.outlier, &c, now, &before) && !fc_health_is_available(&s, &c, now));
+    CHECK(fc_health_is_available(&s, &c, now + 100));
 }
 
 static void test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing(void)
@@ -139,9 +128,9 @@ static void run_worker(const fc_health_table *t, const fc_health_settings *s, ui
         fc_health_cell *c = fc_health_claim(t, 1 + draw % 4, now, &own);
         uint64_t before;
         bool opened;
-        fc_breaker_decision pass = fc_health_breaker_admit(&s->target_breaker, c, now);
+        fc_breaker_decision pass = fc_health_breaker_admit(&s->upstream_breaker, c, now);
         if (pass != FC_BREAKER_REJECT)
-            fc_health_breaker_record(&s->target_breaker, c, now, pass == FC_BREAKER_TRIAL,
+            fc_health_breaker_record(&s->upstream_breaker, c, now, pass == FC_BREAKER_TRIAL,
                                      draw & 32 ? FC_OUTCOME_SUCCESS : FC_OUTCOME_FAILURE, &opened);
         if (fc_health_count(&s->outlier, c, now, draw & 64) && fc_health_eject(&s->outlier, c, now, &before) &&
             draw & 128)
@@ -163,7 +152,7 @@ static void test_health_state_recovers_after_workers_are_killed(void)
                     .eject_ms = 10,
                     .eject_max_ms = 80,
                     .max_percent = 100},
-        .target_breaker = {
+        .upstream_breaker = {
             .failures = 2, .percent = 50, .volume = 5, .window_ms = 80, .open_ms = 20, .trials = 2, .trial_ms = 30}};
     uint64_t size = fc_health_size(CELLS);
     void *base = shared(size);
@@ -196,12 +185,12 @@ static void test_health_state_recovers_after_workers_are_killed(void)
             bool opened, healthy = false;
             for (; !healthy && now < until; now++) {
                 fc_health_record_probe(&s.probe, c, now, true);
-                fc_breaker_decision pass = fc_health_breaker_admit(&s.target_breaker, c, now);
+                fc_breaker_decision pass = fc_health_breaker_admit(&s.upstream_breaker, c, now);
                 if (pass != FC_BREAKER_REJECT)
-                    fc_health_breaker_record(&s.target_breaker, c, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS,
+                    fc_health_breaker_record(&s.upstream_breaker, c, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS,
                                              &opened);
-                healthy = fc_health_target_status(&s, c, now) == FC_HEALTH_AVAILABLE &&
-                          fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
+                healthy =
+                    fc_health_is_available(&s, c, now) && fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
             }
             CHECK(healthy);
             *clock = now > *clock ? now : *clock;
@@ -218,7 +207,7 @@ static void test_health_state_recovers_after_workers_are_killed(void)
 int main(void)
 {
     test_health_table_returns_the_same_entry_for_the_same_key_and_reclaims_long_unused_entries();
-    test_target_availability_follows_probes_ejection_and_breaker();
+    test_target_availability_follows_probes_and_ejection();
     test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing();
     test_different_keys_inserted_concurrently_get_separate_health_table_entries();
     test_health_state_recovers_after_workers_are_killed();

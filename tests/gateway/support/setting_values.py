@@ -348,7 +348,6 @@ changes(
     resolve_interval="1m",
     connect_timeout="20s",
     http2=Also(True, targets=["$http2_target"]),
-    target_breaker={"failures": 3},
     failure_statuses=Also(["503"], breaker={}),
     panic_percent=Also(50, outlier={}),
     slow_start=Also("1s", outlier={}),

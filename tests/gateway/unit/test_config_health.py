@@ -40,7 +40,6 @@ def test_every_health_and_retry_setting_is_converted_to_the_matching_proxy_optio
 health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 500ms, healthy: 4, unhealthy: 5}
     outlier: {failures: 6, percent: 7, min_requests: 8, interval: 9s, ejection: 10s, max_ejection: 11s, max_percent: 12}
     breaker: {failures: 13, percent: 14, min_requests: 15, window: 16s, open: 17s, half_open_requests: 18, half_open_timeout: 19s}
-    target_breaker: {failures: 20}
     failure_statuses: [503, 504]
     retries: {attempts: 3, on: [timeout, 502, 503], per_try_timeout: 1500ms, budget: {percent: 21, per_second: 22, burst: 23}}
     panic_percent: 24
@@ -52,7 +51,6 @@ health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 5
         unhealthy=5,
         outlier=Outlier(6, 7, 8, 9.0, 10.0, 11.0, 12),
         breaker=Breaker(13, 14, 15, 16.0, 17.0, 18, 19.0),
-        target_breaker=Breaker(20),
         budget=RetryBudget(21, 22, 23),
         failures=(503, 504),
         panic_percent=24,
@@ -128,7 +126,6 @@ def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> 
         ("outlier: {max_percent: 101}", "4:15: upstreams.u.outlier.max_percent: "),
         ("outlier: {falures: 1}", "upstreams.u.outlier.falures: "),
         ("breaker: {failures: 0}", "4:5: upstreams.u.breaker: failures and percent are both 0"),
-        ("target_breaker: {failures: 0}", "4:5: upstreams.u.target_breaker: failures and percent are both 0"),
         (
             "breaker: {window: 99ms}",
             "4:15: upstreams.u.breaker.window: the circuit breaker's window must be between 100ms and 1h",

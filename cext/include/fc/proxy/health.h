@@ -55,7 +55,7 @@ typedef struct fc_health_cell {
 typedef struct fc_health_settings {
     fc_probe_settings probe;
     fc_outlier_settings outlier;
-    fc_breaker_settings target_breaker, upstream_breaker;
+    fc_breaker_settings upstream_breaker;
     fc_retry_budget budget;
     fc_status_set failures; /* Response statuses that count as failures. */
     uint32_t panic_percent; /* Below this percentage of healthy targets, unhealthy ones are used too; 0 disables. */
@@ -84,17 +84,9 @@ bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now_ms);
 
 /* --- a target ----------------------------------------------------------------------------------------------------- */
 
-typedef enum fc_target_status {
-    FC_HEALTH_AVAILABLE,
-    /* The target failed its health checks or was ejected. It gets requests only if too few targets are healthy (panic
-     * mode). */
-    FC_HEALTH_UNHEALTHY,
-    /* The target's circuit breaker is open, so it gets no requests even if too few targets are healthy. */
-    FC_HEALTH_BREAKER_OPEN,
-} fc_target_status;
-
-/* Return whether a target may receive requests, or the reason why not. */
-fc_target_status fc_health_target_status(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
+/* Return false if a target has failed its health checks or is ejected. It then gets requests only if too few targets
+ * are healthy (panic mode). */
+bool fc_health_is_available(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
 /* Return a target's slow-start factor in units of 1/65536. It grows with the time since recovery, from a minimum of 10%
  * so that the target always gets some traffic. */
 uint32_t fc_health_slow_start_factor(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);

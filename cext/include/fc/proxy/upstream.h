@@ -73,11 +73,11 @@ struct fc_endpoint {
     int32_t index; /* Index in the balancer, or -1 once removed. */
     uint64_t down_until_ms;
     uint64_t connects, connect_failures, reuses, requests;
-    uint64_t ping_timeouts;     /* HTTP/2 connections closed because a PING got no reply. */
-    fc_health_cell *cell;       /* NULL if health tracking is disabled. */
-    uint64_t key;               /* Key of `cell` in the health table. */
-    uint64_t ejections, opened; /* Ejections and breaker trips triggered by this worker. */
-    fc_health_cell own;         /* Process-local health record, used if the shared health table is full. */
+    uint64_t ping_timeouts; /* HTTP/2 connections closed because a PING got no reply. */
+    fc_health_cell *cell;   /* NULL if health tracking is disabled. */
+    uint64_t key;           /* Key of `cell` in the health table. */
+    uint64_t ejections;     /* Ejections triggered by this worker. */
+    fc_health_cell own;     /* Process-local health record, used if the shared health table is full. */
 };
 
 /* An upstream's health tracking state. */
@@ -134,7 +134,7 @@ typedef enum fc_lease_failure {
     /* Every endpoint that this request has not tried yet is unhealthy. Unhealthy endpoints are used only when the share
      * of healthy ones falls below panic_percent. */
     FC_LEASE_UNHEALTHY,
-    /* An open circuit breaker blocks the whole upstream, or each endpoint that could otherwise be used. */
+    /* The upstream's circuit breaker is open. */
     FC_LEASE_BREAKER_OPEN,
 } fc_lease_failure;
 
@@ -180,7 +180,7 @@ struct fc_lease {
     /* Set by the caller if the request may have trailers. It then gets its own HTTP/2 connection, because nginx treats
      * request trailers as a connection error. */
     bool may_have_trailers;
-    uint8_t trials;              /* Bitmask of the half-open circuit breakers that admitted this request as a trial. */
+    bool is_trial;               /* The half-open circuit breaker admitted this request as a trial. */
     bool outcome_recorded;       /* This attempt's outcome has been recorded. */
     const char *handshake_error; /* Static message for the last TLS or HTTP/2 handshake failure, or NULL. */
     /* Address of the last endpoint tried, such as "10.0.0.7:8080", truncated to fit. Initially empty. */
@@ -245,7 +245,8 @@ void fc_lease_suspend(fc_lease *lease);
 /* Undo fc_lease_suspend once the request waits for the upstream again, and restart the latency measurement. If a
  * half-open circuit breaker admits another trial request, this request becomes one. REQUIRES a leased connection. */
 void fc_lease_resume(fc_lease *lease);
-/* Return the milliseconds until the upstream's circuit breakers admit a request again, or 0 if they do now. */
+/* Return the milliseconds until the upstream's circuit breaker admits a request again, or 0 if it does now. REQUIRES:
+ * the upstream has a breaker. */
 uint64_t fc_upstream_wait_ms(const fc_upstream *u);
 /* Add one request's share of tokens to the upstream's retry budget, the token bucket that limits retries. */
 void fc_upstream_count_request(fc_upstream *u);

@@ -31,14 +31,10 @@ ENDPOINT_GAUGES = {
 }
 # Metrics for health checks, outlier ejection and circuit breakers. All workers see the same health state, and gauges
 # are summed over workers, so only one worker (the leader) sets these gauges.
-HEALTH_COUNTERS = {
-    "ejections": "Times an endpoint was ejected for its failures",
-    "opened": "Times an endpoint's breaker opened",
-}
+HEALTH_COUNTERS = {"ejections": "Times an endpoint was ejected for its failures"}
 HEALTH_GAUGES = {
     "unhealthy": "1 while an endpoint fails its health checks",
     "ejected": "1 while an endpoint is ejected for its failures",
-    "breaker_open": "1 while an endpoint's breaker is not closed",
 }
 UPSTREAM_COUNTERS = {
     "opened": "Times the upstream's breaker opened",
@@ -196,7 +192,7 @@ class EngineMetrics:
             "address": endpoint["address"],
             "weight": endpoint["weight"],
             "health": "down" if is_unreachable or any(_states(endpoint).values()) else "up",
-            **{key: endpoint[key] for key in ("check", "ejected_for", "breaker") if key in endpoint},
+            **{key: endpoint[key] for key in ("check", "ejected_for") if key in endpoint},
             "connect_failed_ago": round(max(0, time.time() - failed_at)) if failed_at else None,
             "connections": summed["open"],
             **{key: summed[key] for key in ("in_use", *ENDPOINT_COUNTERS)},
@@ -264,8 +260,7 @@ class EngineMetrics:
         series = (labels["upstream"], labels["endpoint"], key)
         if series not in self._counters:
             text = ENDPOINT_COUNTERS.get(key) or HEALTH_COUNTERS[key]
-            name = COUNTER_NAMES.get(key, key)
-            self._counters[series] = self._metrics.counter(f"{self._prefix}_endpoint_{name}", text, **labels)
+            self._counters[series] = self._metrics.counter(f"{self._prefix}_endpoint_{key}", text, **labels)
         return self._counters[series]
 
     def _gauge(self, key: str, labels: dict[str, str]) -> Gauge:
@@ -290,9 +285,8 @@ def _own_value(series: Counter | Gauge) -> int | None:
 
 
 def _states(endpoint: dict[str, Any]) -> dict[str, bool]:
-    """Return whether an endpoint is unhealthy, ejected or has an open circuit breaker."""
+    """Return whether an endpoint is unhealthy, and whether it is ejected."""
     return {
         "unhealthy": endpoint.get("check") == "unhealthy",
         "ejected": endpoint.get("ejected_for", 0) > 0,
-        "breaker_open": endpoint.get("breaker", "closed") != "closed",
     }

@@ -52,7 +52,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
         uint32_t idle_count, open, in_use
         uint64_t down_until_ms, connects, connect_failures, reuses, requests, ping_timeouts
         fc_health_cell *cell
-        uint64_t ejections, opened
+        uint64_t ejections
     ctypedef struct fc_adaptive_options:
         uint32_t initial, minimum, maximum, baseline_windows, window_samples
         double smoothing, tolerance

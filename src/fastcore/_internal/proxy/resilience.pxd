@@ -34,7 +34,7 @@ cdef extern from "fc/proxy/health.h" nogil:
     ctypedef struct fc_health_settings:
         fc_probe_settings probe
         fc_outlier_settings outlier
-        fc_breaker_settings target_breaker, upstream_breaker
+        fc_breaker_settings upstream_breaker
         fc_retry_budget budget
         fc_status_set failures
         uint32_t panic_percent, slow_start_ms

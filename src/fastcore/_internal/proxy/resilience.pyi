@@ -70,7 +70,6 @@ class Health:
         healthy: Consecutive passed checks that mark a target healthy.
         unhealthy: Consecutive failed checks that mark a target unhealthy. 0 disables active checks.
         breaker: Circuit breaker for the whole upstream.
-        target_breaker: Additional circuit breaker for each target.
         failures: Response statuses that count as failures.
         panic_percent: Below this percentage of healthy targets, unhealthy ones are used too.
     """
@@ -79,7 +78,6 @@ class Health:
     unhealthy: int = 0
     outlier: Outlier | None = None
     breaker: Breaker | None = None
-    target_breaker: Breaker | None = None
     budget: RetryBudget | None = None
     failures: tuple[int, ...] = ...
     panic_percent: int = 50

@@ -77,7 +77,6 @@ class Health:
         healthy: Consecutive passed checks that mark a target healthy.
         unhealthy: Consecutive failed checks that mark a target unhealthy. 0 disables active checks.
         breaker: Circuit breaker for the whole upstream.
-        target_breaker: Additional circuit breaker for each target.
         failures: Response statuses that count as failures.
         panic_percent: Below this percentage of healthy targets, unhealthy ones are used too.
     """
@@ -86,7 +85,6 @@ class Health:
     unhealthy: int = 0
     outlier: Outlier | None = None
     breaker: Breaker | None = None
-    target_breaker: Breaker | None = None
     budget: RetryBudget | None = None
     # 501 and 505 do not count as failures, because any client can provoke them.
     failures: tuple[int, ...] = (500, 502, 503, 504, *range(506, 600))
@@ -161,8 +159,6 @@ cdef int fill(fc_health_settings *s, object health) except -1:
         _fill_outlier(&s.outlier, health.outlier)
     if health.breaker is not None:
         _fill_breaker(&s.upstream_breaker, health.breaker)
-    if health.target_breaker is not None:
-        _fill_breaker(&s.target_breaker, health.target_breaker)
     if health.budget is not None:
         s.budget.percent = _number(health.budget.percent, "percent", 0, 100)
         s.budget.per_second = _number(health.budget.per_second, "per_second", 0, 4000)
@@ -185,16 +181,13 @@ cdef str _breaker_name(uint64_t word, uint64_t now_ms):
 cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms):
     """Return an endpoint's health as a dict, omitting the keys of disabled features.
 
-    `check` is the health check result, `ejected_for` the seconds until its outlier ejection ends, and `breaker` the
-    circuit breaker state.
+    `check` is the health check result, and `ejected_for` the seconds until its outlier ejection ends.
     """
     view = {}
     if s.probe.unhealthy:
         view["check"] = probe_name(fc_probe_state_of(cell.probe))
     if fc_outlier_enabled(&s.outlier):
         view["ejected_for"] = max(0, <int64_t>fc_outlier_until_ms(cell.eject) - <int64_t>now_ms) / 1000.0
-    if fc_breaker_enabled(&s.target_breaker):
-        view["breaker"] = _breaker_name(cell.breaker, now_ms)
     return view
 
 

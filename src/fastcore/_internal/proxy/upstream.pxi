@@ -132,7 +132,7 @@ cdef class Upstream:
             }
             if self.handle.health is not NULL:
                 view |= target_view(&self.handle.health.settings, e.cell, now_ms)
-                view |= {"ejections": e.ejections, "opened": e.opened}
+                view["ejections"] = e.ejections
             found.append(view)
         return found
 

@@ -15,7 +15,6 @@ from tests.support.http1 import Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
-BREAKERS = ("breaker", "target_breaker")
 CANCEL = 8
 GRPC = ("content-type", "application/grpc")
 TIMES = 12  # The adaptive limit changes only after ten samples.
@@ -194,7 +193,6 @@ UPSTREAM_FAULTS: list[Behaviour] = [
 ]
 PROTECTIONS = """
     breaker: {failures: 1, open: 1h}
-    target_breaker: {failures: 1, open: 1h}
     outlier: {failures: 1, max_percent: 100}
     adaptive: {initial: 100, window: 10ms, tolerance: 10}
     retries: {attempts: 1, on: [reset, timeout, 5xx], budget: {percent: 0, per_second: 1, burst: 1}}"""
@@ -212,10 +210,7 @@ def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
         wait_for_upstream_that_closes.__name__: f"[{closing.address}]{PROTECTIONS}",
         "shadow": f"[{first.address}]{PROTECTIONS}",
         "plain": f"[{first.address}]",
-        **{
-            kind: f"[{first.address}]\n    {kind}: {{failures: 1, open: 100ms, half_open_timeout: 1h}}"
-            for kind in BREAKERS
-        },
+        "trial": f"[{first.address}]\n    breaker: {{failures: 1, open: 100ms, half_open_timeout: 1h}}",
     }
     timed = [each.__name__ for each in (*WAITING_FOR_THE_DEADLINE, *UPSTREAM_FAULTS)]
     yield start_shared_gateway(
@@ -245,7 +240,7 @@ def test_failure_caused_by_the_client_is_not_counted_as_an_upstream_failure(
     gateway.wait_idle()
     state, metrics = state_of(gateway, name), gateway.metrics()
     assert state["breaker"] == "closed" and state["adaptive"]["limit"] >= 100
-    assert [(target["breaker"], target["health"]) for target in state["targets"]] == [("closed", "up")] * 2
+    assert [target["health"] for target in state["targets"]] == ["up"] * 2
     assert (
         metrics[f'upstream_retry_budget_exhausted_total{{upstream="{name}"}}'] == metrics["upstream_retries_total"] == 0
     )
@@ -270,26 +265,22 @@ def test_failure_caused_by_the_client_is_not_counted_as_a_mirror_failure(gateway
     assert state_of(gateway, "shadow")["breaker"] == "closed"
 
 
-@pytest.mark.parametrize("kind", BREAKERS)
-def test_stalled_upload_does_not_occupy_the_trial_request_slot_of_a_half_open_breaker(
-    gateway: Gateway, kind: str
-) -> None:
+def test_stalled_upload_does_not_occupy_the_trial_request_slot_of_a_half_open_breaker(gateway: Gateway) -> None:
     def view() -> Any:
-        state = state_of(gateway, kind)
-        return (state if kind == "breaker" else state["targets"][0])["breaker"]
+        return state_of(gateway, "trial")["breaker"]
 
     def make_half_open() -> None:
-        assert gateway.request(get(f"/{kind}/500")).status == 500
+        assert gateway.request(get("/trial/500")).status == 500
         eventually(lambda: view() == "half_open", "the breaker is half-open")
 
     make_half_open()
     with gateway.connect() as stalled:
-        begin_upload(stalled, f"/{kind}/ok")
-        assert gateway.request(get(f"/{kind}/ok")).status == 200
+        begin_upload(stalled, "/trial/ok")
+        assert gateway.request(get("/trial/ok")).status == 200
         assert view() == "closed"
 
     make_half_open()
-    assert gateway.request(upload(f"/{kind}/ok") + b"xx").status == 200
+    assert gateway.request(upload("/trial/ok") + b"xx").status == 200
     assert view() == "closed", "a complete upload is a trial"
 
 
@@ -339,18 +330,15 @@ def test_http2_upstream_connection_stays_open_when_the_upstream_resets_many_stre
         assert len(target.sessions) == 1
 
 
-@pytest.mark.parametrize("kind", BREAKERS)
-def test_client_that_repeatedly_cancels_the_half_open_trial_request_cannot_keep_breaker_open(
-    gateway: Gateway, kind: str
-) -> None:
-    assert gateway.request(get(f"/{kind}/500")).status == 500
-    eventually(lambda: "half_open" in str(state_of(gateway, kind)), "the breaker is half-open")
+def test_client_that_repeatedly_cancels_the_half_open_trial_request_cannot_keep_breaker_open(gateway: Gateway) -> None:
+    assert gateway.request(get("/trial/500")).status == 500
+    eventually(lambda: "half_open" in str(state_of(gateway, "trial")), "the breaker is half-open")
     with h2.Client(gateway.connect()) as client:
-        stream = client.send_request(h2.request(f"/{kind}/hang"))
-        assert client.get(f"/{kind}/ok").status == 503, "the only trial is taken"
+        stream = client.send_request(h2.request("/trial/hang"))
+        assert client.get("/trial/ok").status == 503, "the only trial is taken"
         client.send(h2.RST_STREAM, 0, stream, CANCEL.to_bytes(4, "big"))
         gateway.wait_idle()
-        client.send_request(h2.request(f"/{kind}/hang"))
+        client.send_request(h2.request("/trial/hang"))
         eventually(lambda: gateway.metrics()["active_requests"] == 1, "the client has the trial again")
-        assert gateway.request(get(f"/{kind}/ok")).status == 200
-    assert "half_open" not in str(state_of(gateway, kind))
+        assert gateway.request(get("/trial/ok")).status == 200
+    assert "half_open" not in str(state_of(gateway, "trial"))

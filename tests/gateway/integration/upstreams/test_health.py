@@ -197,19 +197,6 @@ def test_breaker_opens_by_failure_percentage(start_gateway: Start, targets: Any)
     assert send_requests(gateway, 8) == [500] * 5 + [503] * 3
 
 
-def test_open_circuit_breaker_of_one_target_does_not_stop_traffic_to_other_targets(
-    start_gateway: Start, targets: Any
-) -> None:
-    good, bad = group = targets(2)
-    bad.status = "500 No"
-    gateway = start_gateway(settings(group, "target_breaker: {failures: 2, open: 1m}"), workers=2)
-    assert send_requests(gateway, 20).count(500) == 2
-    assert {target_of(view, bad)["breaker"] for view in worker_views(gateway).values()} == {"open"}
-    assert {target_of(view, good)["breaker"] for view in worker_views(gateway).values()} == {"closed"}
-    good.status = "500 No"
-    assert send_requests(gateway, 5) == [500, 500, 503, 503, 503], "both breakers must be open"
-
-
 @pytest.mark.full
 def test_half_open_breaker_allows_a_new_trial_request_after_the_worker_handling_the_first_is_killed(
     start_gateway: Start, targets: Any
@@ -239,7 +226,7 @@ def test_half_open_breaker_allows_a_new_trial_request_after_the_worker_handling_
 
 def test_client_disconnect_releases_half_open_trial_request_slot(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
-    more = "breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}\n    target_breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
+    more = "breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
     gateway = start_gateway(settings([target], more), workers=2)
     target.status = "500 No"
     assert send_requests(gateway, 1) == [500]
@@ -292,14 +279,7 @@ def test_ejections_and_health_checks_survive_reload(start_gateway: Start, target
 
 @pytest.mark.full
 def test_upstream_error_is_forwarded_when_breaker_prevents_retry(start_gateway: Start, targets: Any) -> None:
-    first, second = group = targets(2)
-    first.status = second.status = "503 No"
-    more = "retries: {attempts: 1, on: [503]}\n    target_breaker: {failures: 3, open: 1m}"
-    gateway = start_gateway(settings(group, more), workers=2)
-    assert send_requests(gateway, 3) == [503] * 3
-    assert len(first.requests) == len(second.requests) == 3
-    first.status = "200 OK"
-    assert send_requests(gateway, 1) == [503], "both breakers are open"
+    first, second = targets(2)
     more = "retries: {attempts: 1, on: [503]}\n    breaker: {failures: 1, open: 1m}"
     second.status = "503 Mine"
     gateway = start_gateway(settings([second, first], more))

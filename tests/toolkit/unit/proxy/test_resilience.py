@@ -11,7 +11,7 @@ from fastcore.reactor import Reactor
 from fastcore.shm import Region, RegionError
 
 TARGETS = [Endpoint(("127.0.0.1", 1)), Endpoint(("::1", 2)), Endpoint("/run/a.sock")]
-HEALTH = Health(healthy=2, unhealthy=2, outlier=Outlier(), breaker=Breaker(), target_breaker=Breaker())
+HEALTH = Health(healthy=2, unhealthy=2, outlier=Outlier(), breaker=Breaker())
 
 
 def upstream(region: Region | None, health: Health | None = HEALTH, name: str = "u"):
@@ -92,7 +92,7 @@ def test_shared_memory_for_health_state_is_rejected_if_its_size_is_wrong() -> No
         {"failures": (99,)},
         {"breaker": Breaker(half_open_requests=0)},
         {"breaker": Breaker(percent=1, window=0.05)},
-        {"target_breaker": Breaker(failures=1024)},
+        {"breaker": Breaker(failures=1024)},
         {"outlier": Outlier(max_percent=101)},
         {"outlier": Outlier(ejection=1e9)},
         {"budget": RetryBudget(burst=0)},

@@ -44,7 +44,7 @@ class Grpc(Section):
         "UNAVAILABLE",
         "DATA_LOSS",
     )
-    """gRPC statuses, by name or code, that count as failures for `outlier` and the breakers. Clients can provoke most
+    """gRPC statuses, by name or code, that count as failures for `outlier` and `breaker`. Clients can provoke most
     others, such as INTERNAL with a malformed message.
     """
     ping_interval: Duration = 300_000

@@ -209,7 +209,7 @@ class Retries(Section):
 
 
 def check_health(
-    at: Path, check: HealthCheck | None, outlier: Outlier | None, breakers: dict[str, Breaker | None], http2: bool
+    at: Path, check: HealthCheck | None, outlier: Outlier | None, breaker: Breaker | None, http2: bool
 ) -> Iterator[Finding]:
     """Yield conflicts between an upstream's health check, outlier and circuit breaker settings."""
     if check is not None:
@@ -224,9 +224,8 @@ def check_health(
         yield (*at, "outlier"), "failures and percent are both 0, so no target would ever be ejected"
     if outlier is not None and "max_ejection" in outlier.model_fields_set and outlier.max_ejection < outlier.ejection:
         yield (*at, "outlier", "max_ejection"), "max_ejection must not be shorter than ejection"
-    for key, breaker in breakers.items():
-        if breaker is not None and not breaker.failures and not breaker.percent:
-            yield (*at, key), "failures and percent are both 0, so the breaker would never open"
+    if breaker is not None and not breaker.failures and not breaker.percent:
+        yield (*at, "breaker"), "failures and percent are both 0, so the breaker would never open"
 
 
 def check_retries(at: Path, retries: Retries) -> Iterator[Finding]:

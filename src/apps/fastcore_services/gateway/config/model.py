@@ -252,11 +252,9 @@ class Upstream(Section):
     sheds excess requests with 503, lowest `importance` first.
     """
     breaker: Breaker | None = None
-    """Circuit breaker for the whole upstream. While it is open, requests immediately receive 503."""
-    target_breaker: Breaker | None = None
-    """Circuit breaker for each target. While it is open, requests go to the other targets."""
+    """Circuit breaker of the upstream. While it is open, requests immediately receive 503."""
     failure_statuses: Annotated[tuple[Status, ...], Listed] = ("5xx",)
-    """Statuses that count as failures for `outlier` and the breakers, besides failed connects, resets and timeouts.
+    """Statuses that count as failures for `outlier` and `breaker`, besides failed connects, resets and timeouts.
     `5xx` excludes 501 and 505, which any client can provoke."""
     panic_percent: Percent = 30
     """If the percentage of healthy, non-ejected targets falls below this, all targets are used. 0 disables panic
@@ -264,7 +262,6 @@ class Upstream(Section):
     """
     slow_start: Duration = 0
     """Time over which a recovered target ramps up to its full share of traffic. 0 disables slow start."""
-
 
 
 class Condition(Section):

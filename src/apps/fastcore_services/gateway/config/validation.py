@@ -66,8 +66,7 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
         seen.add(target.address)
         if target.address.path and upstream.health_check is not None and upstream.health_check.port:
             yield (*at, "targets", index), f"{target.address} is a Unix socket, so health_check.port must not be set"
-    breakers = {"breaker": upstream.breaker, "target_breaker": upstream.target_breaker}
-    yield from check_health(at, upstream.health_check, upstream.outlier, breakers, upstream.http2)
+    yield from check_health(at, upstream.health_check, upstream.outlier, upstream.breaker, upstream.http2)
     yield from check_retries(at, upstream.retries)
     yield from check_grpc(at, bool(upstream.grpc), upstream.http2, upstream.retries)
     if upstream.tls is not None:

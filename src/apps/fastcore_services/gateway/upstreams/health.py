@@ -33,14 +33,13 @@ def engine_health(upstream: UpstreamModel) -> Health | None:
     Returns None if the upstream has no health check, retry budget, outlier detection or circuit breaker.
     """
     check, budget, outlier = upstream.health_check, upstream.retries.budget, upstream.outlier
-    if not (check or budget or outlier or upstream.breaker or upstream.target_breaker):
+    if not (check or budget or outlier or upstream.breaker):
         return None
     return Health(
         healthy=check.healthy if check else 0,
         unhealthy=check.unhealthy if check else 0,
         outlier=_outlier(outlier) if outlier else None,
         breaker=_breaker(upstream.breaker) if upstream.breaker else None,
-        target_breaker=_breaker(upstream.target_breaker) if upstream.target_breaker else None,
         budget=RetryBudget(budget.percent, budget.per_second, budget.burst) if budget else None,
         failures=model.failure_status_codes(upstream.failure_statuses),
         panic_percent=upstream.panic_percent,
@@ -186,8 +185,6 @@ class HealthReporter:
             if "ejected_for" in view:
                 seconds = view["ejected_for"]
                 self._log_transition(target, "ejections", view["ejections"], seconds == 0, seconds)
-            if "breaker" in view:
-                self._log_transition(target, "opened", view["opened"], view["breaker"] == "closed")
 
     def _log_transition(self, target: str, event: str, count: int, recovered: bool, seconds: float = 0.0) -> None:
         key = (target, event)

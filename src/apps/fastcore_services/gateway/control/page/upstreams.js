@@ -43,12 +43,11 @@ export function upstreamSection({ name, balance, breaker, adaptive, waiting, tar
       h("code", {}, target.address),
       state(targetState(target), target.ejected_for ? `ejected for ${duration(target.ejected_for)}` : undefined),
       state(target.check),
-      state(target.breaker),
       target.weight,
       ...[target.connections, target.in_use, target.requests, target.connect_failures].map(number),
       target.connect_failed_ago === null ? "–" : `${duration(target.connect_failed_ago)} ago`,
     ],
   }));
-  const titles = ["Target", "Health", "Health check", "Breaker", "Weight", "Connections", "In use", "Requests", "Connect failures", "Last failure"];
+  const titles = ["Target", "Health", "Health check", "Weight", "Connections", "In use", "Requests", "Connect failures", "Last failure"];
   return section(`upstream-${name}`, title, rows.length ? table(titles, rows, "number") : empty("No address has been resolved."));
 }
