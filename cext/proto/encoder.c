@@ -102,11 +102,21 @@ static int weight_of(fc_slice s)
     return q <= 1000 ? q : -1;
 }
 
-static void read_member(fc_accept_coding *a, const char *p, const char *end)
+/* Removes the first member from a nonempty list, and returns its name. *q receives its weight, or -1 if malformed. */
+static fc_slice take_weighted(fc_slice *list, int *q)
 {
+    const char *p = list->p, *comma = memchr(p, ',', list->n), *end = comma ? comma : p + list->n;
     const char *semicolon = memchr(p, ';', (size_t)(end - p));
-    fc_slice name = trimmed(p, semicolon ? semicolon : end);
-    int q = semicolon ? weight_of(trimmed(semicolon + 1, end)) : 1000;
+    size_t taken = (size_t)(end - p) + (comma != NULL);
+    *list = (fc_slice){p + taken, list->n - taken};
+    *q = semicolon ? weight_of(trimmed(semicolon + 1, end)) : 1000;
+    return trimmed(p, semicolon ? semicolon : end);
+}
+
+static void read_member(fc_accept_coding *a, fc_slice *list)
+{
+    int q;
+    fc_slice name = take_weighted(list, &q);
     if (!name.n || q < 0)
         return;
     if (fc_slice_is_nocase(name, "*")) {
@@ -126,13 +136,16 @@ static void read_member(fc_accept_coding *a, const char *p, const char *end)
 
 void fc_accept_coding_read(fc_accept_coding *a, fc_slice value)
 {
-    const char *p = value.p, *end = p + value.n;
     a->any = true;
-    while (p < end) {
-        const char *comma = memchr(p, ',', (size_t)(end - p));
-        read_member(a, p, comma ? comma : end);
-        p = comma ? comma + 1 : end;
-    }
+    while (value.n)
+        read_member(a, &value);
+}
+
+void fc_accept_coding_find(fc_slice value, fc_slice name, int *weight)
+{
+    for (int q; value.n;)
+        if (fc_slice_equal_nocase(take_weighted(&value, &q), name) && q >= 0)
+            *weight = q;
 }
 
 fc_coding fc_accept_coding_best(const fc_accept_coding *a, uint32_t allowed)

@@ -33,10 +33,8 @@ void exchange_finish(fc_exchange *ex)
         spool_close(&ex->backlog);
     if (ex->encoder)
         exchange_encode_free(ex);
-    if (ex->response_decoder)
-        exchange_decode_free(&ex->response_decoder);
     if (ex->request_decoder)
-        exchange_decode_free(&ex->request_decoder);
+        exchange_decode_free(ex);
     if (ex->grpc)
         exchange_grpc_end(ex);
     if (ex->admitted_ns)
@@ -82,8 +80,6 @@ void exchange_end(fc_exchange *ex)
     if (exchange_has_backlog(ex)) {
         ex->state = EX_BACKLOG;
         exchange_drop_input(ex);
-        if (ex->response_decoder)
-            exchange_decode_free(&ex->response_decoder);
         return;
     }
     exchange_finish(ex);
@@ -162,8 +158,6 @@ static void on_total(fc_timer *timer, void *ctx)
 void exchange_drained(fc_exchange *ex)
 {
     if (ex->backlog && !exchange_send_backlog(ex))
-        return;
-    if (ex->response_decoder && exchange_decode_pump(ex) != DECODE_NEEDS_INPUT)
         return;
     if (ex->state == EX_STATIC) {
         exchange_static_drain(ex);

@@ -24,7 +24,6 @@ enum fc_exchange_state {
     EX_LEASE,
     EX_AWAIT,
     EX_RELAY,
-    EX_DECOMPRESS,
     EX_BACKLOG,
     EX_TUNNEL
 };
@@ -96,11 +95,9 @@ struct fc_exchange {
     spool_reader *backlog; /* The part of the response that does not fit in the client's queue, or NULL. */
     fc_encoder *encoder;   /* Response compressor, or NULL. */
     uint8_t coding;        /* The encoder's fc_coding. */
-    struct decompressor *response_decoder, *request_decoder; /* Body decompressors, or NULL. */
-    bool coding_varies;                                      /* The response depends on Accept-Encoding. */
-    bool coding_probed;    /* After a 416, the request was repeated without Range to find out the content coding. */
-    uint8_t range_repeats; /* Number of times that the request was repeated with or without Range. Not retries. */
-    const fc_mirror *mirror_to;     /* The route's mirror settings; cleared once mirroring starts. */
+    struct decompressor *request_decoder; /* Request body decompressor, or NULL. */
+    bool coding_varies;                   /* The response depends on Accept-Encoding. */
+    const fc_mirror *mirror_to;           /* The route's mirror settings; cleared once mirroring starts. */
     struct exchange_mirror *mirror; /* The copy of this request that is being sent to a mirror upstream, or NULL. */
     struct cached_context *cache;   /* NULL if the request does not use the cache. */
     fc_buf *cache_mem;

@@ -437,7 +437,7 @@ void exchange_on_upstream_closed(fc_exchange *ex, bool clean_end)
     }
     if (ex->state == EX_TUNNEL || (clean_end && ex->state == EX_RELAY && ex->reply_framing == FC_BODY_CLOSE)) {
         if (ex->encoder ? exchange_end_encoded(ex) < 0
-                        : ex->reply_chunked && !ex->response_decoder && exchange_send(ex, NULL, "0\r\n\r\n", 5) < 0) {
+                        : ex->reply_chunked && exchange_send(ex, NULL, "0\r\n\r\n", 5) < 0) {
             exchange_abort(ex);
             return;
         }

@@ -624,8 +624,7 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
     fc_proxy *proxy = proxy_of(req);
     put_status_line(out, head->status, fc_slice_at(base, head->reason));
     uint64_t seen = 0;
-    if (!put_fields(out, base, head, ex->reply_chunked && req->head.te_trailers && !ex->response_decoder, ex,
-                    ex->encoder || ex->response_decoder, &seen)) {
+    if (!put_fields(out, base, head, ex->reply_chunked && req->head.te_trailers, ex, ex->encoder, &seen)) {
         put_header(out, "Date: ", (fc_slice){fc_date_now(&proxy->date), FC_DATE_LEN});
     }
     if (!ex->transfer)
@@ -639,7 +638,7 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
         exchange_put_encoding_headers(ex, out);
     if (ex->reply_chunked) {
         FC_TEXT_LIT(out, "Transfer-Encoding: chunked\r\n");
-    } else if (head->has_length && head->status != 204 && !ex->response_decoder) {
+    } else if (head->has_length && head->status != 204) {
         put_number_header(out, "Content-Length: ", head->content_length);
     }
     bool offers_upgrade = head->status == 426 && head->has_upgrade;

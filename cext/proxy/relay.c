@@ -31,12 +31,7 @@ void exchange_complete(fc_exchange *ex)
     exchange_release_upstream(ex);
     if (ex->cache && exchange_cache_storing(ex))
         exchange_cache_commit(ex);
-    if (ex->response_decoder) {
-        ex->state = EX_DECOMPRESS;
-        exchange_decode_end(ex);
-    } else {
-        exchange_end(ex);
-    }
+    exchange_end(ex);
 }
 
 static int send_reply(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
@@ -47,10 +42,6 @@ static int send_reply(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
         exchange_cache_store(ex, p, n);
     if (ex->encoder)
         return exchange_encode(ex, p, n, FC_ENCODE_MORE);
-    if (ex->response_decoder) {
-        exchange_decode(ex, buf, p, n);
-        return 0;
-    }
     return exchange_send(ex, buf, p, n);
 }
 
@@ -64,7 +55,7 @@ int exchange_end_encoded(fc_exchange *ex)
  * written around the data in place; reserve_input and on_read leave space for both. */
 static int send_input(fc_exchange *ex, char *p, size_t n)
 {
-    if (!ex->reply_chunked || ex->encoder || ex->response_decoder || ex->hook_buffering)
+    if (!ex->reply_chunked || ex->encoder || ex->hook_buffering)
         return send_reply(ex, ex->in, p, n);
     char head[FC_CHUNK_HEAD_MAX];
     size_t head_len = fc_chunk_head(head, n);
@@ -128,8 +119,8 @@ static enum relayed relay_trailers(fc_exchange *ex)
     ex->pos += (uint32_t)rc;
     if (ex->grpc)
         exchange_grpc_on_trailers(ex, base, &head);
-    /* Drop trailers if the body is not chunked, or is decompressed or buffered for a hook. */
-    if (!ex->reply_chunked || ex->response_decoder || ex->hook_buffering)
+    /* Drop trailers if the body is not chunked, or is buffered for a hook. */
+    if (!ex->reply_chunked || ex->hook_buffering)
         return RELAY_DONE;
     if (ex->encoder && exchange_encode_end(ex) < 0)
         return RELAY_NO_MEMORY;
@@ -197,8 +188,6 @@ static bool relay(fc_exchange *ex)
         if (ex->encoder && ex->reply_framing != FC_BODY_LENGTH && !exchange_upstream(ex)->readable &&
             exchange_encode(ex, NULL, 0, FC_ENCODE_FLUSH) < 0)
             break;
-        if (ex->response_decoder && exchange_decode_pump(ex) == DECODE_ENDED)
-            return false;
         fc_http_flush(ex->req);
         return true;
     case RELAY_DONE:
@@ -301,8 +290,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     bool hooked = hooks && hooks->response >= 0;
     if (ex->route->coding && !(hooked && hooks->response_body_max)) /* Do not re-encode a body that a hook will read. */
         exchange_select_encoding(ex, base, head);
-    bool coded = ex->encoder || ex->response_decoder;
-    bool unbounded = head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || coded;
+    bool unbounded = head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || ex->encoder;
     ex->reply_chunked = unbounded && req->head.minor > 0;
     /* Disable keep-alive if the request body is incomplete, because the client may keep sending it. */
     ex->keep_client = fc_http_can_keep_alive(req) && req->body_done && (!unbounded || ex->reply_chunked);
@@ -310,7 +298,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     bool complete = head->framing == FC_BODY_NONE || (head->framing == FC_BODY_LENGTH && have >= ex->reply_left);
     if (!complete && !exchange_select_buffering(ex, base, head))
         return false;
-    size_t inline_len = complete && ex->reply_left <= INLINE_BODY_MAX && !coded && !hooked ? ex->reply_left : 0;
+    size_t inline_len = complete && ex->reply_left <= INLINE_BODY_MAX && !ex->encoder && !hooked ? ex->reply_left : 0;
     size_t capacity = head_len + 2 * head->fields_len + 512 + inline_len +
                       (ex->limit_state ? exchange_limit_headers_size(ex) : 0) + exchange_route_headers_size(ex) +
                       (ex->cache ? exchange_cache_headers_size(ex) : 0);
@@ -372,8 +360,7 @@ void exchange_after_response_hook(fc_exchange *ex, bool complete)
     }
     fc_conn *from = exchange_upstream(ex);
     exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
-    if ((ex->in && ex->in->used > ex->pos && !relay(ex)) || ex->finished ||
-        (ex->response_decoder && exchange_decode_pending(ex)))
+    if ((ex->in && ex->in->used > ex->pos && !relay(ex)) || ex->finished)
         return;
     fc_conn_resume(from);
     fc_http_flush(ex->req);
@@ -426,8 +413,6 @@ static bool parse_head(fc_exchange *ex)
             return begin_tunnel(ex, base, &head, (size_t)rc);
         if (ex->invalidates)
             exchange_cache_invalidate(ex, base, &head);
-        if (ex->route->coding && exchange_discard_compressed_range(ex, base, &head, is_fully_received(ex, &head)))
-            return false;
         if (head.status >= 200 && ex->cache &&
             exchange_cache_on_reply(ex, base, &head, (size_t)rc, is_fully_received(ex, &head)))
             return false;
@@ -518,7 +503,7 @@ static void on_read(fc_lease *lease)
             if (!relay(ex))
                 return;
         }
-        if (exchange_response_blocked(ex) || (ex->response_decoder && exchange_decode_pending(ex))) {
+        if (exchange_response_blocked(ex)) {
             /* Apply backpressure: stop reading and suspend the upstream timeout until the client catches up. */
             fc_conn_pause(from);
             fc_lease_suspend(lease);

@@ -94,7 +94,7 @@ bool exchange_seal_body(fc_exchange *ex)
         return false;
     }
     if (ex->request_decoder)
-        exchange_decode_free(&ex->request_decoder);
+        exchange_decode_free(ex);
     ex->request_chunked = false;
     ex->body_buffered = true;
     ex->state = EX_ROUTE;

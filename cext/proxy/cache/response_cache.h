@@ -24,7 +24,8 @@ void exchange_cache_commit(fc_exchange *ex);
 bool exchange_cache_storing(const fc_exchange *ex);
 /* Serve a stale response after an upstream error, if stale-if-error allows it. Returns whether it did. */
 bool exchange_cache_serve_stale(fc_exchange *ex, const char *why);
-/* Serve the entry that the lookup found. Returns false, having sent nothing, if it can no longer be read. */
+/* Serve the entry that the lookup found. Returns false, having sent nothing, if it can no longer be read or the client
+ * does not accept its content coding. */
 bool exchange_cache_serve(fc_exchange *ex);
 void exchange_cache_drain(fc_exchange *ex);
 size_t exchange_cache_headers_size(const fc_exchange *ex);

@@ -9,10 +9,6 @@
 
 static bool send_piece(fc_exchange *ex, fc_buf *buf, fc_slice bytes)
 {
-    if (ex->response_decoder) {
-        exchange_decode(ex, buf, bytes.p, bytes.n);
-        return true;
-    }
     if (ex->encoder)
         return exchange_encode(ex, bytes.p, bytes.n, FC_ENCODE_MORE) == 0;
     return fc_http_send(ex->req, buf, bytes.p, bytes.n) == 0;
@@ -24,8 +20,6 @@ void exchange_cache_drain(fc_exchange *ex)
     cached_context *use = ex->cache;
     fc_loop *loop = exchange_loop(ex);
     for (int pieces = 0;; pieces++) {
-        if (ex->response_decoder && exchange_decode_pump(ex) != DECODE_NEEDS_INPUT)
-            return;
         if (!use->body_left)
             break;
         if (fc_http_blocked(ex->req))
@@ -47,8 +41,6 @@ void exchange_cache_drain(fc_exchange *ex)
     }
     if (ex->encoder && exchange_end_encoded(ex) < 0)
         exchange_abort(ex);
-    else if (ex->response_decoder)
-        exchange_decode_end(ex);
     else
         exchange_end(ex);
 }
@@ -102,9 +94,6 @@ static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *b
         return;
     }
     fc_range_result range = fc_range_of(q, use->forwarded_base, etag, modified, n, &use->range_from, &use->range_len);
-    /* The offsets of a client that receives the body decompressed do not apply to the stored bytes. */
-    if (range != FC_RANGE_NONE && ex->route->coding && exchange_needs_decompression(ex, base, head))
-        return;
     switch (range) {
     case FC_RANGE_NONE:
         return;
@@ -134,11 +123,14 @@ bool exchange_cache_serve(fc_exchange *ex)
     const char *base = use->text->data + sizeof(cached_head);
     if (fc_http1_parse_response(base, use->head.text_len, 0, &proxy->settings.http.parse, FC_METHOD_GET, &head) <= 0)
         return false;
+    /* The key does not cover Accept-Encoding if the upstream has omitted Vary, or if the route sets that header. */
+    if (!exchange_accepts_content_encoding(ex, base, &head))
+        return false;
     head.framing = FC_BODY_LENGTH;
     head.has_length = head.status != 204;
     head.content_length = use->item.value_len;
     /* A 206 or 304 has the Vary header of the whole response (RFC 9110 15.3.7 and 15.4.5). */
-    bool varies = ex->route->coding && exchange_may_recode(ex, base, &head);
+    bool varies = ex->route->coding && exchange_may_compress(ex, base, &head);
     apply_conditions(ex, &head, base);
     if (req->head.method_id == FC_METHOD_HEAD)
         use->body_left = 0;
@@ -147,8 +139,7 @@ bool exchange_cache_serve(fc_exchange *ex)
     if (varies)
         exchange_select_encoding(ex, base, &head);
     ex->coding_varies = varies;
-    size_t inline_len = !ex->encoder && !ex->response_decoder &&
-                                use->body_left + capacity <= fc_conn_read_size(&req->conn->conn, FC_BUF_LARGE)
+    size_t inline_len = !ex->encoder && use->body_left + capacity <= fc_conn_read_size(&req->conn->conn, FC_BUF_LARGE)
                             ? (size_t)use->body_left
                             : 0;
     fc_buf *buf = exchange_alloc(ex, capacity + inline_len < FC_BUF_LARGE ? capacity + inline_len : FC_BUF_LARGE);
@@ -158,8 +149,8 @@ bool exchange_cache_serve(fc_exchange *ex)
     }
     use->hit = true;
     ex->status = head.status;
-    ex->reply_chunked = ex->encoder || (ex->response_decoder && req->head.minor > 0);
-    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done && (!ex->response_decoder || ex->reply_chunked);
+    ex->reply_chunked = ex->encoder;
+    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done;
     fc_text out = fc_text_at(buf->data, buf->cap);
     exchange_build_reply(ex, base, &head, &out);
     /* The body is copied before the head is sent, because the entry may be replaced or evicted at any moment. */
@@ -174,8 +165,6 @@ bool exchange_cache_serve(fc_exchange *ex)
         use->hit = use->partial = use->unsatisfiable = false;
         if (ex->encoder)
             exchange_encode_free(ex);
-        if (ex->response_decoder)
-            exchange_decode_free(&ex->response_decoder);
         fc_buf_unref(buf);
         return false;
     }

@@ -133,7 +133,7 @@ void static_respond(fc_exchange *ex)
     add_header(&r, "Content-Type", t->type)->id = FC_FIELD_CONTENT_TYPE;
     if (t->coding != FC_CODING_IDENTITY)
         add_header(&r, "Content-Encoding", slice_of(fc_coding_name(t->coding)));
-    bool varies = files->precompressed || (ex->route->coding && exchange_may_recode(ex, r.buffer, &r.head));
+    bool varies = files->precompressed || (ex->route->coding && exchange_may_compress(ex, r.buffer, &r.head));
     if (fc_not_modified(&ex->req->head, ex->req->base, etag, stat->st_mtime)) {
         set_status(&r, 304, "Not Modified");
         r.head.fields_len = fields_in_304;

@@ -6,6 +6,7 @@
 #include "fc/base/slice.h"
 #include "proxy/exchange.h"
 #include "proxy/transform/content_coding.h"
+#include "proxy/url.h"
 
 /* Return whether a Content-Type is compressible under the policy. Parameters are ignored, and an entry such as "text/"
  * matches all subtypes. */
@@ -24,15 +25,6 @@ static bool is_listed(const fc_coding_policy *policy, fc_slice type)
     return false;
 }
 
-/* The response properties that determine whether its body can be re-encoded. */
-typedef struct body_info {
-    bool immutable;    /* The body must not change: it is absent, gRPC or marked no-transform. */
-    bool partial;      /* The response refers to a range, so it cannot be re-encoded. */
-    bool compressible; /* The media type is configured for compression. */
-    uint8_t codings;   /* Number of Content-Encoding headers. */
-    fc_coding coding;  /* The body's encoding if it is supported, otherwise identity. */
-} body_info;
-
 static fc_coding coding_of(fc_slice name)
 {
     return fc_slice_is_nocase(name, "gzip") || fc_slice_is_nocase(name, "x-gzip") ? FC_CODING_GZIP
@@ -40,24 +32,23 @@ static fc_coding coding_of(fc_slice name)
                                                                                   : FC_CODING_IDENTITY;
 }
 
-static body_info inspect_body(const fc_exchange *ex, const char *base, const fc_http1_head *head)
+bool exchange_may_compress(const fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
-    body_info info = {.immutable = ex->grpc || head->status < 200 || head->status == 204 || head->status == 304,
-                      .partial = head->status == 206};
-    for (uint32_t i = 0; i < head->fields_len && !info.immutable; i++) {
+    const fc_coding_policy *policy = ex->route->coding;
+    if (ex->grpc || head->status < 200 || head->status == 204 || head->status == 206 || head->status == 304 ||
+        (head->has_length && head->content_length < policy->min_bytes) ||
+        (!policy->gzip_level && policy->br_quality < 0))
+        return false;
+    bool listed = false;
+    for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
-        if (head->fields[i].id == FC_FIELD_CONTENT_TYPE) {
-            info.compressible = is_listed(ex->route->coding, value);
-        } else if (fc_slice_is_nocase(name, "Content-Encoding")) {
-            info.codings++;
-            info.coding = coding_of(value); /* A list of encodings is treated as unsupported. */
-        } else if (fc_slice_is_nocase(name, "Content-Range")) {
-            info.partial = true;
-        } else if (fc_slice_is_nocase(name, "Cache-Control")) {
-            info.immutable = fc_http_list_has(value.p, value.n, "no-transform", 12);
-        }
+        if (head->fields[i].id == FC_FIELD_CONTENT_TYPE)
+            listed = is_listed(policy, value);
+        else if (fc_slice_is_nocase(name, "Content-Encoding") || fc_slice_is_nocase(name, "Content-Range") ||
+                 (fc_slice_is_nocase(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12)))
+            return false;
     }
-    return info;
+    return listed;
 }
 
 fc_accept_coding exchange_accepted_codings(const fc_exchange *ex)
@@ -70,12 +61,36 @@ fc_accept_coding exchange_accepted_codings(const fc_exchange *ex)
     return accepted;
 }
 
-/* Return whether the client accepts the content encoding `coding`. A client that sends no Accept-Encoding is assumed to
- * support no compression, which is true in practice although RFC 9110 12.5.3 would allow any. */
-static bool client_accepts(const fc_exchange *ex, fc_coding coding)
+/* Return the weight that the request's Accept-Encoding headers give to `name`, or -1 if they do not list it. */
+static int listed_weight(const fc_http_req *req, fc_slice name)
 {
-    fc_accept_coding accepted = exchange_accepted_codings(ex);
-    return fc_accept_coding_best(&accepted, 1u << coding) == coding;
+    int weight = -1;
+    for (uint32_t i = 0; i < req->head.fields_len; i++)
+        if (fc_slice_is_nocase(fc_slice_at(req->base, req->head.fields[i].name), "Accept-Encoding"))
+            fc_accept_coding_find(fc_slice_at(req->base, req->head.fields[i].value), name, &weight);
+    return weight;
+}
+
+/* A client that sends no Accept-Encoding is assumed to support no compression, which is true in practice although
+ * RFC 9110 12.5.3 would allow any. */
+static bool client_accepts(const fc_http_req *req, fc_slice coding)
+{
+    if (!coding.n || fc_slice_is_nocase(coding, "identity"))
+        return true;
+    int weight = listed_weight(req, coding_of(coding) == FC_CODING_GZIP ? (fc_slice){"gzip", 4} : coding);
+    return (weight < 0 ? listed_weight(req, (fc_slice){"*", 1}) : weight) > 0;
+}
+
+bool exchange_accepts_content_encoding(const fc_exchange *ex, const char *base, const fc_http1_head *head)
+{
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        if (!fc_slice_is_nocase(fc_slice_at(base, head->fields[i].name), "Content-Encoding"))
+            continue;
+        for (fc_slice list = fc_slice_at(base, head->fields[i].value); list.n;)
+            if (!client_accepts(ex->req, take_member(&list, ",")))
+                return false;
+    }
+    return true;
 }
 
 /* Return roughly how much memory a compressor takes. Brotli's hash table doubles with each quality level. */
@@ -105,50 +120,15 @@ static void encode_begin(fc_exchange *ex)
         fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), encoder_bytes(policy, coding));
 }
 
-static bool is_compressible(const fc_coding_policy *policy, body_info info, const fc_http1_head *head)
-{
-    return info.compressible && !info.immutable && !info.partial && !info.codings &&
-           !(head->has_length && head->content_length < policy->min_bytes) &&
-           (policy->gzip_level || policy->br_quality >= 0);
-}
-
-static bool is_decompressible(const fc_coding_policy *policy, body_info info)
-{
-    return policy->decompress_responses && !info.immutable && !info.partial && info.codings == 1 &&
-           info.coding != FC_CODING_IDENTITY;
-}
-
-bool exchange_may_recode(const fc_exchange *ex, const char *base, const fc_http1_head *head)
-{
-    body_info info = inspect_body(ex, base, head);
-    return is_compressible(ex->route->coding, info, head) || is_decompressible(ex->route->coding, info);
-}
-
-bool exchange_needs_decompression(const fc_exchange *ex, const char *base, const fc_http1_head *head)
-{
-    body_info info = inspect_body(ex, base, head);
-    info.partial = false;
-    return is_decompressible(ex->route->coding, info) && !client_accepts(ex, info.coding);
-}
-
 void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
-    fc_proxy *proxy = proxy_of(ex->req);
-    const fc_coding_policy *policy = ex->route->coding;
-    body_info info = inspect_body(ex, base, head);
-    bool can_compress = is_compressible(policy, info, head);
-    ex->coding_varies = can_compress || is_decompressible(policy, info);
+    ex->coding_varies = exchange_may_compress(ex, base, head);
     bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
                     (head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || head->content_length);
     if (!ex->coding_varies || !has_body || ex->background)
         return;
-    if (can_compress)
-        encode_begin(ex);
-    else if (!client_accepts(ex, info.coding))
-        exchange_decode_begin(ex, info.coding);
-    /* Update the metric only if a compressor or decompressor was created. Otherwise the body is sent unchanged. */
-    if (ex->encoder || ex->response_decoder)
-        count(proxy, ex->encoder ? FC_CELL_COMPRESSED : FC_CELL_DECOMPRESSED, 1);
+    encode_begin(ex);
+    count(proxy_of(ex->req), FC_CELL_COMPRESSED, ex->encoder != NULL);
 }
 
 bool exchange_select_request_decoding(fc_exchange *ex)
@@ -189,7 +169,9 @@ void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out)
     FC_TEXT_LIT(out, "Vary: Accept-Encoding\r\n");
 }
 
-int exchange_send_block(fc_exchange *ex, fc_buf *buf)
+/* Send a block of the response body to the client. The data starts at offset FC_CHUNK_HEAD_MAX of `buf`, which leaves
+ * space for a chunk header if the response is chunked. REQUIRES: 2 bytes are free after the data, for a CRLF. */
+static int send_block(fc_exchange *ex, fc_buf *buf)
 {
     char head[FC_CHUNK_HEAD_MAX], *data = buf->data + FC_CHUNK_HEAD_MAX;
     size_t n = buf->used - FC_CHUNK_HEAD_MAX, head_len = fc_chunk_head(head, n);
@@ -210,7 +192,7 @@ int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op)
         size_t capacity = buf->cap - FC_CHUNK_HEAD_MAX - 2;
         more = fc_encoder_step(ex->encoder, &p, &n, &out, &capacity, op);
         buf->used = (uint32_t)(out - buf->data);
-        int rc = exchange_send_block(ex, buf);
+        int rc = send_block(ex, buf);
         fc_buf_unref(buf);
         if (rc < 0)
             return rc;

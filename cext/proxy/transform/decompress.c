@@ -1,4 +1,4 @@
-/* Streaming decompression of response and request bodies.
+/* Streaming decompression of request bodies.
  *
  * A few input bytes can expand to gigabytes, so a block is decoded only when the receiver's output queue has space. At
  * most one input buffer is pending, and the sender is not read until it is consumed. */
@@ -11,6 +11,12 @@
 
 /* Output blocks (256 KB in total) to produce before yielding to other connections. */
 #define BLOCKS_PER_ITERATION 16
+
+enum decode_state {
+    DECODE_NEEDS_INPUT, /* All input is consumed, and more may be supplied. */
+    DECODE_BLOCKED,     /* Paused for a slow receiver or to let other connections run. Resumes automatically. */
+    DECODE_ENDED,       /* The request has finished or failed, so `ex` must not be used. */
+};
 
 struct decompressor {
     fc_decoder *decoder;
@@ -41,10 +47,10 @@ static struct decompressor *decompressor_new(fc_exchange *ex, fc_coding coding, 
     return u;
 }
 
-void exchange_decode_free(struct decompressor **decoder)
+void exchange_decode_free(fc_exchange *ex)
 {
-    struct decompressor *u = *decoder;
-    *decoder = NULL;
+    struct decompressor *u = ex->request_decoder;
+    ex->request_decoder = NULL;
     fc_loop_timer_cancel(exchange_loop(u->ex), &u->resume_timer);
     fc_buf_clear(&u->input);
     fc_decoder_free(u->decoder);
@@ -61,7 +67,7 @@ static void set_input(struct decompressor *u, fc_buf *buf, const char *p, size_t
     u->n = n;
 }
 
-/* Decode one block, leaving space for chunk framing on both sides. On failure, returns NULL and sets *rc to -EBADMSG or
+/* Decode one block. On failure, returns NULL and sets *rc to -EBADMSG or
  * -ENOMEM. */
 static fc_buf *next_block(struct decompressor *u, int *rc)
 {
@@ -70,15 +76,15 @@ static fc_buf *next_block(struct decompressor *u, int *rc)
         *rc = -ENOMEM;
         return NULL;
     }
-    char *out = buf->data + FC_CHUNK_HEAD_MAX;
-    size_t capacity = buf->cap - FC_CHUNK_HEAD_MAX - 2;
+    char *out = buf->data;
+    size_t capacity = buf->cap;
     *rc = fc_decoder_step(u->decoder, &u->p, &u->n, &out, &capacity);
     if (*rc < 0) {
         fc_buf_unref(buf);
         return NULL;
     }
     buf->used = (uint32_t)(out - buf->data);
-    u->output_bytes += buf->used - FC_CHUNK_HEAD_MAX;
+    u->output_bytes += buf->used;
     if (*rc == 0)
         fc_buf_clear(&u->input);
     return buf;
@@ -89,74 +95,6 @@ static void schedule_resume(struct decompressor *u)
     fc_loop *loop = exchange_loop(u->ex);
     fc_loop_timer(loop, &u->resume_timer, fc_loop_now_ms(loop));
 }
-
-/* --- responses ---------------------------------------------------------------------------------------------------- */
-
-static void on_response_resume(fc_timer *timer, void *ctx)
-{
-    (void)ctx;
-    exchange_drained(FC_CONTAINER_OF(timer, struct decompressor, resume_timer)->ex);
-}
-
-void exchange_decode_begin(fc_exchange *ex, fc_coding coding)
-{
-    ex->response_decoder = decompressor_new(ex, coding, on_response_resume);
-}
-
-void exchange_decode(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
-{
-    set_input(ex->response_decoder, buf, p, n);
-}
-
-bool exchange_decode_pending(const fc_exchange *ex) { return ex->response_decoder->input; }
-
-static enum decode_state abort_response(fc_exchange *ex, int rc)
-{
-    if (rc == -EBADMSG)
-        ex->error = "bad_coding"; /* The upstream's body does not match its Content-Encoding. */
-    exchange_abort(ex);
-    return DECODE_ENDED;
-}
-
-enum decode_state exchange_decode_pump(fc_exchange *ex)
-{
-    struct decompressor *u = ex->response_decoder;
-    for (int blocks = 0; u->input; blocks++) {
-        if (exchange_response_blocked(ex))
-            return DECODE_BLOCKED; /* The drain callback resumes decompression. */
-        if (blocks == BLOCKS_PER_ITERATION) {
-            schedule_resume(u);
-            fc_http_flush(ex->req);
-            return DECODE_BLOCKED;
-        }
-        int rc;
-        fc_buf *buf = next_block(u, &rc);
-        if (!buf)
-            return abort_response(ex, rc);
-        rc = exchange_send_block(ex, buf);
-        fc_buf_unref(buf);
-        if (rc < 0)
-            return abort_response(ex, rc);
-    }
-    if (!u->input_done) {
-        fc_http_flush(ex->req);
-        return DECODE_NEEDS_INPUT;
-    }
-    if (!fc_decoder_ended(u->decoder))
-        return abort_response(ex, -EBADMSG);
-    if (ex->reply_chunked && exchange_send(ex, NULL, "0\r\n\r\n", 5) < 0)
-        return abort_response(ex, -ENOMEM);
-    exchange_end(ex);
-    return DECODE_ENDED;
-}
-
-void exchange_decode_end(fc_exchange *ex)
-{
-    ex->response_decoder->input_done = true;
-    exchange_decode_pump(ex);
-}
-
-/* --- requests ----------------------------------------------------------------------------------------------------- */
 
 static void on_request_resume(fc_timer *timer, void *ctx)
 {
@@ -208,7 +146,7 @@ static enum decode_state pump_request(fc_exchange *ex)
         if (max && u->output_bytes > max)
             rc = -E2BIG;
         else
-            rc = exchange_put_body(ex, buf, buf->data + FC_CHUNK_HEAD_MAX, buf->used - FC_CHUNK_HEAD_MAX);
+            rc = exchange_put_body(ex, buf, buf->data, buf->used);
         fc_buf_unref(buf);
         if (rc < 0)
             return reject_request(ex, rc);

@@ -5,7 +5,7 @@
 /* Streamed request bodies up to this size are kept for a retry. gRPC's retry buffer has the same size. */
 #define REPLAY_BYTES (256u * 1024u)
 
-static bool has_attempts_left(const fc_exchange *ex) { return ex->sends < ex->route->attempts + ex->range_repeats; }
+static bool has_attempts_left(const fc_exchange *ex) { return ex->sends < ex->route->attempts; }
 
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n)
 {

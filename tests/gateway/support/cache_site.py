@@ -43,7 +43,6 @@ routes:
   - {path: /background, upstream: a, cache: {stale_while_revalidate: 1h}}
   - {path: /wait, upstream: a, cache: {wait: 1h}}
   - {path: /id, upstream: a, cache: true, response_headers: {set: {X-Id: "{request.id}"}}}
-  - {path: /decompressed, upstream: a, cache: true, compress: {decompress_responses: true}}
   - {path: /written, methods: [POST], upstream: a}
   - {path: /, upstream: a, cache: {max_body: 8MB}}
 """

@@ -324,7 +324,6 @@ changes(
     min_bytes=1,
     gzip=1,
     br=1,
-    decompress_responses=False,
     decompress_requests=True,
 )
 changes(

@@ -35,6 +35,8 @@ typedef struct fc_accept_coding {
 
 /* Merges one Accept-Encoding value into `a`, which must start zeroed. Malformed members are ignored. */
 void fc_accept_coding_read(fc_accept_coding *a, fc_slice value);
+/* Sets *weight, in thousandths, if one Accept-Encoding value lists `name`, which may be any coding or "*". */
+void fc_accept_coding_find(fc_slice value, fc_slice name, int *weight);
 /* Returns the client's preferred coding among `allowed` (a mask of 1 << fc_coding); br wins a tie with gzip. Returns
  * identity if there was no header or no coding ranks above identity. */
 fc_coding fc_accept_coding_best(const fc_accept_coding *a, uint32_t allowed);

@@ -14,7 +14,6 @@
  *    AWAIT  sends the request, forwards 1xx responses and waits for the final response head
  *      |  \  retryable failure: back to LEASE, if the route and the retry budget allow it (upstream/retry.c)
  *    RELAY  streams the response body to the client; after a 101: TUNNEL
- *      |  \  the upstream has finished, but decompression for a slow client has not: DECOMPRESS
  *      |  \  the upstream has finished, but part of the response is still spooled: BACKLOG
  *    DONE   writes the access log, updates metrics and releases the connection
  *
@@ -129,11 +128,10 @@ typedef struct fc_split {
 typedef struct fc_coding_policy {
     const fc_slice *types; /* Media types to compress, such as "text/html", or prefixes such as "text/". */
     uint32_t types_len;
-    uint64_t min_bytes;        /* Responses with a smaller Content-Length are not compressed. */
-    uint8_t gzip_level;        /* 0 disables gzip. */
-    int8_t br_quality;         /* -1 disables Brotli. */
-    bool decompress_requests;  /* Decompress gzip and Brotli request bodies. */
-    bool decompress_responses; /* Decompress responses whose encoding the client does not accept. */
+    uint64_t min_bytes;       /* Responses with a smaller Content-Length are not compressed. */
+    uint8_t gzip_level;       /* 0 disables gzip. */
+    int8_t br_quality;        /* -1 disables Brotli. */
+    bool decompress_requests; /* Decompress gzip and Brotli request bodies. */
 } fc_coding_policy;
 
 #define FC_EXTENSION_MAX 32
@@ -295,7 +293,6 @@ typedef enum fc_proxy_cell {
     FC_CELL_MIRRORS_FAILED,    /* Mirrored requests that failed at the upstream. */
     FC_CELL_MIRRORS_DROPPED,   /* Mirrored requests dropped on overload, backpressure or client disconnect. */
     FC_CELL_COMPRESSED,        /* Responses compressed. */
-    FC_CELL_DECOMPRESSED,      /* Responses decompressed. */
     FC_CELL_DECOMPRESSED_REQUESTS,
     FC_CELL_HOOKS, /* Counts calls of user-defined request and response hooks. */
     FC_CELL_COUNT

@@ -320,7 +320,6 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint8_t gzip_level
         signed char br_quality
         bint decompress_requests
-        bint decompress_responses
     enum: FC_STATIC_VALUE_MAX
     ctypedef struct fc_media_type:
         fc_slice extension, type

@@ -253,7 +253,6 @@ cdef class _Policies:
         coding.min_bytes = spec.min_bytes
         coding.gzip_level = spec.gzip
         coding.br_quality = spec.br
-        coding.decompress_responses = spec.decompress_responses
         coding.decompress_requests = spec.decompress_requests
         return coding
 

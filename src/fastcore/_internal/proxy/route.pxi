@@ -58,7 +58,6 @@ class Compression:
         min_bytes: Responses that are known to be shorter are not compressed.
         gzip: gzip level; 0 disables gzip.
         br: Brotli quality; -1 disables Brotli.
-        decompress_responses: Decompress gzip and Brotli responses for clients that do not accept them.
         decompress_requests: Decompress request bodies before forwarding them.
     """
 
@@ -66,7 +65,6 @@ class Compression:
     min_bytes: int = 1024
     gzip: int = 5
     br: int = 4
-    decompress_responses: bool = True
     decompress_requests: bool = False
 
 

@@ -220,7 +220,7 @@ CASES = [
     stored("RFC 9110, 14.1.2", "a suffix range longer than the body", FRESH, requests=[{}, {"Range": "bytes=-99"}], last_status=206, fields={"Content-Range": "bytes 0-3/4"}),
     stored("RFC 9110, 14.1.2", "a range that ends after the body", FRESH, requests=[{}, {"Range": "bytes=1-99"}], last_status=206, fields={"Content-Range": "bytes 1-3/4"}),
     stored("RFC 9110, 15.5.17", "a range that starts after the body", FRESH, requests=[{}, {"Range": "bytes=4-"}], last_status=416, fields={"Content-Range": "bytes */4"}),
-    stored("RFC 9110, 15.5.17", "a 416 has neither the lifetime nor the coding of the entry", FRESH, f"CDN-{FRESH}", f"Expires: {date(100)}", "Content-Encoding: gzip", requests=[{}, {"Range": "bytes=4-"}], last_status=416, fields=dict.fromkeys(("Cache-Control", "CDN-Cache-Control", "Expires", "Content-Encoding"))),
+    stored("RFC 9110, 15.5.17", "a 416 has neither the lifetime nor the coding of the entry", FRESH, f"CDN-{FRESH}", f"Expires: {date(100)}", "Content-Encoding: gzip", requests=[{}, {"Range": "bytes=4-", "Accept-Encoding": "gzip"}], last_status=416, fields=dict.fromkeys(("Cache-Control", "CDN-Cache-Control", "Expires", "Content-Encoding"))),
     stored("RFC 9110, 14.2", "several ranges may be ignored", FRESH, requests=[{}, {"Range": "bytes=0-1,2-3"}]),
     stored("RFC 9110, 14.2", "another unit is ignored", FRESH, requests=[{}, {"Range": "lines=0-1"}]),
     stored("RFC 9110, 14.1.1", "a reversed range is ignored", FRESH, requests=[{}, {"Range": "bytes=3-1"}]),

@@ -1,7 +1,6 @@
 """A cache hit must be indistinguishable from a response of the upstream: keys, variants, access checks and purges."""
 
 import contextlib
-import gzip
 import json
 import signal
 import time
@@ -98,20 +97,6 @@ def test_request_with_method_override_bypasses_cache(site: Site, path: str, name
     site.request(path, f"{name}: HEAD")
     assert name not in site.fill(path)
     assert not site.hits(path, f"{name}: DELETE")
-
-
-@pytest.mark.parametrize(
-    ("body", "lines", "status"),
-    [(b"", (), 200), (gzip.compress(b"abc"), ("If-None-Match: *",), 304)],
-    ids=["empty", "not-modified"],
-)
-def test_cache_hit_without_body_is_not_decompressed(
-    site: Site, origin: Origin, body: bytes, lines: tuple[str, ...], status: int
-) -> None:
-    origin.handler = lambda request: build_response(body, SHARED, "Content-Encoding: gzip")
-    site.request("/decompressed")
-    response = site.request("/decompressed", *lines)
-    assert (response.status, is_hit(response)) == (status, True)
 
 
 def test_uppercase_host_copied_into_a_request_header_does_not_poison_the_cache_for_lowercase_host(site: Site) -> None:

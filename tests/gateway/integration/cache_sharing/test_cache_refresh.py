@@ -34,7 +34,7 @@ routes:
   - {path: /user, upstream: u, auth: users, cache: {per_user: true}, rewrite: {host: upstream}}
   - {path: /total, upstream: u, cache: true, timeouts: {total: 2s}}
   - {path: /wait, upstream: u, cache: {wait: 1h, max_body: 16MB}}
-  - {path: /, upstream: u, cache: true, compress: {decompress_responses: true}}
+  - {path: /, upstream: u, cache: true, compress: true}
 """
 
 
@@ -131,7 +131,7 @@ def test_large_compressed_response_is_stored(site: Site, manual: ManualUpstream)
     body = os.urandom(900_000)
     with manual.refresh(site) as wire:
         finish(wire, build_response(gzip.compress(body), SHARED, "Content-Encoding: gzip", "Connection: close"))
-    assert cached(site) == body
+    assert gzip.decompress(cached(site, "/x", "Accept-Encoding: gzip") or b"") == body
 
 
 @pytest.mark.parametrize(

@@ -135,6 +135,52 @@ def test_response_is_compressed_with_any_size_and_framing(
         assert response.trailers.get("x-sum") == "1"
 
 
+def test_response_that_the_upstream_has_compressed_is_never_decompressed(gateway: Gateway, origin: Origin) -> None:
+    body = gzip.compress(TEXT)
+    origin.response = build_response(body, *HTML_HEADERS, "Content-Encoding: gzip")
+    response = fetch(gateway, "")
+    assert (response["content-encoding"], response.body) == ("gzip", body)
+
+
+@pytest.mark.parametrize(
+    ("codings", "accept", "is_served"),
+    [
+        (["gzip"], "br, GZIP;q=0.1", True),
+        (["x-gzip"], "gzip", True),
+        (["zstd"], "gzip, zstd", True),
+        (["zstd"], "*", True),
+        (["gzip, br"], "br, gzip", True),
+        (["identity"], "", True),
+        (["gzip"], "", False),
+        (["gzip"], "br", False),
+        (["gzip"], "gzip;q=0, *", False),
+        (["zstd"], "gzip, br, *;q=0", False),
+        (["gzip, br"], "gzip", False),
+        (["gzip", "br"], "br", False),
+    ],
+)
+def test_cached_response_without_vary_is_served_only_if_the_client_accepts_its_coding(
+    gateway: Gateway, origin: Origin, codings: list[str], accept: str, is_served: bool
+) -> None:
+    path = f"/cached/{os.urandom(8).hex()}"
+    origin.response = build_response(b"coded", *(f"Content-Encoding: {coding}" for coding in codings))
+    fetch(gateway, "*", path)
+    origin.response = build_response(b"plain")
+    assert fetch(gateway, accept, path).body == (b"coded" if is_served else b"plain")
+
+
+@pytest.mark.parametrize("status", ["304 Not Modified", "503 Service Unavailable"])
+def test_stale_response_is_not_served_to_a_client_that_does_not_accept_its_coding(
+    gateway: Gateway, origin: Origin, status: str
+) -> None:
+    path, stale = f"/cached/stale-{status[:3]}", ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5", 'ETag: "1"')
+    origin.response = build_response(b"coded", "Content-Encoding: gzip", *stale)
+    fetch(gateway, "gzip", path)
+    origin.response = build_response(b"", *stale, status=status)
+    assert fetch(gateway, "gzip", path).body == b"coded"
+    assert fetch(gateway, "", path).body != b"coded"
+
+
 def test_compression_is_negotiated_per_request_on_http1_and_http2(gateway: Gateway) -> None:
     with Client(gateway.connect()) as client:
         response = client.get("/", ("accept-encoding", "gzip"))
@@ -329,7 +375,7 @@ def test_response_is_sent_uncompressed_at_compression_concurrency_limit(
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("compress: {gzip: 0, br: -1, decompress_responses: false}", "gzip, br and decompression are all disabled"),
+        ("compress: {gzip: 0, br: -1}", "gzip, br and decompression are all disabled"),
         ("compress: {gzip: 10}", "compress.gzip"),
         ("compress: {types: [html]}", "invalid media type"),
         ("compress: {types: ['text/html; charset=utf-8']}", "invalid media type"),

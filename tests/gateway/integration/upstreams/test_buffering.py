@@ -260,14 +260,6 @@ def test_slow_http2_client_receives_body_and_trailers(site: Site, tls: str) -> N
     assert response.body == BODY[: 2 * MB] and dict(response.trailers) == {"x-sum": "1"}
 
 
-@pytest.mark.parametrize("version", ["1.0", "1.1"])
-def test_slow_client_receives_decompressed_body(site: Site, version: str) -> None:
-    with site.connect() as client:
-        client.send(get(version=version))
-        site.respond(build_response(gzip.compress(BODY, 0), "Content-Encoding: gzip"))
-        assert client.read_response().body == BODY
-
-
 def test_slow_client_does_not_delay_the_cache_fill(site: Site) -> None:
     with site.connect() as client:
         client.send(get("/cache"))

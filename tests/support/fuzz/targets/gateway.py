@@ -171,8 +171,6 @@ class Gateway(Target):
             data,
             frame(h2.DATA, flags=1),
         )
-        # The first call is on stream 3, after the gateway has probed whether the target speaks gRPC.
-        yield steps("h", *call) + steps("v", *answer, *(each[:2] + "\3" + each[3:] for each in answer)), b"hello"
         for client in "hs":
             yield exchange(request2("/", "cookie: a=1", "cookie: b=2"), client=client), b"hello"
             yield steps(client, *call) + steps("v", *answer), b"hello"
@@ -215,15 +213,15 @@ class Gateway(Target):
         yield steps("c", request("/down"), action=REPEAT), b" 503 "
 
     def _transforms(self) -> Iterator[Seed]:
-        part = response(TEXT, "Content-Encoding: gzip", "Content-Range: bytes 1-1/28", status=206, body="a")
-        whole = steps("u", response(TEXT, "Content-Encoding: gzip", body=GZIPPED))
-        yield exchange(request("/compress", "Range: bytes=1-1"), part) + whole, b"\ninflated"
         for coding in ("gzip", "br"):
             accept = request("/compress", f"Accept-Encoding: {coding};q=0.9, *;q=0")
             yield exchange(accept, response(TEXT, CHUNKED, 'ETag: "a"', body=None) + CHUNKS), f": {coding}\r".encode()
         for coding, body in (("gzip", GZIPPED), ("br", "\x8b\3\x80inflated\3")):
             encoded = f"Content-Encoding: {coding}"
-            yield exchange(request("/compress", encoded, body=body), response(TEXT, encoded, body=body)), b"\ninflated"
+            yield (
+                exchange(request("/compress", encoded, body=body), response(TEXT, encoded, body=body)),
+                encoded.encode(),
+            )
         origin, asks = (
             "Origin: https://b.a.test",
             ("Access-Control-Request-Method: GET", "Access-Control-Request-Headers: x-a"),

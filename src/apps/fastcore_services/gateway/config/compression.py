@@ -1,4 +1,4 @@
-"""Settings for compressing and decompressing message bodies."""
+"""Settings for compressing responses and decompressing requests."""
 
 from collections.abc import Iterator
 from typing import Annotated
@@ -50,17 +50,13 @@ class Compress(Section):
     br: Annotated[int, Field(ge=-1, le=11), Whole] = 4
     """Brotli quality, from 0 (fastest) to 11 (smallest, but too slow for dynamic responses). -1 disables Brotli."""
 
-    decompress_responses: bool = True
-    """Decompress gzip and br responses for clients that do not accept the coding or send no Accept-Encoding."""
     decompress_requests: bool = False
     """Decompress gzip and br request bodies for the upstream. `body_bytes` limits the decompressed size."""
 
     def coding(self) -> Compression | None:
         if not self.enabled:
             return None
-        return Compression(
-            self.types, self.min_bytes, self.gzip, self.br, self.decompress_responses, self.decompress_requests
-        )
+        return Compression(self.types, self.min_bytes, self.gzip, self.br, self.decompress_requests)
 
 
 CompressOrSwitch = Annotated[Compress, BoolAsEnabled]
@@ -71,7 +67,7 @@ def check_compress(at: Path, compress: Compress | None) -> Iterator[Finding]:
     if (
         compress is not None
         and compress.enabled
-        and not (compress.gzip or compress.decompress_responses or compress.decompress_requests)
+        and not (compress.gzip or compress.decompress_requests)
         and compress.br < 0
     ):
         yield at, "gzip, br and decompression are all disabled; use `compress: false` instead"

@@ -399,7 +399,7 @@ class Route(Section):
     security_headers: SecurityOrSwitch | None = None
     """Browser security headers. Overrides the top-level `security_headers`; false disables them."""
     compress: CompressOrSwitch | None = None
-    """Compression and decompression of bodies. Overrides the top-level `compress`; false disables both."""
+    """Compression of responses. Overrides the top-level `compress`; false disables it."""
     cache: RouteCacheOrTrue | None = None
     """Cache responses according to RFC 9111: `true` or a mapping. Disabled by default."""
     cors: Cors | None = None
