@@ -19,7 +19,7 @@ CONSTRAINTS ?= constraints.txt
 PIP_INSTALL = tools/quietly pip $(PY) -m pip install --disable-pip-version-check --no-compile
 COMPILE = $(PY) setup.py -q build_ext --inplace --build-temp build/cext/release
 
-C_FILES := $(shell find cext -name '*.[ch]' -not -path 'cext/test/*' -not -path 'cext/fuzz/*')
+C_FILES := $(shell find cext \( -name '*.[ch]' -o -name '*.cc' \) -not -path 'cext/test/*' -not -path 'cext/fuzz/*')
 CYTHON_FILES := $(shell find src -name '*.pyx' -o -name '*.px[di]')
 STUBBED := $(shell find src/fastcore src/apps -name '*.pyi' | sed 's|^src/apps/||; s|^src/||; s|\.pyi$$||; s|/|.|g')
 
@@ -44,7 +44,7 @@ C_DIRS_toolkit := base ds net proto shm storage
 # The tests that exercise our code in the pytest process itself, where sanitizers and coverage can observe it.
 IN_PROCESS_TESTS = tests/*/unit tests/tasks/integration/client \
 	tests/kv/integration/cluster/test_gossip.py tests/kv/integration/operations/test_cluster_cli.py
-CLANG_FORMAT = find cext perf -name '*.[ch]' | xargs -P$(JOBS) -n100 $(VENV)/bin/clang-format
+CLANG_FORMAT = find cext perf -name '*.[ch]' -o -name '*.cc' | xargs -P$(JOBS) -n100 $(VENV)/bin/clang-format
 # The cluster tests mostly wait for timers, so an additional job keeps the CPUs busy.
 CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --output-sync \
 	$(if $(SERVICE),DIRS='$(or $(C_DIRS_$(SERVICE)),none)')

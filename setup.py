@@ -77,12 +77,13 @@ CONFIGURING_MODULES = {
 
 class SystemLibrary(NamedTuple):
     package: str
-    """The Debian package that provides the headers."""
+    """The Debian packages that provide the headers, and any additional compiler."""
     header: str
     """A header to probe for. Every header in the same directory belongs to this library."""
     link_names: tuple[str, ...]
     modules: set[str]
     """The modules that link it. test_build_options.py compares this with the compiled modules."""
+    language: str = "c"
 
 
 SYSTEM_LIBRARIES = [
@@ -90,6 +91,7 @@ SYSTEM_LIBRARIES = [
     SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"kvserver", "kvsnapshot", "tls"}),
     SystemLibrary("libnghttp2-dev", "nghttp2/nghttp2.h", ("nghttp2",), {"proxy", "wsgi"}),
     SystemLibrary("libbrotli-dev", "brotli/encode.h", ("brotlienc", "brotlidec"), {"proxy"}),
+    SystemLibrary("libre2-dev g++", "re2/re2.h", ("re2", "stdc++"), {"proxy", "regex", "router"}, "c++"),
     SystemLibrary("liblua5.1-0-dev", "lua5.1/lua.h", ("lua5.1",), {"kvserver"}),
     SystemLibrary("lua-cjson-dev", "lua5.1/lua-cjson.h", ("lua5.1-cjson",), {"kvserver"}),
     SystemLibrary("lua-bitop-dev", "lua5.1/lua-bitop.h", ("lua5.1-bitop",), {"kvserver"}),
@@ -172,7 +174,8 @@ def check_headers(compiler: CCompiler, libraries: list[SystemLibrary]) -> list[S
     """
 
     def has_header(header: str) -> bool:
-        command = [*compiler.compiler_so, f"-I{sysconfig.get_path('include')}", "-E", "-x", "c", "-"]
+        language = next((library.language for library in SYSTEM_LIBRARIES if library.header == header), "c")
+        command = [*compiler.compiler_so, f"-I{sysconfig.get_path('include')}", "-E", "-x", language, "-"]
         return subprocess.run(command, input=f"#include <{header}>\n".encode(), capture_output=True).returncode == 0
 
     required = {"stdio.h": "libc6-dev", "Python.h": "python3-dev"}
@@ -293,7 +296,11 @@ class BuildExt(build_ext):
 
 MODULES = select_modules()
 LIBRARIES = find_libraries(MODULES)
-C_SOURCES = sorted(str(path) for path in Path("cext").rglob("*.c") if path.parts[1] not in ("test", "fuzz"))
+C_SOURCES = sorted(
+    str(path)
+    for path in Path("cext").rglob("*")
+    if path.suffix in (".c", ".cc") and path.parts[1] not in ("test", "fuzz")
+)
 
 LINK_ARGS = [*LDFLAGS, "-Wl,--as-needed", "-lpthread", "-lm"]
 LINK_ARGS += [f"-l{name}" for library in LIBRARIES for name in library.link_names]

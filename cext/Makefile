@@ -39,10 +39,10 @@ FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
 FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
 
 COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
-LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1-cjson -llua5.1-bitop -llua5.1
+LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1-cjson -llua5.1-bitop -llua5.1 -lre2 -lstdc++
 
-SOURCES := $(shell find . -name '*.c' -not -path './test/*' -not -path './fuzz/*' -printf '%P\n' | sort)
-OBJECTS := $(SOURCES:%.c=$(OUT)/%.o)
+SOURCES := $(shell find . \( -name '*.c' -o -name '*.cc' \) -not -path './test/*' -not -path './fuzz/*' -printf '%P\n' | sort)
+OBJECTS := $(patsubst %,$(OUT)/%.o,$(basename $(SOURCES)))
 UNSAFE_SOURCES := $(shell find test -name 'test_unsafe_*.c' | sort)
 TEST_SOURCES := $(filter-out $(UNSAFE_SOURCES),$(shell find test -name 'test_*.c' | sort))
 ifeq ($(VARIANT),unsafe)
@@ -90,6 +90,11 @@ $(RUNS): run-%: $(OUT)/%
 $(OUT)/%.o: %.c
 	@mkdir -p $(@D)
 	@$(COMPILE) -MMD -MP -c $< -o $@
+
+# Without RTTI, the sanitizers need no C++ run-time library, so the C compiler can link every program.
+$(OUT)/%.o: %.cc
+	@mkdir -p $(@D)
+	@$(filter-out -std=%,$(COMPILE)) -std=gnu++17 -fno-rtti -MMD -MP -c $< -o $@
 
 # setup.py runs this target with Python's compiler and flags. MODULE_SOURCES are the files that Cython generated.
 ifeq ($(VARIANT),python)
@@ -147,7 +152,7 @@ $(FUZZERS:fuzz_%=fuzz-%): fuzz-%: fuzzers
 
 cover-report:
 	@for source in $(SOURCES); do \
-	    gcov -n -o $(BUILD)/cover/$$(dirname $$source) $(BUILD)/cover/$${source%.c}.o 2>/dev/null \
+	    gcov -n -o $(BUILD)/cover/$$(dirname $$source) $(BUILD)/cover/$${source%.*}.o 2>/dev/null \
 	        | awk -v file="cext/$$source" '/^File/ { mine = index($$0, "\047'"$$source"'\047") } /^Lines executed/ && mine { sub("Lines executed:", ""); printf "%-40s %s\n", file, $$0; mine = 0 }'; \
 	done
 

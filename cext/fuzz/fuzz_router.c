@@ -1,34 +1,12 @@
 /* Builds a route table and checks that lookups return in-bounds results.
  *
- * The input is a list of lines. "E /a", "P /a", "T /a/{x}" and "R" add an exact, prefix, template or fixed regex rule.
+ * The input is a list of lines. "E /a", "P /a", "T /a/{x}" and "R" add an exact, prefix, template or regex rule.
  * Options follow, separated by spaces: "h=HOST", "m=MASK" (methods), "k=VALUE" (header condition) and "q=VALUE" (query
  * condition). The line "?" builds the table, and each later line is a request: "HOST PATH QUERY". */
-#include "fc/proxy/regex.h"
 #include "fc/proxy/router.h"
 
 #include <stdlib.h>
 #include <string.h>
-
-/* /a(?P<g>b*) */
-static const struct {
-    uint32_t header[6];
-    fc_regex_inst insts[9];
-    char literal[2];
-    char names[2];
-} REGEX = {
-    {FC_REGEX_MAGIC, 9, 0, 1, 2, 2},
-    {{.op = FC_REGEX_BYTE, .arg = '/'},
-     {.op = FC_REGEX_BYTE, .arg = 'a'},
-     {.op = FC_REGEX_SAVE, .x = 2},
-     {.op = FC_REGEX_SPLIT, .x = 4, .y = 7},
-     {.op = FC_REGEX_BYTE, .arg = 'b'},
-     {.op = FC_REGEX_SPLIT, .x = 4, .y = 7},
-     {.op = FC_REGEX_JUMP, .x = 7},
-     {.op = FC_REGEX_SAVE, .x = 3},
-     {.op = FC_REGEX_MATCH}},
-    {'/', 'a'},
-    {1, 'g'},
-};
 
 static fc_slice take(fc_slice *rest, char stop)
 {
@@ -54,7 +32,8 @@ static void add(fc_router_builder *b, fc_slice line, uint32_t index)
                 : letter == 'T' ? FC_ROUTER_TEMPLATE
                 : letter == 'R' ? FC_ROUTER_REGEX
                                 : FC_ROUTER_EXACT;
-    rule.program = (fc_slice){(const char *)&REGEX, sizeof REGEX};
+    if (rule.kind == FC_ROUTER_REGEX && path.n == 0)
+        rule.path = (fc_slice){"/a(?P<g>b*)", 11};
     while (line.n > 0) {
         fc_slice extra = take(&line, ' ');
         if (extra.n < 2)

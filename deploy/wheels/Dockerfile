@@ -3,7 +3,7 @@
 ARG PYTHON=3.11
 FROM python:${PYTHON}-slim-bookworm
 RUN apt-get update && apt-get upgrade -y && apt-get install -y --no-install-recommends \
-    gcc make libc6-dev zlib1g-dev libssl-dev libnghttp2-dev libbrotli-dev liblua5.1-0-dev lua-cjson-dev lua-bitop-dev
+    gcc g++ make libc6-dev zlib1g-dev libssl-dev libnghttp2-dev libbrotli-dev libre2-dev liblua5.1-0-dev lua-cjson-dev lua-bitop-dev
 RUN pip install --no-cache-dir auditwheel build patchelf wheel
 # cibuildwheel expects the layout of a manylinux image, and runs its own helper code with the interpreter in cp39-cp39.
 RUN tag=$(python -c 'import sys; print("cp%d%d" % sys.version_info[:2])') \

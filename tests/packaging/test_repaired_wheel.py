@@ -24,7 +24,7 @@ from tests.support.waiting import SECONDS
 
 pytestmark = pytest.mark.timeout(BUILD_SECONDS)  # The first test waits for a complete build.
 
-BUNDLED = re.compile(r"lib(ssl|crypto|nghttp2|brotli|lua)")
+BUNDLED = re.compile(r"lib(ssl|crypto|nghttp2|brotli|re2|lua)")
 MANYLINUX_LIBRARIES = "libdl.so.2", "libgcc_s.so.1", "libpthread.so.0", "librt.so.1", "libstdc++.so.6", "libz.so.1"
 RHEL_CA_BUNDLE = "etc/pki/tls/certs/ca-bundle.crt"
 AUTHORITY = trustme.CA()
@@ -107,9 +107,9 @@ def test_wheel_has_a_manylinux_tag_and_the_licence_of_each_bundled_library(repai
     with zipfile.ZipFile(repaired) as archive:
         names = archive.namelist()
     libraries = {BUNDLED.search(name)[1] for name in names if re.search(r"\.libs/.", name)}
-    assert libraries == {"ssl", "crypto", "nghttp2", "brotli", "lua"}
+    assert libraries == {"ssl", "crypto", "nghttp2", "brotli", "re2", "lua"}
     licences = " ".join(name for name in names if "/licenses/bundled/" in name)
-    for expected in ("libssl[^/]*/Apache-2.0", "nghttp2", "brotli", "liblua", "lua-cjson", "lua-bitop"):
+    for expected in ("libssl[^/]*/Apache-2.0", "nghttp2", "brotli", "libre2", "liblua", "lua-cjson", "lua-bitop"):
         assert re.search(expected, licences), licences
 
 

@@ -1,4 +1,4 @@
-"""The toolkit builds, installs and runs on a machine without the headers of zlib, OpenSSL, nghttp2, Brotli and Lua."""
+"""The toolkit builds, installs and runs on a machine without the headers of zlib, OpenSSL, nghttp2, Brotli, RE2 and Lua."""
 
 import shutil
 import subprocess
@@ -34,6 +34,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def install_without_headers(source: Path, directory: Path, **variables: str) -> Installation:
     headers = "zlib.h openssl/ssl.h openssl/evp.h nghttp2/nghttp2.h brotli/encode.h brotli/decode.h lua5.1/lua.h"
+    headers += " re2/re2.h"
     environ = build_environ(CC=str(source / "cc"), CPATH=hide_headers(source, *headers.split()), **variables)
     run_build(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", directory, source, env=environ)
     installation = Installation(directory / "venv")

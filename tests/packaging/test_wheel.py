@@ -19,7 +19,12 @@ def test_sdist_contains_all_sources_and_no_binaries(built: Path) -> None:
     (sdist,) = built.glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
-    sources = [*ROOT.glob("cext/**/*.[ch]"), *ROOT.glob("src/**/*.p[yx][xdi]"), ROOT / "LICENSE"]
+    sources = [
+        *ROOT.glob("cext/**/*.[ch]"),
+        *ROOT.glob("cext/**/*.cc"),
+        *ROOT.glob("src/**/*.p[yx][xdi]"),
+        ROOT / "LICENSE",
+    ]
     missing = {str(path.relative_to(ROOT)) for path in sources} - names
     assert not missing
     assert not [name for name in names if name.endswith((".so", ".o"))]

@@ -103,8 +103,8 @@ static int compare_rules(const rule *x, const rule *y)
         return x->kind < y->kind ? -1 : 1;
     if (x->below != y->below)
         return x->below ? 1 : -1;
-    int order =
-        x->kind == FC_ROUTER_REGEX ? fc_slice_compare(x->program, y->program) : fc_slice_compare(x->path, y->path);
+    int order = x->kind == FC_ROUTER_REGEX ? fc_slice_compare(x->regex->pattern, y->regex->pattern)
+                                           : fc_slice_compare(x->path, y->path);
     if (order != 0)
         return order;
     if (x->methods != y->methods)
@@ -417,14 +417,6 @@ static bool insert_regexes(build *w)
     return ok;
 }
 
-static void measure_regex(fc_router *r, const fc_regex *re)
-{
-    if (re != NULL && re->insts_len > r->regex_insts)
-        r->regex_insts = re->insts_len;
-    if (re != NULL && re->groups > r->regex_groups)
-        r->regex_groups = re->groups;
-}
-
 /* --- worst case --------------------------------------------------------------------------------------------------- */
 
 /* Set each trie node's `worst` to the most nodes and routes that one lookup can visit in its subtree. From each node, a
@@ -511,9 +503,6 @@ static bool make_entries(build *w)
         };
         r->has_guards |= u->guards_len > 0;
         r->has_methods |= u->methods != 0 || u->other_methods_len > 0;
-        measure_regex(r, u->regex);
-        for (uint32_t i = 0; i < u->conds_len; i++)
-            measure_regex(r, u->conds[i].regex);
     }
     return true;
 }
@@ -565,6 +554,8 @@ fc_router *fc_router_build(fc_router_builder *b, fc_router_error *error)
         return NULL;
     w.r->stats.bytes = b->arena.bytes;
     w.r->arena = b->arena;
+    w.r->regexes = b->regexes;
+    b->regexes = NULL;
     fc_arena_init(&b->arena, b->limits.bytes_max);
     b->rules_len = b->hosts_len = b->entries_len = 0;
     return w.r;

@@ -17,9 +17,9 @@ typedef struct rule {
     /* For templates, one byte per segment: 0 for a literal, 1 for a parameter, 2 for a catch-all. */
     fc_slice shape;
     param *params;
-    fc_slice program; /* Compiled pattern of a regex rule. */
     const fc_regex *regex;
-    fc_slice *hosts; /* Normalized host patterns. Wildcards keep their leading "*.". */
+    const fc_regex *lenient_regex; /* The twin of `regex` that ignores case, if the rule has access checks. */
+    fc_slice *hosts;               /* Normalized host patterns. Wildcards keep their leading "*.". */
     uint32_t hosts_len;
     uint32_t methods;
     /* Names of the rule's nonstandard HTTP methods, sorted so that two rules can be compared. */
@@ -30,15 +30,16 @@ typedef struct rule {
     const uint32_t *guards, *access_guards;
     uint32_t guards_len, access_guards_len;
     bool responds;
-    /* Set only in the copies that fc_router_lenient_rule makes: whether the original rule is a regex with an upper-case
-     * letter, and whether its path or regex ends with a slash. */
-    bool has_upper_case, ends_with_slash;
+    /* Set only in the copies that fc_router_lenient_rule makes: whether the original path or regex ends with a slash.
+     */
+    bool ends_with_slash;
 } rule;
 
 struct fc_router_builder {
     fc_router_limits limits;
-    fc_arena arena; /* Ownership passes to the built table. */
-    rule **rules;   /* in the order they were added */
+    fc_arena arena;       /* Ownership passes to the built table. */
+    owned_regex *regexes; /* Likewise. */
+    rule **rules;         /* in the order they were added */
     uint32_t rules_len;
     uint32_t rules_capacity;
     uint32_t hosts_len;   /* Total number of host patterns in all rules. */

@@ -18,24 +18,6 @@ static fc_slice lower_case_copy(fc_arena *arena, fc_slice text, bool slash)
     return (fc_slice){copy, text.n + slash};
 }
 
-static bool make_regex_lenient(fc_arena *arena, rule *u)
-{
-    fc_regex *re = fc_arena_alloc(arena, sizeof *re);
-    if (re == NULL)
-        return false;
-    *re = *u->regex;
-    fc_regex_ignore_literal_case(re);
-    re->literal = lower_case_copy(arena, re->literal, false);
-    u->regex = re;
-    for (const fc_regex_inst *inst = re->insts; inst < re->insts + re->insts_len; inst++) {
-        bool literal = inst->op == FC_REGEX_BYTE;
-        u->has_upper_case |= literal && inst->arg >= 'A' && inst->arg <= 'Z';
-        if (literal || inst->op == FC_REGEX_SET)
-            u->ends_with_slash = literal && inst->arg == '/';
-    }
-    return re->literal.p != NULL;
-}
-
 const rule *fc_router_lenient_rule(fc_arena *arena, const rule *original)
 {
     rule *u = fc_arena_alloc(arena, sizeof *u);
@@ -44,8 +26,11 @@ const rule *fc_router_lenient_rule(fc_arena *arena, const rule *original)
     *u = *original;
     u->guards = u->access_guards;
     u->guards_len = u->access_guards_len;
-    if (u->kind == FC_ROUTER_REGEX)
-        return make_regex_lenient(arena, u) ? u : NULL;
+    if (u->kind == FC_ROUTER_REGEX) {
+        u->regex = u->lenient_regex;
+        u->ends_with_slash = u->regex->ends_with_slash;
+        return u;
+    }
     fc_slice path = without_trailing_slash(u->path);
     u->ends_with_slash = path.n < u->path.n;
     u->path = lower_case_copy(arena, path, u->kind != FC_ROUTER_PREFIX && !u->below);

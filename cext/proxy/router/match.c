@@ -15,12 +15,12 @@
 
 /* --- conditions --------------------------------------------------------------------------------------------------- */
 
-static bool value_holds(const cond *c, const char *p, size_t n, fc_regex_scratch *regex)
+static bool value_holds(const cond *c, const char *p, size_t n)
 {
     if (c->test == FC_COND_EQUALS)
         return fc_slice_equals(c->value, p, n);
     if (c->test == FC_COND_REGEX)
-        return fc_regex_exec(c->regex, FC_REGEX_FULL, p, n, NULL, regex) == 1;
+        return fc_regex_matches(c->regex, (fc_slice){p, n}, NULL);
     return true;
 }
 
@@ -43,7 +43,7 @@ static void add_tested(fc_router_tested *tested, const fc_slice *name)
 
 /* Evaluate a header condition. Sets *ambiguous if the upstream could reach another result: it may use the first, the
  * last or the joined values of a repeated header, read another spelling as this name, or not receive the header. */
-static bool header_holds(const cond *c, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
+static bool header_holds(const cond *c, const fc_router_request *q, bool *ambiguous)
 {
     bool found = false, repeated = false, tests_value = c->test == FC_COND_EQUALS || c->test == FC_COND_REGEX;
     if (q->tested != NULL)
@@ -56,7 +56,7 @@ static bool header_holds(const cond *c, const fc_router_request *q, fc_router_sc
         bool exact = fc_slice_equal_nocase(c->name, name);
         *ambiguous |= !exact || (repeated && tests_value) || (q->is_stripped && q->is_stripped(q->context, f));
         repeated = true;
-        found = found || (exact && value_holds(c, q->buf + f->value.off, f->value.len, s->regex));
+        found = found || (exact && value_holds(c, q->buf + f->value.off, f->value.len));
     }
     return found != (c->test == FC_COND_ABSENT);
 }
@@ -69,7 +69,7 @@ static bool query_value_holds(const cond *c, fc_slice value, fc_router_scratch *
         return true;
     size_t n = fc_query_decode(value, s->query_value, s->path_max + 1);
     *ambiguous |= n > s->path_max;
-    return n <= s->path_max && value_holds(c, s->query_value, n, s->regex);
+    return n <= s->path_max && value_holds(c, s->query_value, n);
 }
 
 /* Evaluate a query condition. Sets *ambiguous if the result depends on which value of a repeated parameter is used. */
@@ -91,11 +91,11 @@ static bool query_holds(const cond *c, fc_slice query, fc_router_scratch *s, boo
 static bool condition_holds(const cond *c, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
 {
     if (c->source == FC_COND_HEADER)
-        return header_holds(c, q, s, ambiguous);
+        return header_holds(c, q, ambiguous);
     if (c->source == FC_COND_QUERY)
         return query_holds(c, q->query, s, ambiguous);
     fc_slice value = c->source == FC_COND_SCHEME ? q->scheme : q->listener;
-    return value.n > 0 && value_holds(c, value.p, value.n, s->regex);
+    return value.n > 0 && value_holds(c, value.p, value.n);
 }
 
 /* Return whether the request meets all of the route's conditions. Sets *ambiguous if the upstream
@@ -193,7 +193,7 @@ static void consider_alternative(search *f, uint32_t rank)
     bool ambiguous = false;
     if (!method_fits(e, f->q) || (!conditions_hold(e, f->q, f->s, &ambiguous) && !ambiguous))
         return;
-    if (e->regex != NULL && fc_regex_exec(e->regex, FC_REGEX_FULL, f->path.p, f->path.n, NULL, f->s->regex) != 1)
+    if (e->regex != NULL && !fc_regex_matches(e->regex, f->path, NULL))
         return;
     if (rank < f->bypassed && loses_guard(f, e))
         f->bypassed = rank;
@@ -201,9 +201,9 @@ static void consider_alternative(search *f, uint32_t rank)
         f->best = rank;
 }
 
-static bool regex_matches(const search *f, const rule *u, const char *p, size_t n)
+static bool regex_matches(const rule *u, const char *p, size_t n)
 {
-    return fc_regex_exec(u->regex, FC_REGEX_FULL, p, n, NULL, f->s->regex) == 1;
+    return fc_regex_matches(u->regex, (fc_slice){p, n}, NULL);
 }
 
 /* Return whether the rule's regex, which did not match the path exactly, matches when letter case or a trailing slash
@@ -211,17 +211,17 @@ static bool regex_matches(const search *f, const rule *u, const char *p, size_t 
 static bool regex_matches_leniently(const search *f, const rule *u)
 {
     fc_slice path = f->strict->path;
-    if ((f->has_upper_case || u->has_upper_case) && regex_matches(f, u, path.p, path.n))
+    if ((f->has_upper_case || u->regex->has_upper_case) && regex_matches(u, path.p, path.n))
         return true;
     if (path.p[path.n - 1] == '/')
-        return path.n > 1 && regex_matches(f, u, path.p, path.n - 1);
+        return path.n > 1 && regex_matches(u, path.p, path.n - 1);
     if (!u->ends_with_slash)
         return false;
     char *text = memmove(f->s->variant, path.p, path.n);
     text[path.n] = text[path.n + 1] = '/';
     /* Test whether the path only lacks the regex's trailing slash, as /admin does for "/admin/". A catch-all such as
      * ".+/" would match every path that way. Exclude such regexes, which also match with two slashes appended. */
-    return regex_matches(f, u, text, path.n + 1) && !regex_matches(f, u, text, path.n + 2);
+    return regex_matches(u, text, path.n + 1) && !regex_matches(u, text, path.n + 2);
 }
 
 /* Return whether the configuration deliberately routes this spelling of the path separately from the rule `lenient`,
@@ -271,8 +271,7 @@ static void consider(search *f, uint32_t rank)
     if (e->conds_len > 0 && !conditions_hold(e, f->q, f->s, &f->ambiguous))
         return;
     bool captures = method_ok && e->regex != NULL && e->regex->groups > 0;
-    if (e->regex != NULL &&
-        fc_regex_exec(e->regex, FC_REGEX_FULL, f->path.p, f->path.n, captures ? f->s->slots : NULL, f->s->regex) != 1)
+    if (e->regex != NULL && !fc_regex_matches(e->regex, f->path, captures ? f->s->captures : NULL))
         return;
     if (!method_ok) {
         f->method_failed = true;
@@ -281,7 +280,7 @@ static void consider(search *f, uint32_t rank)
     }
     f->best = rank;
     if (captures)
-        memcpy(f->s->best_slots, f->s->slots, 2 * (e->regex->groups + 1) * sizeof f->s->slots[0]);
+        memcpy(f->s->best_captures, f->s->captures, e->regex->groups * sizeof f->s->captures[0]);
 }
 
 static void consider_list(search *f, uint32_t rank, bool more)
@@ -396,9 +395,9 @@ static void fill(search *f)
     out->index = e->index;
     out->params_len = 0;
     for (uint32_t i = 0; e->regex != NULL && i < e->regex->groups; i++) {
-        const uint32_t *slot = &f->s->best_slots[2 * (i + 1)];
-        uint32_t len = slot[0] == FC_REGEX_UNSET ? 0 : slot[1] - slot[0];
-        out->params[out->params_len++] = (fc_router_param){e->regex->names[i], {slot[0], len}};
+        fc_slice text = f->s->best_captures[i];
+        uint32_t at = text.p != NULL ? (uint32_t)(text.p - f->path.p) : FC_ROUTER_UNSET;
+        out->params[out->params_len++] = (fc_router_param){e->regex->names[i], {at, (uint32_t)text.n}};
     }
     for (uint32_t i = 0; i < e->params_len; i++) {
         fc_slice text = f->s->segments[e->params[i].segment].text;
@@ -661,6 +660,7 @@ void fc_router_unref(fc_router *r)
 {
     if (r == NULL || --r->refs > 0)
         return;
+    free_regexes(r->regexes);
     fc_arena arena = r->arena; /* Copy the arena first, because `r` is allocated from it. */
     fc_arena_free(&arena);
 }

@@ -49,7 +49,7 @@ int fc_router_compare_conds(const void *a, const void *b)
     int order = fc_slice_compare(x->name, y->name);
     if (order == 0)
         order = fc_slice_compare(x->value, y->value);
-    return order != 0 ? order : fc_slice_compare(x->program, y->program);
+    return order != 0 || x->regex == NULL ? order : fc_slice_compare(x->regex->pattern, y->regex->pattern);
 }
 
 /* --- hosts -------------------------------------------------------------------------------------------------------- */
@@ -216,15 +216,32 @@ static int add_path(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_
 
 /* --- regexes, methods, conditions --------------------------------------------------------------------------------- */
 
-static int add_program(fc_router_builder *b, fc_slice in, fc_slice *program, const fc_regex **regex,
-                       fc_router_error *error)
+/* Make the builder the owner of `regex`, and store it in *out. If it is NULL, report `reason` instead. */
+static int own_regex(fc_router_builder *b, fc_regex *regex, const char *reason, const fc_regex **out,
+                     fc_router_error *error)
 {
-    fc_regex *loaded = fc_arena_alloc(&b->arena, sizeof *loaded);
-    if (loaded == NULL || copy_slice(b, program, in, error) != 0)
+    if (regex == NULL)
+        return fail(error, "the regular expression is invalid: %s.", reason);
+    owned_regex *owned = fc_arena_alloc(&b->arena, sizeof *owned);
+    if (owned == NULL) {
+        fc_regex_free(regex);
         return no_memory(b, error);
-    *regex = loaded;
-    const char *bad = fc_regex_load(loaded, program->p, program->n);
-    return bad != NULL ? fail(error, "the compiled regular expression is invalid: %s.", bad) : 0;
+    }
+    *owned = (owned_regex){regex, b->regexes};
+    b->regexes = owned;
+    *out = regex;
+    return 0;
+}
+
+static int add_path_regex(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_router_error *error)
+{
+    char reason[FC_REGEX_ERROR_MAX];
+    /* If "." did not match a newline, "/admin/%0A" would bypass the access checks of "/admin/.*". */
+    if (own_regex(b, fc_regex_new(in->path, true, reason), reason, &u->regex, error) != 0)
+        return -1;
+    if (in->access_guards_len == 0)
+        return 0;
+    return own_regex(b, fc_regex_ignoring_literal_case(u->regex, reason), reason, &u->lenient_regex, error);
 }
 
 static int add_methods(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_router_error *error)
@@ -264,7 +281,9 @@ static int add_conds(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
             return fail(error, "a header or query condition must have a name.");
         if (c->test == FC_COND_EQUALS && copy_slice(b, &c->value, from->value, error) != 0)
             return -1;
-        if (c->test == FC_COND_REGEX && add_program(b, from->program, &c->program, &c->regex, error) != 0)
+        char reason[FC_REGEX_ERROR_MAX];
+        if (c->test == FC_COND_REGEX &&
+            own_regex(b, fc_regex_new(from->value, false, reason), reason, &c->regex, error) != 0)
             return -1;
     }
     qsort(u->conds, u->conds_len, sizeof *u->conds, fc_router_compare_conds);
@@ -308,6 +327,7 @@ void fc_router_builder_free(fc_router_builder *b)
     if (b == NULL)
         return;
     free(b->rules);
+    free_regexes(b->regexes);
     fc_arena_free(&b->arena);
     free(b);
 }
@@ -323,8 +343,7 @@ int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_rou
     u->priority = in->priority;
     u->kind = in->kind;
     u->responds = in->responds;
-    int bad = u->kind == FC_ROUTER_REGEX ? add_program(b, in->program, &u->program, &u->regex, error)
-                                         : add_path(b, u, in, error);
+    int bad = u->kind == FC_ROUTER_REGEX ? add_path_regex(b, u, in, error) : add_path(b, u, in, error);
     if (bad != 0 || add_hosts(b, u, in, error) != 0 || add_methods(b, u, in, error) != 0 ||
         add_conds(b, u, in, error) != 0 || add_guards(b, u, in, error) != 0)
         return -1;

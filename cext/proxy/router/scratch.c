@@ -27,17 +27,6 @@ int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
         s->segments = segments;
         s->segments_max = segments_max;
     }
-    if (s->regex_insts < r->regex_insts || s->regex_groups < r->regex_groups) {
-        uint32_t insts = s->regex_insts > r->regex_insts ? s->regex_insts : r->regex_insts;
-        uint32_t groups = s->regex_groups > r->regex_groups ? s->regex_groups : r->regex_groups;
-        fc_regex_scratch *regex = fc_regex_scratch_new(insts, groups);
-        if (regex == NULL)
-            return -1;
-        fc_regex_scratch_free(s->regex);
-        s->regex = regex;
-        s->regex_insts = insts;
-        s->regex_groups = groups;
-    }
     return 0;
 }
 
@@ -50,6 +39,5 @@ void fc_router_scratch_free(fc_router_scratch *s)
     free(s->lower);
     free(s->query_value);
     free(s->segments);
-    fc_regex_scratch_free(s->regex);
     free(s);
 }

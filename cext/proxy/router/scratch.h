@@ -1,4 +1,4 @@
-/* Working memory of a route lookup. It is allocated in advance, so that lookups never allocate. */
+/* Working memory of a route lookup. It is allocated in advance, so that only regexes allocate during a lookup. */
 #ifndef FC_PROXY_ROUTER_SCRATCH_H
 #define FC_PROXY_ROUTER_SCRATCH_H
 
@@ -13,15 +13,13 @@ typedef struct segment {
 struct fc_router_scratch {
     uint32_t path_max;
     uint32_t segments_max;
-    uint32_t regex_insts, regex_groups;
     char *path;        /* Buffer for the normalized path, if it differs from the request's. */
     char *variant;     /* Buffer for the alternative decoding of the path that is being matched. */
     char *lower;       /* `variant` in lower case, for case-insensitive matching. */
     char *query_value; /* Buffer for a percent-decoded query value that is matched against a regex. */
     segment *segments;
-    fc_regex_scratch *regex;
-    uint32_t slots[FC_REGEX_SLOTS_MAX];      /* Captures of the regex being tried. */
-    uint32_t best_slots[FC_REGEX_SLOTS_MAX]; /* Captures of the best match so far. */
+    fc_slice captures[FC_REGEX_GROUPS_MAX];      /* Captures of the regex being tried. */
+    fc_slice best_captures[FC_REGEX_GROUPS_MAX]; /* Captures of the best match so far. */
 };
 
 #endif

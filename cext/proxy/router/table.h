@@ -19,12 +19,23 @@
 
 _Static_assert(FC_REGEX_GROUPS_MAX <= FC_ROUTER_PARAMS_MAX, "fc_router_match must be able to hold all regex groups");
 
+/* The list of the regexes that a builder or a table must free, because they are not in its arena. */
+typedef struct owned_regex {
+    fc_regex *regex;
+    struct owned_regex *next;
+} owned_regex;
+
+static inline void free_regexes(const owned_regex *list)
+{
+    for (; list != NULL; list = list->next)
+        fc_regex_free(list->regex);
+}
+
 typedef struct cond {
     fc_cond_source source;
     fc_cond_test test;
     fc_slice name; /* Header names are in lower case. */
     fc_slice value;
-    fc_slice program;
     const fc_regex *regex;
 } cond;
 
@@ -122,7 +133,7 @@ struct fc_router {
      * index in both tables. */
     const fc_router *lenient;
     literal *literals;
-    uint32_t regex_insts, regex_groups; /* Maximums over all regexes, for sizing the scratch space. */
+    owned_regex *regexes;
     fc_router_stats stats;
     fc_arena arena;
 };

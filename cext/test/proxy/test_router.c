@@ -86,7 +86,7 @@ static void test_builder_stays_usable_after_invalid_rule(void)
     fc_router_limits limits = FC_ROUTER_LIMITS;
     fc_router_error error;
     fc_router_builder *b = fc_router_builder_new(&limits);
-    fc_router_rule rule = {.kind = FC_ROUTER_REGEX, .program = text("not a program at all, not even close")};
+    fc_router_rule rule = {.kind = FC_ROUTER_REGEX, .path = text("/a(")};
     CHECK(fc_router_builder_add(b, &rule, &error) == -1 && strstr(error.text, "regular expression is invalid") != NULL);
     rule = (fc_router_rule){.index = 3, .kind = FC_ROUTER_EXACT, .path = text("/a")};
     CHECK(fc_router_builder_add(b, &rule, &error) == 0);

@@ -1,8 +1,8 @@
 from contextlib import suppress
 
-from fastcore._internal import regex
 from fastcore._internal.proxy import path
 from fastcore._internal.proxy.router import RouterBuilder
+from fastcore._internal.regex import Regex
 from tests.support.leaks.registry import operation
 
 
@@ -50,10 +50,10 @@ def normalise() -> None:
         path.normalise(b"/%zz")
 
 
-EXPRESSION = regex.compile(r"/(?P<a>\w+)/(\d+)?")
+EXPRESSION = Regex(r"/(?P<a>\w+)/(\d+)?")
 
 
 @operation("match a regular expression")
 def expression() -> None:
-    EXPRESSION.fullmatch(b"/name/42")
-    EXPRESSION.search(b"none")
+    EXPRESSION.matches(b"/name/42")
+    Regex("[a-z]+").matches(b"42")

@@ -62,7 +62,7 @@
  *
  * Invariants
  *    1. After fc_router_build, only the table's reference count changes.
- *    2. fc_router_find does not allocate, and visits at most visits_worst nodes, entries and regexes per lookup.
+ *    2. fc_router_find visits at most visits_worst nodes, entries and regexes per lookup. Only regexes allocate.
  *    3. Slices in a match point into the request, the scratch space or the table. They are valid until the scratch
  *       space is reused or the table is released.
  *    4. Host names and path segments are hashed with the caller's key (fc/base/hash.h).
@@ -99,17 +99,15 @@ typedef enum fc_cond_test { FC_COND_PRESENT = 0, FC_COND_ABSENT, FC_COND_EQUALS,
 typedef struct fc_router_cond {
     fc_cond_source source;
     fc_cond_test test;
-    fc_slice name;    /* Header name in any case, or decoded query parameter name. */
-    fc_slice value;   /* Expected value for FC_COND_EQUALS; decoded for query conditions. */
-    fc_slice program; /* Compiled pattern for FC_COND_REGEX. */
+    fc_slice name;  /* Header name in any case, or decoded query parameter name. */
+    fc_slice value; /* The regex, or the expected value, which is decoded for query conditions. */
 } fc_router_cond;
 
 typedef struct fc_router_rule {
     uint32_t index; /* The caller's ID for the rule, returned in matches and errors. */
     int32_t priority;
     fc_router_kind kind;
-    fc_slice path;    /* The path pattern. Unused for FC_ROUTER_REGEX. */
-    fc_slice program; /* Compiled pattern for FC_ROUTER_REGEX. */
+    fc_slice path; /* The path pattern, or the regex. */
     const fc_slice *hosts;
     uint32_t hosts_len; /* Number of host patterns; 0 matches any host. */
     uint32_t methods;   /* The HTTP methods that the rule matches, with one bit per fc_http_method. */

@@ -2,7 +2,7 @@ from libc.stddef cimport size_t
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.hashing cimport fc_hash_key
-from fastcore._internal.pikevm cimport fc_slice
+from fastcore._internal.cbase cimport fc_slice
 from fastcore._internal.proxy.balance cimport fc_balance_policy
 from fastcore._internal.proxy.limits cimport fc_quota_queue, fc_route_limits
 from fastcore.reactor cimport fc_loop

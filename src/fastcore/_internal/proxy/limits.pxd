@@ -6,7 +6,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from fastcore.limiter cimport fc_gcra, fc_hash_key, fc_limiter, fc_window, fc_windows
 from fastcore.metrics cimport Metrics
-from fastcore._internal.pikevm cimport fc_slice
+from fastcore._internal.cbase cimport fc_slice
 from fastcore._internal.cnet cimport fc_addr, fc_addr_parse, fc_loop
 from fastcore.reactor cimport Reactor
 from fastcore.shm cimport Region

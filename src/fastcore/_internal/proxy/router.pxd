@@ -3,7 +3,7 @@ from libc.stdint cimport int32_t, uint32_t, uint64_t
 
 from fastcore.hashing cimport fc_hash_key
 from fastcore._internal.cbase cimport fc_span
-from fastcore._internal.pikevm cimport fc_slice
+from fastcore._internal.cbase cimport fc_slice
 
 
 cdef extern from "fc/proxy/path.h" nogil:
@@ -55,13 +55,11 @@ cdef extern from "fc/proxy/router.h" nogil:
         fc_cond_test test
         fc_slice name
         fc_slice value
-        fc_slice program
     ctypedef struct fc_router_rule:
         uint32_t index
         int32_t priority
         fc_router_kind kind
         fc_slice path
-        fc_slice program
         const fc_slice *hosts
         uint32_t hosts_len
         uint32_t methods

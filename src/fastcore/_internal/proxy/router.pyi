@@ -56,7 +56,7 @@ class RouterBuilder:
         path: str | None = None,
         prefix: str | None = None,
         template: str | None = None,
-        regex: str | Regex | None = None,
+        regex: str | None = None,
         methods: Iterable[str] = (),
         headers: Mapping[str, str | bytes | bool | Regex] | None = None,
         query: Mapping[str, str | bytes | bool | Regex] | None = None,
@@ -72,7 +72,7 @@ class RouterBuilder:
 
         Args:
             index: The value of `Match.index` for this route.
-            regex: A pattern or a compiled Regex.
+            regex: A pattern in RE2's syntax, in which "." also matches a newline.
             headers: Conditions by name: True (present), False (absent), str or bytes (equal), or a Regex (full match).
             query: Conditions on query parameters, in the same form as `headers`.
             scheme: "http" or "https". None matches both.

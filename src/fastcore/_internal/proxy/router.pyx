@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import quote
 
-from fastcore._internal import regex as regex_module
+from fastcore._internal.regex import Regex
 
 from libc.stdlib cimport calloc, free
 
@@ -61,19 +61,6 @@ cdef bytes encoded(object text):
     return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
 
 
-cdef object _compile_for_paths(pattern):
-    """Compile a path regex in which "." also matches a newline.
-
-    Otherwise a request for "/admin/%0A" would not match "/admin/.*", and could bypass that route's access rules.
-    """
-    try:
-        return regex_module.compile("(?s)" + pattern)
-    except regex_module.RegexError:
-        # Compile again without the "(?s)" prefix, so that the error has the position in the user's pattern.
-        regex_module.compile(pattern)
-        raise
-
-
 @cython.final
 cdef class _Slices:
     """A C array of (pointer, length) strings, together with the bytes objects that own their memory."""
@@ -113,7 +100,7 @@ cdef class _Conditions:
         if scheme is not None:
             self.append(FC_COND_SCHEME, b"scheme", scheme)
         if names := sorted(set(listeners)):
-            any_name = names[0] if len(names) == 1 else regex_module.compile("|".join(map(re.escape, names)))
+            any_name = names[0] if len(names) == 1 else Regex("|".join(map(re.escape, names)))
             self.append(FC_COND_LISTENER, b"listener", any_name)
 
     def __dealloc__(self):
@@ -126,14 +113,13 @@ cdef class _Conditions:
         if isinstance(condition, bool):
             item.test = FC_COND_PRESENT if condition else FC_COND_ABSENT
             text = b""
-        elif isinstance(condition, regex_module.Regex):
+        elif isinstance(condition, Regex):
             item.test = FC_COND_REGEX
-            text = condition.program
-            item.program = as_slice(text)
+            text = encoded(condition.pattern)
         else:
             item.test = FC_COND_EQUALS
             text = encoded(condition)
-            item.value = as_slice(text)
+        item.value = as_slice(text)
         self.references += [name, text]
         self.length += 1
 
@@ -204,7 +190,7 @@ cdef class RouterBuilder:
 
         Args:
             index: The value of `Match.index` for this route.
-            regex: A pattern or a compiled Regex.
+            regex: A pattern in RE2's syntax, in which "." also matches a newline.
             headers: Conditions by name: True (present), False (absent), str or bytes (equal), or a Regex (full match).
             query: Conditions on query parameters, in the same form as `headers`.
             scheme: "http" or "https". None matches both.
@@ -241,14 +227,11 @@ cdef class RouterBuilder:
             )
         kind, text = given[0]
         if kind == FC_ROUTER_REGEX:
-            try:
-                program = (text if isinstance(text, regex_module.Regex) else _compile_for_paths(text)).program
-            except regex_module.RegexError as bad:
-                raise ValueError(f"route {label}: cannot compile the path regex: {bad}.") from None
-            encoded_path = b""
+            spellings = [encoded(text)]
         else:
-            program = b""
-            encoded_path = quote(text, safe=VISIBLE).encode("ascii")
+            # Most upstreams decode "/a%2Fb" to "/a/b", so register the route under both spellings.
+            quoted = quote(text, safe=VISIBLE).encode("ascii")
+            spellings = dict.fromkeys((_INNER_ENCODED_SLASH.sub(b"/", quoted), quoted))
         mask = 0
         others = []
         for method in map(encoded, methods):
@@ -267,8 +250,7 @@ cdef class RouterBuilder:
             index=index,
             priority=priority,
             kind=<fc_router_kind><int>kind,
-            path=as_slice(encoded_path),
-            program=as_slice(program),
+            path=as_slice(b""),
             hosts=host_slices.items,
             hosts_len=len(host_slices.texts),
             methods=mask,
@@ -282,8 +264,7 @@ cdef class RouterBuilder:
             access_guards_len=len(access_ids),
             responds=not forwards,
         )
-        # Most upstreams decode "/a%2Fb" to "/a/b", so register the route under both spellings.
-        for spelling in dict.fromkeys((_INNER_ENCODED_SLASH.sub(b"/", encoded_path), encoded_path)):
+        for spelling in spellings:
             rule.path = as_slice(spelling)
             if fc_router_builder_add(self.builder, &rule, &error) != 0:
                 raise ValueError(f"route {label}: cannot add it to the router: {error.text.decode('utf-8', 'replace')}")

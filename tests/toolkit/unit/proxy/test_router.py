@@ -2,8 +2,8 @@ import gc
 
 import pytest
 
-from fastcore._internal import regex
 from fastcore._internal.proxy.router import Router, RouterBuilder
+from fastcore._internal.regex import Regex
 
 
 def table(*rules, **limits):
@@ -149,8 +149,8 @@ def test_request_falls_back_to_a_less_specific_route_if_a_header_or_query_condit
         ("v", [("k", "w"), ("K", "v")], True),
         ("v", [("k", "V")], False),
         ("", [("k", "")], True),
-        (regex.compile("v+"), [("k", "vv")], True),
-        (regex.compile("v+"), [("k", "xvv")], False),
+        (Regex("v+"), [("k", "vv")], True),
+        (Regex("v+"), [("k", "xvv")], False),
     ],
 )
 def test_header_conditions_match_presence_value_or_regex(wanted, headers, holds):
@@ -174,8 +174,8 @@ def test_header_conditions_match_presence_value_or_regex(wanted, headers, holds)
         (True, None, False),
         (False, "K=1", True),
         (False, "a=1&k", False),
-        (regex.compile("[0-9]+"), "k=x&k=%31%32", True),
-        (regex.compile("[0-9]+"), "k=1x", False),
+        (Regex("[0-9]+"), "k=x&k=%31%32", True),
+        (Regex("[0-9]+"), "k=1x", False),
     ],
 )
 def test_query_conditions_match_decoded_parameters(wanted, query, holds):
@@ -340,7 +340,7 @@ def test_configured_route_paths_are_normalized_like_request_paths():
         ({"path": ""}, "does not begin with '/'"),
         ({"path": "/a%4"}, "two hexadecimal digits, at offset 2"),
         ({"path": "/a?b=1"}, "use query conditions instead"),
-        ({"regex": "a(?=b)"}, "lookaround is not supported at position 1"),
+        ({"regex": "a(?=b)"}, "invalid perl operator"),
         ({"path": "/a", "prefix": "/b"}, "give exactly one of path, prefix, template and regex; 2 were given"),
         ({}, "give exactly one of path, prefix, template and regex; 0 were given"),
         ({"path": "/", "hosts": ["a.com:80"]}, "the host 'a.com:80' must be a name without a port"),
@@ -395,7 +395,7 @@ def test_routes_that_differ_in_one_match_condition_are_not_rejected_as_duplicate
         {"prefix": "/a", "methods": ["GET"]},
         {"prefix": "/a", "headers": {"k": "1"}},
         {"prefix": "/a", "query": {"k": "1"}},
-        {"prefix": "/a", "headers": {"k": regex.compile("1")}},
+        {"prefix": "/a", "headers": {"k": Regex("1")}},
         {"prefix": "/a", "hosts": ["a.org"]},
         {"prefix": "/a", "hosts": ["*.a.org"]},
         {"path": "/a"},

@@ -7,8 +7,8 @@ from urllib.parse import unquote_plus
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fastcore._internal import regex
 from fastcore._internal.proxy.router import RouterBuilder
+from fastcore._internal.regex import Regex
 from tests.support.short_runs import runs
 
 KINDS = ["path", "template", "regex", "prefix"]  # in order of precedence
@@ -26,7 +26,7 @@ class Rule:
 
     def add_to(self, builder, index):
         def wanted(conditions):
-            return {k: regex.compile(v.pattern) if isinstance(v, re.Pattern) else v for k, v in conditions.items()}
+            return {k: Regex(v.pattern) if isinstance(v, re.Pattern) else v for k, v in conditions.items()}
 
         builder.add(
             index=index,
@@ -44,7 +44,7 @@ class Rule:
         path_order = {
             "path": (),
             "template": tuple(2 if s.endswith("*}") else 1 if s.startswith("{") else 0 for s in segments),
-            "regex": (-len(regex.compile(self.text).literal),) if self.kind == "regex" else (),
+            "regex": (-len(Regex(self.text).literal),) if self.kind == "regex" else (),
             "prefix": (-len(self.text),),
         }[self.kind]
         conditions = bool(self.methods) + len(self.headers) + len(self.query)

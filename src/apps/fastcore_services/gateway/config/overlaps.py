@@ -8,8 +8,8 @@ from functools import cached_property
 from itertools import product, zip_longest
 from urllib.parse import quote, unquote, urlencode
 
-from fastcore._internal import regex
 from fastcore._internal.proxy.router import Router
+from fastcore._internal.regex import Regex
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.reachability import hosts_of, sample_values
 
@@ -19,7 +19,7 @@ class _Paths:
 
     def __init__(self, route: Route):
         self.route, self.hosts = route, hosts_of(route) or ("*",)
-        self.regex = regex.compile(route.regex) if route.regex else None
+        self.regex = Regex(route.regex) if route.regex else None
         if self.regex:
             text = quote(self.regex.literal.rpartition(b"/")[0])
         else:
@@ -37,7 +37,7 @@ class _Paths:
 
     def contains(self, path: str) -> bool:
         if self.regex:
-            return self.regex.fullmatch(path.encode()) is not None
+            return self.regex.matches(path.encode())
         parts = path.split("/")[: len(self.segments) if self.has_rest else None]
         return (
             path.startswith(unquote(self.route.path or ""))

@@ -6,7 +6,7 @@ The functions raise ValueError with a user-facing message if the pattern is inva
 import re
 from typing import Any
 
-from fastcore._internal import regex
+from fastcore._internal.regex import Regex
 from fastcore_services.common.config.references import Expanded
 
 _PARAMETER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
@@ -48,9 +48,9 @@ def template_parameters(template: str) -> frozenset[str]:
 def regex_parameters(pattern: str) -> frozenset[str]:
     """Return the names of the `(?P<name>...)` groups in the regular expression `pattern`.
 
-    Raises ValueError if the pattern is invalid, or uses a feature that the linear-time regex engine does not support.
+    Raises ValueError if the pattern is invalid, or uses a feature that RE2 does not support.
     """
-    return frozenset(name for name in regex.compile(pattern).names if name)
+    return frozenset(name for name in Regex(pattern).names if name)
 
 
 def rewrite_parameters(path: str) -> frozenset[str]:
@@ -97,7 +97,7 @@ def _respell_branch(items: list[str]) -> str:
     text = "".join(items)
     if re.fullmatch(r"(?:[\w/-]|\\\W)+", text) and ("/\\." in text or text.endswith("/")) and text != "/":
         return f".*{text}.*"  # The name of a directory or a hidden file.
-    has_start, has_end = items[0] in ("^", r"\A"), items[-1] in ("$", r"\Z")
+    has_start, has_end = items[0] in ("^", r"\A"), items[-1] in ("$", r"\z")
     first, following, *_ = *items[has_start:], "", ""
     lacks_slash = following not in ("?", "*", "{") and not re.search(r"/|(?<![\\[])\.|\[\^|\\[SWDx]|[?*|]\)", first)
     if lacks_slash and has_start:

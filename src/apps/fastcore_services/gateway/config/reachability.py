@@ -11,8 +11,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
-from fastcore._internal import regex
 from fastcore._internal.proxy.router import VISIBLE, Router
+from fastcore._internal.regex import Regex
 from fastcore_services.gateway.config.listeners import https_redirect_of, schemes_by_listener
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 
@@ -130,7 +130,7 @@ def sample_values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
 def _paths(route: Route) -> Iterator[str]:
     """Yield sample paths that represent all paths matched by `route`. A regex is approximated by its literal prefix."""
     if route.regex is not None:
-        pattern = quote(regex.compile(route.regex).literal.rpartition(b"/")[0]) + "/{rest*}"
+        pattern = quote(Regex(route.regex).literal.rpartition(b"/")[0]) + "/{rest*}"
     else:
         pattern = quote(route.exact or route.template or route.path or "", safe=VISIBLE)
     if route.path is not None:

@@ -4,8 +4,8 @@ import hashlib
 import re
 from collections.abc import Callable, Hashable, Iterator, Mapping
 
-from fastcore._internal import regex
 from fastcore._internal.proxy.router import RouterBuilder
+from fastcore._internal.regex import Regex
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
@@ -197,20 +197,20 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
     )
 
 
-def conditions(settings: Mapping[str, Condition]) -> dict[str, str | bytes | bool | regex.Regex]:
+def conditions(settings: Mapping[str, Condition]) -> dict[str, str | bytes | bool | Regex]:
     """Convert a route's header or query conditions to the values that the router expects.
 
     A string must equal the request's value, and a Regex must match all of it. A bool says whether the header or
     parameter must be present or absent.
     """
-    converted: dict[str, str | bytes | bool | regex.Regex] = {}
+    converted: dict[str, str | bytes | bool | Regex] = {}
     for name, condition in settings.items():
         if condition.equals is not None:
             converted[name] = condition.equals
         elif condition.prefix is not None:
-            converted[name] = regex.compile(f"(?s:{re.escape(condition.prefix)}.*)")
+            converted[name] = Regex(f"(?s:{re.escape(condition.prefix)}.*)")
         elif condition.regex is not None:
-            converted[name] = regex.compile(condition.regex)
+            converted[name] = Regex(condition.regex)
         else:
             converted[name] = bool(condition.present)
     return converted

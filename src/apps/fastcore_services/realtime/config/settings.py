@@ -36,10 +36,10 @@ def _power_of_two(value: int) -> int:
 
 
 def _pattern(value: str) -> str:
-    """Check that the linear-time regex engine can compile `value`."""
-    from fastcore._internal.regex import compile
+    """Check that RE2 can compile `value`."""
+    from fastcore._internal.regex import Regex
 
-    compile(value)
+    Regex(value)
     return value
 
 

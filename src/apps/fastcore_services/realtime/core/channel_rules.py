@@ -3,7 +3,7 @@
 import re
 from typing import Literal
 
-from fastcore._internal import regex
+from fastcore._internal.regex import Regex
 from fastcore_services.realtime.config.settings import ChannelOptions, Realtime
 from fastcore_services.realtime.core.codes import BAD_REQUEST, PERMISSION_DENIED, UNKNOWN_CHANNEL, CommandError
 
@@ -34,7 +34,7 @@ class Rules:
             for namespace, options in ({None: settings.channels} | settings.namespaces).items()
         }
         self._patterns = {
-            namespace: regex.compile(options.channel_regex)
+            namespace: Regex(options.channel_regex)
             for namespace, options in self._options.items()
             if options.channel_regex
         }
@@ -54,7 +54,7 @@ class Rules:
         if options is None:
             raise CommandError(UNKNOWN_CHANNEL, f"the namespace {namespace!r} is not in the namespaces setting")
         pattern = self._patterns.get(namespace)
-        is_valid = is_ascii if pattern is None else pattern.fullmatch(rest.encode())
+        is_valid = is_ascii if pattern is None else pattern.matches(rest.encode())
         if not is_valid and not self._is_personal(channel):  # A personal channel's name may end in any user ID.
             rule = "match channel_regex" if pattern else "be ASCII, unless its namespace has a channel_regex"
             raise CommandError(BAD_REQUEST, f"the channel name must {rule}")
