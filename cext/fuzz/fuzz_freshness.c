@@ -44,7 +44,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     memcpy(response, end + 1, r_len);
     if (fc_http1_parse_request(request, q_len, 0, &limits, &q) > 0 &&
         fc_http1_parse_response(response, r_len, 0, &limits, FC_METHOD_GET, &r) > 0) {
-        fc_cache_policy policy = {.heuristic_max_s = 86400, .ttl_max_s = 1000000};
+        fc_cache_policy policy = {.heuristic_max_s = 86400};
         fc_request_info request_info;
         fc_response_info info;
         const char *why;
@@ -52,7 +52,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         fc_request_info_parse(&q, request, &request_info);
         fc_response_info_parse(&r, response, NOW, &info);
         uint32_t lifetime = fc_lifetime(&info, &policy), age = fc_initial_age(&info, NOW, 3);
-        require(lifetime <= policy.ttl_max_s && age <= FC_DELTA_MAX && age >= 3);
+        require(lifetime <= FC_DELTA_MAX && age <= FC_DELTA_MAX && age >= 3);
         require(info.vary_len <= FC_VARY_MAX && info.expires >= -1 && info.last_modified >= -1 && info.date >= 0);
         bool stored = fc_may_store(&request_info, &info, &policy, &why);
         require(stored == (why == NULL));

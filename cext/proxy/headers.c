@@ -154,8 +154,7 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
         break;
     /* put_forwarding appends the peer to X-Forwarded-For, and reduces X-Forwarded-Proto to the routed scheme. */
     case FORWARDING:
-        if (!exchange_peer_is_trusted(req) ||
-            ((id == FC_FIELD_X_FORWARDED_FOR || id == FC_FIELD_X_FORWARDED_PROTO) && settings->x_forwarded))
+        if (!exchange_peer_is_trusted(req) || id == FC_FIELD_X_FORWARDED_FOR || id == FC_FIELD_X_FORWARDED_PROTO)
             return false;
         break;
     default:
@@ -252,28 +251,26 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
     char peer[FC_ADDR_TEXT_MAX]; /* "unix" for a Unix socket peer. */
     size_t peer_len = fc_addr_text(&req->conn->peer, peer);
     bool has_host = false;
-    if (proxy->settings.x_forwarded) {
-        char *line = out->p;
-        FC_TEXT_LIT(out, "X-Forwarded-For: ");
-        for (uint32_t i = 0; peer_trusted && i < head->fields_len; i++) {
-            const fc_http1_field *f = &head->fields[i];
-            has_host |= f->id == FC_FIELD_X_FORWARDED_HOST;
-            if (f->id == FC_FIELD_X_FORWARDED_FOR && f->value.len) {
-                fc_text_slice(out, fc_slice_at(req->base, f->value));
-                FC_TEXT_LIT(out, ", ");
-            }
+    char *line = out->p;
+    FC_TEXT_LIT(out, "X-Forwarded-For: ");
+    for (uint32_t i = 0; peer_trusted && i < head->fields_len; i++) {
+        const fc_http1_field *f = &head->fields[i];
+        has_host |= f->id == FC_FIELD_X_FORWARDED_HOST;
+        if (f->id == FC_FIELD_X_FORWARDED_FOR && f->value.len) {
+            fc_text_slice(out, fc_slice_at(req->base, f->value));
+            FC_TEXT_LIT(out, ", ");
         }
-        fc_text_put(out, peer, peer_len);
+    }
+    fc_text_put(out, peer, peer_len);
+    FC_TEXT_LIT(out, "\r\n");
+    if (!ROUTE_KEEPS(route, "X-Forwarded-For"))
+        out->p = line;
+    if (ROUTE_KEEPS(route, "X-Forwarded-Proto"))
+        put_header(out, "X-Forwarded-Proto: ", exchange_scheme(req));
+    if (!has_host && head->authority.len && ROUTE_KEEPS(route, "X-Forwarded-Host")) {
+        FC_TEXT_LIT(out, "X-Forwarded-Host: ");
+        put_authority(out, req, route);
         FC_TEXT_LIT(out, "\r\n");
-        if (!ROUTE_KEEPS(route, "X-Forwarded-For"))
-            out->p = line;
-        if (ROUTE_KEEPS(route, "X-Forwarded-Proto"))
-            put_header(out, "X-Forwarded-Proto: ", exchange_scheme(req));
-        if (!has_host && head->authority.len && ROUTE_KEEPS(route, "X-Forwarded-Host")) {
-            FC_TEXT_LIT(out, "X-Forwarded-Host: ");
-            put_authority(out, req, route);
-            FC_TEXT_LIT(out, "\r\n");
-        }
     }
     if (proxy->settings.forwarded && ROUTE_KEEPS(route, "Forwarded")) {
         bool v6 = req->conn->peer.is_ip && !req->conn->peer.is_v4;

@@ -454,8 +454,7 @@ uint32_t fc_lifetime(const fc_response_info *r, const fc_cache_policy *policy)
         s = s < policy->heuristic_max_s ? s : policy->heuristic_max_s;
     } else
         s = 0;
-    s = s < FC_DELTA_MAX ? s : FC_DELTA_MAX;
-    return policy->ttl_max_s && s > policy->ttl_max_s ? policy->ttl_max_s : (uint32_t)s;
+    return s < FC_DELTA_MAX ? (uint32_t)s : FC_DELTA_MAX;
 }
 
 uint32_t fc_initial_age(const fc_response_info *r, int64_t now, uint32_t delay_s)

@@ -194,8 +194,7 @@ static bool may_fill(const fc_exchange *ex)
 static bool may_claim(const fc_exchange *ex)
 {
     const cached_context *use = ex->cache;
-    return ex->route->cache->collapse && may_fill(ex) && !use->request.authorized &&
-           (use->validating || !forwards_any(use, exchange_is_condition));
+    return may_fill(ex) && !use->request.authorized && (use->validating || !forwards_any(use, exchange_is_condition));
 }
 
 static enum lookup_result forward_to_origin(fc_exchange *ex, const char *why)

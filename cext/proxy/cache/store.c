@@ -4,6 +4,9 @@
 #include "proxy/cache/response_cache.h"
 #include "proxy/exchange.h"
 
+/* How long a stale response with a validator is kept, so that a conditional request can revalidate it. */
+#define KEEP_S 600u
+
 static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
 
 /* --- the stored head ---------------------------------------------------------------------------------------------- */
@@ -134,8 +137,8 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, cons
     uint64_t now = exchange_loop(ex)->now_ns;
     uint64_t left = h->lifetime > h->initial_age ? h->lifetime - h->initial_age : 0;
     uint32_t grace_s = h->while_revalidate > h->if_error ? h->while_revalidate : h->if_error;
-    if ((h->etag_len || h->modified_len) && ex->route->cache->keep_s > grace_s)
-        grace_s = ex->route->cache->keep_s;
+    if ((h->etag_len || h->modified_len) && KEEP_S > grace_s)
+        grace_s = KEEP_S;
     fc_cache_new n = {.key = key_slice(use->key),
                       .meta = meta,
                       .value = {NULL, length},

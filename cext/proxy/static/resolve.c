@@ -9,6 +9,7 @@
 #include "proxy/transform/content_coding.h"
 
 #define SUFFIX_LEN 3
+#define DEFAULT_TYPE "application/octet-stream"
 #define PRECOMPRESSED (1u << FC_CODING_GZIP | 1u << FC_CODING_BR)
 
 static const char *const suffixes[FC_CODING_COUNT] = {[FC_CODING_GZIP] = ".gz", [FC_CODING_BR] = ".br"};
@@ -123,7 +124,7 @@ static fc_slice media_type_of(const fc_static_files *files, fc_slice path)
         else
             low = middle + 1;
     }
-    return files->default_type;
+    return (fc_slice){DEFAULT_TYPE, sizeof DEFAULT_TYPE - 1};
 }
 
 /* --- outcomes ----------------------------------------------------------------------------------------------------- */

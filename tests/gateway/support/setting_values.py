@@ -96,6 +96,8 @@ changes(
     rate_limit_keys=200_000,
     metric_series=8192,
     underscores_in_headers=True,
+    http2=False,
+    forwarded=True,
 )
 CONSOLE = {"console": [{"service": "kv", "url": "https://$closed"}]}
 changes("", console=CONSOLE["console"])
@@ -126,19 +128,9 @@ changes(
 LISTENERS = {"listen": ["$listen", {"address": "$spare", "name": "inner"}], "trusted_proxies": ["127.0.0.1"]}
 changes("listen.1", LISTENERS, address="$spare", name="other", proxy_protocol=True, behind_tls=True)
 changes("routes.0", LISTENERS, scheme="https", listeners=["inner"])
-changes("https_redirect", {"https_redirect.port": 443}, enabled=False, port=8443, status=301)
+changes("https_redirect", {"https_redirect.port": 443}, port=8443, status=301)
 changes("tls.certificates.0", TLS, file=Also("$dir/b.pem", key="$dir/b.key"), key="$dir/a-copy.key")
-changes(
-    "http2",
-    enabled=False,
-    streams=10,
-    stream_window="128KB",
-    connection_window="2MB",
-    control_burst=500,
-    control_rate=50,
-)
 changes("access_log", {"access_log.path": "$own/access.log"}, path="$own/access.log", sample=0.5, subject=True)
-changes("forwarded", x_forwarded=False, forwarded=True)
 changes(
     "timeouts",
     header="20s",
@@ -155,12 +147,8 @@ changes(
 changes(
     "limits",
     header_bytes="16KB",
-    headers=3,
-    url_bytes="1KB",
     body_bytes=4,
     connections=1000,
-    requests_per_connection=1,
-    buffer_bytes="64KB",
 )
 changes(
     "rate_limits.wide",
@@ -170,14 +158,12 @@ changes(
     burst=500_000,
     concurrent=Also(1000, rate=None),
     by=["header:X-Probe"],
-    ipv4_prefix=24,
     ipv6_prefix=48,
     cost=2,
     dry_run=True,
     send_headers="always",
     on_table_full="refuse",
     shared=True,
-    lease=Also("200ms", shared=True, burst=500_000),
     on_redis_error=Also("admit", shared=True),
 )
 changes(
@@ -191,13 +177,12 @@ changes(
     timeout="1s",
     retry_interval="2s",
     prefix="other:",
-    max_pending=10,
 )
 changes("ip_filter", allow=["127.0.0.0/8"], deny=["127.0.0.0/8"])
 changes("routes.0", ip_filter={"allow": ["192.0.2.0/24"]})
 changes("auth", memory="32MB", revocations="$own/revocations", max_pending=10)
 PROTECTED = {"routes.0.auth": "keys"}
-changes("auth.providers.keys", PROTECTED, forward=True, cache_ttl="1m", negative_cache_ttl="1s")
+changes("auth.providers.keys", PROTECTED, forward=True)
 changes(
     "auth.providers.keys.api_keys",
     PROTECTED,
@@ -261,12 +246,10 @@ changes(
     client_secret="second",
     ca_file="$dir/ca.pem",
     timeout="1s",
-    connections=2,
     cache_ttl="1s",
     issuer=["a"],
     audience=["a"],
     subject="mail",
-    scopes="scp",
 )
 changes(
     "auth.providers.staff.basic",
@@ -285,7 +268,6 @@ changes(
     return_parameter=Also("next", login_url="/login"),
     ca_file=Also("$dir/ca.pem", url="https://$closed/"),
     timeout="20s",
-    connections=2,
 )
 changes(
     "auth.providers.peers.certificates",
@@ -306,12 +288,11 @@ changes(
 )
 changes("statsd", {"statsd.address": "$closed"}, address="$closed", prefix="other", interval="1s", format="dogstatsd")
 changes("statsd", {"statsd.address": "$closed", "statsd.format": "dogstatsd"}, tags={"env": "test"})
-changes("reload", watch=False, keep=3, directory="$own/history")
+changes("reload", watch=False, directory="$own/history")
 changes(
     "security_headers",
     hsts="1d",
     hsts_subdomains=True,
-    content_type_options=False,
     frame_options="sameorigin",
     referrer_policy="no-referrer",
     content_security_policy="default-src 'none'",
@@ -319,7 +300,6 @@ changes(
 )
 changes(
     "compress",
-    enabled=False,
     types=["text/"],
     min_bytes=1,
     gzip=1,
@@ -369,7 +349,7 @@ changes(
     ciphers=CIPHERS,
 )
 changes("upstreams.main.retries", attempts=2, on=["timeout"], per_try_timeout=Also("20s", on=["timeout"]))
-changes("upstreams.main.retries.budget", percent=10, per_second=5, burst=50)
+changes("upstreams.main.retries.budget", percent=10, per_second=5)
 changes(
     "upstreams.main.health_check",
     type="tcp",
@@ -397,29 +377,21 @@ changes(
     "upstreams.main.outlier",
     failures=3,
     percent=50,
-    min_requests=Also(10, percent=50),
-    interval=Also("1m", percent=50),
     ejection="1m",
-    max_ejection="1h",
     max_percent=10,
 )
-changes("upstreams.main.adaptive", initial=30, minimum=10, maximum=100, tolerance=2.0, window="1s", probe="1m")
+changes("upstreams.main.adaptive", maximum=100, window="1s", probe="1m")
 changes(
     "upstreams.main.breaker",
     failures=3,
     percent=50,
-    min_requests=Also(10, percent=50),
-    window=Also("1m", percent=50),
     open="1m",
-    half_open_requests=2,
-    half_open_timeout="1m",
 )
 
 changes(
     "routes.0",
     name="named",
-    host="b.test",
-    hosts=["a.test", "b.test"],
+    host=["b.test", "c.test"],
     path="/elsewhere",
     exact=Also("/probe", path=None),
     template=Also("/probe/{id}", path=None),
@@ -447,7 +419,7 @@ SPLIT = {
 changes("routes.0.split", SPLIT, by="client_ip")
 changes("routes.0.split.shares.0", SPLIT, weight=5)
 changes("routes.0.split.shares.1", {**SPLIT, "upstreams.third.targets": ["$target"]}, upstream="third")
-changes("routes.0.mirror", {"routes.0.mirror.upstream": "other"}, upstream="other", percent=50, max_concurrent=10)
+changes("routes.0.mirror", {"routes.0.mirror.upstream": "other"}, upstream="other", percent=50)
 changes(
     "routes.0.request_json",
     {"routes.0.request_json.remove": "/b"},
@@ -457,7 +429,6 @@ changes(
     set={"/c": 3},
     max_bytes=4,
     other_types="pass",
-    other_case="pass",
 )
 changes(
     "routes.0.hooks",
@@ -505,14 +476,11 @@ changes(
     "routes.0.cache",
     default_ttl="1m",
     heuristic_max="1h",
-    max_ttl="1h",
     stale_while_revalidate="1m",
     stale_if_error="1m",
-    keep="1m",
     max_body="512KB",
     ignore_client=True,
     store_set_cookie=True,
-    collapse=False,
     ignore_cookies=True,
     wait="1s",
 )
@@ -537,13 +505,11 @@ changes(
     cache_control="max-age=60",
     dotfiles=True,
     types={"json": "text/plain"},
-    default_type="text/plain",
 )
-changes("routes.0.rewrite", path="/rewritten", strip_prefix="/probe", add_prefix="/v2", host="b.test")
-changes("routes.0.rewrite.location", enabled=False)
+changes("routes.0.rewrite", path="/rewritten", strip_prefix="/probe", add_prefix="/v2", host="b.test", location=False)
 changes(
-    "routes.0.rewrite.location.rules.0",
-    {"routes.0.rewrite.location.rules": [{"from": "/a", "to": "/b"}]},
+    "routes.0.rewrite.location.0",
+    {"routes.0.rewrite.location": [{"from": "/a", "to": "/b"}]},
     **{"from": "/c", "to": "/d"},
 )
 changes("routes.0.timeouts", first_byte="20s", between_bytes="20s", total="20s")

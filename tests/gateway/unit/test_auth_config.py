@@ -80,7 +80,7 @@ def test_valid_auth_providers_are_accepted() -> None:
         ("forward_auth: {url: 'file:///a'}", "the URL must have the form"),
         ("forward_auth: {url: 'http://a', response_headers: [Content-Length]}", "reserved header"),
         ("forward_auth: {url: 'http://a', login_url: '/in?rd={url}'}", "placeholders"),
-        ("{forward_auth: {url: 'http://a'}, cache_ttl: 1m}", "no effect with forward_auth"),
+        ("{forward_auth: {url: 'http://a'}, forward: true}", "no effect with forward_auth"),
         ("api_keys: {header: X-Key, keys: []}", "keys"),
         ("api_keys: {header: X-Key, keys: [{sha256: abc, subject: a}]}", "SHA-256 hash of 64 hex digits"),
         (f"api_keys: {{header: X-Key, keys: [{{sha256: '{DIGEST}', subject: ''}}]}}", "subject"),
@@ -206,7 +206,7 @@ def test_provider_fingerprint_changes_only_with_settings_that_affect_auth_result
         return credential(0, name, config.auth.providers["p"], scope_bits(config)).fingerprint
 
     plain = fingerprint()
-    assert plain == fingerprint() == fingerprint(", forward: true") == fingerprint(", cache_ttl: 1m")
+    assert plain == fingerprint() == fingerprint(", forward: true")
     others = [
         fingerprint(audience="b"),
         fingerprint(key=SECRET[::-1]),

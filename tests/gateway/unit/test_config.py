@@ -64,7 +64,7 @@ control: "0.0.0.0:8080"
 worker: 3
 workers: yes
 timeouts: {conect: 5s, idle: soon, header: 0}
-limits: {headers: 1.5, body_bytes: 10XB, headers: 3}
+limits: {connections: 1.5, body_bytes: 10XB, connections: 3}
 trusted_proxies: [10.0.0.0/99, 10.0.0.0/8]
 upstreams:
   hello: {targets: ["127.0.0.1:9100", {address: "http://x:80", weight: -1}], balance: rond_robin}
@@ -85,9 +85,9 @@ routes:
         "5:12: timeouts.conect: unknown key; did you mean connect?",
         "5:24: timeouts.idle: 'soon' is not a valid duration",
         "5:36: timeouts.header: the duration must be more than 0",
-        "6:10: limits.headers: expected a whole number, not 1.5",
-        "6:24: limits.body_bytes: '10XB' is not a valid size",
-        "6:42: limits.headers: duplicate key",
+        "6:10: limits.connections: expected a whole number, not 1.5",
+        "6:28: limits.body_bytes: '10XB' is not a valid size",
+        "6:46: limits.connections: duplicate key",
         "7:19: trusted_proxies[0]: invalid network '10.0.0.0/99'",
         "9:40: upstreams.hello.targets[1].address: 'http://x:80' is a URL",
         "9:64: upstreams.hello.targets[1].weight: must be at least 0, not -1",
@@ -119,10 +119,6 @@ routes:
         (
             "{path: /, upstream: hello, host: 'x.com:80'}",
             "3:32: routes[0].host: host 'x.com:80' must not include a port",
-        ),
-        (
-            "{path: /, upstream: hello, host: a.com, hosts: [b.com]}",
-            "3:45: routes[0].hosts: host and hosts are mutually exclusive",
         ),
         ("{template: '/{a}/{a}', upstream: hello}", "3:6: routes[0].template: parameter 'a' appears twice"),
         ("{template: '/{a*}/b', upstream: hello}", "3:6: routes[0].template: '{a*}' takes the rest"),
@@ -181,7 +177,7 @@ def test_invalid_route_is_reported_with_location(route: str, expected: str) -> N
         "{template: '/users/{id}/{rest*}', upstream: hello, rewrite: {path: '/{rest}/{id}'}}",
         "{regex: '/(?P<item>[0-9]+)', upstream: hello, rewrite: {path: '/{item}', host: upstream}}",
         "{path: /a/b, upstream: hello, rewrite: {strip_prefix: /a, add_prefix: /c, host: 'x.com:81'}}",
-        "{exact: /, hosts: [a.com, '*.b.com'], methods: [GET, PURGE], headers: {x: y}, upstream: hello}",
+        "{exact: /, host: [a.com, '*.b.com'], methods: [GET, PURGE], headers: {x: y}, upstream: hello}",
     ],
 )
 def test_valid_route_is_accepted(route: str) -> None:

@@ -38,10 +38,10 @@ def test_every_health_and_retry_setting_is_converted_to_the_matching_proxy_optio
     gateway = settings(
         """\
 health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 500ms, healthy: 4, unhealthy: 5}
-    outlier: {failures: 6, percent: 7, min_requests: 8, interval: 9s, ejection: 10s, max_ejection: 11s, max_percent: 12}
-    breaker: {failures: 13, percent: 14, min_requests: 15, window: 16s, open: 17s, half_open_requests: 18, half_open_timeout: 19s}
+    outlier: {failures: 6, percent: 7, ejection: 10s, max_percent: 12}
+    breaker: {failures: 13, percent: 14, open: 17s}
     failure_statuses: [503, 504]
-    retries: {attempts: 3, on: [timeout, 502, 503], per_try_timeout: 1500ms, budget: {percent: 21, per_second: 22, burst: 23}}
+    retries: {attempts: 3, on: [timeout, 502, 503], per_try_timeout: 1500ms, budget: {percent: 21, per_second: 22}}
     panic_percent: 24
     slow_start: 25s""",
         "{path: /, upstream: u, retry_any_method: true, timeouts: {first_byte: 2s}}",
@@ -49,9 +49,9 @@ health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 5
     assert engine_health(gateway.upstreams["u"]) == Health(
         healthy=4,
         unhealthy=5,
-        outlier=Outlier(6, 7, 8, 9.0, 10.0, 11.0, 12),
-        breaker=Breaker(13, 14, 15, 16.0, 17.0, 18, 19.0),
-        budget=RetryBudget(21, 22, 23),
+        outlier=Outlier(6, 7, ejection=10.0, max_percent=12),
+        breaker=Breaker(13, 14, open=17.0),
+        budget=RetryBudget(21, 22),
         failures=(503, 504),
         panic_percent=24,
         slow_start=25.0,
@@ -99,7 +99,6 @@ def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> 
             "4:15: upstreams.u.retries.budget: percent and per_second are",
         ),
         ("retries: {budget: {percent: 101}}", "4:24: upstreams.u.retries.budget.percent: "),
-        ("retries: {budget: {burst: 0}}", "4:24: upstreams.u.retries.budget.burst: "),
         (
             "health_check: {path: health}",
             "4:20: upstreams.u.health_check.path: the health check path must start with /",
@@ -119,19 +118,10 @@ def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> 
         ("health_check: {healthy: 0}", "4:20: upstreams.u.health_check.healthy: "),
         ("health_check: {statuses: []}", "upstreams.u.health_check.statuses: "),
         ("outlier: {failures: 0}", "4:5: upstreams.u.outlier: failures and percent are both 0"),
-        (
-            "outlier: {ejection: 1h, max_ejection: 1m}",
-            "upstreams.u.outlier.max_ejection: max_ejection must not be shorter than ejection",
-        ),
         ("outlier: {max_percent: 101}", "4:15: upstreams.u.outlier.max_percent: "),
         ("outlier: {falures: 1}", "upstreams.u.outlier.falures: "),
         ("breaker: {failures: 0}", "4:5: upstreams.u.breaker: failures and percent are both 0"),
-        (
-            "breaker: {window: 99ms}",
-            "4:15: upstreams.u.breaker.window: the circuit breaker's window must be between 100ms and 1h",
-        ),
         ("breaker: {open: 0}", "4:15: upstreams.u.breaker.open: "),
-        ("breaker: {half_open_requests: 0}", "4:15: upstreams.u.breaker.half_open_requests: "),
         ("panic_percent: -1", "4:5: upstreams.u.panic_percent: "),
     ],
 )

@@ -203,9 +203,7 @@ def test_request_gets_400_if_a_json_key_differs_only_in_letter_case_from_a_key_n
     changes: dict[str, Any], document: str
 ) -> None:
     assert forwarded(document, **changes) == 400
-    assert forwarded(document, other_case="pass", **changes) == transformed(document.encode(), **changes).decode()
-    with pytest.raises(ValueError, match="letter case"):
-        transformed(document.encode(), other_case="refuse", **changes)
+    assert json.loads(transformed(document.encode(), **changes)), "a response keeps the key"
 
 
 @pytest.mark.parametrize(

@@ -59,13 +59,10 @@ def test_invalid_shared_limit_settings_are_rejected() -> None:
     (missing,) = messages("  a: {rate: 1, shared: true}")
     assert "redis: {url: ...}" in missing
     redis = "redis: {url: redis://:secret@127.0.0.1/0}"
-    assert messages("  a: {rate: 1, shared: true, lease: 0, on_redis_error: refuse}", redis) == []
-    (leased,) = messages("  a: {rate: 1, shared: true, lease: 1s}", redis)
-    assert "lease requires `burst`" in leased
+    assert messages("  a: {rate: 1, shared: true, on_redis_error: refuse}", redis) == []
     (fast,) = messages("  a: {rate: 1000001, shared: true}", redis)
     assert "at most 1,000,000 per second" in fast
-    lease, on_error = messages("  a: {rate: 1, lease: 1s, on_redis_error: admit}", redis)
-    assert "shared: true" in lease
+    (on_error,) = messages("  a: {rate: 1, on_redis_error: admit}", redis)
     assert "shared: true" in on_error
     (concurrent,) = messages("  a: {concurrent: 1, shared: true}", redis)
     assert "no effect with concurrent" in concurrent
@@ -127,7 +124,7 @@ def test_every_rate_limit_error_is_reported_with_location() -> None:
   named: {rate: 1, by: "ip:x"}
   token: {rate: 1, by: "header:a b"}
   twice: {rate: 1, by: [ip, ip, "header:A", "header:a"]}
-  prefix: {rate: 1, by: [ip], ipv4_prefix: 33}
+  prefix: {rate: 1, by: [ip], ipv6_prefix: 129}
   useless: {rate: 1, by: [user], ipv6_prefix: 48}
   dear: {rate: 5, cost: 6}
   year: {rate: 5, period: 400d}
@@ -155,7 +152,7 @@ routes:
         "10:20: rate_limits.token.by[0]: 'a b' must be an HTTP token: letters, digits and !#$%&'*+-.^_`|~ (RFC 9110, se",
         "11:20: rate_limits.twice.by: header:a is listed twice",
         "11:20: rate_limits.twice.by: ip is listed twice",
-        "12:31: rate_limits.prefix.ipv4_prefix: must be at most 32, not 33",
+        "12:31: rate_limits.prefix.ipv6_prefix: must be at most 128, not 129",
         "13:34: rate_limits.useless.ipv6_prefix: ipv6_prefix has no effect without `by: [ip]`",
         "14:19: rate_limits.dear.cost: cost 6 must not exceed the limit of 5",
         "15:19: rate_limits.year.period: the duration '400d' must not be longer than a year",
@@ -215,7 +212,7 @@ def test_limits_constructor_raises_value_error_for_invalid_rate_limit_definition
         (Limit("a", rate=1, by=("port",)), "invalid key source"),
         (Limit("a", rate=1, by=("header",)), "invalid key source"),
         (Limit("a", rate=1, by=("ip",) * 9), "at most 8 parts"),
-        (Limit("a", rate=1, by=("ip",), ipv4_prefix=33), "prefix"),
+        (Limit("a", rate=1, by=("ip",), ipv6_prefix=129), "prefix"),
         (Limit("a", rate=1, cost=2), "cost must be between 1 and the limit"),
         (Limit("a", max_concurrent=CONCURRENT_MAX + 1), "max_concurrent"),
         (Limit("a", rate=1, period=1e11, burst=1), "146 years"),

@@ -68,14 +68,11 @@ typedef struct fc_cache_policy {
     uint32_t default_ttl_s;
     /* Maximum heuristic lifetime (RFC 9111 4.2.2); 0 disables the heuristic. */
     uint32_t heuristic_max_s;
-    uint32_t ttl_max_s;                      /* Maximum lifetime; 0 means unlimited. */
     uint32_t while_revalidate_s, if_error_s; /* Default stale-while-revalidate and stale-if-error (RFC 5861). */
-    uint32_t keep_s;                         /* How long a stale response with a validator is kept for revalidation. */
     bool ignore_client;                      /* Ignore Cache-Control in requests. */
     bool store_cookies;                      /* Allow storing responses with Set-Cookie. */
     bool ignore_cookies;                     /* Do not treat requests with a Cookie header as user-specific. */
     bool per_user;                           /* Keep separate entries for each authenticated user. */
-    bool collapse;                           /* Collapse concurrent misses into one upstream request. */
     /* How long a request may wait for a concurrent request to fetch the same response. */
     uint32_t wait_ms;
     uint64_t item_max; /* Size in bytes of the largest response body that is cached. */

@@ -146,7 +146,7 @@ typedef struct fc_static_files {
     fc_slice directory, file; /* Exactly one is set. */
     fc_slice prefix;          /* Removed from the request's path. It is decoded and has no trailing slash. */
     fc_slice index, fallback; /* A file name, and a path that is relative to `directory`. */
-    fc_slice cache_control, default_type;
+    fc_slice cache_control;
     const fc_media_type *types; /* Sorted by extension. */
     uint32_t types_len;
     bool precompressed, dotfiles;
@@ -318,7 +318,7 @@ typedef struct fc_proxy_settings {
     const char *name;      /* The name of this proxy in the Via header. It must be a valid HTTP token. */
     const fc_net *trusted; /* Networks whose forwarding headers are trusted. */
     uint32_t trusted_len;
-    bool x_forwarded, forwarded; /* Whether to write X-Forwarded-* and Forwarded (RFC 7239). */
+    bool forwarded;              /* Whether to write Forwarded (RFC 7239) in addition to X-Forwarded-*. */
     bool underscores_in_headers; /* forward request headers whose names have punctuation other than '-' */
     /* Respond with 508 (Loop Detected) if this proxy's name occurs this many times in the Via header. */
     uint32_t hops_max;

@@ -224,8 +224,8 @@ cdef extern from "fc/proxy/cache_peers.h" nogil:
 cdef extern from "fc/proxy/freshness.h" nogil:
     ctypedef struct fc_cache_policy:
         uint64_t route_id[2]
-        uint32_t default_ttl_s, heuristic_max_s, ttl_max_s, while_revalidate_s, if_error_s, keep_s
-        bint ignore_client, store_cookies, ignore_cookies, collapse, per_user
+        uint32_t default_ttl_s, heuristic_max_s, while_revalidate_s, if_error_s
+        bint ignore_client, store_cookies, ignore_cookies, per_user
         uint32_t wait_ms
         uint64_t item_max
 
@@ -324,7 +324,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_media_type:
         fc_slice extension, type
     ctypedef struct fc_static_files:
-        fc_slice directory, file, prefix, index, fallback, cache_control, default_type
+        fc_slice directory, file, prefix, index, fallback, cache_control
         const fc_media_type *types
         uint32_t types_len
         bint precompressed, dotfiles
@@ -404,7 +404,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const char *name
         const fc_net *trusted
         uint32_t trusted_len
-        bint x_forwarded, forwarded, underscores_in_headers
+        bint forwarded, underscores_in_headers
         uint32_t hops_max
         bint log_subject
         double log_sample

@@ -34,31 +34,25 @@ class CachePolicy:
         route_id: 16 bytes that are part of every cache key. Routes share entries only if their IDs are equal.
         default_ttl: Lifetime of responses without an explicit one.
         heuristic_max: Maximum lifetime derived from Last-Modified (RFC 9111, section 4.2.2).
-        ttl_max: Maximum lifetime of any response. 0 means unlimited.
         stale_while_revalidate: Default for responses without that directive (RFC 5861).
         stale_if_error: Default for responses without that directive (RFC 5861).
-        keep: How long a stale response is kept for revalidation.
         ignore_client: Ignore Cache-Control in requests.
         store_cookies: Allow storing responses with Set-Cookie.
         ignore_cookies: Use responses without an explicit lifetime even for requests with cookies.
         per_user: Keep separate entries for each authenticated user, and store private responses in them.
-        collapse: Collapse concurrent misses into one upstream request.
-        wait: With `collapse`, how long a request waits for another one to fetch the same response.
+        wait: How long a request waits for another one to fetch the same response.
         item_max: Maximum body size in bytes.
     """
 
     route_id: bytes
     default_ttl: float = 0.0
     heuristic_max: float = 0.0
-    ttl_max: float = 0.0
     stale_while_revalidate: float = 0.0
     stale_if_error: float = 0.0
-    keep: float = 600.0
     ignore_client: bool = False
     store_cookies: bool = False
     ignore_cookies: bool = False
     per_user: bool = False
-    collapse: bool = True
     wait: float = 5.0
     item_max: int = 1 << 20
 
@@ -329,7 +323,6 @@ class StaticFiles:
     fallback: str = ""
     cache_control: str = ""
     types: tuple[tuple[str, str], ...] = ()
-    default_type: str = "application/octet-stream"
     precompressed: bool = False
     dotfiles: bool = False
 
@@ -527,37 +520,15 @@ class SpoolLimits:
     total_disk_bytes: int = 4294967296
 
 @dataclass(frozen=True)
-class Http2:
-    """HTTP/2 settings for client connections.
-
-    Attributes:
-        streams: Maximum concurrent streams per connection.
-        stream_window: Flow-control receive window per stream, in bytes.
-        connection_window: Flow-control receive window per connection, in bytes.
-        control_burst: Burst size of the rate limit on control frames, which protects against floods.
-        control_rate: Sustained control frames per second.
-    """
-
-    streams: int = 128
-    stream_window: int = 262144
-    connection_window: int = 1048576
-    control_burst: int = 1000
-    control_rate: int = 100
-
-@dataclass(frozen=True)
 class Adaptive:
     """Settings of a per-process concurrency limit that adapts to upstream latency (cext/include/fc/base/adaptive.h).
 
     Attributes:
-        tolerance: Ratio of current to baseline latency above which the upstream counts as overloaded.
         window: Length of a measurement window in seconds.
         probe: Seconds between probes, which remeasure the baseline at low concurrency for one window. 0 disables them.
     """
 
-    initial: int = 20
-    minimum: int = 3
     maximum: int = 1000
-    tolerance: float = 1.1
     window: float = 0.5
     probe: float = 0.0
 
@@ -621,12 +592,10 @@ class Proxy:
         hops_max: How often Via may name this proxy before the request is rejected as a loop (508).
         log_sample: Fraction of requests to write to the access log, from 0 to 1.
         log_subject: Include the authenticated user in the access log.
-        header_bytes: Maximum size of a request head.
-        headers: Maximum number of request headers.
+        header_bytes: Maximum size of a request head. The request target may use a quarter of it.
         connections: Maximum number of client connections.
-        buffer_bytes: High watermark of a connection's output buffer.
         drain_idle: How long idle connections stay open after `drain`.
-        http2: HTTP/2 settings. None serves only HTTP/1.1.
+        http2: Serve HTTP/2 in addition to HTTP/1.1.
         spool: Limits for buffered bodies. None uses the defaults of SpoolLimits.
     """
 
@@ -637,7 +606,6 @@ class Proxy:
         *,
         name: str = "fastcore",
         trusted: Iterable[object] = (),
-        x_forwarded: bool = True,
         forwarded: bool = False,
         underscores_in_headers: bool = False,
         hops_max: int = 10,
@@ -645,18 +613,14 @@ class Proxy:
         log_subject: bool = False,
         lenient: int = 0,
         header_bytes: int = 32768,
-        headers: int = 100,
-        url_bytes: int = 8192,
         body_bytes: int = 0,
-        requests_per_connection: int = 0,
         connections: int = 65536,
-        buffer_bytes: int = 131072,
         header_timeout: float = 10.0,
         idle_timeout: float = 75.0,
         body_timeout: float = 30.0,
         write_timeout: float = 30.0,
         drain_idle: float = 1.0,
-        http2: Http2 | None = None,
+        http2: bool = False,
         spool: SpoolLimits | None = None,
     ) -> None: ...
     def upstream(
@@ -671,7 +635,6 @@ class Proxy:
         connect_timeout: float = 5.0,
         idle_timeout: float = 60.0,
         fail_timeout: float = 1.0,
-        buffer_bytes: int = 131072,
         health: Health | None = None,
         tls: Context | None = None,
         adaptive: Adaptive | None = None,

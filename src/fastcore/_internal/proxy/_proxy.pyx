@@ -53,6 +53,12 @@ RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT, "unavailable":
 cdef uint32_t HEALTH_CELLS = 8192
 HEALTH_SECTION = "gateway.health"
 
+# While this many bytes wait to be written to a connection, further ones are spooled, or reading pauses.
+cdef uint32_t BUFFER_BYTES = 128 * 1024
+
+# The ratio of current to baseline latency above which an adaptive concurrency limit falls.
+cdef double LATENCY_TOLERANCE = 1.1
+
 HASH_ON = {
     "client_ip": FC_HASH_CLIENT_IP,
     "path": FC_HASH_PATH,
@@ -83,25 +89,6 @@ class SpoolLimits:
     directory: str = "/var/tmp"
     total_memory_bytes: int = 536870912
     total_disk_bytes: int = 4294967296
-
-
-@dataclass(frozen=True)
-class Http2:
-    """HTTP/2 settings for client connections.
-
-    Attributes:
-        streams: Maximum concurrent streams per connection.
-        stream_window: Flow-control receive window per stream, in bytes.
-        connection_window: Flow-control receive window per connection, in bytes.
-        control_burst: Burst size of the rate limit on control frames, which protects against floods.
-        control_rate: Sustained control frames per second.
-    """
-
-    streams: int = 128
-    stream_window: int = 262144
-    connection_window: int = 1048576
-    control_burst: int = 1000
-    control_rate: int = 100
 
 
 cdef uint32_t _ms(object seconds, str name) except? 0xffffffff:
@@ -147,12 +134,10 @@ cdef class Proxy:
         hops_max: How often Via may name this proxy before the request is rejected as a loop (508).
         log_sample: Fraction of requests to write to the access log, from 0 to 1.
         log_subject: Include the authenticated user in the access log.
-        header_bytes: Maximum size of a request head.
-        headers: Maximum number of request headers.
+        header_bytes: Maximum size of a request head. The request target may use a quarter of it.
         connections: Maximum number of client connections.
-        buffer_bytes: High watermark of a connection's output buffer.
         drain_idle: How long idle connections stay open after `drain`.
-        http2: HTTP/2 settings. None serves only HTTP/1.1.
+        http2: Serve HTTP/2 in addition to HTTP/1.1.
         spool: Limits for buffered bodies. None uses the defaults of SpoolLimits.
     """
 
@@ -174,12 +159,10 @@ cdef class Proxy:
     cdef CachePeers peers
     cdef bytes acme_domains, acme_thumbprint
 
-    def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), x_forwarded=True, forwarded=False,
-                 underscores_in_headers=False, hops_max=10, log_sample=1.0, log_subject=False, lenient=0,
-                 header_bytes=32768, headers=100, url_bytes=8192, body_bytes=0,
-                 requests_per_connection=0, connections=65536, buffer_bytes=131072, header_timeout=10.0,
-                 idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0, drain_idle=1.0, http2=None,
-                 spool=None):
+    def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), forwarded=False, underscores_in_headers=False,
+                 hops_max=10, log_sample=1.0, log_subject=False, lenient=0, header_bytes=32768, body_bytes=0,
+                 connections=65536, header_timeout=10.0, idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0,
+                 drain_idle=1.0, http2=False, spool=None):
         cdef fc_proxy_settings settings
         cdef bytes name_bytes = name.encode("ascii"), text
         cdef fc_net *nets
@@ -189,27 +172,18 @@ cdef class Proxy:
         settings.http = fc_http_settings_default()
         settings.http.parse.flags = lenient
         settings.http.parse.head_bytes_max = _count(header_bytes, "header_bytes")
-        settings.http.parse.target_bytes_max = _count(url_bytes, "url_bytes")
-        settings.http.fields_max = _count(headers, "headers")
+        settings.http.parse.target_bytes_max = settings.http.parse.head_bytes_max // 4
         settings.http.body_bytes_max = body_bytes
-        settings.http.requests_max = _count(requests_per_connection, "requests_per_connection")
         settings.http.connections_max = _count(connections, "connections")
-        settings.http.out_high = _count(buffer_bytes, "buffer_bytes")
+        settings.http.out_high = BUFFER_BYTES
         settings.http.out_low = settings.http.out_high // 2
         settings.http.header_timeout_ms = _ms(header_timeout, "header_timeout")
         settings.http.idle_timeout_ms = _ms(idle_timeout, "idle_timeout")
         settings.http.body_timeout_ms = _ms(body_timeout, "body_timeout")
         settings.http.write_timeout_ms = _ms(write_timeout, "write_timeout")
         settings.http.drain_idle_ms = _ms(drain_idle, "drain_idle")
-        if http2 is not None:
-            settings.http.h2 = True
-            settings.http.streams.streams_max = _count(http2.streams, "http2.streams")
-            settings.http.streams.stream_window = _count(http2.stream_window, "http2.stream_window")
-            settings.http.streams.connection_window = _count(http2.connection_window, "http2.connection_window")
-            settings.http.streams.control_burst = _count(http2.control_burst, "http2.control_burst")
-            settings.http.streams.control_rate = _count(http2.control_rate, "http2.control_rate")
+        settings.http.h2 = http2
         settings.name = name_bytes
-        settings.x_forwarded = x_forwarded
         settings.forwarded = forwarded
         settings.underscores_in_headers = underscores_in_headers
         settings.hops_max = _count(hops_max, "hops_max")
@@ -262,7 +236,7 @@ cdef class Proxy:
     # --- Configuration ---
 
     def upstream(self, str name, *, balance="round_robin", load_factor=0.0, keepalive=64, connections=0, pending=1024,
-                 connect_timeout=5.0, idle_timeout=60.0, fail_timeout=1.0, buffer_bytes=131072, health=None,
+                 connect_timeout=5.0, idle_timeout=60.0, fail_timeout=1.0, health=None,
                  Context tls=None, adaptive=None, http2=False, ping_interval=0.0):
         """Create an upstream without endpoints. Timeouts are in seconds.
 
@@ -289,7 +263,7 @@ cdef class Proxy:
         s.connect_timeout_ms = _ms(connect_timeout, "connect_timeout")
         s.idle_timeout_ms = _ms(idle_timeout, "idle_timeout")
         s.fail_timeout_ms = _ms(fail_timeout, "fail_timeout")
-        s.out_high = _count(buffer_bytes, "buffer_bytes")
+        s.out_high = BUFFER_BYTES
         s.out_low = s.out_high // 2
         s.securer = &tls.slot.securer if tls is not None else NULL
         s.h2 = http2
@@ -304,10 +278,9 @@ cdef class Proxy:
             raise MemoryError
         if adaptive is not None:
             adapt = FC_ADAPTIVE_OPTIONS
-            adapt.initial = _count(adaptive.initial, "initial")
-            adapt.minimum = _count(adaptive.minimum, "minimum")
             adapt.maximum = _count(adaptive.maximum, "maximum")
-            adapt.tolerance = adaptive.tolerance
+            adapt.initial, adapt.minimum = min(adapt.initial, adapt.maximum), min(adapt.minimum, adapt.maximum)
+            adapt.tolerance = LATENCY_TOLERANCE
             adapt.window_ns = <uint64_t>_ms(adaptive.window, "window") * 1000000
             adapt.probe_ns = <uint64_t>_ms(adaptive.probe, "probe") * 1000000
             failed = fc_upstream_adapt(upstream.handle, &adapt)

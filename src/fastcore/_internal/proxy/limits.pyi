@@ -55,7 +55,6 @@ class Limit:
         max_concurrent: Maximum number of requests in flight.
         by: Request attributes that make up the key, such as "ip" or "header:X-Api-Key". If empty, all requests share
             one key.
-        ipv4_prefix: Leading bits of an IPv4 address that are part of the key.
         ipv6_prefix: Leading bits of an IPv6 address that are part of the key.
         cost: Units charged per request.
         dry_run: Count violations without rejecting requests.
@@ -72,7 +71,6 @@ class Limit:
     burst: int = 0
     max_concurrent: int = 0
     by: tuple[str, ...] = ()
-    ipv4_prefix: int = 32
     ipv6_prefix: int = 64
     cost: int = 1
     dry_run: bool = False

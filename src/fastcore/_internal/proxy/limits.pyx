@@ -105,7 +105,6 @@ class Limit:
         max_concurrent: Maximum number of requests in flight.
         by: Request attributes that make up the key, such as "ip" or "header:X-Api-Key". If empty, all requests share
             one key.
-        ipv4_prefix: Leading bits of an IPv4 address that are part of the key.
         ipv6_prefix: Leading bits of an IPv6 address that are part of the key.
         cost: Units charged per request.
         dry_run: Count violations without rejecting requests.
@@ -122,7 +121,6 @@ class Limit:
     burst: int = 0
     max_concurrent: int = 0
     by: tuple[str, ...] = ()
-    ipv4_prefix: int = 32
     ipv6_prefix: int = 64
     cost: int = 1
     dry_run: bool = False
@@ -143,7 +141,7 @@ class Limit:
         else:
             quota = Quota(self.rate, self.period, self.burst).as_ratio() + (self.burst,)
         lease = (self.lease,) if self.shared else ()
-        return repr((self.name, self.by, self.ipv4_prefix, self.ipv6_prefix, quota) + lease)
+        return repr((self.name, self.by, self.ipv6_prefix, quota) + lease)
 
     def quota_and_lease(self):
         """Return the rate and burst to enforce, as a Quota, and the lease duration in nanoseconds.
@@ -304,11 +302,8 @@ cdef class Limits:
                 f"{spec.name}: a limit's key must have at most {FC_LIMIT_PARTS_MAX} parts (such as ip or user), but "
                 f"`by` lists {len(spec.by)}"
             )
-        if not (0 <= spec.ipv4_prefix <= 32 and 0 <= spec.ipv6_prefix <= 128):
-            raise ValueError(
-                f"{spec.name}: ipv4_prefix must be from 0 to 32 (got {spec.ipv4_prefix}), and ipv6_prefix must be from "
-                f"0 to 128 (got {spec.ipv6_prefix})"
-            )
+        if not 0 <= spec.ipv6_prefix <= 128:
+            raise ValueError(f"{spec.name}: ipv6_prefix must be from 0 to 128, not {spec.ipv6_prefix}")
         limit.name = self.slice(spec.name)
         limit.policy = self.slice(spec.policy())
         if limit.policy.n > FC_LIMIT_POLICY_MAX:
@@ -328,7 +323,7 @@ cdef class Limits:
             limit.parts[i].by = <fc_limit_by><int>BY[kind]
             limit.parts[i].name = self.slice(name)
         limit.parts_len = len(spec.by)
-        limit.ipv4_bits, limit.ipv6_bits = spec.ipv4_prefix, spec.ipv6_prefix
+        limit.ipv4_bits, limit.ipv6_bits = 32, spec.ipv6_prefix
         limit.dry_run, limit.send_headers = spec.dry_run, spec.send_headers
         limit.reject_when_full = spec.on_table_full == "refuse"
         if spec.max_concurrent:

@@ -20,7 +20,6 @@ class StaticFiles:
     fallback: str = ""
     cache_control: str = ""
     types: tuple[tuple[str, str], ...] = ()
-    default_type: str = "application/octet-stream"
     precompressed: bool = False
     dotfiles: bool = False
 
@@ -35,7 +34,6 @@ cdef const fc_static_files *_static_files(_Policies memory, object spec) except 
     files.index = memory.slice(spec.index)
     files.fallback = memory.slice(spec.fallback.lstrip("/"))
     files.cache_control = _static_header(memory, spec.cache_control)
-    files.default_type = _static_header(memory, spec.default_type)
     files.types = _media_types(memory, spec.types)
     files.types_len = len(spec.types)
     files.precompressed = spec.precompressed

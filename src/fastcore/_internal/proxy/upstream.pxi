@@ -34,15 +34,11 @@ class Adaptive:
     """Settings of a per-process concurrency limit that adapts to upstream latency (cext/include/fc/base/adaptive.h).
 
     Attributes:
-        tolerance: Ratio of current to baseline latency above which the upstream counts as overloaded.
         window: Length of a measurement window in seconds.
         probe: Seconds between probes, which remeasure the baseline at low concurrency for one window. 0 disables them.
     """
 
-    initial: int = 20
-    minimum: int = 3
     maximum: int = 1000
-    tolerance: float = 1.1
     window: float = 0.5
     probe: float = 0.0
 

@@ -61,7 +61,7 @@ rate_limits: {{one: {{rate: 1, period: 1h, by: [user]}}}}
 auth:
   providers:
     sso:
-      forward_auth: {{{url}, response_headers: [X-Forwarded-Groups, X-User, Authorization], connections: 4}}
+      forward_auth: {{{url}, response_headers: [X-Forwarded-Groups, X-User, Authorization]}}
       headers: {{X-Mail: X-Email}}
     login: {{forward_auth: {{{url}, login_url: 'https://id.test/in?b=2'}}}}
     hasty: {{forward_auth: {{{url}, timeout: 100ms}}}}
@@ -206,11 +206,11 @@ def test_every_request_is_checked_over_pooled_connections(gateway: Gateway, serv
     assert gateway.request(get("/", reply(200), "X-Close: 1")).status == 200
     connections, checks = len(service.wires), len(seen)
     with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(gateway.connect()) for _ in range(40)]
+        clients = [stack.enter_context(gateway.connect()) for _ in range(160)]
         for number, client in enumerate(clients):
             client.send(get("/", reply(200, f"X-User: {number % 2}")))
-        assert [echoed(client.read_response())["x-user"] for client in clients] == ["0", "1"] * 20
-    assert len(seen) == checks + 40 and len(service.wires) <= connections + 4
+        assert [echoed(client.read_response())["x-user"] for client in clients] == ["0", "1"] * 80
+    assert len(seen) == checks + 160 and len(service.wires) <= connections + 64
 
 
 def test_surplus_response_is_not_used_for_next_request(gateway: Gateway, service: RawUpstream) -> None:

@@ -24,7 +24,6 @@ cache: {{memory: 8MB}}
 upstreams: {{u: {{targets: ["{address}"], retries: {{attempts: 0}}}}}}
 routes:
   - {{path: /small, upstream: u, cache: {{max_body: 100KB}}}}
-  - {{path: /lazy, upstream: u, cache: {{collapse: false, stale_if_error: 1h, default_ttl: 1m}}}}
   - {{path: /edited, upstream: u, cache: true, response_headers: {{set: {{X-Id: "{{request.id}}"}}}},
       cors: {{origins: ["https://a.test", "https://b.test"]}}}}
   - {{path: /plain, upstream: u}}

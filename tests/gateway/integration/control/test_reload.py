@@ -296,17 +296,14 @@ def test_rollback_restores_the_initial_config_of_a_gateway_started_without_confi
 
 
 @pytest.mark.full
-def test_history_keeps_only_the_configured_number_of_versions(
+def test_history_keeps_only_the_last_ten_configurations(
     start_gateway: Callable[..., Gateway], targets: dict[str, str]
 ) -> None:
-    gateway = start_gateway("reload: {keep: 3}\n" + ROUTES.format(**targets))
-    for number in range(5):
-        assert (
-            put(gateway, f"reload: {{keep: 3}}\n{ROUTES.format(**targets)}  - {{path: /{number}, upstream: a}}\n")[0]
-            == 200
-        )
+    gateway = start_gateway(ROUTES.format(**targets))
+    for number in range(12):
+        assert put(gateway, f"{ROUTES.format(**targets)}  - {{path: /{number}, upstream: a}}\n")[0] == 200
     numbers = [each["number"] for each in control(gateway, "GET", "/config/history")[1]["configurations"]]
-    assert numbers == [4, 5, 6]
+    assert numbers == list(range(4, 14))
     assert control(gateway, "GET", "/config?number=3")[0] == 404
 
 

@@ -392,8 +392,7 @@ def test_stalled_upstream_exhausts_the_flow_control_window_of_its_own_stream_onl
 ) -> None:
     """The window must reopen when the target reads again."""
     upstream = make_upstream()
-    settings = "http2: {stream_window: 100KB, connection_window: 1MB}\n" + ROUTES % upstream.address
-    gateway = start_gateway(settings)
+    gateway = start_gateway(ROUTES % upstream.address)
     with Client(gateway.connect()) as client:
         stream = client.send_request(request("/upload", ("content-length", "100000000"), method="POST"), ends=False)
         target = upstream.accept()
@@ -424,16 +423,19 @@ def test_stalled_upstream_exhausts_the_flow_control_window_of_its_own_stream_onl
 
 def test_stream_above_concurrency_limit_is_refused(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     upstream = make_upstream()
-    gateway = start_gateway(f"http2: {{streams: 3}}\n{ROUTES % upstream.address}")
-    with Client(gateway.connect()) as client:
-        streams = [client.send_request(request(f"/{number}")) for number in range(4)]
-        assert client.read_response(streams[3]).reset == REFUSED_STREAM  # The client may retry (RFC 9113, section 8.7).
-        assert client.settings[MAX_CONCURRENT_STREAMS] == 3
-        for _ in range(3):
-            target = upstream.accept()
+    gateway = start_gateway(ROUTES % upstream.address)
+    with Client(gateway.connect()) as client, contextlib.ExitStack() as stack:
+        streams, targets = [], []
+        for number in range(128):
+            streams.append(client.send_request(request(f"/{number}")))
+            targets.append(stack.enter_context(upstream.accept()))
+        extra = client.send_request(request("/extra"))
+        assert client.read_response(extra).reset == REFUSED_STREAM  # The client may retry (RFC 9113, section 8.7).
+        assert client.settings[MAX_CONCURRENT_STREAMS] == 128
+        for target in targets:
             target.read_request()
             target.send(build_response())
-        assert [client.read_response(stream).status for stream in streams[:3]] == [200] * 3
+        assert [client.read_response(stream).status for stream in streams] == [200] * 128
 
 
 def test_header_idle_body_and_write_timeouts_apply_to_http2(

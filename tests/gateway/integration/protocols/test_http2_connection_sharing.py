@@ -237,10 +237,9 @@ def test_upstream_ping_after_each_response_is_not_treated_as_a_flood(
 ) -> None:
     """grpc-go sends these to estimate the bandwidth-delay product."""
     gateway = start_gateway(
-        "http2: {control_burst: 10, control_rate: 1}\n"
         f"upstreams: {{u: {{targets: ['127.0.0.1:{nginx}'], http2: true}}}}\nroutes: [{{path: /, upstream: u}}]\n"
     )
     with h2.Client(gateway.connect()) as client:
-        for _ in range(100):
+        for _ in range(1500):  # The burst of control frames is 1,000.
             assert client.get("/").body == b"ok"
             client.send(h2.PING, payload=bytes(8))

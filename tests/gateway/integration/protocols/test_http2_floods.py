@@ -34,7 +34,7 @@ from tests.support.http1 import EndOfStreamError
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
-BURST = 100
+BURST = 1000  # Control frames that a client may send at once. It may send another 100 per second.
 FRAMES = 50_000
 
 
@@ -48,7 +48,6 @@ def upstream() -> Iterator[RawUpstream]:
 @pytest.fixture(scope="module")
 def gateway(start_shared_gateway: Callable[..., Gateway], upstream: RawUpstream) -> Gateway:
     return start_shared_gateway(
-        f"http2: {{control_burst: {BURST}, control_rate: 10}}\n"
         f"upstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
     )
 

@@ -18,7 +18,7 @@ INNOCENT = get("/innocent")
 
 # The parser only finds the end of a chunk extension's line. It accepts this chunk and rejects the bytes after it.
 READ_AS_TWO = "CRLF in quoted extension"
-# Responses may have 256 headers regardless of `limits.headers`, so the gateway accepts this case.
+# Responses may have 256 headers although requests may have only 100, so the gateway accepts this case.
 WITHIN_RESPONSE_HEADER_LIMIT = "more fields than the limit"
 
 

@@ -128,18 +128,18 @@ def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[...,
 
 @pytest.mark.full
 def test_quota_reserved_in_advance_admits_many_requests_per_redis_query(gateways: Callable[..., Gateway]) -> None:
-    gateway = gateways("k: {rate: 100000, burst: 100000, shared: true, lease: 1s}")
+    gateway = gateways("k: {rate: 100000, burst: 100000, shared: true}")
     assert set(statuses(gateway, *[get("/")] * 1000)) == {200}
     assert gateway.metrics()["limit_redis_requests_total"] < 100
 
 
+@pytest.mark.full
 def test_requests_within_the_limit_are_admitted_if_redis_replies_after_the_lease_has_ended(
     gateways: Callable[..., Gateway], redis_server: RedisServer
 ) -> None:
-    with contextlib.closing(Relay(redis_server.port, latency=0.01)) as slow:
+    with contextlib.closing(Relay(redis_server.port, latency=0.1)) as slow:  # A lease lasts 100 ms.
         limits = (
-            "k: {rate: 1000, burst: 1000, shared: true, lease: 10ms}, "
-            "trial: {rate: 1000, burst: 1000, shared: true, lease: 10ms, dry_run: true}"
+            "k: {rate: 1000, burst: 1000, shared: true}, trial: {rate: 1000, burst: 1000, shared: true, dry_run: true}"
         )
         gateway = gateways(limits, "k, trial", url=f"redis://127.0.0.1:{slow.port}")
         assert statuses(gateway, *[get("/")] * 5) == [200] * 5
@@ -149,7 +149,7 @@ def test_requests_within_the_limit_are_admitted_if_redis_replies_after_the_lease
 def test_burst_in_the_ratelimit_policy_header_excludes_quota_prefetched_from_redis(
     gateways: Callable[..., Gateway],
 ) -> None:
-    gateway = gateways("k: {rate: 100, period: 100s, burst: 10, send_headers: always, shared: true, lease: 3500ms}")
+    gateway = gateways("k: {rate: 35, burst: 10, send_headers: always, shared: true}")
     assert parsed(gateway.request(get("/")), "RateLimit-Policy")["k"]["fastcore-burst"] == 7
 
 
@@ -313,7 +313,7 @@ def test_shared_limit_is_not_exceeded_across_redis_restarts(
 ) -> None:
     rate, burst, keys = 60, 20, 3  # The clients must exceed this rate even on a busy machine.
     gateway = gateways(
-        f"k: {{rate: {rate}, burst: {burst}, by: 'header:k', send_headers: always, shared: true, lease: 50ms, "
+        f"k: {{rate: {rate}, burst: {burst}, by: 'header:k', send_headers: always, shared: true, "
         f"on_redis_error: {policy}}}",
         timeout="200ms",
         workers=4,

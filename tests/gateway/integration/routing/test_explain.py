@@ -81,7 +81,7 @@ def test_request_and_statuses_equal_those_of_a_running_gateway(explain, start_ga
 
 def test_each_unmet_condition_is_named(explain):
     assert explain("GET", "/api/7", "-H", "X-Beta: off")["Routes not selected"] == [
-        "hosted: does not match host b.test, methods [PUT]",
+        "hosted: does not match host [b.test], methods [PUT]",
         "beta: does not match headers {X-Beta: {equals: **********}}",
     ]
 

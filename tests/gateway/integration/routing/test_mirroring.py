@@ -166,16 +166,16 @@ def test_unreachable_mirror_does_not_affect_client(start_gateway: Callable[..., 
 def test_slow_mirror_does_not_delay_client(
     start_gateway: Callable[..., Gateway], primary: Recorder, shadow: Recorder
 ) -> None:
-    """Mirrored requests above max_concurrent are dropped."""
+    """Mirrored requests beyond 100 in flight are dropped."""
     shadow.released.clear()
-    gateway = start_gateway(settings(primary.address, shadow.address, "{upstream: shadow, max_concurrent: 5}"))
+    gateway = start_gateway(settings(primary.address, shadow.address))
     with gateway.connect() as wire:
-        for _ in range(20):
+        for _ in range(115):
             wire.send(get())
             assert wire.read_response().body == b"served"
-    eventually(lambda: mirror_counts(gateway) == (5, 0, 0, 15))
+    eventually(lambda: mirror_counts(gateway) == (100, 0, 0, 15))
     shadow.released.set()
-    eventually(lambda: mirror_counts(gateway) == (5, 5, 0, 15))
+    eventually(lambda: mirror_counts(gateway) == (100, 100, 0, 15))
 
 
 def test_mirrored_request_is_dropped_when_mirror_stops_reading(

@@ -59,7 +59,7 @@ routes:
   - {{path: /docs/, upstream: u, auth: key}}
   - {{path: /staff/, upstream: u, auth: key}}
   - {{path: /s3, upstream: u}}
-  - {{hosts: [a.test], path: /, upstream: u, priority: -1}}
+  - {{host: [a.test], path: /, upstream: u, priority: -1}}
 """
 
 

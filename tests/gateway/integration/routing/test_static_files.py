@@ -99,7 +99,7 @@ routes:
   - {{path: /compress, static: {{directory: {root}, precompressed: true}}, compress: true}}
   - {{exact: /one.css, static: {root}/a.css, compress: true}}
   - path: /options
-    static: {{directory: {root}, index: false, dotfiles: true, types: {{css: a/b}}, default_type: c/d}}
+    static: {{directory: {root}, index: false, dotfiles: true, types: {{css: a/b}}}}
   - path: /policies
     static: {root}
     rate_limits: twice
@@ -181,7 +181,7 @@ def test_directory_redirect_cannot_name_another_host(gateway: Gateway) -> None:
 
 def test_options_override_the_defaults(gateway: Gateway) -> None:
     assert gateway.request(get("/options/a.css"))["content-type"] == "a/b"
-    assert gateway.request(get("/options/.env"))["content-type"] == "c/d"
+    assert gateway.request(get("/options/.env"))["content-type"] == "application/octet-stream"
     for path in ("/options/", "/options/sub", "/options/sub%2F..%2Fa.css"):
         assert gateway.request(get(path)).status == 404
     assert gateway.request(get("/spa/a.css"))["cache-control"] == "immutable"

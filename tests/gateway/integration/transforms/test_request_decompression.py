@@ -271,8 +271,8 @@ def test_terminating_chunk_of_a_decompressed_request_is_sent_only_once_to_a_targ
         listener.listen()
         listener.settimeout(SECONDS)
         settings = SETTINGS.format(address=f"unix:{directory}/s") + "  - {path: /ok, respond: fine}\n"
-        gateway = start_gateway("limits: {buffer_bytes: 4096}\n" + settings)
-        for size in range(8000, 400_000, 8000):
+        gateway = start_gateway(settings)
+        for size in range(132_000, 524_000, 8000):  # The gateway itself queues 128 KB.
             with gateway.connect() as wire:
                 wire.send(post("/", gzip.compress(bytes(size)), "Content-Encoding: gzip"))
                 with Wire(listener.accept()[0]) as slow:

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from fastcore_services.gateway.config import load_settings
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.upstream import RawUpstream
@@ -19,8 +18,8 @@ SETTINGS = """\
 access_log: "-"
 timeouts: {{first_byte: 30s}}
 upstreams:
-  four: {{targets: ['{address}'], retries: {{attempts: 0}}, adaptive: {{initial: 4, minimum: 4, maximum: 4}}}}
-  free: {{targets: ['{address}'], adaptive: {{initial: 8, minimum: 1, maximum: 10, window: 20ms}}}}
+  four: {{targets: ['{address}'], retries: {{attempts: 0}}, adaptive: {{maximum: 4}}}}
+  free: {{targets: ['{address}'], adaptive: {{maximum: 22, window: 20ms}}}}
 routes:
   - {{path: /low, upstream: four, importance: low}}
   - {{path: /normal, upstream: four}}
@@ -130,7 +129,7 @@ def test_concurrency_limit_falls_when_latency_rises(gateway: Gateway, backend: B
     """Fast responses first establish the baseline latency."""
     backend.immediate = True
     stop = threading.Event()
-    responses = [0] * 8
+    responses = [0] * 16
 
     def send_requests(index: int) -> None:
         with gateway.connect() as wire:
@@ -139,27 +138,20 @@ def test_concurrency_limit_falls_when_latency_rises(gateway: Gateway, backend: B
                 wire.read_response()
                 responses[index] += 1
 
-    threads = [threading.Thread(target=send_requests, args=(index,)) for index in range(8)]
+    threads = [threading.Thread(target=send_requests, args=(index,)) for index in range(16)]
     for thread in threads:
         thread.start()
     try:
-        eventually(lambda: adaptive_state(gateway, "free")["limit"] == 10)
+        eventually(lambda: adaptive_state(gateway, "free")["limit"] == 22)
         eventually(lambda: sum(responses) > 2000)
-        # This delay is well above the jitter of eight Python threads, and well below the time in which the baseline
+        # This delay is well above the jitter of sixteen Python threads, and well below the time in which the baseline
         # adapts.
         backend.max_delay = 0.2
         backend.immediate = False
-        eventually(lambda: adaptive_state(gateway, "free")["limit"] < 8)
+        eventually(lambda: adaptive_state(gateway, "free")["limit"] < 20)
     finally:
         stop.set()
         backend.immediate = True
         backend.released.set()
         for thread in threads:
             thread.join(SECONDS)
-
-
-def test_adaptive_concurrency_config_is_rejected_if_its_minimum_exceeds_its_maximum() -> None:
-    text = "upstreams: {u: {targets: ['127.0.0.1:1'], adaptive: {minimum: 9, maximum: 3}}}\n"
-    (problem,) = load_settings("g.yaml", text=text).problems
-    assert "minimum <= initial <= maximum" in str(problem)
-    assert load_settings("g.yaml", text=text.replace("{minimum: 9, maximum: 3}", "true")).problems == []

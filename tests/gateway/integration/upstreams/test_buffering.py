@@ -33,7 +33,7 @@ cache: {memory: 256MB}
 upstreams:
   manual: {targets: ['%(manual)s'], keepalive: 0}
   pooled: {targets: ['%(manual)s']}
-  adaptive: {targets: ['%(manual)s'], keepalive: 0, adaptive: {initial: 3, maximum: 3}}
+  adaptive: {targets: ['%(manual)s'], keepalive: 0, adaptive: {maximum: 3}}
   echo: {targets: ['%(echo)s']}
   h2: {targets: ['%(h2)s'], http2: true}
   flaky: {targets: ['%(failing)s', '%(echo)s'], retries: {on: [503]}}

@@ -194,8 +194,8 @@ UPSTREAM_FAULTS: list[Behaviour] = [
 PROTECTIONS = """
     breaker: {failures: 1, open: 1h}
     outlier: {failures: 1, max_percent: 100}
-    adaptive: {initial: 100, window: 10ms, tolerance: 10}
-    retries: {attempts: 1, on: [reset, timeout, 5xx], budget: {percent: 0, per_second: 1, burst: 1}}"""
+    adaptive: {window: 10ms}
+    retries: {attempts: 1, on: [reset, timeout, 5xx], budget: {percent: 0, per_second: 1}}"""
 
 
 @pytest.fixture(scope="module")
@@ -210,7 +210,7 @@ def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
         wait_for_upstream_that_closes.__name__: f"[{closing.address}]{PROTECTIONS}",
         "shadow": f"[{first.address}]{PROTECTIONS}",
         "plain": f"[{first.address}]",
-        "trial": f"[{first.address}]\n    breaker: {{failures: 1, open: 100ms, half_open_timeout: 1h}}",
+        "trial": f"[{first.address}]\n    breaker: {{failures: 1, open: 100ms}}",
     }
     timed = [each.__name__ for each in (*WAITING_FOR_THE_DEADLINE, *UPSTREAM_FAULTS)]
     yield start_shared_gateway(
@@ -239,7 +239,7 @@ def test_failure_caused_by_the_client_is_not_counted_as_an_upstream_failure(
     misbehave(gateway, f"/{name}")
     gateway.wait_idle()
     state, metrics = state_of(gateway, name), gateway.metrics()
-    assert state["breaker"] == "closed" and state["adaptive"]["limit"] >= 100
+    assert state["breaker"] == "closed" and state["adaptive"]["limit"] >= 20
     assert [target["health"] for target in state["targets"]] == ["up"] * 2
     assert (
         metrics[f'upstream_retry_budget_exhausted_total{{upstream="{name}"}}'] == metrics["upstream_retries_total"] == 0

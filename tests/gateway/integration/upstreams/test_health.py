@@ -141,14 +141,14 @@ def test_target_returning_500_is_ejected_and_later_restored(start_gateway: Start
 @pytest.mark.full
 def test_target_is_ejected_by_failure_percentage(start_gateway: Start, targets: Any) -> None:
     _, bad = group = targets(2)
-    more = "outlier: {failures: 0, percent: 40, min_requests: 10, interval: 2s, ejection: 30s}"
+    more = "outlier: {failures: 0, percent: 40, ejection: 30s}"
     gateway = start_gateway(settings(group, more), workers=2)
     while not any(target_of(view, bad)["ejected_for"] for view in worker_views(gateway).values()):
-        for _ in range(30):  # Polling after each request could keep an interval below `min_requests`.
+        for _ in range(30):  # Polling after each request could keep an interval below 20 requests.
             bad.status = "200 OK" if len(bad.requests) % 2 else "500 No"
             send_requests(gateway, 1)
     seen = len(bad.requests)
-    assert seen >= 10
+    assert seen >= 20
     assert set(send_requests(gateway, 10)) == {200} and len(bad.requests) == seen
 
 
@@ -190,11 +190,11 @@ def test_breaker_opens_and_recovers_when_the_upstream_is_killed_and_restarted(
 
 def test_breaker_opens_by_failure_percentage(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
-    more = "breaker: {failures: 0, percent: 50, min_requests: 10, window: 1m, open: 1m}"
+    more = "breaker: {failures: 0, percent: 50, open: 1m}"
     gateway = start_gateway(settings([target], more), workers=2)
-    assert send_requests(gateway, 5) == [200] * 5
+    assert send_requests(gateway, 10) == [200] * 10
     target.status = "500 No"
-    assert send_requests(gateway, 8) == [500] * 5 + [503] * 3
+    assert send_requests(gateway, 13) == [500] * 10 + [503] * 3
 
 
 @pytest.mark.full
@@ -202,7 +202,7 @@ def test_half_open_breaker_allows_a_new_trial_request_after_the_worker_handling_
     start_gateway: Start, targets: Any
 ) -> None:
     (target,) = targets(1)
-    more = "breaker: {failures: 1, open: 300ms, half_open_requests: 1, half_open_timeout: 2s}"
+    more = "breaker: {failures: 1, open: 300ms}"
     gateway = start_gateway(settings([target], more), workers=2)
     target.status = "500 No"
     assert send_requests(gateway, 1) == [500]
@@ -226,7 +226,7 @@ def test_half_open_breaker_allows_a_new_trial_request_after_the_worker_handling_
 
 def test_client_disconnect_releases_half_open_trial_request_slot(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
-    more = "breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
+    more = "breaker: {failures: 1, open: 300ms}"
     gateway = start_gateway(settings([target], more), workers=2)
     target.status = "500 No"
     assert send_requests(gateway, 1) == [500]
@@ -238,7 +238,8 @@ def test_client_disconnect_releases_half_open_trial_request_slot(start_gateway: 
         assert gateway.request(get()).status == 503, "only one trial request must be allowed"
         client.reset()
     target.hold, target.status = False, "200 OK"
-    eventually(lambda: gateway.request(get()).status == 200, "another trial")
+    gateway.wait_idle()
+    assert gateway.request(get()).status == 200, "the next trial must not wait for the first one to expire"
 
 
 @pytest.mark.full
@@ -247,7 +248,7 @@ def test_trial_request_of_a_half_open_breaker_is_retried_if_the_target_closes_th
 ) -> None:
     """The retry on a new connection counts as the same trial."""
     (target,) = targets(1)
-    more = "retries: {attempts: 1}\n    breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
+    more = "retries: {attempts: 1}\n    breaker: {failures: 1, open: 300ms}"
     gateway = start_gateway(settings([target], more))
     target.status = "500 No"
     assert send_requests(gateway, 1) == [500]

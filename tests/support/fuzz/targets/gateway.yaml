@@ -9,7 +9,7 @@ tls:
   ca_file: $ca
   client_certificates: optional
 trusted_proxies: [127.0.0.0/8]
-forwarded: {forwarded: true}
+forwarded: true
 access_log: {path: /dev/null, subject: true}
 tracing: {export: "http://127.0.0.1:$closed/v1/traces", sample: 0.01}
 buffering: {directory: .}
@@ -45,7 +45,7 @@ upstreams:
     balance: consistent_hash
     hash_on: "cookie:session"
     adaptive: {}
-  down: {targets: ["127.0.0.1:$closed"], breaker: {open: 1s}, outlier: {ejection: 1s, max_ejection: 1s}}
+  down: {targets: ["127.0.0.1:$closed"], breaker: {open: 1s}, outlier: {ejection: 1s}}
 routes:
   - {path: /, upstream: http1}
   - {path: /http2, upstream: http2}
@@ -57,7 +57,7 @@ routes:
   - {path: /down, upstream: down}
   - {path: /mirror, upstream: http1, mirror: {upstream: side}}
   - {path: /split, split: {by: "cookie:session", shares: [{upstream: http1}, {upstream: retry}]}}
-  - {path: /cache, upstream: http1, compress: {min_bytes: 1}, cache: {stale_if_error: 1m, heuristic_max: 1s, max_ttl: 10s}}
+  - {path: /cache, upstream: http1, compress: {min_bytes: 1}, cache: {stale_if_error: 1m, heuristic_max: 1s}}
   - {path: /compress, upstream: http1, compress: {min_bytes: 1, decompress_requests: true}}
   - {path: /cors, upstream: http1, security_headers: {}, cors: {origins: ["https://*.a.test"], credentials: true, expose: [X-A]}}
   - {path: /limit, upstream: http1, rate_limits: [rate, busy], limits: {body_bytes: 8}, ip_filter: {deny: [192.0.2.0/24]}}
@@ -67,7 +67,7 @@ routes:
   - {host: "*.a.test", path: /, respond: {json: {matched: true}}}
   - template: "/edit/{id}/{rest*}"
     upstream: http1
-    rewrite: {path: "/edited/{rest}", location: {rules: [{from: /edited, to: /edit}]}}
+    rewrite: {path: "/edited/{rest}", location: [{from: /edited, to: /edit}]}
     request_headers: {set: {X-Id: "{param.id} {header.X-A}"}, default: {X-D: d}, remove: [X-B], rename: {X-C: X-E}}
     request_query: {set: {id: "{param.id}"}, default: {d: d}, remove: [b], rename: {c: e}}
     response_headers: {add: {X-Id: "{header.X-A}"}, remove: [X-B]}

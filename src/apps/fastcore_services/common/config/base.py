@@ -146,4 +146,3 @@ FieldToken = Annotated[str, AfterValidator(field_token)]
 Listed = BeforeValidator(listed)
 AutoAsZero = BeforeValidator(lambda value: 0 if value == "auto" else value)
 TrueAsDefaults = BeforeValidator(lambda value: {} if value is True else value)
-BoolAsEnabled = BeforeValidator(lambda value: {"enabled": value} if isinstance(value, bool) else value)

@@ -38,7 +38,7 @@ from fastcore_services.gateway.auth.certificate_verifier import CertificateVerif
 from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
 from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, Keys, StaticKeys
-from fastcore_services.gateway.auth.result_cache import AuthResult, AuthResultCache
+from fastcore_services.gateway.auth.result_cache import REFUSED_SECONDS, AuthResult, AuthResultCache
 from fastcore_services.gateway.auth.revocation_file import (
     DefaultRevocationFile,
     NotSavedError,
@@ -59,7 +59,10 @@ NEGATIVE_CACHE_DIVISOR = 4  # The negative cache's size is `auth.memory` divided
 TAG_SLOTS = 65_536
 TIME_SLICE_SECONDS = 0.0005  # How long a worker verifies credentials before it yields to the event loop.
 QUEUE_SECONDS = 30.0  # How long a credential waits for its turn. Forward auth has its own timeout.
-LOCAL_PERMITS = 64  # Enough tokens to keep the background thread busy while the hub serves requests.
+# Concurrent verifications per provider and worker. This many tokens keep the background thread busy while the hub
+# serves requests. An authorization server gets fewer, because its responses are cached.
+PERMITS = 64
+INTROSPECTION_PERMITS = 16
 DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jti` or `sub`.
 RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
 MAX_REVOCATION_SECONDS = 366 * 86_400.0
@@ -192,8 +195,11 @@ class AuthService:
         verified = self._metrics.counter(
             f"{self._prefix}_auth_verified", "Credentials verified successfully", provider=name
         )
-        service = provider.introspection or provider.forward_auth
-        permits = self._hasher.permits if provider.basic else Permits(service.connections if service else LOCAL_PERMITS)
+        permits = (
+            self._hasher.permits
+            if provider.basic
+            else Permits(INTROSPECTION_PERMITS if provider.introspection else PERMITS)
+        )
         return ProviderState(number, name, provider, scopes, verifier, remote, source, verified, permits)
 
     # --- Route table ---
@@ -344,7 +350,7 @@ class AuthService:
             result = self._verify_in_turn(state, key, client)
         if result is None:
             reason = "unavailable" if state.remote and state.remote.error else "unknown_key"
-            result = self.results.refuse(key, reason, state.provider.negative_cache_ttl / 1000)
+            result = self.results.refuse(key, reason, REFUSED_SECONDS)
         if result.error is not None:
             log.error("auth provider %s: unexpected error verifying a credential", state.name, exc_info=result.error)
         if result.cache_error is not None:
@@ -450,7 +456,7 @@ def credential(number: int, name: str, provider: Provider, scopes: dict[str, int
     inputs = {
         "format": FORMAT,
         "name": name,
-        "settings": provider.model_dump(mode="json", exclude={"forward", "cache_ttl", "negative_cache_ttl"}),
+        "settings": provider.model_dump(mode="json", exclude={"forward"}),
         "keys": [key.thumbprint for key in static_keys(provider.jwt)] if provider.jwt else [],
         "scopes": sorted(scopes),
         "users": provider.basic._hashes if provider.basic else {},

@@ -62,7 +62,7 @@ class Introspector:
         until = now + settings.cache_ttl / 1000
         return Identity(
             subject,
-            parse_scopes(document.get(settings.scopes)),
+            parse_scopes(document.get("scope")),
             document,
             until if expires is None else min(expires, until),
             jti,

@@ -27,6 +27,9 @@ from fastcore_services.gateway.auth.verifiers import (
 )
 from fastcore_services.gateway.config.auth import Provider
 
+VERIFIED_SECONDS = 3600.0  # How long a successful verification is cached, unless its token expires earlier.
+REFUSED_SECONDS = 5.0  # How long a rejection is cached before the credential is verified again.
+
 
 @dataclass(frozen=True, slots=True)
 class AuthResult:
@@ -63,7 +66,7 @@ class AuthResultCache:
         try:
             return self._accept(name, provider, scopes, key, presented, verifier.verify(presented, now), now)
         except CredentialError as refused:
-            return self.refuse(key, refused.reason, provider.negative_cache_ttl / 1000)
+            return self.refuse(key, refused.reason, REFUSED_SECONDS)
         except DenialError as denial:
             return AuthResult(denial.packed, False)
         except KeysNeededError:
@@ -116,7 +119,7 @@ class AuthResultCache:
             reply=identity.response_lines,
             user_id=user_id(name, identity, fields, presented if provider.forward else b""),
         )
-        seconds = min(int(identity.expires) - now, provider.cache_ttl / 1000)
+        seconds = min(int(identity.expires) - now, VERIFIED_SECONDS)
         cache_error = None
         if seconds > 0:
             cache_error = _try_store(lambda: self.verified.set(key, packed, ttl=seconds, stamp=stamp))

@@ -92,8 +92,6 @@ class Introspection(BearerTokens):
     """PEM file with the CAs that may sign the server's certificate. The default is the system's trust store."""
     timeout: Timeout = 5_000
     """Total timeout of one introspection request."""
-    connections: Annotated[int, Field(ge=1, le=1024), Whole] = 16
-    """Maximum concurrent introspection requests per worker. Further tokens are queued."""
     cache_ttl: Timeout = 60_000
     """Maximum time for which an introspection response is cached. A token that the server has revoked can be accepted
     for this long (RFC 7662, section 4).
@@ -106,8 +104,6 @@ class Introspection(BearerTokens):
     """Fields that the response must have, each with its accepted values. null accepts any value."""
     subject: Claim = "sub"
     """The field of the introspection response that identifies the client. Tokens without it are rejected."""
-    scopes: Claim = "scope"
-    """The field of the introspection response that holds the token's scopes."""
 
 
 class ApiKey(Section):
@@ -149,10 +145,6 @@ class Provider(Section):
     issuer, serial and fingerprint. Basic auth has sub, and forward auth has sub and its service's response headers.
     Client-supplied headers with these names are removed on every route.
     """
-    cache_ttl: Timeout = 3_600_000
-    """Maximum time for which a successful verification is cached. An entry never outlives its token."""
-    negative_cache_ttl: Timeout = 5_000
-    """How long a rejection is cached before the credential is verified again."""
 
     @property
     def upstream_headers(self) -> tuple[str, ...]:

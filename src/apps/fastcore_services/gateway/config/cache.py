@@ -39,26 +39,20 @@ class RouteCache(Section):
     """Enables heuristic freshness (RFC 9111, section 4.2.2): without a declared lifetime or `default_ttl`, a response
     is fresh for a tenth of the time since its Last-Modified, up to this limit. Set it only on routes that do not
     personalize responses."""
-    max_ttl: Duration = 0
-    """Upper limit on the freshness lifetime of a response. 0 means no limit."""
     stale_while_revalidate: Duration = 0
     """How long a stale response is served while it is refreshed in the background. The response's own directive takes
     precedence (RFC 5861).
     """
     stale_if_error: Duration = 0
     """How long a stale response is served if the upstream fails. The response's own directive takes precedence."""
-    keep: Duration = 600_000
-    """How long a stale response is retained so that a conditional request can revalidate it."""
     max_body: Annotated[Size, Field(ge=0, le=256 << 20)] = 1 << 20
     """Maximum size of a cached response body, up to 256MB."""
     ignore_client: bool = False
     """Ignore the `Cache-Control` and `Pragma` headers of requests."""
     store_set_cookie: bool = False
     """Also cache responses that have a Set-Cookie header. Every client then receives the same cookie."""
-    collapse: bool = True
-    """On a cache miss, send one request to the upstream and make identical requests wait for its response."""
     wait: Duration = 5_000
-    """With `collapse`: how long a request waits for the response to an identical one before it is forwarded too."""
+    """After a miss, how long a request waits for the response to an identical one before it is forwarded too."""
 
     def policy(self, route_id: bytes) -> CachePolicy:
         """Convert these settings to the proxy engine's cache policy.
@@ -69,15 +63,12 @@ class RouteCache(Section):
             route_id=route_id,
             default_ttl=self.default_ttl / 1000,
             heuristic_max=self.heuristic_max / 1000,
-            ttl_max=self.max_ttl / 1000,
             stale_while_revalidate=self.stale_while_revalidate / 1000,
             stale_if_error=self.stale_if_error / 1000,
-            keep=self.keep / 1000,
             ignore_client=self.ignore_client,
             store_cookies=self.store_set_cookie,
             ignore_cookies=self.ignore_cookies,
             per_user=self.per_user,
-            collapse=self.collapse,
             wait=self.wait / 1000,
             item_max=self.max_body,
         )

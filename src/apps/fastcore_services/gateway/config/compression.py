@@ -1,12 +1,12 @@
 """Settings for compressing responses and decompressing requests."""
 
 from collections.abc import Iterator
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field
 
 from fastcore._internal.proxy import Compression
-from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed, Section
+from fastcore_services.common.config.base import Finding, Listed, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Size, Whole
 from fastcore_services.common.config.yaml_source import Path
 
@@ -39,8 +39,6 @@ MediaType = Annotated[str, AfterValidator(_media_type)]
 
 
 class Compress(Section):
-    enabled: bool = True
-    """Enable compression. `compress: false` is short for `compress: {enabled: false}`, and likewise for true."""
     types: Annotated[tuple[MediaType, ...], Listed, Field(min_length=1, max_length=200)] = TYPES
     """Media types of the responses to compress. `text/` matches all text subtypes."""
     min_bytes: Size = 1024
@@ -53,21 +51,14 @@ class Compress(Section):
     decompress_requests: bool = False
     """Decompress gzip and br request bodies for the upstream. `body_bytes` limits the decompressed size."""
 
-    def coding(self) -> Compression | None:
-        if not self.enabled:
-            return None
+    def coding(self) -> Compression:
         return Compression(self.types, self.min_bytes, self.gzip, self.br, self.decompress_requests)
 
 
-CompressOrSwitch = Annotated[Compress, BoolAsEnabled]
+CompressOrSwitch = Annotated[Compress | Literal[False], TrueAsDefaults]
 
 
-def check_compress(at: Path, compress: Compress | None) -> Iterator[Finding]:
+def check_compress(at: Path, compress: CompressOrSwitch | None) -> Iterator[Finding]:
     """Yield an error if `compress` is enabled although gzip, Brotli and decompression are all turned off."""
-    if (
-        compress is not None
-        and compress.enabled
-        and not (compress.gzip or compress.decompress_requests)
-        and compress.br < 0
-    ):
+    if compress and not (compress.gzip or compress.decompress_requests) and compress.br < 0:
         yield at, "gzip, br and decompression are all disabled; use `compress: false` instead"

@@ -7,7 +7,7 @@ from pydantic import AfterValidator, Field
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Listed, Section, split_url
-from fastcore_services.common.config.units import Timeout, Whole
+from fastcore_services.common.config.units import Timeout
 from fastcore_services.gateway.config.auth_names import ClaimHeaderOrAuthorization, Parameter
 
 _USER_HEADER = re.compile(r"(?i)(.*-)?(user|user-?name|user-?id|uid|sub|subject|email)")
@@ -46,8 +46,6 @@ class ForwardAuth(Section):
     """PEM file with the CAs that may sign the service's certificate. The default is the system's trust store."""
     timeout: Timeout = 5_000
     """Total timeout of one request to the service. A request that has been queued for this long is not sent."""
-    connections: Annotated[int, Field(ge=1, le=1024), Whole] = 64
-    """Maximum connections to the service per worker. Further requests are queued."""
 
     @property
     def subject_header(self) -> str | None:

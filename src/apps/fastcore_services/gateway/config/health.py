@@ -35,12 +35,6 @@ def _retry_condition(value: Any) -> str:
         ) from None
 
 
-def _window(value: int) -> int:
-    if not 100 <= value <= 3_600_000:
-        raise ValueError("the circuit breaker's window must be between 100ms and 1h")
-    return value
-
-
 def _interval(value: int) -> int:
     if value < 100:
         raise ValueError("the health check interval must be at least 100ms")
@@ -65,7 +59,6 @@ RequestPath = Annotated[str, BeforeValidator(_check_path), masking.SecretUrl]
 HostText = Annotated[str, BeforeValidator(_check_host)]
 ConsecutiveFailures = Annotated[int, Field(ge=0, le=1000), Whole]
 ResultCount = Annotated[int, Field(ge=1, le=1000), Whole]
-RequestCount = Annotated[int, Field(ge=1, le=100_000), Whole]
 Percent = Annotated[int, Field(ge=0, le=100), Whole]
 
 
@@ -125,61 +118,37 @@ class Outlier(Section):
     failures: ConsecutiveFailures = 5
     """Consecutive failures that eject a target. 0 disables this trigger."""
     percent: Percent = 0
-    """Percentage of failed requests within `interval` that ejects a target. 0 disables this trigger."""
-    min_requests: RequestCount = 20
-    """Minimum number of requests to a target within `interval` for `percent` to apply."""
-    interval: Timeout = 10_000
-    """How often the failure percentage is evaluated."""
+    """Percentage of failed requests, out of at least 20 within 10s, that ejects a target. 0 disables this trigger."""
     ejection: Timeout = 30_000
     """How long a failing target is removed from load balancing the first time. Each further ejection doubles the
-    duration. It is halved again whenever the target stays in service for `ejection`.
+    duration, up to 5m. It is halved again whenever the target stays in service for `ejection`.
     """
-    max_ejection: Timeout = 300_000
-    """Upper limit on the duration of repeated ejections. The first one always lasts for `ejection`."""
     max_percent: Percent = 50
     """Maximum percentage of the targets that can be ejected at the same time, rounded down."""
 
 
 class Adaptive(Section):
-    initial: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 20
-    """Initial concurrency limit per worker."""
-    minimum: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 3
-    """Lower bound of the concurrency limit."""
     maximum: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1000
-    """Upper bound of the concurrency limit."""
-    tolerance: Annotated[float, Field(ge=1, le=10)] = 1.1
-    """Factor by which latency may exceed the upstream's baseline before the concurrency limit is reduced."""
+    """Upper bound of the concurrency limit per worker, which starts at 20."""
     window: Annotated[Duration, Field(ge=10, le=60_000)] = 500
     """How often the concurrency limit is recalculated. The interval is extended until ten responses have arrived."""
     probe: Duration = 0
-    """How often the baseline latency is measured again, by lowering the limit to `minimum` for one window. 0 means
+    """How often the baseline latency is measured again, by lowering the limit to 3 for one window. 0 means
     never.
     """
 
     def engine(self) -> EngineAdaptive:
         """Convert these settings to the proxy engine's representation."""
-        return EngineAdaptive(
-            self.initial, self.minimum, self.maximum, self.tolerance, self.window / 1000, self.probe / 1000
-        )
+        return EngineAdaptive(self.maximum, self.window / 1000, self.probe / 1000)
 
 
 class Breaker(Section):
     failures: ConsecutiveFailures = 5
     """Consecutive failures that open the circuit breaker. 0 disables this trigger."""
     percent: Percent = 0
-    """Percentage of failed requests within `window` that opens the circuit breaker. 0 disables this trigger."""
-    min_requests: RequestCount = 20
-    """Minimum number of requests within `window` for `percent` to apply."""
-    window: Annotated[Duration, AfterValidator(_window)] = 10_000
-    """Rolling window for `percent`, from 100ms to 1h. It is divided into eight buckets."""
+    """Percentage of failed requests, out of at least 20 within 10s, that opens the breaker. 0 disables this trigger."""
     open: Timeout = 10_000
-    """How long the circuit breaker stays open before it becomes half-open."""
-    half_open_requests: ResultCount = 1
-    """Trial requests allowed while the breaker is half-open. It closes after this many successes and reopens on any
-    failure. Each trial that is cancelled or expires doubles the number that may be in flight.
-    """
-    half_open_timeout: Timeout = 10_000
-    """Time after which a trial request without a result expires, for example because its worker died."""
+    """How long the circuit breaker stays open before it admits a trial request."""
 
 
 class RetryBudget(Section):
@@ -187,8 +156,6 @@ class RetryBudget(Section):
     """Retries allowed, as a percentage of requests."""
     per_second: Annotated[int, Field(ge=0, le=4000), Whole] = 10
     """Additional retries allowed per second, so that low-traffic upstreams can retry too."""
-    burst: Annotated[int, Field(ge=1, le=4000), Whole] = 100
-    """Maximum number of unused retries that the budget can accumulate."""
 
 
 class Retries(Section):
@@ -222,8 +189,6 @@ def check_health(
                 yield (*at, "health_check", key), f"{key} has no effect with type {check.type}"
     if outlier is not None and not outlier.failures and not outlier.percent:
         yield (*at, "outlier"), "failures and percent are both 0, so no target would ever be ejected"
-    if outlier is not None and "max_ejection" in outlier.model_fields_set and outlier.max_ejection < outlier.ejection:
-        yield (*at, "outlier", "max_ejection"), "max_ejection must not be shorter than ejection"
     if breaker is not None and not breaker.failures and not breaker.percent:
         yield (*at, "breaker"), "failures and percent are both 0, so the breaker would never open"
 

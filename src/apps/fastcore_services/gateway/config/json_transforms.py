@@ -61,12 +61,6 @@ class JsonTransforms(Section):
     JSON such as JSONP, and XML, YAML, CSV, MessagePack, CBOR or BSON that may have a member to remove. It forwards
     anything else.
     """
-    other_case: Literal["refuse", "pass"] | None = None
-    """How to handle a field whose name differs only in case from one in `remove`, `rename` or `set`, such as `Admin`
-    for `admin`. `refuse`, the default for requests, responds with 400 for a request and 500 for a response. `pass`, the
-    default for responses, keeps the field. Go and ASP.NET upstreams ignore case, so `pass` lets their clients bypass
-    the transform.
-    """
 
     def has_operations(self) -> bool:
         return bool(self.project or self.remove or self.rename or self.set)

@@ -57,8 +57,6 @@ class RateLimit(Section):
     """The rate limit key: one or more of `ip`, `user`, `route`, `host`, `header:NAME`, `query:NAME` and `cookie:NAME`.
     If empty, all requests share one counter. Requests in which the value is missing or repeated share one counter too.
     """
-    ipv4_prefix: Annotated[int, Field(ge=0, le=32), Whole] = 32
-    """Prefix length by which `ip` groups IPv4 addresses."""
     ipv6_prefix: Annotated[int, Field(ge=0, le=128), Whole] = 64
     """Prefix length by which `ip` groups IPv6 addresses. One client usually controls a whole /64."""
     cost: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 1
@@ -74,12 +72,7 @@ class RateLimit(Section):
     """
     shared: bool = False
     """Enforce the rate across all gateways that use the same `redis`. With `burst`, workers reserve quota from Redis in
-    batches. Without it, Redis counts every request.
-    """
-    lease: Annotated[Duration, Field(ge=0, le=60_000)] = 100
-    """With `shared` and `burst`: how long a worker may use quota that it has reserved from Redis in advance. Reserved
-    quota may be spent late, so `burst` is reduced (at most by half) to keep the total within the limit. With a lease
-    shorter than 5ms or than `period` / `rate`, nothing is reserved and every request queries Redis.
+    batches, and `burst` is reduced by what refills in 100ms (at most by half). Without it, Redis counts every request.
     """
     on_redis_error: Literal["local", "admit", "refuse"] = "local"
     """With `shared`: the policy while Redis is unreachable. `local` enforces the limit on each machine separately,
@@ -95,14 +88,12 @@ class RateLimit(Section):
             burst=self.burst or 0,
             max_concurrent=self.concurrent or 0,
             by=self.by,
-            ipv4_prefix=self.ipv4_prefix,
             ipv6_prefix=self.ipv6_prefix,
             dry_run=self.dry_run,
             send_headers=self.send_headers == "always",
             cost=self.cost,
             on_table_full=self.on_table_full or ("refuse" if self.concurrent else "admit"),
             shared=self.shared,
-            lease=self.lease / 1000,
             on_redis_error=self.on_redis_error,
         )
 
@@ -117,12 +108,10 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
     given = limit.model_fields_set
     for source in sorted({source for source in limit.by if limit.by.count(source) > 1}):
         yield (*at, "by"), f"{source} is listed twice"
-    for key in ("ipv4_prefix", "ipv6_prefix"):
-        if key in given and "ip" not in limit.by:
-            yield (*at, key), f"{key} has no effect without `by: [ip]`"
-    for key in ("lease", "on_redis_error"):
-        if key in given and not limit.shared:
-            yield (*at, key), f"{key} has no effect without `shared: true`"
+    if "ipv6_prefix" in given and "ip" not in limit.by:
+        yield (*at, "ipv6_prefix"), "ipv6_prefix has no effect without `by: [ip]`"
+    if "on_redis_error" in given and not limit.shared:
+        yield (*at, "on_redis_error"), "on_redis_error has no effect without `shared: true`"
     if limit.shared and not has_redis:
         yield (*at, "shared"), "a shared limit requires Redis; set `redis: {url: ...}`"
     if (limit.rate is None) == (limit.concurrent is None):
@@ -136,8 +125,6 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
     assert limit.rate is not None
     if limit.shared and limit.rate * 1000 > SHARED_RATE_MAX * limit.period:
         yield (*at, "rate"), f"the rate of a shared limit must be at most {SHARED_RATE_MAX:,} per second"
-    if limit.shared and limit.lease and "lease" in given and not limit.burst:
-        yield (*at, "lease"), "lease requires `burst`, because a sliding window reserves no quota in advance"
     most = Quota(limit.rate, limit.period / 1000, limit.burst or 0).limit
     if limit.cost > most:
         yield (*at, "cost"), f"cost {limit.cost} must not exceed the {'burst' if limit.burst else 'limit'} of {most}"

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from pydantic import BeforeValidator, Field, SerializerFunctionWrapHandler, model_serializer
 
-from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed, Name, Section, did_you_mean
+from fastcore_services.common.config.base import Finding, Listed, Name, Section, TrueAsDefaults, did_you_mean
 from fastcore_services.common.config.units import SocketAddress, Whole, parse_address
 
 if TYPE_CHECKING:
@@ -47,8 +47,6 @@ Listeners = Annotated[tuple[ListenerOrAddress, ...], Listed, Field(max_length=64
 class HttpsRedirect(Section):
     """The redirect from HTTP to HTTPS."""
 
-    enabled: bool = True
-    """Whether to redirect. `https_redirect: true` is short for `{enabled: true}`."""
     port: Annotated[int, Field(ge=1, le=65535), Whole] | None = None
     """The port that clients use for HTTPS. The default is 443 if `tls.listen` has that port or none, and otherwise its
     first port.
@@ -57,13 +55,13 @@ class HttpsRedirect(Section):
     """The status of the redirect. After 301 or 302, clients may change the method to GET."""
 
 
-HttpsRedirectOrSwitch = Annotated[HttpsRedirect, BoolAsEnabled]
+HttpsRedirectOrSwitch = Annotated[HttpsRedirect | Literal[False], TrueAsDefaults]
 
 
 def https_redirect_of(settings: "Gateway") -> tuple[int, int] | None:
     """Return the status and the port of the redirect to HTTPS, or None if it is disabled."""
     redirect = settings.https_redirect
-    if redirect is None or not redirect.enabled:
+    if not redirect:
         return None
     ports = [listener.address.port for listener in settings.tls.listen if listener.address.port]
     return redirect.status, redirect.port or (ports[0] if ports and HTTPS_PORT not in ports else HTTPS_PORT)
@@ -84,7 +82,7 @@ def check_listeners(settings: "Gateway") -> Iterator[Finding]:
                 yield (*at, index, "proxy_protocol"), "trusted_proxies must list the load balancers that may connect"
     pairs = schemes_by_listener(settings)
     redirect = settings.https_redirect
-    if redirect and redirect.enabled and redirect.port is None and all(scheme == "http" for _, scheme in pairs):
+    if redirect and redirect.port is None and all(scheme == "http" for _, scheme in pairs):
         yield (
             ("https_redirect",),
             "every request would be redirected: set tls.listen, or trusted_proxies if a load balancer terminates TLS, "

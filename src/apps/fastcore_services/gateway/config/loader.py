@@ -23,7 +23,6 @@ from fastcore_services.gateway.config.cache import check_cache
 from fastcore_services.gateway.config.compression import check_compress
 from fastcore_services.gateway.config.header_policies import check_header_policies
 from fastcore_services.gateway.config.hooks import check_hooks, check_imports
-from fastcore_services.gateway.config.http2 import check_http2
 from fastcore_services.gateway.config.limits import RateLimit, check_limit, check_limit_names
 from fastcore_services.gateway.config.listeners import check_listeners
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream
@@ -77,7 +76,6 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         yield from check_header_policies(settings)
         yield from check_tracing(settings.tracing)
         yield from check_listeners(settings)
-        yield from check_http2(settings.http2)
         yield from check_compress(("compress",), settings.compress)
     for name, upstream in upstreams.items():
         yield from validation.check_upstream(name, upstream)

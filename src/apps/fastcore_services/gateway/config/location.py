@@ -1,7 +1,7 @@
 """Settings for rewriting the Location and Refresh headers of upstream responses."""
 
 import re
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
@@ -27,25 +27,10 @@ class LocationRule(Section):
     """The replacement. A path is completed with the scheme and host that the client used."""
 
 
-class Location(Section):
-    enabled: bool = True
-    """Enable rewriting. `location: false` is short for `location: {enabled: false}`."""
-    rules: Annotated[tuple[LocationRule, ...], Field(max_length=64)] = ()
-    """Replacements that are tried in order, before the default one. A rule or a list is short for `{rules: LIST}`."""
-
-
 def _expand(value: Any) -> Any:
-    if isinstance(value, bool):
-        return {"enabled": value}
-    if isinstance(value, dict) and value.keys() & {"from", "to"}:
-        return {"rules": [value]}
-    return {"rules": value} if isinstance(value, list) else value
+    return [] if value is True else [value] if isinstance(value, dict) else value
 
 
-def _check_enabled(location: Location) -> Location:
-    if location.rules and not location.enabled:
-        raise ValueError("rules have no effect with `enabled: false`")
-    return location
-
-
-LocationOrRules = Annotated[Location, BeforeValidator(_expand), AfterValidator(_check_enabled)]
+LocationRules = Annotated[
+    Annotated[tuple[LocationRule, ...], Field(max_length=64)] | Literal[False], BeforeValidator(_expand)
+]

@@ -36,12 +36,11 @@ from fastcore_services.gateway.config.health import (
     Status,
 )
 from fastcore_services.gateway.config.hooks import Hooks, HookSettings
-from fastcore_services.gateway.config.http2 import Http2, Http2OrSwitch
 from fastcore_services.gateway.config.ip_filter import IpFilter
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.config.limits import DEFAULT_KEYS, Names, RateLimit, TableKeys
 from fastcore_services.gateway.config.listeners import HttpsRedirectOrSwitch, Listener, Listeners
-from fastcore_services.gateway.config.location import Location, LocationOrRules
+from fastcore_services.gateway.config.location import LocationRules
 from fastcore_services.gateway.config.patterns import (
     refuse_inserted_braces,
     regex_parameters,
@@ -142,13 +141,6 @@ class AccessLog(Section):
     """Log the authenticated subject of each request. This is personal data."""
 
 
-class Forwarded(Section):
-    x_forwarded: bool = True
-    """Send `X-Forwarded-For`, `-Proto` and `-Host`. Values from untrusted clients are removed."""
-    forwarded: bool = False
-    """Send `Forwarded` (RFC 7239). Values from untrusted clients are removed even if this is false."""
-
-
 class Timeouts(Section):
     header: Timeout = 10_000
     """Maximum time from the first byte of a request to the end of its headers. Protects against Slowloris attacks."""
@@ -176,13 +168,9 @@ class Timeouts(Section):
 
 class Limits(Section):
     header_bytes: Annotated[Size, Field(ge=1024, le=1 << 20)] = 32 * 1024
-    """Maximum size of the request line and headers, from 1KB to 1MB. Larger requests receive 431. Upstream responses
-    with larger headers are replaced with 502.
+    """Maximum size of the request line and headers, from 1KB to 1MB. Larger requests receive 431, and a URL that
+    exceeds a quarter of it receives 414. Upstream responses with larger headers are replaced with 502.
     """
-    headers: Annotated[int, Field(ge=1, le=1000), Whole] = 100
-    """Maximum number of request headers. Requests with more receive 431."""
-    url_bytes: Annotated[Size, Field(ge=128, le=1 << 20)] = 8 * 1024
-    """Maximum length of the request target, from 128 bytes to 1MB. Longer requests receive 414."""
     body_bytes: Size = 100 << 20
     """Maximum request body size, or 0 for no limit. Larger requests receive 413. The default does not apply to gRPC
     calls.
@@ -191,12 +179,6 @@ class Limits(Section):
     """Maximum client connections per worker. At the limit, the worker stops accepting until one closes. The limit on
     open files can lower it; clients beyond that limit receive 503. One address may have three quarters of the
     connections, unless it is private or in `trusted_proxies`.
-    """
-    requests_per_connection: Annotated[int, Field(ge=0), Whole] = 0
-    """Number of requests after which a client connection is closed. 0 means no limit."""
-    buffer_bytes: Annotated[Size, Field(ge=4096, le=64 << 20)] = 128 * 1024
-    """High watermark per request and direction, from 4KB to 64MB. While this many bytes are waiting to be written,
-    further bytes are buffered, or reading pauses.
     """
 
 
@@ -284,9 +266,10 @@ class Rewrite(Section):
     """Prefix to add to the path, after `strip_prefix` has been applied."""
     host: RewrittenHost = "preserve"
     """The Host header to send upstream: `preserve` for the client's, `upstream` for the target's, or a literal host."""
-    location: LocationOrRules = Location()
-    """Rewriting of `Location` and `Refresh` in responses, like nginx's `proxy_redirect`: `false`, or a list of rules.
-    By default, URLs that name a target or the rewritten host get the public scheme, host and path prefix.
+    location: LocationRules = ()
+    """Rewriting of `Location` and `Refresh` in responses, like nginx's `proxy_redirect`: `false`, or rules that are
+    tried in order. By default, URLs that name a target or the rewritten host get the public scheme, host and
+    path prefix.
     """
 
 
@@ -328,21 +311,13 @@ class Mirror(Section):
     """
     percent: Annotated[float, Field(ge=0, le=100)] = 100
     """Percentage of the forwarded requests to mirror."""
-    max_concurrent: Annotated[int, Field(ge=1, le=100_000), Whole] = 100
-    """Maximum mirrored requests in flight per worker. Further requests are not mirrored, which limits the cost of a
-    slow mirror.
-    """
 
 
 class Route(Section):
     name: Name | None = None
     """Unique name for logs, metrics and /routes. The default is the route's index, such as `#3`."""
-    host: HostPattern | None = None
-    """Host to match: a name, or `*.example.com` for its subdomains. If neither `host` nor `hosts` is set, any host
-    matches.
-    """
-    hosts: Annotated[tuple[HostPattern, ...], Listed] = ()
-    """List of hosts to match, as an alternative to `host`."""
+    host: Annotated[tuple[HostPattern, ...], Listed] = ()
+    """One or more hosts to match: a name, or `*.example.com` for its subdomains. By default, any host matches."""
     path: AbsolutePath | None = None
     """Path prefix by whole segments: `/api` matches `/api` and `/api/x`, not `/apis`."""
     exact: AbsolutePath | None = None
@@ -449,8 +424,8 @@ class Gateway(ProcessSettings):
     """TLS addresses and certificates of the data plane."""
     https_redirect: HttpsRedirectOrSwitch | None = None
     """Redirect HTTP to HTTPS: `true` or a mapping. ACME challenges and routes with `scheme: http` are exempt."""
-    http2: Http2OrSwitch = Http2()
-    """HTTP/2 for clients, on both cleartext and TLS addresses."""
+    http2: bool = True
+    """Accept HTTP/2 from clients, through ALPN over TLS and with prior knowledge over cleartext."""
     control: SocketAddress = Address("127.0.0.1", 8081)
     """Address of the control plane: health, metrics, status page."""
     control_hosts: Annotated[tuple[HostPattern, ...], Listed] = ()
@@ -468,8 +443,8 @@ class Gateway(ProcessSettings):
     """The gateway's name in the `Via` (RFC 9110, section 7.6.3) and `Server` headers."""
     trusted_proxies: Annotated[tuple[NetworkText, ...], Listed] = ()
     """Networks, such as 10.0.0.0/8, whose `Forwarded` and `X-Forwarded-*` headers are trusted and appended to."""
-    forwarded: Forwarded = Forwarded()
-    """Selects the forwarding headers that identify the client to upstreams."""
+    forwarded: bool = False
+    """Send `Forwarded` (RFC 7239) to upstreams, in addition to `X-Forwarded-For`, `-Proto` and `-Host`."""
     underscores_in_headers: bool = False
     """Forward request headers whose names contain `_`, `.` or other punctuation than `-`. They are dropped by default,
     as in nginx, because WSGI and CGI servers read `X_User` as `X-User`."""
@@ -478,7 +453,7 @@ class Gateway(ProcessSettings):
     buffering: BufferingOrSwitch = Buffering()
     """Buffering of bodies, which protects upstreams from slow clients. `false` streams requests and responses."""
     limits: Limits = Limits()
-    """Limits on request sizes, connections and buffers."""
+    """Limits on request sizes and connections."""
     rate_limits: Annotated[dict[Name, RateLimit], Field(max_length=1000)] = {}
     """Rate and concurrency limits by name. A route selects limits with its `rate_limits` key."""
     default_rate_limits: Names = ()

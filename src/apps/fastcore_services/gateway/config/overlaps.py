@@ -11,14 +11,14 @@ from urllib.parse import quote, unquote, urlencode
 from fastcore._internal.proxy.router import Router
 from fastcore._internal.regex import Regex
 from fastcore_services.gateway.config.model import Route
-from fastcore_services.gateway.config.reachability import hosts_of, sample_values
+from fastcore_services.gateway.config.reachability import sample_values
 
 
 class _Paths:
     """The paths of a route, as `segments` in which None is a parameter. A regex has those of its literal prefix."""
 
     def __init__(self, route: Route):
-        self.route, self.hosts = route, hosts_of(route) or ("*",)
+        self.route, self.hosts = route, route.host or ("*",)
         self.regex = Regex(route.regex) if route.regex else None
         if self.regex:
             text = quote(self.regex.literal.rpartition(b"/")[0])

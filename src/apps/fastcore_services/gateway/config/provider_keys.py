@@ -21,8 +21,8 @@ def check_provider(name: str, provider: Provider, warn: Callable[[Path, str], No
         yield from load_users((*at, "basic"), provider.basic)
     if provider.forward_auth is not None:
         yield from _check_forward_auth((*at, "forward_auth"), provider.forward_auth)
-        for unused in sorted(provider.model_fields_set & {"forward", "cache_ttl", "negative_cache_ttl"}):
-            yield (*at, unused), f"{unused} has no effect with forward_auth, which keeps credentials and caches nothing"
+        if "forward" in provider.model_fields_set:
+            yield (*at, "forward"), "forward has no effect with forward_auth, which keeps credentials"
     if provider.introspection is not None:
         yield from _check_introspection((*at, "introspection"), provider.introspection)
         if "required_claims" not in provider.introspection.model_fields_set:

@@ -73,7 +73,7 @@ def find_fallbacks(routes: Mapping[int, Route], router: Router, settings: Gatewa
                 continue
             other = routes[found]
             is_redirected = redirects and scheme == "http" and other.scheme != "http"
-            is_deliberate = next(_paths(other)) == next(_paths(route)) and hosts_of(other) == hosts_of(route)
+            is_deliberate = next(_paths(other)) == next(_paths(route)) and other.host == route.host
             if other.upstream and other.upstream == route.upstream and not is_redirected and not is_deliberate:
                 yield index, found
                 break
@@ -86,7 +86,7 @@ def _accepts(route: Route, listener: str | None, scheme: str) -> bool:
 def _match_samples(route: Route, router: Router, listener: str | None, scheme: str) -> Iterator[int | None]:
     """Match sample requests that are meant for `route`, and yield for each the index of its route, or None."""
     headers, query = sample_values(route.headers), urlencode(sample_values(route.query))
-    for host in hosts_of(route) or (f"{_WORD}.invalid",):
+    for host in route.host or (f"{_WORD}.invalid",):
         for method in route.methods or (_WORD.upper(),):
             for path in _paths(route):
                 name = host.replace("*", _WORD)
@@ -107,16 +107,12 @@ def _hides(winner: Route, route: Route) -> bool:
     # not prove that `winner` shadows `route`, so compare their precedence directly.
     if winner.priority != route.priority:
         return winner.priority > route.priority
-    return set(hosts_of(route)) <= set(hosts_of(winner)) and _kind(winner) < _kind(route)
+    return set(route.host) <= set(winner.host) and _kind(winner) < _kind(route)
 
 
 def _kind(route: Route) -> int:
     """Return the precedence of the route's path matcher: 0 for exact (tried first), 1 template, 2 regex, 3 prefix."""
     return [item is not None for item in (route.exact, route.template, route.regex, route.path)].index(True)
-
-
-def hosts_of(route: Route) -> tuple[str, ...]:
-    return (route.host,) if route.host else route.hosts
 
 
 def sample_values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:

@@ -7,7 +7,11 @@ from pydantic import Field
 
 from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.redis import RedisConnection, check_connection
-from fastcore_services.common.config.units import Duration, Whole
+from fastcore_services.common.config.units import Duration
+
+# Maximum requests per worker that wait for Redis. Further requests receive 503 from a shared rate limit, and skip
+# the shared cache.
+PENDING_MAX = 4096
 
 
 class Redis(RedisConnection):
@@ -17,9 +21,6 @@ class Redis(RedisConnection):
     """
     retry_interval: Annotated[Duration, Field(ge=50, le=600_000)] = 1000
     """Time between the reconnection attempts of rate limits and the shared cache, from 50ms to 10m."""
-    max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 4096
-    """Maximum requests per worker that wait for Redis. Further requests receive 503 from a shared rate
-    limit, and skip the shared cache."""
     wait_for_revocations: bool = True
     """Refuse credentials after a start until the revocations have been loaded, from Redis or from `auth.revocations`.
     If false, a gateway that starts during an outage without that file accepts revoked credentials until Redis returns.

@@ -39,7 +39,6 @@ LIVE = frozenset(
         "tls.minimum_version",
         "tls.ciphers",
         "tls.client_certificates",
-        "reload.keep",
     }
 )
 # Settings that need a full restart: the sizes of the shared-memory tables, the location of the config history, and the

@@ -16,7 +16,6 @@ from fastcore_services.gateway.config.transforms import edits_of
 
 MATCH_KEYS = {
     "host",
-    "hosts",
     "path",
     "exact",
     "template",
@@ -179,7 +178,7 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
     """
     builder.add(
         index=index,
-        hosts=(route.host,) if route.host else route.hosts,
+        hosts=route.host,
         path=route.exact,
         prefix=route.path,
         template=route.template,

@@ -102,8 +102,6 @@ class Static(Section):
     """Serve files and directories whose names start with a dot. `.well-known` is always served."""
     types: Annotated[dict[Extension, ContentType], Field(max_length=2000)] = {}
     """Additions and overrides for the media types by extension, as in `{txt: "text/plain; charset=utf-8"}`."""
-    default_type: ContentType = "application/octet-stream"
-    """The media type of files with an unknown extension."""
 
     def engine(self, prefix: str | None) -> StaticFiles:
         """Return the proxy engine's settings for a route whose `path` is `prefix`."""
@@ -115,7 +113,6 @@ class Static(Section):
             fallback=self.fallback or "",
             cache_control=self.cache_control or "",
             types=_media_types(tuple(self.types.items())),
-            default_type=self.default_type,
             precompressed=self.precompressed,
             dotfiles=self.dotfiles,
         )

@@ -153,8 +153,6 @@ class SecurityHeaders(Section):
     """`max-age` of the `Strict-Transport-Security` header, which is sent only over TLS. 0 omits the header."""
     hsts_subdomains: bool = False
     """Add `includeSubDomains` to the `Strict-Transport-Security` header."""
-    content_type_options: bool = True
-    """Send `X-Content-Type-Options: nosniff`."""
     frame_options: Literal["deny", "sameorigin", "off"] = "deny"
     """Value of the `X-Frame-Options` header. `off` omits the header."""
     referrer_policy: str = "strict-origin-when-cross-origin"
@@ -169,7 +167,7 @@ class SecurityHeaders(Section):
         subdomains = "; includeSubDomains" if self.hsts_subdomains else ""
         headers = {
             "Strict-Transport-Security": f"max-age={self.hsts // 1000}{subdomains}" if self.hsts else "",
-            "X-Content-Type-Options": "nosniff" if self.content_type_options else "",
+            "X-Content-Type-Options": "nosniff",
             "X-Frame-Options": "" if self.frame_options == "off" else self.frame_options.upper(),
             "Referrer-Policy": self.referrer_policy,
             "Content-Security-Policy": self.content_security_policy,

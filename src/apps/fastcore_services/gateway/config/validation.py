@@ -56,9 +56,6 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
         yield (*at, "hash_on"), f"hash_on has no effect with balance {upstream.balance}"
     if all(target.weight == 0 for target in upstream.targets):
         yield (*at, "targets"), "every target has weight 0, so none would take a request"
-    adaptive = upstream.adaptive
-    if adaptive is not None and not adaptive.minimum <= adaptive.initial <= adaptive.maximum:
-        yield (*at, "adaptive"), "the limits must satisfy minimum <= initial <= maximum"
     seen: set[Address] = set()
     for index, target in enumerate(upstream.targets):
         if target.address in seen:
@@ -90,8 +87,6 @@ def check_route_shape(index: int, raw: Mapping[str, Any]) -> Iterator[Finding]:
             yield at, f"a route needs one of {', '.join(choices)}"
         for key in given[1:]:
             yield (*at, key), f"{key} conflicts with {given[0]}; a route must have only one of {', '.join(choices)}"
-    if raw.get("host") is not None and raw.get("hosts"):
-        yield (*at, "hosts"), "host and hosts are mutually exclusive"
 
 
 def check_route_transforms(index: int, route: Route, providers: Mapping[str, Provider]) -> Iterator[Finding]:

@@ -156,5 +156,5 @@ def _search(settings: Gateway, text: str) -> Iterator[int]:
 def _search_text(settings: Gateway, index: int, route: Route) -> str:
     # Searching a masked path would reveal it one character at a time.
     paths = [getattr(route, key) for key in ("path", "exact", "template", "regex") if (key,) not in route.masks]
-    words = (route_name(index, route), route.host, *route.hosts, *paths, *upstreams_of(route))
+    words = (route_name(index, route), *route.host, *paths, *upstreams_of(route))
     return "\n".join(filter(None, (*words, *limits_of(settings, route)))).lower()

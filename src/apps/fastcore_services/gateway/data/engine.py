@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from fastcore._internal.proxy import Http2, Proxy
+from fastcore._internal.proxy import Proxy
 from fastcore.reactor import Reactor
 from fastcore_services.common.config import masking
 from fastcore_services.gateway.config.ip_filter import filter_table
@@ -12,30 +12,23 @@ from fastcore_services.gateway.config.model import Gateway
 
 def create_proxy(reactor: Reactor, settings: Gateway) -> Proxy:
     """Return a proxy engine without routes or listeners."""
-    h2 = settings.http2
-    http2 = Http2(h2.streams, h2.stream_window, h2.connection_window, h2.control_burst, h2.control_rate)
     return Proxy(
         reactor,
         name=settings.server_name,
         trusted=settings.trusted_proxies,
-        x_forwarded=settings.forwarded.x_forwarded,
-        forwarded=settings.forwarded.forwarded,
+        forwarded=settings.forwarded,
         underscores_in_headers=settings.underscores_in_headers,
         log_sample=settings.access_log.sample,
         log_subject=settings.access_log.subject,
         header_bytes=settings.limits.header_bytes,
-        headers=settings.limits.headers,
-        url_bytes=settings.limits.url_bytes,
         # Disable the proxy-wide body size limit. Each route enforces its own, which may exceed `limits.body_bytes`.
         body_bytes=0,
-        requests_per_connection=settings.limits.requests_per_connection,
         connections=settings.limits.connections,
-        buffer_bytes=settings.limits.buffer_bytes,
         header_timeout=settings.timeouts.header / 1000,
         idle_timeout=settings.timeouts.idle / 1000,
         body_timeout=settings.timeouts.body / 1000,
         write_timeout=settings.timeouts.write / 1000,
-        http2=http2 if h2.enabled else None,
+        http2=settings.http2,
         spool=settings.buffering.engine(),
     )
 

@@ -42,8 +42,8 @@ class JsonEditor:
     ):
         self._run = run
         self._projects = bool(transforms.project)
-        self._request_transform = _compile(transforms, transforms.other_case or "refuse")
-        self._response_transform = _compile(transforms, transforms.other_case or "pass")
+        self._request_transform = _compile(transforms, refuse_other_case=True)
+        self._response_transform = _compile(transforms, refuse_other_case=False)
         self._bytes_max = transforms.max_bytes
         self._other_types = transforms.other_types
         pointers = (*transforms.project, *transforms.remove, *transforms.rename)
@@ -131,10 +131,10 @@ class UnknownCodingError(ValueError):
     """The body's Content-Encoding is not supported."""
 
 
-def _compile(transforms: JsonTransforms, other_case: str) -> JsonTransform:
+def _compile(transforms: JsonTransforms, *, refuse_other_case: bool) -> JsonTransform:
     operations = (transforms.project, transforms.remove, transforms.rename, transforms.set)
     return JsonTransform(
-        *operations, growth_max=GROWTH_FACTOR * transforms.max_bytes, refuse_other_case=other_case == "refuse"
+        *operations, growth_max=GROWTH_FACTOR * transforms.max_bytes, refuse_other_case=refuse_other_case
     )
 
 

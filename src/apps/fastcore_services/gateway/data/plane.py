@@ -120,9 +120,8 @@ class DataPlane:
 
             self._acme = AcmeManager(settings.tls.acme, self.proxy, self.metrics_registry, PREFIX)
         if settings.tls.listen:
-            self._tls = ListenerTls(
-                settings.tls, settings.http2.protocols(), self._region, self.metrics_registry, PREFIX, self._acme
-            )
+            protocols = ("h2", "http/1.1", "http/1.0") if settings.http2 else ("http/1.1", "http/1.0")
+            self._tls = ListenerTls(settings.tls, protocols, self._region, self.metrics_registry, PREFIX, self._acme)
         by_address = {listener.address: listener for listener in (*settings.listen, *settings.tls.listen)}
         for sock in data_listeners:
             own = by_address[assigned[sock]]

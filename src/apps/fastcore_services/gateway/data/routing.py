@@ -37,6 +37,9 @@ Piece = Literal | Parameter | Tail
 # WebSocket tunnels are often idle for long periods, so nginx's default of 60 s would disconnect them.
 TUNNEL_IDLE_SECONDS = 3600.0
 
+# Maximum mirrored requests of a route in flight per worker, which limits the cost of a slow mirror.
+MIRRORED_MAX = 100
+
 # Percentage of an upstream's adaptive concurrency limit that a route may use, by its `importance` setting. All values
 # exceed 50, because the limit grows only while more than half of it is in use.
 IMPORTANCE_PERCENT = {"high": 100, "normal": 85, "low": 60}
@@ -79,9 +82,9 @@ def _pieces(path: str) -> Iterator[Piece]:
 
 
 def _location_rewrite(rewrite: Rewrite, *, upstream_tls: bool) -> LocationRewrite | None:
-    if not rewrite.location.enabled:
+    if rewrite.location is False:
         return None
-    rules = tuple((rule.from_, rule.to) for rule in rewrite.location.rules)
+    rules = tuple((rule.from_, rule.to) for rule in rewrite.location)
     return LocationRewrite(rules, (rewrite.add_prefix or "", rewrite.strip_prefix or ""), upstream_tls)
 
 
@@ -253,7 +256,7 @@ def _mirrored_route(settings: Gateway, index: int, route: Route, dependencies: R
     overrides = {"mirror": None, "name": route_name(index, route)}
     mirror_overrides = {"split": None, "upstream": route.mirror.upstream, "auth": None, "cache": None, **WITHOUT_HOOKS}
     copy = _engine_route(settings, index, route.model_copy(update={**overrides, **mirror_overrides}), dependencies)
-    mirror = Mirror(copy, route.mirror.percent, route.mirror.max_concurrent)
+    mirror = Mirror(copy, route.mirror.percent, MIRRORED_MAX)
     return replace(_engine_route(settings, index, route.model_copy(update=overrides), dependencies), mirror=mirror)
 
 

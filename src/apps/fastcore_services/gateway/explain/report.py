@@ -20,7 +20,7 @@ from fastcore_services.gateway.explain.request import Request
 
 EXAMINED_ROUTES_MAX = 100  # Each condition of an examined route takes another pass through the proxy engine.
 PATH_KEYS = ("path", "exact", "template", "regex")
-CONDITIONS = (*PATH_KEYS, "host", "hosts", "scheme", "listeners", "methods", "headers", "query")
+CONDITIONS = (*PATH_KEYS, "host", "scheme", "listeners", "methods", "headers", "query")
 # The route settings that form the request path, in their order of execution. Other settings are listed after them.
 STAGES = (
     "ip_filter",

@@ -24,7 +24,7 @@ from fastcore.reactor import Reactor
 from fastcore.shm import Region
 from fastcore_services.common.clients.redis import Client, Deployment, RedisUnavailableError
 from fastcore_services.common.runtime import background
-from fastcore_services.gateway.config.redis import Redis
+from fastcore_services.gateway.config.redis import PENDING_MAX, Redis
 from fastcore_services.gateway.ratelimit.quota_script import GRANT, GRANT_WINDOW, NS, reset_key
 
 log = logging.getLogger("fastcore.gateway")
@@ -57,7 +57,7 @@ class QuotaClient:
         """Maps (limit name, key) to (expiry in monotonic nanoseconds, amount) of the quota last reserved in advance."""
         self._wakeup = gevent.event.Event()
         self.queue = QuotaQueue(
-            reactor, region, self._wakeup.set, max_pending=settings.max_pending, retry=settings.retry_interval / 1000
+            reactor, region, self._wakeup.set, max_pending=PENDING_MAX, retry=settings.retry_interval / 1000
         )
         proxy.use_quotas(self.queue)
         self._unreachable = metrics.gauge(f"{prefix}_limit_redis_unreachable", "Workers that cannot reach Redis")

@@ -104,7 +104,7 @@ class History:
     def __reduce__(self) -> tuple[type["History"], tuple[Path]]:
         return History, (self.directory,)
 
-    def add(self, compiled: Compiled, *, source: str, by: str = "", keep: int) -> Entry:
+    def add(self, compiled: Compiled, *, source: str, by: str = "", keep: int = 10) -> Entry:
         """Add `compiled` to the history as the active configuration, and return its entry.
 
         Args:
@@ -144,7 +144,7 @@ class History:
         current = self.current()
         if current is not None and current.digest == compiled.digest:
             return current
-        return self.add(compiled, source=source, by=by, keep=compiled.general_settings().reload.keep)
+        return self.add(compiled, source=source, by=by)
 
     def lock_changes(self) -> IO[bytes]:
         """Acquire the lock that serializes configuration changes. Close the returned file to release it."""

@@ -26,7 +26,7 @@ from fastcore import __version__
 from fastcore._internal.proxy import CachePeers
 from fastcore.metrics import Metrics
 from fastcore_services.common.clients.redis import Client, Command, RedisUnavailableError
-from fastcore_services.gateway.config.redis import Redis
+from fastcore_services.gateway.config.redis import PENDING_MAX, Redis
 from fastcore_services.gateway.sharing.change_log import ChangeLog, Cursor
 from fastcore_services.gateway.sharing.outage import Outage
 from fastcore_services.gateway.sharing.purges import HARD, POLL_SECONDS, SOFT, WITHDRAWN, PurgeExchange
@@ -163,7 +163,7 @@ class CacheTier:
         return f"{self._settings.prefix}:cache:{__version__}:{key.hex()}"
 
     def _on_miss(self, ticket: int, key: bytes) -> bool:
-        if not self._is_usable or len(self._lookups) >= self._settings.max_pending:
+        if not self._is_usable or len(self._lookups) >= PENDING_MAX:
             self._counts["skipped"].inc()
             return False
         self._lookups.append((ticket, key))

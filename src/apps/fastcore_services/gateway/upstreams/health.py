@@ -40,7 +40,7 @@ def engine_health(upstream: UpstreamModel) -> Health | None:
         unhealthy=check.unhealthy if check else 0,
         outlier=_outlier(outlier) if outlier else None,
         breaker=_breaker(upstream.breaker) if upstream.breaker else None,
-        budget=RetryBudget(budget.percent, budget.per_second, budget.burst) if budget else None,
+        budget=RetryBudget(budget.percent, budget.per_second) if budget else None,
         failures=model.failure_status_codes(upstream.failure_statuses),
         panic_percent=upstream.panic_percent,
         slow_start=upstream.slow_start / 1000,
@@ -51,24 +51,13 @@ def _outlier(outlier: model.Outlier) -> Outlier:
     return Outlier(
         failures=outlier.failures,
         percent=outlier.percent,
-        volume=outlier.min_requests,
-        interval=outlier.interval / 1000,
         ejection=outlier.ejection / 1000,
-        ejection_max=outlier.max_ejection / 1000,
         max_percent=outlier.max_percent,
     )
 
 
 def _breaker(breaker: model.Breaker) -> Breaker:
-    return Breaker(
-        failures=breaker.failures,
-        percent=breaker.percent,
-        volume=breaker.min_requests,
-        window=breaker.window / 1000,
-        open=breaker.open / 1000,
-        half_open_requests=breaker.half_open_requests,
-        half_open_timeout=breaker.half_open_timeout / 1000,
-    )
+    return Breaker(failures=breaker.failures, percent=breaker.percent, open=breaker.open / 1000)
 
 
 class HealthChecker:

@@ -113,7 +113,7 @@ class UpstreamSet:
     def _member(self, settings: Gateway, name: str, model: UpstreamModel) -> ManagedUpstream:
         timeouts = settings.timeouts
         connect = timeouts.connect if model.connect_timeout is None else model.connect_timeout
-        global_settings = (connect, timeouts.upstream_idle, settings.limits.buffer_bytes)
+        global_settings = (connect, timeouts.upstream_idle)
         old = self._members.get(name)
         if old is not None and old.global_settings == global_settings:
             if old.model == model:
@@ -129,7 +129,6 @@ class UpstreamSet:
             pending=model.max_pending,
             connect_timeout=connect / 1000,
             idle_timeout=timeouts.upstream_idle / 1000,
-            buffer_bytes=settings.limits.buffer_bytes,
             health=engine_health(model),
             tls=upstream_context(model.tls, model.http2) if model.tls else None,
             http2=model.http2,

@@ -18,8 +18,8 @@ server_name: gw1
 buffering: {{requests: false}}
 access_log: "-"
 trusted_proxies: [127.0.0.2]
-forwarded: {{forwarded: true}}
-limits: {{header_bytes: 32KB, url_bytes: 8KB}}
+forwarded: true
+limits: {{header_bytes: 32KB}}
 upstreams:
   once: {{targets: ['{address}'], keepalive: 0}}
   pool: {{targets: ['{pooled}']}}

@@ -22,9 +22,8 @@ export const countTargets = (upstreams, state) =>
 export const upstreamsOf = (route) => [route.upstream, route.mirror?.upstream, ...(route.split?.shares ?? []).map((share) => share.upstream)];
 
 export function matches(route) {
-  const hosts = route.host ? [route.host] : route.hosts || [];
   const path = route.exact !== undefined ? "= " + route.exact : route.template || (route.regex !== undefined ? "~ " + route.regex : (route.path || "") + "…");
-  return [(route.methods || []).join(","), hosts.join(","), path].filter(Boolean).join(" ");
+  return [(route.methods || []).join(","), (route.host || []).join(","), path].filter(Boolean).join(" ");
 }
 
 export function destination(route) {
