@@ -84,6 +84,7 @@ class Settings:
     def __init__(self, backend: int, sockets: int, routes: int, listen: int, control: int):
         self.control = control
         general = f"listen: ['127.0.0.1:{listen}']\ncontrol: '127.0.0.1:{control}'\nworkers: 1\naccess_log: 'off'\n"
+        general += "control_token: benchmark\n"
         upstreams = "".join(f"  u{i}: {{targets: ['127.0.0.1:{backend}']}}\n" for i in range(50))
         self._start = (
             f"{general}upstreams:\n  backend: {{targets: ['127.0.0.1:{backend}']}}\n"
@@ -123,7 +124,8 @@ class Reloader:
     def put(self, text: str) -> tuple[int, dict[str, Any]]:
         connection = http.client.HTTPConnection("127.0.0.1", self.settings.control, timeout=60)
         with closing(connection):
-            connection.request("PUT", "/config", text.encode(), {"Content-Type": "application/yaml"})
+            headers = {"Content-Type": "application/yaml", "Authorization": "Bearer benchmark"}
+            connection.request("PUT", "/config", text.encode(), headers)
             response = connection.getresponse()
             found: dict[str, Any] = json.loads(response.read())
             return response.status, found

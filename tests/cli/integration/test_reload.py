@@ -218,4 +218,4 @@ def test_removed_address_is_released_while_the_old_worker_drains(tmp_path: Path)
         os.kill(old, 0)
         assert gateway.serves(moved)
         client.sendall(b"nonsense:")
-        assert client.recv(100).startswith(b"HTTP/1.1 422")
+        assert client.recv(100).startswith(b"HTTP/1.1 403"), "the old worker must finish the request"

@@ -24,6 +24,8 @@ from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 SECRET = "a-secret-of-at-least-thirty-two-bytes"
+TOKEN = "control_token: admin\n"
+PUT_HEADERS = {"Content-Type": "application/yaml", "Authorization": "Bearer admin"}
 BURST = 10
 
 Start = Callable[..., StockGunicorn]
@@ -171,13 +173,13 @@ def test_put_config_moves_the_admin_port_only_if_the_new_port_is_free(
 ) -> None:
     port, control, moved = free_ports(3)
     gateway = start(
-        "gateway", gateway_settings(tmp_path, control, upstream.serve()), control, "-b", f"127.0.0.1:{port}"
+        "gateway", gateway_settings(tmp_path, control, upstream.serve(), TOKEN), control, "-b", f"127.0.0.1:{port}"
     )
 
     def put(new_control: int) -> int:
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", control, timeout=SECONDS)) as admin:
-            text = gateway_settings(tmp_path, new_control, upstream)
-            admin.request("PUT", "/config", text, {"Content-Type": "application/yaml"})
+            text = gateway_settings(tmp_path, new_control, upstream, TOKEN)
+            admin.request("PUT", "/config", text, PUT_HEADERS)
             return admin.getresponse().status
 
     workers = gateway.workers()
@@ -351,12 +353,12 @@ def test_non_root_workers_bind_unix_sockets_and_refuse_api_config_changes_that_n
         ping = ["redis-cli", "-s", f"{directory}/resp", "ping"]
         assert subprocess.check_output(ping, text=True, timeout=SECONDS) == "PONG\n"
 
-        settings = gateway_settings(directory, control, upstream.serve())
+        settings = gateway_settings(directory, control, upstream.serve(), TOKEN)
         (file := directory / "gateway.yaml").write_text(settings)
         gateway = StockGunicorn("gateway", file, control, ["-b", f"127.0.0.1:{port}", "--user", "nobody"])
         servers.callback(gateway.stop)
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", control, timeout=SECONDS)) as admin:
-            admin.request("PUT", "/config", settings + "server_name: renamed\n", {"Content-Type": "application/yaml"})
+            admin.request("PUT", "/config", settings + "server_name: renamed\n", PUT_HEADERS)
             response = admin.getresponse()
             assert response.status == 409 and f"send HUP to process {gateway.process.pid}" in response.read().decode()
         assert file.read_text() == settings

@@ -86,7 +86,8 @@ class Service(ServiceProcess):
         return super().command_line()
 
     def admin(self, method: str, path: str, body: str | None = None, **headers: str) -> tuple[int, str]:
-        return request(self.control, method, path, body, **{"Content-Type": "application/json", **headers})
+        headers = {"Content-Type": "application/json", **self._authorization(), **headers}
+        return request(self.control, method, path, body, **headers)
 
 
 def request(port: int, method: str, path: str, body: str | None = None, **headers: str) -> tuple[int, str]:
@@ -143,7 +144,9 @@ def gateway(tmp_path_factory: pytest.TempPathFactory, upstream: socket.socket) -
     secret = directory / "secret"
     secret.write_text("CANARY-{file}\n")
     settings = GATEWAY.format(closed=free_ports(1)[0], upstream=upstream.getsockname()[1], secret=secret, digest=DIGEST)
-    service = Service("gateway", directory, f"reload: {{directory: {directory}/history}}\n{settings}")
+    settings = f"control_token: CANARY-token\nreload: {{directory: {directory}/history}}\n{settings}"
+    service = Service("gateway", directory, settings)
+    service.token = "CANARY-token"
     yield service
     service.kill()
 
@@ -214,7 +217,13 @@ def test_put_config_rejects_the_redaction_placeholder_as_a_secret_value(
     assert status == 422 and "write the real value" in body
 
 
-def test_put_config_without_a_token_cannot_read_files_or_load_code(gateway: Service, tmp_path: Path) -> None:
+def test_put_config_without_a_token_cannot_read_files_or_load_code(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    gateway = start(
+        stack,
+        "gateway",
+        tmp_path,
+        "workers: 1\nupstreams: {app: {targets: 'a:1'}}\nroutes:\n  - {path: /, respond: a}\n",
+    )
     (tmp_path / "evil.py").write_text(f"open({str(tmp_path / 'imported')!r}, 'w')\ndef hook(request): pass\n")
     for addition in (
         f"  - {{path: /leak, respond: {{file: {gateway.file}}}}}\n",

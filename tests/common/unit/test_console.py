@@ -19,7 +19,6 @@ from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import CLIENT_HEADER, data_plane_auth
 from fastcore_services.common.ui import forwarding
-from fastcore_services.gateway.config.privileged import TokenRequiredError, check_unprivileged
 from fastcore_services.tasks.config import load_settings
 from tests.support.http1 import Message, Wire
 from tests.support.upstream import RawUpstream
@@ -95,11 +94,6 @@ def test_instances_of_one_service_are_numbered() -> None:
     entries = [{"service": service, "url": "http://[::1]"} for service in ("kv", "gateway", "kv")]
     settings = load_settings(environ={"FASTCORE_TASKS_CONSOLE": json.dumps(entries)}).settings
     assert settings and list(instance_names(settings.console)) == ["kv-1", "gateway", "kv-2"]
-
-
-def test_gateway_api_without_a_token_cannot_add_an_instance() -> None:
-    with pytest.raises(TokenRequiredError, match="console"):
-        check_unprivileged("console: [{service: kv, url: 'http://attacker.test'}]", "")
 
 
 def test_request_is_forwarded_with_its_encoded_path_token_and_client_address(

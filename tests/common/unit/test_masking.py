@@ -11,8 +11,6 @@ import pytest
 from fastcore_services.common.config.masking import MASK, mask_text
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.control.guard import DataPlaneAuth, Guard
-from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.config.privileged import PRIVILEGED_KEY, TokenRequiredError, check_unprivileged
 from tests.support.waiting import SECONDS
 
 
@@ -103,67 +101,6 @@ fail()
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=SECONDS, check=False)
     assert done.stderr.count(f"OSError: redis://{MASK}@h") == 4
     assert "CANARY" not in done.stderr
-
-
-ACTIVE = """\
-access_log: /var/log/access
-upstreams: {api: {targets: 'api:1'}, web: {targets: 'web:1'}}
-auth: {providers: {a: {introspection: {url: 'https://issuer', client_secret: '${file:/secret}'}}}}
-routes:
-  - {path: /api, upstream: api, request_headers: {set: {A: '${KEY}'}}}
-  - {path: /page, respond: {file: /page.html}, auth: a}
-"""
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        ACTIVE.replace("api:1", "evil:1"),
-        ACTIVE.replace("request_headers", "response_headers"),
-        ACTIVE.replace("https://issuer", "https://evil"),
-        ACTIVE.replace(", auth: a}", "}"),
-        ACTIVE.replace("/var/log/access", "{path: /etc/cron.d/x}"),
-        ACTIVE.replace("web:1", "web:1, unix:/run/docker.sock"),
-        ACTIVE + '  - {path: /x, respond: x, response_headers: {set: {A: "\\x24{file:/etc/shadow}"}}}',
-        ACTIVE + "  - {path: /x, upstream: web, hooks: {on_response: 'os:system'}}",
-        *(f"{key}: /x" for key in ("audit_log", "pid_file", "control_token", "metrics_token")),
-        "control_token_alternate: mine",
-        "reload: {directory: /x}",
-        "auth: {revocations: /x}",
-        "auth: {providers: {headers: {jwt: {keys: [{alg: HS256, key: '${KEY}'}]}}}}",
-        "upstreams: {set: {targets: 'h:1', tls: {ca_file: /x}}}",
-        "tls: {certificates: [{file: /x, key: /y}]}",
-        "tracing: {export_headers: {A: '${KEY}'}}",
-        "access_log: {sample: '${KEY}'}",
-        "auth: {providers: '${file:/etc/shadow}'}",
-        "redis: {url: 'rediss://h?ssl_keyfile=/x'}",
-    ],
-)
-def test_config_change_that_refers_to_host_resources_such_as_files_needs_the_admin_token(text: str) -> None:
-    with pytest.raises(TokenRequiredError):
-        check_unprivileged(text, ACTIVE)
-
-
-def test_config_change_that_refers_to_no_local_files_or_code_needs_no_admin_token() -> None:
-    route = "  - {path: /new, upstream: web, request_query: {set: {file: x}}, respond: {json: {key: '$${X}'}}}\n"
-    check_unprivileged(ACTIVE.replace("web:1", "web:2").replace("routes:\n", f"routes:\n{route}"), ACTIVE)
-    check_unprivileged("access_log: '-'", ACTIVE)
-
-
-def test_every_setting_that_names_a_file_needs_the_admin_token_to_be_changed() -> None:
-    schema = Gateway.model_json_schema()
-    unprotected = {
-        name
-        for model in (schema, *schema["$defs"].values())
-        for name, field in model.get("properties", {}).items()
-        if "'string'" in str(field)
-        and re.search(r"(?i)\b(file|PEM|directory|folder|environment|module)\b", field.get("description", ""))
-        and not PRIVILEGED_KEY.fullmatch(name)
-    }
-    with_their_own_rules = {"path", "audit_log"}
-    inside_static = {"index", "fallback"}
-    not_files = {"content_type", "directory_url", "users"}
-    assert unprotected == with_their_own_rules | inside_static | not_files
 
 
 def test_admin_port_without_credentials_serves_only_monitoring_if_the_data_port_requires_auth() -> None:

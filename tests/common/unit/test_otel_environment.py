@@ -10,7 +10,6 @@ from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExport
 from fastcore._internal.auto_instrumentation import hide_exporter_credentials
 from fastcore_services.common.config import otel_environment
 from fastcore_services.gateway import config as gateway
-from fastcore_services.gateway.config.privileged import TokenRequiredError, check_unprivileged
 from fastcore_services.realtime.config import settings as realtime
 
 ENDPOINT = {"OTEL_EXPORTER_OTLP_ENDPOINT": "http://collector:4318/"}
@@ -87,13 +86,6 @@ def test_endpoint_without_the_exporter_package_causes_a_warning(monkeypatch: pyt
     monkeypatch.setattr(otel_environment, "is_exporter_installed", lambda: False)
     tracing, (warning,) = load()
     assert tracing is None and "fastcore-services[otel]" in warning
-
-
-@pytest.mark.parametrize("name", ["HEADERS", "TRACES_HEADERS", "CLIENT_CERTIFICATE", "TRACES_CLIENT_CERTIFICATE"])
-def test_redirecting_exporter_credentials_requires_a_control_token(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    monkeypatch.setenv(f"OTEL_EXPORTER_OTLP_{name}", "secret")
-    with pytest.raises(TokenRequiredError):
-        check_unprivileged("tracing: {export: 'http://attacker/v1/traces'}", "")
 
 
 @pytest.mark.parametrize(("headers", "reason"), [("api-key=CANARY%0Ax", "header value"), ("", "Connection refused")])

@@ -7,7 +7,6 @@ import pytest
 from fastcore_services.common.config.loader import describe_settings
 from fastcore_services.common.config.masking import MASK, is_masked
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config.privileged import TokenRequiredError, check_unprivileged
 
 
 def load(text, **environ):
@@ -98,12 +97,6 @@ def test_bad_reference_is_reported_once_with_its_line(line, message):
 
 def test_overridden_setting_needs_no_value_for_its_reference():
     assert load("workers: ${UNSET}", FASTCORE_GATEWAY_WORKERS="2").workers == 2
-
-
-def test_redirecting_an_upstream_that_a_variable_selects_requires_the_control_token():
-    active = "upstreams: {a: {targets: 'a:1'}}\nroutes: [{upstream: '${NAME}', request_headers: {set: {A: '${KEY}'}}}]"
-    with pytest.raises(TokenRequiredError):
-        check_unprivileged(active.replace("a:1", "attacker:1"), active)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from tests.support.waiting import SECONDS
 def control(gateway: Gateway, method: str, path: str, body: str = "", **fields: str) -> tuple[int, Any, str]:
     """Send a request to the control plane, and return the status, the decoded body and the ETag of the response."""
     connection = http.client.HTTPConnection("127.0.0.1", gateway.control, timeout=SECONDS)
-    headers = {name.replace("_", "-"): value for name, value in fields.items()}
+    headers = gateway.authorization | {name.replace("_", "-"): value for name, value in fields.items()}
     headers.setdefault("Content-Type", "application/yaml")
     with contextlib.closing(connection):
         connection.request(method, path, body=body.encode() or None, headers=headers)

@@ -21,6 +21,7 @@ from tests.support.waiting import SECONDS, eventually
 
 HOOKS_DIRECTORY = Path(__file__).parent
 """The value of `hooks.directory` under which a gateway finds the module hook_functions."""
+CONTROL_TOKEN = "control-token"
 
 
 def _environment() -> dict[str, str]:
@@ -34,6 +35,7 @@ class Gateway(LoggedProcess):
     """A gateway process. `settings` is YAML without `listen` and `control`, which are set to free ports.
 
     `listeners` are further entries of `listen`. Each gateway has its own state directory, unless `state` is given.
+    With `token`, the control plane requires `CONTROL_TOKEN`, so that its API can change the configuration.
 
     `log` collects the server's log lines. `access` collects the parsed access log entries if `access_log` is "-".
     """
@@ -48,6 +50,7 @@ class Gateway(LoggedProcess):
         listeners: tuple[str, ...] = (),
         limit: Callable[[], None] | None = None,
         state: Path | None = None,
+        token: bool = False,
     ):
         self.port, self.control = free_ports(2)
         self.file = directory / f"gateway-{self.port}.yaml"
@@ -58,7 +61,9 @@ class Gateway(LoggedProcess):
         super().__init__()
         self.access: list[dict[str, Any]] = []
         command = [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(self.file)]
-        self.spawn(command, env=_environment() | {"STATE_DIRECTORY": str(state)}, preexec_fn=limit)
+        self.authorization = {"Authorization": f"Bearer {CONTROL_TOKEN}"} if token else {}
+        variables = {"FASTCORE_GATEWAY_CONTROL_TOKEN": CONTROL_TOKEN} if token else {}
+        self.spawn(command, env=_environment() | variables | {"STATE_DIRECTORY": str(state)}, preexec_fn=limit)
         if ready:
             try:
                 self.wait_log("Listening at")
@@ -99,7 +104,7 @@ class Gateway(LoggedProcess):
     def get(self, path: str, **headers: str) -> tuple[int, Any]:
         connection = http.client.HTTPConnection("127.0.0.1", self.control, timeout=SECONDS)
         with contextlib.closing(connection):
-            connection.request("GET", path, headers=headers)
+            connection.request("GET", path, headers=self.authorization | headers)
             response = connection.getresponse()
             body = response.read().decode()
             is_json = "json" in (response.getheader("content-type") or "")

@@ -3,7 +3,6 @@
 import pytest
 
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config.privileged import TokenRequiredError, check_unprivileged
 from fastcore_services.gateway.config.static import Static
 
 
@@ -48,8 +47,3 @@ def test_missing_directory_is_a_warning() -> None:
     loaded = load_settings("g.yaml", text=config("path: /, static: /no/such/directory"), environ={})
     assert not loaded.problems
     assert "cannot serve /no/such/directory" in loaded.warnings[0]
-
-
-def test_adding_a_static_route_through_the_api_requires_a_token() -> None:
-    with pytest.raises(TokenRequiredError):
-        check_unprivileged(config("path: /, static: /etc"), config("path: /, upstream: u"))

@@ -154,7 +154,7 @@ def test_reload_invalidates_changed_and_removed_passwords(
     file = tmp_path / "users"
     file.write_text(htpasswd("ann", "old"))
     text = f"auth: {{providers: {{p: {{basic: {{file: {file}}}}}}}}}\nroutes: [{{path: /, respond: ok, auth: p}}]"
-    gateway = start_gateway(text)
+    gateway = start_gateway(text, token=True)
 
     def statuses() -> list[int]:
         return [gateway.request(get("/", basic("ann", password))).status for password in ("old", "new")]

@@ -183,7 +183,7 @@ def test_client_address_is_not_part_of_cache_key(site: Site) -> None:
 def test_cache_entries_survive_reload_only_if_route_is_unchanged(
     start_gateway: Callable[..., Gateway], origin: Origin
 ) -> None:
-    site = Site(start_gateway(origin.settings()))
+    site = Site(start_gateway(origin.settings(), token=True))
     for path in ("/x", "/set"):
         site.fill(path, ANN)
     routes = ROUTES.replace("routes:\n", "routes:\n  - {path: /new, upstream: b}\n").replace("{user}", "user-{user}")

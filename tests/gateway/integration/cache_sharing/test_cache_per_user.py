@@ -31,7 +31,7 @@ def gateway(
     key = tmp_path_factory.mktemp("jwt") / "key"
     key.write_bytes(SECRET)
     jwt = f"{{issuer: ['{ISSUER}', other], audience: {AUDIENCE}, keys: [{{alg: HS256, key: '${{file:{key}}}'}}]}}"
-    return start_shared_gateway(shared_origin.settings(routes=ROUTES.replace("JWT", jwt)))
+    return start_shared_gateway(shared_origin.settings(routes=ROUTES.replace("JWT", jwt)), token=True)
 
 
 def bearer(**claims: Any) -> str:

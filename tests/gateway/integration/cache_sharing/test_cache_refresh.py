@@ -91,7 +91,7 @@ def manual() -> Iterator[ManualUpstream]:
 
 @pytest.fixture(scope="module")
 def gateway(start_shared_gateway: Callable[..., Gateway], manual: ManualUpstream) -> Gateway:
-    return start_shared_gateway(manual.settings)
+    return start_shared_gateway(manual.settings, token=True)
 
 
 def test_stale_response_is_immediate_and_one_refresh_outlives_the_client(site: Site, manual: ManualUpstream) -> None:

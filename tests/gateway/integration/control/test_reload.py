@@ -58,7 +58,11 @@ def targets() -> Iterator[dict[str, str]]:
 
 @pytest.fixture
 def gateway(start_gateway: Callable[..., Gateway], targets: dict[str, str]) -> Gateway:
-    gateway = start_gateway(ROUTES.format(**targets), workers=2)
+    return start_with_two_workers(start_gateway, targets, token=True)
+
+
+def start_with_two_workers(start: Callable[..., Gateway], targets: dict[str, str], token: bool = False) -> Gateway:
+    gateway = start(ROUTES.format(**targets), workers=2, token=token)
     eventually(lambda: len(control(gateway, "GET", "/config/history")[1]["workers"]) == 2, "both workers serve")
     return gateway
 
@@ -146,7 +150,7 @@ def test_file_watcher_applies_valid_changes_and_rejects_invalid_ones(gateway: Ga
 def test_file_change_needs_sighup_when_watch_is_disabled(
     start_gateway: Callable[..., Gateway], targets: dict[str, str]
 ) -> None:
-    gateway = start_gateway("reload: {watch: false}\n" + ROUTES.format(**targets))
+    gateway = start_gateway("reload: {watch: false}\n" + ROUTES.format(**targets), token=True)
     gateway.write("reload: {watch: false}\n" + ROUTES.format(**{**targets, "a": targets["c"]}))
     # Changing reload.watch needs new workers.
     assert put(gateway, ROUTES.format(**targets) + "# touched\n", "?save=false")[0] == 409
@@ -190,7 +194,7 @@ def test_put_config_replaces_workers_when_a_setting_requires_it(gateway: Gateway
 def test_put_config_returns_422_and_restores_the_config_file_if_the_reload_fails(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path, setting: str, reason: str
 ) -> None:
-    base, token = "control_token: secret\n", {"Authorization": "Bearer secret"}  # Paths and hooks need a token.
+    base, token = "control_token: secret\n", {"Authorization": "Bearer secret"}
     gateway = start_gateway(base + ROUTES.format(**targets))
     # A hook that passes validation, but ends any worker that loads it.
     (tmp_path / "picky.py").write_text(
@@ -222,7 +226,10 @@ def test_gateway_stays_ready_after_a_reload_adds_unresolvable_or_unresponsive_up
         assert (gateway.request(get("/unknown")).status, body(gateway, "/first")) == (503, b"a")
 
 
-def test_metrics_token_is_rotated_without_new_workers(gateway: Gateway, targets: dict[str, str]) -> None:
+def test_metrics_token_is_rotated_without_new_workers(
+    start_gateway: Callable[..., Gateway], targets: dict[str, str]
+) -> None:
+    gateway = start_with_two_workers(start_gateway, targets)
     for number in (2, 3):
         gateway.write(f"control_token: admin\nmetrics_token: scraper-{number}\n" + ROUTES.format(**targets))
         gateway.wait_log(f"configuration {number} is active (file)", times=2)
@@ -234,7 +241,10 @@ def test_metrics_token_is_rotated_without_new_workers(gateway: Gateway, targets:
 
 
 @pytest.mark.full
-def test_config_versions_can_be_listed_compared_and_rolled_back(gateway: Gateway, targets: dict[str, str]) -> None:
+def test_config_versions_can_be_listed_compared_and_rolled_back(
+    start_gateway: Callable[..., Gateway], targets: dict[str, str]
+) -> None:
+    gateway = start_with_two_workers(start_gateway, targets)
     settings = "control_token: first-secret\n" + ROUTES.format(**{**targets, "a": targets["c"]})
     gateway.write(settings)  # Only the file can set the first token.
     token = {"Authorization": "Bearer first-secret"}
@@ -270,7 +280,8 @@ def test_config_versions_can_be_listed_compared_and_rolled_back(gateway: Gateway
         assert post(gateway, "/config/rollback", **invalid)[0] == 400, invalid
     last = control(gateway, "GET", "/config/history")[1]["configurations"][-1]
     assert (last["source"], last["by"]) == ("rollback to 1", "127.0.0.1")
-    assert post(gateway, "/config/rollback", number=2)[0] == 403
+    for status, refusal in (post(gateway, "/config/rollback", number=1), put(gateway, ROUTES.format(**targets))):
+        assert status == 403 and "set control_token" in refusal["detail"]
 
 
 @pytest.mark.full
@@ -278,6 +289,8 @@ def test_rollback_restores_the_initial_config_of_a_gateway_started_without_confi
     listen, admin = free_ports(2)
 
     class WithoutFile(ServiceProcess):
+        token = "secret"
+
         def command_line(self) -> list[str]:
             return super().command_line()[:-2]
 
@@ -285,6 +298,7 @@ def test_rollback_restores_the_initial_config_of_a_gateway_started_without_confi
         "FASTCORE_GATEWAY_LISTEN": f"127.0.0.1:{listen}",
         "FASTCORE_GATEWAY_CONTROL": f"127.0.0.1:{admin}",
         "FASTCORE_GATEWAY_WORKERS": "1",
+        "FASTCORE_GATEWAY_CONTROL_TOKEN": WithoutFile.token,
     }
     gateway = WithoutFile("gateway", tmp_path, admin, environment)
     try:
@@ -299,7 +313,7 @@ def test_rollback_restores_the_initial_config_of_a_gateway_started_without_confi
 def test_history_keeps_only_the_last_ten_configurations(
     start_gateway: Callable[..., Gateway], targets: dict[str, str]
 ) -> None:
-    gateway = start_gateway(ROUTES.format(**targets))
+    gateway = start_gateway(ROUTES.format(**targets), token=True)
     for number in range(12):
         assert put(gateway, f"{ROUTES.format(**targets)}  - {{path: /{number}, upstream: a}}\n")[0] == 200
     numbers = [each["number"] for each in control(gateway, "GET", "/config/history")[1]["configurations"]]
@@ -405,7 +419,7 @@ def test_replacement_worker_uses_the_active_config_even_if_it_was_not_saved_to_t
 def test_reload_adds_changes_and_removes_route_authentication(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], issuer: Issuer
 ) -> None:
-    gateway = start_gateway(ROUTES.format(**targets), workers=2)
+    gateway = start_gateway(ROUTES.format(**targets), workers=2, token=True)
     jwt = f"issuer: '{ISSUER}', audience: api, jwks_url: '{issuer.url}', jwks_refresh: 6s"
     provider = f"auth: {{providers: {{main: {{jwt: {{{jwt}}}}}}}}}\n"
 
@@ -477,7 +491,7 @@ def test_config_history_survives_a_restart_and_startup_fails_if_other_users_can_
     """The directory must have mode 0700 because configurations contain secrets."""
     directory = tmp_path / "history"
     settings = f"reload: {{directory: {directory}}}\n{ROUTES.format(**targets)}"
-    gateway = start_gateway(settings)
+    gateway = start_gateway(settings, token=True)
     assert put(gateway, settings + "  - {path: /x, upstream: a}\n")[0] == 200
     gateway.stop()
     assert directory.stat().st_mode & 0o777 == 0o700
@@ -532,7 +546,7 @@ def test_half_written_config_file_is_not_loaded(start_gateway: Callable[..., Gat
 
 @pytest.mark.full
 def test_rollback_honors_save_parameter_and_if_match(start_gateway: Callable[..., Gateway]) -> None:
-    gateway = start_gateway("routes: [{path: /, respond: old}]")
+    gateway = start_gateway("routes: [{path: /, respond: old}]", token=True)
     assert put(gateway, "routes: [{path: /, respond: new}]")[0] == 200
     saved = gateway.file.read_text()
     for tag, status, expected in (('"1"', 412, b"new"), ('"2"', 200, b"old")):

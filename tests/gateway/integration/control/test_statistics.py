@@ -195,7 +195,7 @@ def test_routes_beyond_the_capacity_are_counted_together_with_their_status(
     start_gateway: Callable[..., Gateway],
 ) -> None:
     settings = SETTINGS.replace("ADDRESS", "127.0.0.1:1")
-    gateway = start_gateway(settings)
+    gateway = start_gateway(settings, token=True)
     request_each_filler_route(gateway)
     page = gateway.get(f"/statistics/routes?offset={ROUTES - 1}&limit=1")[1]
     assert page["totals"]["errors"] == gateway.metrics()["requests_total"] == ROUTES

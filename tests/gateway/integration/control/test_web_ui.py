@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.gateway.support.config_api import put
-from tests.gateway.support.process import Gateway
+from tests.gateway.support.process import CONTROL_TOKEN, Gateway
 from tests.support.browser import Browser, audit
 from tests.support.http1 import get
 from tests.support.ports import free_ports
@@ -194,9 +194,9 @@ def test_route_without_its_own_metrics_does_not_look_idle(
 
 @pytest.mark.full
 def test_purge_and_rollback_take_effect(start_gateway: Callable[..., Gateway], settings: str, browser: Browser) -> None:
-    gateway = start_gateway(settings)
+    gateway = start_gateway(settings, token=True)
     gateway.request(get("/cached"))
-    visit(browser, gateway, "cache", "Purge by URL")
+    visit(browser, gateway, f"cache?token={CONTROL_TOKEN}", "Purge by URL")
     browser.click("Purge by URL")
     browser.page.fill("dialog [name=url]", "http://a.test/cached")
     audit(browser.page)

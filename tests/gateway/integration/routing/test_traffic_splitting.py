@@ -140,7 +140,7 @@ def test_clients_assigned_to_an_upstream_stay_on_it_when_its_weight_is_raised(
             f"routes: [{{path: /, split: {{by: 'query:id', shares: {shares}}}}}]\n"
         )
 
-    gateway = start_gateway(text(0))
+    gateway = start_gateway(text(0), token=True)
     migrated: set[int] = set()
     for weight in (0, 10, 50, 100):
         assert put(gateway, text(weight))[0] == 200

@@ -74,11 +74,6 @@ def service_name(environ: Mapping[str, str]) -> tuple[str, str] | None:
     return None
 
 
-def has_exporter_credentials(environ: Mapping[str, str]) -> bool:
-    """Return whether the environment gives the exporter headers, such as an API key, or a client certificate."""
-    return any(_exporter_variable(environ, option) for option in ("HEADERS", "CLIENT_CERTIFICATE"))
-
-
 def _exporter_variable(environ: Mapping[str, str], option: str) -> str | None:
     names = f"OTEL_EXPORTER_OTLP_TRACES_{option}", f"OTEL_EXPORTER_OTLP_{option}"
     return next(filter(environ.get, names), None)

@@ -31,11 +31,6 @@ class Expanded(str):
     """The same text with the braces of inserted values doubled, so that they are not taken for placeholders."""
 
 
-def has_references(text: str) -> bool:
-    """Return whether expanding `text` may read a variable or a file."""
-    return any(found[0] != "$${" for found in _REFERENCE.finditer(text))
-
-
 def file_reference(path: str | os.PathLike[str]) -> str:
     """Return the value of a setting that is read from the file `path`."""
     return f"${{file:{path}}}"

@@ -11,9 +11,8 @@ from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.yaml_source import Bounds
 from fastcore_services.common.control.audit import details, forwarded_for
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.gateway.config.privileged import TokenRequiredError
 from fastcore_services.gateway.explain.request import Request
-from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError
+from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError, TokenRequiredError
 
 YAML_TYPES = ("application/yaml", "application/x-yaml", "text/yaml", falcon.MEDIA_JSON)
 ROLLBACK_SCHEMA = {
@@ -28,7 +27,7 @@ ROLLBACK_SCHEMA = {
 CHANGE_RESPONSES = {
     200: "active in all workers",
     202: "not yet active in all workers, so the outcome is unknown; see /config/history",
-    403: "the change involves files, the environment or code, and no control_token is set",
+    403: "no control_token is set",
     409: "the change needs new workers, but is not saved to a file or the master cannot be signalled",
     412: "If-Match does not match the active configuration",
     422: "invalid configuration; `detail` lists the errors, and nothing has changed",

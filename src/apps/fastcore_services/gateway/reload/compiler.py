@@ -26,7 +26,6 @@ from fastcore_services.common.process.helper_process import (
     configure_helper_logging,
 )
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config.privileged import check_unprivileged
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, compile_text, no_yield
 from fastcore_services.gateway.reload.idle_priority import StarvedError, idle_priority
@@ -59,15 +58,6 @@ class Compiler:
         """
         compiled: Compiled = self._call("compile", text)
         return compiled
-
-    def check_unprivileged(self, text: str, active_text: str) -> None:
-        """Check that a client without the admin API's token may change the config from `active_text` to `text`.
-
-        Raises:
-            TokenRequiredError: The change is allowed only with the token.
-            OSError: The child process that runs the check died or timed out.
-        """
-        self._call("check_unprivileged", (text, active_text))
 
     def describe(self, text: str) -> dict[str, Any]:
         """Return the value and source of each setting in the YAML `text`, with secrets masked.
@@ -164,9 +154,6 @@ def handle_request(operation: str, text: Any, file: str | None, flags: Flags | N
     back to the worker.
     """
     try:
-        if operation == "check_unprivileged":
-            check_unprivileged(*text)
-            return None
         if operation == "compile":
             return compile_text(text, file, flags)
         if operation == "explain":

@@ -49,6 +49,10 @@ RUNNING = "running-"
 PREFIX = "fastcore-gateway-"
 
 
+class TokenRequiredError(Exception):
+    """The API cannot change the configuration, because no `control_token` is set."""
+
+
 class ConfigConflictError(Exception):
     """The active configuration is not the expected one, because of a concurrent change."""
 

@@ -40,7 +40,7 @@ from fastcore_services.gateway.data.plane import PREFIX, DataPlane
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.reload.compiler import Compiler
-from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError
+from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError, TokenRequiredError
 from fastcore_services.gateway.reload.htpasswd import find_changed_files, refresh_users
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.time_slicing import TimeSlicer
@@ -198,6 +198,12 @@ class Reloader:
     # --- Making changes ---
 
     def _change(self, text: str, source: str, by: str, save: bool, expect: int | None) -> dict[str, Any]:
+        # A configuration can read files and load code, so not every local user may change it.
+        if self._plane.settings.control_token is None:
+            raise TokenRequiredError(
+                "changing the configuration through the API requires a token; set control_token in the config file or "
+                "FASTCORE_GATEWAY_CONTROL_TOKEN, or edit the config file instead"
+            )
         started = time.monotonic()
         file = Path(self._config_source.file).resolve() if save and self._config_source.file is not None else None
         if file is not None and self._config_source.drops_root:
@@ -207,8 +213,6 @@ class Reloader:
             # every route.
             if is_empty(text):
                 raise InvalidSettingsError("the settings must not be empty; send {} to use the defaults")
-            if self._plane.settings.control_token is None:
-                self._compiler.check_unprivileged(text, self._active().text)
             compiled = self._compiler.compile(text)
             with in_thread(self._history.lock_changes):
                 current = self._history.current()
