@@ -173,13 +173,12 @@ def test_config_history_with_an_empty_index_file_raises_until_the_file_is_delete
     assert history.entries() == []
 
 
-def test_config_text_is_readable_from_history_even_if_its_pickle_refers_to_a_renamed_module(history: History) -> None:
+def test_saved_config_whose_pickle_refers_to_an_unknown_module_is_not_loaded(history: History) -> None:
     # Pickle protocol 3 stores the module path without a length, so it can be replaced in place.
     saved = pickle.dumps(compiled(), 3).replace(Compiled.__module__.encode(), b"moved.module", 1)
     (history.directory / "1.settings").write_bytes(saved)
     with pytest.raises(KeyError):
         history.load(1)
-    assert history.load_text(1) == TEXT
 
 
 def test_showing_a_saved_config_with_an_unknown_key_is_an_error_that_names_the_key() -> None:

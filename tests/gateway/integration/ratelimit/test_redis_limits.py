@@ -90,18 +90,6 @@ def test_two_gateways_share_one_quota(gateways: Callable[..., Gateway], burst: s
         assert gateway.request(get("/", "k: b")).status == 200, "another key must have its own quota"
 
 
-def test_shared_sliding_window_does_not_use_the_redis_key_of_a_token_bucket(
-    gateways: Callable[..., Gateway], redis_server: RedisServer
-) -> None:
-    """During an upgrade, older gateways store a token bucket for the same settings."""
-    gateway = gateways("k: {rate: 2, period: 1h, shared: true, on_redis_error: admit}")
-    assert statuses(gateway, get("/")) == [200]
-    with redis_server.client() as client:
-        (key,) = client.keys("*:limit:*")
-        client.set(key.removesuffix(b":window"), "1:0")
-    assert statuses(gateway, get("/"), get("/")) == [200, 429]
-
-
 @pytest.mark.full
 def test_shared_sliding_window_in_the_kv_server_admits_at_most_the_rate_in_any_period(
     gateways: Callable[..., Gateway], tmp_path: Path

@@ -76,7 +76,7 @@ class QuotaClient:
         `span` is the time in nanoseconds that a full quota takes to refill. Raises OSError if Redis is unreachable.
         """
         try:
-            return reset_key(self._client, self._key(name, key, is_window), span, is_window)
+            return reset_key(self._client, self._key(name, key), span, is_window)
         except RedisUnavailableError as error:
             raise OSError(f"cannot reset the rate limit in Redis: {error}") from None
 
@@ -120,7 +120,7 @@ class QuotaClient:
                 script, times = GRANT, [request.interval, request.span, request.debt, timeout_ns]
             for nanoseconds in times:
                 arguments += divmod(nanoseconds, NS)
-            calls.append(("EVAL", script, 1, self._key(request.name, request.key, bool(request.window)), *arguments))
+            calls.append(("EVAL", script, 1, self._key(request.name, request.key), *arguments))
         try:
             replies = self._client.execute(*calls, deadline=self._timeout)
         except RedisUnavailableError as error:
@@ -147,12 +147,10 @@ class QuotaClient:
         self._extra[request.name, request.key] = (now + request.lease, extra)
         return needed + extra
 
-    def _key(self, name: bytes, key: bytes, is_window: bool) -> bytes:
+    def _key(self, name: bytes, key: bytes) -> bytes:
         """Return the Redis key for `key` of rate limit `name`. `key` is hashed because it can be long or secret."""
         digest = hashlib.sha256(key).hexdigest()[:32].encode()
-        # A window is a list, and older gateways store a string under the same name for a limit without a burst.
-        suffix = b":window" if is_window else b""
-        return b"%b:limit:%b:%b%b" % (self._settings.prefix.encode(), name, digest, suffix)
+        return b"%b:limit:%b:%b" % (self._settings.prefix.encode(), name, digest)
 
     def _mark_unreachable(self, error: BaseException, epoch: int) -> None:
         log.warning("rate limits: Redis is unreachable: %s; applying each limit's on_redis_error policy", error)

@@ -82,13 +82,6 @@ class Entry:
     digest: str
 
 
-class _AnyReleaseUnpickler(pickle.Unpickler):
-    def find_class(self, module: str, name: str) -> type[Compiled]:
-        # Ignore the pickled module path. The file always holds a `Compiled`, but another fastcore version may have
-        # defined that class in a different module.
-        return Compiled
-
-
 class History:
     """Stores the gateway's active and earlier configurations in a directory, numbered in order of activation.
 
@@ -175,20 +168,9 @@ class History:
             data = (self.directory / f"{number:d}.settings").read_bytes()
             compiled: Compiled = pickle.loads(data)  # noqa: S301
         except (FileNotFoundError, ImportError, AttributeError, EOFError, pickle.UnpicklingError):
-            # The file is missing, damaged or from another release.
+            # The file is missing or damaged, or its classes have changed.
             raise KeyError(number) from None
         return compiled
-
-    def load_text(self, number: int) -> str:
-        """Return the YAML text of configuration `number`, even if another fastcore version saved it.
-
-        Raises KeyError if the configuration is missing or unreadable.
-        """
-        try:
-            with (self.directory / f"{number:d}.settings").open("rb") as file:
-                return str(_AnyReleaseUnpickler(file).load().text)
-        except (FileNotFoundError, AttributeError, EOFError, pickle.UnpicklingError):
-            raise KeyError(number) from None
 
     def record_fingerprint(self, fingerprint: str) -> None:
         """Record which version of the config file was last read, so that the file watcher does not reload it again.

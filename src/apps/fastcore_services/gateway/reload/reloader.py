@@ -155,7 +155,7 @@ class Reloader:
             save: Also write the restored configuration to the config file.
             expect: Apply the change only if this configuration number is active.
         """
-        text = in_thread(self._history.load_text, number)
+        text = in_thread(self._history.load, number).text
         # An empty text means that the gateway started without a config file, so restore the default settings.
         if is_empty(text):
             text = "{}\n"
@@ -179,7 +179,7 @@ class Reloader:
 
         `number` defaults to this worker's configuration. Raises KeyError if it is not in the history.
         """
-        text = in_thread(self._history.load_text, self.number if number is None else number)
+        text = in_thread(self._history.load, self.number if number is None else number).text
         return self._compiler.describe(text)
 
     def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]:
@@ -189,7 +189,7 @@ class Reloader:
 
         Raises KeyError if either configuration is not in the history.
         """
-        return self._compiler.compare(*(in_thread(self._history.load_text, number) for number in (before, after)))
+        return self._compiler.compare(*(in_thread(self._history.load, number).text for number in (before, after)))
 
     def explain(self, request: Request) -> dict[str, Any]:
         """Return how the active configuration would handle `request`. Raises OSError if the helper process fails."""
