@@ -118,14 +118,22 @@ routes:
         ),
         (
             "{path: /, upstream: hello, host: 'x.com:80'}",
-            "3:32: routes[0].host: host 'x.com:80' must not include a port",
+            "3:32: routes[0].host[0]: host 'x.com:80' must not include a port",
         ),
         ("{template: '/{a}/{a}', upstream: hello}", "3:6: routes[0].template: parameter 'a' appears twice"),
         ("{template: '/{a*}/b', upstream: hello}", "3:6: routes[0].template: '{a*}' takes the rest"),
         ("{template: '/{1}', upstream: hello}", "3:6: routes[0].template: invalid parameter name '1'"),
-        ("{regex: '/(', upstream: hello}", "3:6: routes[0].regex: missing ), unterminated subpattern at position 1"),
-        ("{regex: '/(?=a)', upstream: hello}", "3:6: routes[0].regex: lookaround is not supported at position 1"),
-        ("{regex: '/(a)\\1', upstream: hello}", "3:6: routes[0].regex: backreferences are not supported at position 4"),
+        (
+            "{path: /, upstream: hello, compress: {gzp: 1}}",
+            "3:43: routes[0].compress.gzp: unknown key; did you mean gzip?",
+        ),
+        (
+            "{path: /, upstream: hello, security_headers: {hsts: x}}",
+            "3:51: routes[0].security_headers.hsts: 'x' is not",
+        ),
+        ("{regex: '/(', upstream: hello}", "3:6: routes[0].regex: missing ) in regular expression '/('"),
+        ("{regex: '/(?=a)', upstream: hello}", "3:6: routes[0].regex: invalid perl operator in regular expression"),
+        ("{regex: '/(a)\\1', upstream: hello}", "3:6: routes[0].regex: invalid escape sequence in regular expression"),
         (
             "{path: /, upstream: hello, rewrite: {path: '/{id}'}}",
             "3:42: routes[0].rewrite.path: {id} is not a parameter",

@@ -9,6 +9,7 @@ from fastcore._internal.proxy import Compression
 from fastcore_services.common.config.base import Finding, Listed, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Size, Whole
 from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.gateway.config.switch import OrFalse
 
 # Media types that compress well and are not already compressed.
 TYPES = (
@@ -55,7 +56,7 @@ class Compress(Section):
         return Compression(self.types, self.min_bytes, self.gzip, self.br, self.decompress_requests)
 
 
-CompressOrSwitch = Annotated[Compress | Literal[False], TrueAsDefaults]
+CompressOrSwitch = Annotated[Compress | Literal[False], OrFalse, TrueAsDefaults]
 
 
 def check_compress(at: Path, compress: CompressOrSwitch | None) -> Iterator[Finding]:

@@ -9,6 +9,7 @@ from fastcore_services.common.config.base import Finding, Listed, Section, TrueA
 from fastcore_services.common.config.units import Duration
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.health import Retries
+from fastcore_services.gateway.config.switch import OrFalse
 
 # The names of the gRPC statuses, indexed by code.
 GRPC_STATUSES = (
@@ -54,7 +55,7 @@ class Grpc(Section):
     """
 
 
-GrpcOrSwitch = Annotated[Grpc | Literal[False], TrueAsDefaults]
+GrpcOrSwitch = Annotated[Grpc | Literal[False], OrFalse, TrueAsDefaults]
 
 
 def check_grpc(at: Path, serves_grpc: bool, http2: bool, retries: Retries) -> Iterator[Finding]:

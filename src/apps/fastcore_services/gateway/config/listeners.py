@@ -7,6 +7,7 @@ from pydantic import BeforeValidator, Field, SerializerFunctionWrapHandler, mode
 
 from fastcore_services.common.config.base import Finding, Listed, Name, Section, TrueAsDefaults, did_you_mean
 from fastcore_services.common.config.units import SocketAddress, Whole, parse_address
+from fastcore_services.gateway.config.switch import OrFalse
 
 if TYPE_CHECKING:
     from fastcore_services.gateway.config.model import Gateway
@@ -55,7 +56,7 @@ class HttpsRedirect(Section):
     """The status of the redirect. After 301 or 302, clients may change the method to GET."""
 
 
-HttpsRedirectOrSwitch = Annotated[HttpsRedirect | Literal[False], TrueAsDefaults]
+HttpsRedirectOrSwitch = Annotated[HttpsRedirect | Literal[False], OrFalse, TrueAsDefaults]
 
 
 def https_redirect_of(settings: "Gateway") -> tuple[int, int] | None:

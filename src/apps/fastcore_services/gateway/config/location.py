@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from fastcore_services.common.config.base import Section
+from fastcore_services.gateway.config.switch import OrFalse
 
 
 def _url_prefix(value: str) -> str:
@@ -32,5 +33,5 @@ def _expand(value: Any) -> Any:
 
 
 LocationRules = Annotated[
-    Annotated[tuple[LocationRule, ...], Field(max_length=64)] | Literal[False], BeforeValidator(_expand)
+    Annotated[tuple[LocationRule, ...], Field(max_length=64)] | Literal[False], OrFalse, BeforeValidator(_expand)
 ]

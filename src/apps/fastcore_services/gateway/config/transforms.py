@@ -16,6 +16,7 @@ from fastcore_services.common.config.referenced_files import describe_error, rea
 from fastcore_services.common.config.references import Expanded
 from fastcore_services.common.config.units import Duration, Whole
 from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.gateway.config.switch import OrFalse
 
 EDITS_MAX = 64
 BODY_BYTES_MAX = 256 * 1024
@@ -248,7 +249,7 @@ class Respond(Section):
 
 RedirectOrText = Annotated[Redirect, short_for("to")]
 RespondOrText = Annotated[Respond, short_for("body")]
-SecurityOrSwitch = Annotated[SecurityHeaders | Literal[False], TrueAsDefaults]
+SecurityOrSwitch = Annotated[SecurityHeaders | Literal[False], OrFalse, TrueAsDefaults]
 
 
 def edits_of(transforms: HeaderTransforms | QueryTransforms | None) -> list[Edit]:
