@@ -12,6 +12,7 @@ FASTCORE_ANNOTATE=1                   writes Cython's annotated HTML beside each
 """
 
 import functools
+import gc
 import os
 import re
 import shlex
@@ -62,16 +63,11 @@ CYTHON_CFLAGS = ["-Wno-unused-function", "-Wno-unused-parameter", "-Wno-missing-
 # Cython marks its module initialisation code with this macro. That code runs once, and optimising it takes about a
 # tenth of the compile time. clang ignores the attribute.
 CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "-Wno-attributes"]
-# These modules configure code in the C library, which does the per-request work. At -O1 they compile 40% faster.
-CONFIGURING_MODULES = {
-    "disk",
-    "filewatch",
-    "kvrdb",
-    "kvserver",
-    "kvsnapshot",
-    "limits",
-    "proxy",
-    "tls",
+# Most modules are compiled at -O2: -O1 slows the HTTP parser by 12% and the caches by 5%. The first two below mostly
+# configure the C library, and compile 30% faster at -O1. No request runs in the others, and -Og halves their time.
+OPTIMIZATION = {
+    "-O1": "limits proxy",
+    "-Og": "balance cpus disk filewatch integrity keyspace kvrdb kvserver kvsnapshot resilience router tls",
 }
 
 
@@ -212,6 +208,7 @@ def translate(extensions: list[Extension]) -> None:
     from Cython.Build import cythonize
 
     CYTHON_SUPPORT_SOURCE.parent.mkdir(parents=True, exist_ok=True)
+    gc.disable()  # Cython's workers inherit this. They would spend a sixth of their time scanning syntax trees.
     translated = cythonize(
         extensions,
         include_path=["src", "src/apps"],
@@ -230,6 +227,7 @@ def translate(extensions: list[Extension]) -> None:
             "linetrace": COVERAGE,
         },
     )
+    gc.enable()
     by_name = {extension.name: extension for extension in translated}
     for extension in extensions:
         vars(extension).update(vars(by_name[extension.name]))
@@ -249,7 +247,10 @@ def compile_objects(compiler: CCompiler, directory: Path, sources: list[str], ex
         "MODULE_FLAGS": shlex.join([*CYTHON_CFLAGS, *includes]),
         "SOURCES": " ".join(os.path.relpath(source, "cext") for source in sources),
         "MODULE_SOURCES": " ".join(map(str, generated)),
-        "O1_SOURCES": " ".join(str(PYX[name].with_suffix(".c")) for name in CONFIGURING_MODULES),
+        **{
+            f"SOURCES{level}": " ".join(str(PYX[name].with_suffix(".c")) for name in names.split())
+            for level, names in OPTIMIZATION.items()
+        },
     }
     # Every object depends on this file, so that a different compiler or flag rebuilds it.
     flags, text = directory / "flags", f"{variables['COMPILE']} {variables['MODULE_FLAGS']}"

@@ -107,7 +107,7 @@ $(OBJECTS) $(PARSING_MODULES:%.c=$(OUT)/modules/%.o): override COMPILE += $(COVE
 endif
 $(OUT)/modules/%.o: ../%.c $(OUT)/flags
 	@mkdir -p $(@D)
-	@$(COMPILE) $(MODULE_FLAGS) $(if $(filter $*.c,$(O1_SOURCES)),-O1) -MMD -MP -c $< -o $@
+	@$(COMPILE) $(MODULE_FLAGS) $(foreach level,-O1 -Og,$(if $(filter $*.c,$(SOURCES$(level))),$(level))) -MMD -MP -c $< -o $@
 	@echo "Compiled $* ($$(ls $(MODULE_SOURCES:%.c=$(OUT)/modules/%.o) 2>/dev/null | wc -l) of $(words $(MODULE_SOURCES)))"
 endif
 
