@@ -2,8 +2,8 @@
 #ifndef FC_LOADGEN_HTTP_SLOT_H
 #define FC_LOADGEN_HTTP_SLOT_H
 
-#include "loadgen.h"
 #include "fc/net/conn.h"
+#include "loadgen.h"
 #include "reply.h"
 
 #define IN_BYTES 65536u /* Maximum number of bytes per socket read. */

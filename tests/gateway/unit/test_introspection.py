@@ -19,7 +19,9 @@ def make_introspector(response: Any, **settings: Any) -> Introspector:
             raise response
         return response if isinstance(response, bytes) else json.dumps(response).encode()
 
-    return Introspector(Introspection(url="https://as.test/introspect", client_id="gw", **settings), post)
+    return Introspector(
+        Introspection(url="https://as.test/introspect", client_id="gw", client_secret="s", **settings), post
+    )
 
 
 def reason(response: Any, **settings: Any) -> str:

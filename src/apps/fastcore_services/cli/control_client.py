@@ -7,7 +7,7 @@ import math
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Protocol
+from typing import Any, BinaryIO, Protocol
 
 from pydantic import SecretStr
 
@@ -64,7 +64,7 @@ class ControlClient:
     @contextmanager
     def open(
         self, method: str, path: str, payload: Any = None, timeout: float = TIMEOUT
-    ) -> Iterator[io.BufferedReader]:
+    ) -> Iterator[BinaryIO]:
         """Send a request, and yield the body of the response as a stream. `timeout` is in seconds.
 
         Raises CommandError if the service is unreachable or responds with an error.
