@@ -48,13 +48,10 @@ def problems(service: str, text: str) -> str:
 @pytest.mark.parametrize(("service", "template"), LISTENERS)
 def test_every_listener_accepts_the_shared_tls_settings_block(pki: Pki, service: str, template: str) -> None:
     short, ca = f"certificate: {pki.pem}, key: {pki.pem}", f"ca_file: {pki.ca_file}"
-    long = f"{short}, {ca}, client_certificates: required"
     assert problems(service, template % f"{short}, {ca}") == ""
-    assert problems(service, template % long) == ""
     for keys, message in (
         (f"{short}, ca_file: /nowhere", "/nowhere: No such file"),
         (f"certificate: {pki.pem}, {ca}", "required key key is missing"),
-        (f"{short}, client_certificates: required", "requires ca_file"),
     ):
         assert message in problems(service, template % keys)
 

@@ -108,10 +108,17 @@ TLS_VALUES: dict[str, Any] = {
     "key": Also("$dir/a-copy.key", certificate="$dir/a.pem"),
     "ca_file": "$dir/ca.pem",
     "minimum_version": "1.3",
-    "ciphers": CIPHERS,
-    "client_certificates": Also("optional", ca_file="$dir/ca.pem"),
 }
-changes("tls", TLS, listen=["$spare"], certificates=[OTHER_CERTIFICATE], session_tickets=False, **TLS_VALUES)
+changes(
+    "tls",
+    TLS,
+    listen=["$spare"],
+    certificates=[OTHER_CERTIFICATE],
+    session_tickets=False,
+    ciphers=CIPHERS,
+    client_certificates=Also("optional", ca_file="$dir/ca.pem"),
+    **TLS_VALUES,
+)
 changes("control_tls", {"control_tls": {"certificate": CERTIFICATE["file"], "key": CERTIFICATE["key"]}}, **TLS_VALUES)
 ACME = {"domains": ["c.test"], "agree_to_terms": True, "storage": "$own/acme", "directory_url": "https://$closed/"}
 changes(
@@ -345,7 +352,6 @@ changes(
     ca_file="$dir/ca.pem",
     verify=Also(False, ca_file=None, server_name=None),
     certificate=CERTIFICATE,
-    minimum_version="1.3",
     ciphers=CIPHERS,
 )
 changes("upstreams.main.retries", attempts=2, on=["timeout"], per_try_timeout=Also("20s", on=["timeout"]))

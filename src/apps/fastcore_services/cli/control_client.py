@@ -62,9 +62,7 @@ class ControlClient:
             raise CommandError(f"cannot load the TLS certificates: {describe_error(error)}", NO_INPUT) from None
 
     @contextmanager
-    def open(
-        self, method: str, path: str, payload: Any = None, timeout: float = TIMEOUT
-    ) -> Iterator[BinaryIO]:
+    def open(self, method: str, path: str, payload: Any = None, timeout: float = TIMEOUT) -> Iterator[BinaryIO]:
         """Send a request, and yield the body of the response as a stream. `timeout` is in seconds.
 
         Raises CommandError if the service is unreachable or responds with an error.

@@ -582,6 +582,7 @@ def test_invalid_tls_settings_are_rejected(pki: Pki) -> None:
         (f"{{{listen}, certificates: [{swapped}]}}", "the private key does not match the certificate"),
         (f"{{{listen}, certificates: [{{file: /nowhere, key: /nowhere}}]}}", "/nowhere: No such file"),
         (f"{{{listen}, certificates: [{good}], ciphers: NONSENSE}}", "ciphers"),
+        (f"{{{listen}, certificates: [{good}], client_certificates: optional}}", "requires ca_file"),
         (f"{{{listen}, certificates: [{good}], ca_file: /nowhere}}", "/nowhere"),
     ):
         problems = load_settings(text=f"tls: {tls}\n").problems

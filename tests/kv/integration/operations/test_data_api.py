@@ -368,9 +368,7 @@ def test_endpoints_are_disabled_by_client_certificates_or_the_setting(tmp_path: 
 @pytest.mark.parametrize("mode", ["sharded", "replicated"])
 def test_every_node_of_a_cluster_serves_all_keys(tmp_path: Path, mode: str) -> None:
     settings = write_certificates(tmp_path) + LEADERLESS + "password: pw\n" + "replicas: 2\n" * (mode == "sharded")
-    certificate = {"file": f"{tmp_path}/node.pem", "key": f"{tmp_path}/node.pem"}
-    tls = {"ca_file": f"{tmp_path}/ca.pem", "certificate": certificate}
-    settings += f"data_api: {json.dumps({'access': 'trusted', 'tls': tls})}\n"
+    settings += f"data_api: {{access: trusted, ca_file: {tmp_path}/ca.pem}}\n"
     cluster = KvCluster(tmp_path, 3, settings, groups=5, replicated=mode == "replicated")
     try:
         nodes = list(cluster.nodes.values())

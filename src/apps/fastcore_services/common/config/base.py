@@ -39,7 +39,7 @@ class Section(MaskableModel):
         properties = handler.resolve_ref_schema(schema).get("properties", {})
         for base in reversed(cls.__mro__[: cls.__mro__.index(Section)]):
             for name, text in _attribute_docstrings(base):
-                if (key := cls.model_fields[name].alias or name) in properties:
+                if name in cls.model_fields and (key := cls.model_fields[name].alias or name) in properties:
                     properties[key]["description"] = text
         return schema
 

@@ -38,15 +38,9 @@ class Tls(Section):
     key: str | None = None
     """PEM file with the unencrypted private key of `certificate`."""
     ca_file: str | None = None
-    """PEM file with the CAs that may sign client certificates. Setting it enables mutual TLS."""
-    client_certificates: Literal["required", "optional"] = "required"
-    """With `ca_file`, whether a client must present a certificate. If it is optional, the gateway can still require one
-    on some routes, through an auth provider with `certificates`.
-    """
+    """PEM file with the CAs that may sign client certificates. Setting it requires them (mutual TLS)."""
     minimum_version: Version = "1.2"
     """Oldest TLS version that is accepted."""
-    ciphers: str | None = None
-    """TLS 1.2 cipher suites in OpenSSL's format. The default allows those with forward secrecy and AEAD."""
 
     def sni_certificates(self) -> tuple[Certificate, ...]:
         """Return the certificates that are selected by server name. Only the gateway's data plane has any."""
@@ -64,7 +58,7 @@ class Tls(Section):
 
     def requires_client_certificate(self) -> bool:
         """Return whether clients without a certificate are rejected."""
-        return self.ca_file is not None and self.client_certificates == "required"
+        return self.ca_file is not None
 
     def files(self) -> list[str]:
         """Return the paths of all certificate, key and CA files in these settings."""
@@ -79,8 +73,11 @@ class Tls(Section):
         return {
             "certificates": [(read(item.file), read(item.key)) for item in self.all_certificates()],
             "minimum_version": self.minimum_version,
-            "ciphers": self.ciphers,
-            "client_certificates": "off" if self.ca_file is None else self.client_certificates,
+            "client_certificates": "off"
+            if self.ca_file is None
+            else "required"
+            if self.requires_client_certificate()
+            else "optional",
             "client_ca_certs": None if self.ca_file is None else read(self.ca_file),
         }
 
@@ -104,8 +101,6 @@ class ClientTls(Section):
     """
     certificate: Certificate | None = None
     """The client certificate, for servers that ask for one."""
-    minimum_version: Version = "1.2"
-    """Oldest TLS version that is accepted."""
     ciphers: str | None = None
     """TLS 1.2 cipher suites in OpenSSL's format."""
 
@@ -124,8 +119,6 @@ class ClientTls(Section):
         if not self.verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-        if self.minimum_version == "1.3":
-            context.minimum_version = ssl.TLSVersion.TLSv1_3
         if self.ciphers:
             context.set_ciphers(self.ciphers)
         if self.certificate:
@@ -147,8 +140,6 @@ def check_tls(tls: Tls | None, path: Path, placeholder: bytes | None = None) -> 
         yield path, f"required key {'key' if tls.key is None else 'certificate'} is missing"
     elif not tls.all_certificates() and placeholder is None:
         yield path, "required key certificate is missing: set `certificate` and `key`"
-    elif tls.ca_file is None and "client_certificates" in tls.model_fields_set:
-        yield (*path, "client_certificates"), "requires ca_file, which verifies the clients' certificates"
     else:
         error_path = path
         try:

@@ -1,7 +1,7 @@
 """The gateway's additions to the shared TLS settings: listen addresses, upstreams and certificate authentication."""
 
 from collections.abc import Iterator
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
@@ -22,6 +22,18 @@ class GatewayTls(Tls):
     """Certificates that are selected by server name (SNI). The default is `certificate`, or else the first."""
     session_tickets: bool = True
     """Let returning clients resume their session, in any worker."""
+    client_certificates: Literal["required", "optional"] = "required"
+    """With `ca_file`, whether a client must present a certificate. If it is optional, the gateway can still require one
+    on some routes, through an auth provider with `certificates`.
+    """
+    ciphers: str | None = None
+    """TLS 1.2 cipher suites in OpenSSL's format. The default allows those with forward secrecy and AEAD."""
+
+    def requires_client_certificate(self) -> bool:
+        return self.ca_file is not None and self.client_certificates == "required"
+
+    def context_settings(self) -> dict[str, Any]:
+        return {**super().context_settings(), "ciphers": self.ciphers}
 
     def sni_certificates(self) -> tuple[Certificate, ...]:
         return self.certificates
@@ -40,7 +52,6 @@ def upstream_context(tls: ClientTls, http2: bool = False) -> ClientContext:
         verify=tls.verify,
         name=tls.server_name,
         certificate=(read(client_certificate.file), read(client_certificate.key)) if client_certificate else None,
-        minimum_version=tls.minimum_version,
         ciphers=tls.ciphers,
         alpn=("h2",) if http2 else ("http/1.1",),
     )
@@ -59,6 +70,8 @@ class CertificateAuth(Section):
 
 def check_gateway_tls(tls: GatewayTls) -> Iterator[Finding]:
     """Yield the errors in the TLS settings of the data plane's listeners."""
+    if tls.ca_file is None and "client_certificates" in tls.model_fields_set:
+        yield ("tls", "client_certificates"), "requires ca_file, which verifies the clients' certificates"
     if tls.listen and tls.acme:
         # Imported lazily, because cryptography is slow to import.
         from fastcore_services.gateway.acme.keys import placeholder_certificate

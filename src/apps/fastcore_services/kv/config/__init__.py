@@ -11,7 +11,7 @@ from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
-from fastcore_services.common.config.tls import Tls, check_client_tls, check_control_tls, check_tls
+from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX, REPLICAS_MAX
 from fastcore_services.kv.config.data_api import DataApi
@@ -283,10 +283,11 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
     yield from check_control_tls(settings.control_tls, settings.control)
     if settings.data_api.access == "token" and not has_token:
         yield ("data_api", "access"), "`token` requires control_token"
-    if settings.data_api.tls is not None:
-        yield from check_client_tls(settings.data_api.tls, ("data_api", "tls"))
+    if settings.data_api.ca_file is not None:
+        if problem := find_problem(settings.data_api.ca_file):
+            yield ("data_api", "ca_file"), problem
         if settings.tls is None or not settings.is_clustered:
-            yield ("data_api", "tls"), "has no effect unless the node is in a cluster and `tls` is set; remove it"
+            yield ("data_api", "ca_file"), "has no effect unless the node is in a cluster and `tls` is set; remove it"
     if settings.peer_tls is not None:
         yield from check_peer_tls(settings.peer_tls)
     if settings.peers or settings.join or settings.node:

@@ -3,7 +3,6 @@
 from typing import Literal
 
 from fastcore_services.common.config.base import Section
-from fastcore_services.common.config.tls import ClientTls
 
 
 class DataApi(Section):
@@ -13,7 +12,7 @@ class DataApi(Section):
     certificates. `trusted`: every caller counts as a local client with a valid certificate. `token`: the
     `control_token` logs in as the default user, also in place of a certificate. ACLs always apply.
     """
-    tls: ClientTls | None = None
-    """In a cluster with `tls`: the CA and the client certificate with which this node connects to the client ports of
-    the other nodes. The default is the system's trust store and no certificate.
+    ca_file: str | None = None
+    """In a cluster with `tls`: PEM file with the CAs that have signed the other nodes' `tls.certificate`. The default
+    is the system's trust store.
     """

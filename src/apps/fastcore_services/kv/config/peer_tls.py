@@ -1,16 +1,18 @@
 """Mutual TLS between the nodes of a cluster."""
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, ClassVar
 
 from fastcore._internal.tls import ClientContext
 from fastcore.shm import Region
 from fastcore_services.common.config.base import Finding
-from fastcore_services.common.config.tls import Tls, check_tls
+from fastcore_services.common.config.tls import Tls, Version, check_tls
 from fastcore_services.common.runtime.tls import TlsWatcher
 
 
 class PeerTls(Tls):
+    minimum_version: ClassVar[Version] = "1.3"  # type: ignore[misc]  # Both ends are ours, so this is no setting.
+
     name: str | None = None
     """The name that every node's certificate must have, such as `kv.internal`. The default is the node's IP address."""
 
@@ -19,8 +21,6 @@ def check_peer_tls(tls: PeerTls) -> Iterator[Finding]:
     """Yield the errors in `peer_tls`, which must require client certificates."""
     if tls.ca_file is None:
         yield ("peer_tls",), "required key ca_file is missing: nodes must verify each other's certificates"
-    elif not tls.requires_client_certificate():
-        yield ("peer_tls", "client_certificates"), "must be `required`: nodes must present a certificate"
     if tls.name is not None and not tls.name.isascii():
         yield ("peer_tls", "name"), f"{tls.name!r} must contain only ASCII characters"
     yield from check_tls(tls, ("peer_tls",))
@@ -42,5 +42,4 @@ class PeerTlsWatcher(TlsWatcher):
             name=self._peer_name,
             certificate=arguments["certificates"][0],
             minimum_version=settings.minimum_version,
-            ciphers=settings.ciphers,
         )

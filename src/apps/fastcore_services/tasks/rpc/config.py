@@ -18,8 +18,8 @@ class Grpc(Section):
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=64)] = ()
     """Addresses that serve gRPC, such as `127.0.0.1:7421`. If empty, gRPC is disabled."""
     tls: Tls | None = None
-    """Enables TLS. Without it, calls and the password are sent in plain text. The gRPC library requires the defaults of
-    `minimum_version`, `ciphers` and `client_certificates`.
+    """Enables TLS. Without it, calls and the password are sent in plain text. The gRPC library cannot apply
+    `minimum_version`.
     """
 
 
@@ -36,16 +36,8 @@ def check_grpc(grpc: Grpc, has_password: bool, section: Path) -> Iterator[Findin
                 f"{address} is reachable from other machines, so the broker must have a password",
             )
     yield from check_tls(grpc.tls, (*section, "tls"))
-    if grpc.tls is not None:
-        for path in _unsupported(grpc.tls):
-            yield (*section, "tls", *path), "the gRPC library does not support this setting; it must keep its default"
-
-
-def _unsupported(tls: Tls) -> Iterator[Path]:
-    """Yield the key path of each TLS setting that the user has changed but the gRPC library does not support."""
-    for name in ("minimum_version", "ciphers", "client_certificates"):
-        if getattr(tls, name) != Tls.model_fields[name].default:
-            yield (name,)
+    if grpc.tls is not None and grpc.tls.minimum_version != "1.2":
+        yield (*section, "tls", "minimum_version"), "the gRPC library does not support this setting; remove it"
 
 
 def _is_installed(library: str) -> bool:

@@ -169,7 +169,7 @@ class Session(contextlib.ExitStack):
             self._databases[node] = 0
         except OSError as error:
             self._connections.pop(node, None)
-            advice = "; check data_api.tls" if node != LOCAL and self.service.settings.tls else ""
+            advice = "; check data_api.ca_file" if node != LOCAL and self.service.settings.tls else ""
             name = f"node {node}" if node != LOCAL else "this node"
             self._failures[node] = UnreachableError(description=f"cannot connect to {name}: {error}{advice}")
             raise self._failures[node] from None
@@ -193,19 +193,17 @@ class Session(contextlib.ExitStack):
         host, port = _split_address(address)
         connection: Any = self.enter_context(socket.create_connection((host, int(port)), CONNECT_SECONDS))
         if self.service.settings.tls:
-            name = self._tls.server_name or host
-            connection = self.enter_context(self._tls_context.wrap_socket(connection, server_hostname=name))
+            connection = self.enter_context(self._tls_context.wrap_socket(connection, server_hostname=host))
         connection.settimeout(None)  # The request as a whole has a deadline.
         opened: socket.socket = connection
         return opened
 
-    @property
-    def _tls(self) -> ClientTls:
-        return self.service.settings.data_api.tls or ClientTls()
-
     @functools.cached_property
     def _tls_context(self) -> "ssl.SSLContext":
-        return in_thread(self._tls.ssl_context)
+        """The context for other nodes' client ports. If they require a certificate, this node presents its own."""
+        settings = self.service.settings
+        own = settings.tls.all_certificates()[0] if settings.tls and settings.tls.ca_file else None
+        return in_thread(ClientTls(ca_file=settings.data_api.ca_file, certificate=own).ssl_context)
 
 
 def _accepts_any_password(service: ServiceState, username: str) -> bool:
