@@ -91,11 +91,14 @@ def download(client: Wire, size: int) -> None:
             assert len(client.read_response().body) == length
 
 
-def download_http2(port: int, size: int, window: int, requests: int = 2) -> None:
+def download_http2(port: int, size: int, window: int, *, is_last: bool = False) -> None:
     with http2_frames.Client(slow(small_socket(port)), settings={http2_frames.INITIAL_WINDOW_SIZE: window}) as client:
         client.send(http2_frames.WINDOW_UPDATE, payload=window.to_bytes(4))
-        for length in [size, 1] if requests == 2 else [1] * (requests - 1) + [size]:
-            assert len(client.get(f"/big?{length}").body) == length
+        stream = client.send_request(http2_frames.request(f"/big?{size}"))
+        if is_last:  # The server then closes the connection as soon as it has written the response.
+            client.send(http2_frames.GOAWAY, payload=bytes(8))
+        assert len(client.read_response(stream).body) == size
+        assert is_last or len(client.get("/big?1").body) == 1
 
 
 def upload(servers: Servers, size: int) -> None:
@@ -232,7 +235,9 @@ SCENARIOS: dict[str, Callable[[Servers], None]] = {
     "gateway_http2_download": lambda s: download_http2(s.gateway.port, LARGE, 1 << 24),
     "gateway_http2_download_small_window": lambda s: download_http2(s.gateway.port, 3 * MEDIUM, MEDIUM),
     "gateway_http2_download_from_kernel_buffer": lambda s: download_http2(s.gateway.port, MEDIUM, 1 << 24),
-    "gateway_http2_last_download_before_goaway": lambda s: download_http2(s.gateway.port, MEDIUM, 1 << 24, 4),
+    "gateway_http2_last_download_before_goaway": lambda s: download_http2(
+        s.gateway.port, MEDIUM, 1 << 24, is_last=True
+    ),
     "gateway_upload": lambda s: upload(s, LARGE),
     "gateway_upload_from_kernel_buffer": lambda s: upload(s, MEDIUM),
     "gateway_cuts_stalled_clients": gateway_cuts_stalled_clients,
@@ -262,7 +267,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Futu
         gateway = Gateway(
             directory,
             f"timeouts: {{write: {limit}, idle: {limit}, first_byte: {limit}, between_bytes: {limit}}}\n"
-            f"tls: {pki.block(f'listen: 127.0.0.1:{tls_port}')}\nlimits: {{requests_per_connection: 4, body_bytes: 20MB}}\n"
+            f"tls: {pki.block(f'listen: 127.0.0.1:{tls_port}')}\nlimits: {{body_bytes: 20MB}}\n"
             f"upstreams: {{sized: {{targets: [{sized.address}]}}, reader: {{targets: [{reader.address}]}}}}\n"
             "routes: [{path: /big, upstream: sized}, {path: /upload, upstream: reader}]\n",
         )

@@ -26,4 +26,4 @@ def test_configuration_selects_one_wheel_per_architecture_and_a_misspelt_key_is_
 
 def test_builder_image_installs_the_headers_of_every_system_library() -> None:
     packages = re.findall(r'SystemLibrary\("([^"]+)"', (ROOT / "setup.py").read_text())
-    assert packages and set(packages) <= set((ROOT / "deploy/wheels/Dockerfile").read_text().split())
+    assert packages and set(" ".join(packages).split()) <= set((ROOT / "deploy/wheels/Dockerfile").read_text().split())
