@@ -17,15 +17,12 @@ static int on_opened(fc_h2 *h2, fc_h2_stream *stream)
     return fc_http_conn_start_stream(c, stream);
 }
 
-/* Update the session's read deadline and idle state, and enforce requests_max. */
+/* Update the session's read deadline and idle state. */
 static void on_changed(fc_h2 *h2)
 {
     fc_http_conn *c = fc_h2_owner(h2);
     const fc_http_settings *s = &c->server->settings;
     bool idle = fc_h2_streams(h2) == 0, in_header = fc_h2_in_header(h2);
-    uint32_t max = s->requests_max;
-    if (max && c->requests >= max && !fc_h2_is_draining(h2))
-        fc_h2_drain(h2, true);
     if (in_header) {
         if (!c->in_header_block)
             fc_http_conn_read_deadline(c, s->header_timeout_ms);

@@ -20,9 +20,9 @@ bool fc_http_can_keep_alive(const fc_http_req *req)
     const fc_http_conn *c = req->conn;
     /* Disable keep-alive for an admin connection that uses one of the few reserved file descriptors, so that those stay
      * available for health checks. */
-    uint32_t max = c->server->borrows && !c->borrowed ? 1 : c->server->settings.requests_max;
-    return req->head.keep_alive && !c->close_after && !c->stream && !c->server->draining && !c->eof &&
-           (!max || c->requests < max) && may_skip(req);
+    bool reserved = c->server->borrows && !c->borrowed;
+    return req->head.keep_alive && !c->close_after && !c->stream && !c->server->draining && !c->eof && !reserved &&
+           may_skip(req);
 }
 
 void fc_http_pause(fc_http_req *req)

@@ -164,7 +164,7 @@ cdef extern from "fc/net/http_server.h" nogil:
         fc_http1_limits parse
         uint32_t fields_max, chunk_ext_max, trailer_bytes_max
         uint64_t body_bytes_max
-        uint32_t requests_max, connections_max
+        uint32_t connections_max
         uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms, drain_idle_ms
         uint32_t out_high, out_low, app_bytes
         bint h2

@@ -84,7 +84,6 @@ typedef struct fc_http_settings {
     uint32_t chunk_ext_max;
     uint32_t trailer_bytes_max;
     uint64_t body_bytes_max;  /* Maximum request body size; 0 means no limit. */
-    uint32_t requests_max;    /* Maximum requests per connection; 0 means no limit. */
     uint32_t connections_max; /* The server stops accepting while this many connections are open. */
     uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms;
     uint32_t drain_idle_ms; /* while draining, idle connections are closed after this long without a request */
