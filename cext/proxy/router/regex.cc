@@ -16,6 +16,9 @@ using re2::StringPiece;
 
 /* A longer literal prefix is truncated. */
 constexpr int LITERAL_MAX = 256;
+/* RE2 finds no prefix if the DFA states along it do not fit, and the prefix decides a route's precedence. This budget
+ * holds them for the largest program that we accept. RE2 allocates only what it uses. */
+constexpr int64_t ANALYSIS_MEMORY_MAX = int64_t{1} << 30;
 
 struct Regex : fc_regex {
     RE2 engine;
@@ -38,8 +41,11 @@ RE2::Options byte_options(bool dot_all)
 }
 
 /* Return the bytes with which every match starts: those that the smallest and the largest possible match share. */
-std::string find_prefix(const RE2 &engine)
+std::string find_prefix(const RE2 &original)
 {
+    RE2::Options options = original.options();
+    options.set_max_mem(ANALYSIS_MEMORY_MAX);
+    RE2 engine(original.pattern(), options);
     std::string min, max;
     if (!engine.PossibleMatchRange(&min, &max, LITERAL_MAX))
         return "";
@@ -75,17 +81,19 @@ std::unique_ptr<Regex> compile(StringPiece pattern, bool dot_all, char *error)
     return re;
 }
 
-/* Rewrites a valid pattern so that its literal letters match in either case. The flag (?i) would also change character
- * classes: [A-Z] would match too much, and [^A-Z] too little. */
-struct Twin {
-    std::string pattern;
-    bool has_upper_case = false, ends_with_slash = false;
+/* Prepares a pattern for RE2, token by token. */
+struct Rewriter {
+    /* Make literal letters match in either case. The flag (?i) would also change character classes: [A-Z] would match
+     * too much, and [^A-Z] too little. */
+    bool ignores_literal_case;
+    std::string pattern{};
+    bool has_upper_case = false, ends_with_slash = false, omits_minimum = false;
 
     void append(StringPiece rest)
     {
-        static const RE2 token(R"(\\Q(.*?)(?:\\E|$))" /* quoted text */
-                               R"(|(\(\?(?:P?<[^>]*>|[\w-]*[:)])|\{\d+(?:,\d*)?\}|\\[AbBz]|[()|*+?^$]))" /* operator */
-                               R"(|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^]])*\])" /* character class */
+        static const RE2 token(R"(\\Q(.*?)(?:\\E|$))"                                              /* quoted text */
+                               R"(|(\(\?(?:P?<[^>]*>|[\w-]*[:)])|\{[\d,]+\}|\\[AbBz]|[()|*+?^$]))" /* operator */
+                               R"(|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^]])*\])"                          /* character class */
                                R"(|\\[pPx]\{[^}]*\}|\\[pP].|\\x..|\\[0-7]{1,3}|\\.|.)",
                                byte_options(true));
         for (StringPiece found[3]; token.Match(rest, 0, rest.size(), RE2::ANCHOR_START, found, 3);
@@ -93,10 +101,22 @@ struct Twin {
             if (found[1].data())
                 append(RE2::QuoteMeta(found[1]));
             else if (found[2].data())
-                pattern.append(found[0].data(), found[0].size());
-            else
+                append_operator(found[0]);
+            else if (ignores_literal_case)
                 append_atom(found[0]);
+            else
+                pattern.append(found[0].data(), found[0].size());
         }
+    }
+
+    void append_operator(StringPiece name)
+    {
+        omits_minimum |= name.substr(0, 2) == "{,";
+        /* RE2 2022-06 merges alternatives of one character into a class, and drops the A of [a-c]|[aA] while it does.
+         * It does not merge an alternative that ends with an empty group. */
+        if (name == "|")
+            pattern += "(?:)";
+        pattern.append(name.data(), name.size());
     }
 
     /* Append a literal or a character class. */
@@ -123,10 +143,16 @@ fc_regex *fc_regex_new(fc_slice pattern, bool dot_all, char error[FC_REGEX_ERROR
         snprintf(error, FC_REGEX_ERROR_MAX, "non-ASCII characters must be written as \\xNN bytes");
         return nullptr;
     }
-    auto re = compile({pattern.p, pattern.n}, dot_all, error);
+    Rewriter rewriter{false};
+    rewriter.append({pattern.p, pattern.n});
+    /* Python reads {,6} as a repetition, and RE2 as text. A protected route would then match nothing. */
+    if (rewriter.omits_minimum) {
+        snprintf(error, FC_REGEX_ERROR_MAX, "a repetition needs its minimum: write {0,n} instead of {,n}");
+        return nullptr;
+    }
+    auto re = compile(rewriter.pattern, dot_all, error);
     if (re) {
-        /* A temporary copy keeps the DFA states of this analysis from using up the memory for matching. */
-        re->prefix = find_prefix(RE2(re->engine.pattern(), re->engine.options()));
+        re->prefix = find_prefix(re->engine);
         re->literal = slice_of(re->prefix);
     }
     return re.release();
@@ -134,7 +160,7 @@ fc_regex *fc_regex_new(fc_slice pattern, bool dot_all, char error[FC_REGEX_ERROR
 
 fc_regex *fc_regex_ignoring_literal_case(const fc_regex *original, char error[FC_REGEX_ERROR_MAX])
 {
-    Twin twin;
+    Rewriter twin{true};
     twin.append(engine_of(original).pattern());
     auto re = compile(twin.pattern, engine_of(original).options().dot_nl(), error);
     if (re) {

@@ -28,6 +28,9 @@ texts = st.text("abcA_\n\xff", max_size=6).map(lambda text: text.encode("latin-1
 @given(patterns, texts)
 @example("..", "é".encode())
 @example("a.", b"a\n")
+@example("[a-c]|[aA]", b"A")
+@example("xa|x(?i:a)", b"xA")
+@example(r"[|][]|]\|\{,6}", b"|||{,6}")
 def test_matches_agree_with_python_re_on_bytes(pattern, text):
     assert Regex(pattern).matches(text) == bool(re.fullmatch(pattern.encode(), text))
 
@@ -49,6 +52,9 @@ def test_every_match_begins_with_the_literal_prefix(pattern, endings):
         ("/users/.*", b"/users/"),
         ("^/users/.*$", b"/users/"),
         ("/users/[^/]+", b"/users/"),
+        ("/files/[^/]{1,1000}", b"/files/"),
+        (r"/users/[\w.@+-]{1,150}/[\w-]{1,1000}/export\.pdf", b"/users/"),
+        pytest.param("/tag/(?:" + "|".join(f"{n}word{n}" for n in range(500)) + ")", b"/tag/", id="500 words"),
         ("^/a(b(c)d+)", b"/abcd"),
         ("/a|/b", b"/"),
         ("/a/.*|/a0", b"/a"),
@@ -76,6 +82,7 @@ def test_pattern_that_makes_a_backtracking_engine_hang_finishes(pattern):
         (r"a(?=b)", "invalid perl operator"),
         (r"caf\xe9|é", "ASCII"),
         (r"a(b", r"missing \)"),
+        (r"/doc/\d{,6}", r"write \{0,n\}"),
         (r"a**", "bad repetition operator"),
         (r"((a{1000}){1000}){1000}", "repetition"),
         (r"[ac]{1000}" * 100, "too large"),
