@@ -294,6 +294,15 @@ def test_unknown_environment_variable_is_a_warning() -> None:
     ]
 
 
+def test_other_spellings_of_a_secret_reference_are_errors_that_show_ours() -> None:
+    assert problems(MINIMAL, {"FASTCORE_GATEWAY_CONTROL_TOKEN_FILE": "/run/secrets/token"}) == [
+        "environment FASTCORE_GATEWAY_CONTROL_TOKEN_FILE: not a setting; to read a file, set "
+        "FASTCORE_GATEWAY_CONTROL_TOKEN='${file:PATH}'"
+    ]
+    assert problems("control_token_file: /run/secrets/token")[0].endswith("write control_token: ${file:PATH}")
+    assert problems("control_token_env: TOKEN")[0].endswith("write control_token: ${NAME}")
+
+
 def test_missing_or_non_utf8_config_file_raises_file_error(tmp_path: Path) -> None:
     with pytest.raises(FileError, match="No such file"):
         load_settings(str(tmp_path / "none.yaml"), environ={})

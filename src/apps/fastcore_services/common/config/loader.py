@@ -215,6 +215,11 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
         if path is None:
             if name == f"{prefix}CONFIG":  # This variable names the config file and is not a setting.
                 continue
+            # Many container images read a secret from NAME_FILE. Ignoring it would start the service without one.
+            if (setting := name.removesuffix("_FILE")) in names:
+                message = f"not a setting; to read a file, set {setting}='${{file:PATH}}'"
+                loaded.problems.append(Problem((), message, None, f"environment {name}"))
+                continue
             # An unknown environment variable is not an error, because Kubernetes sets variables such as
             # FASTCORE_GATEWAY_PORT for a service named fastcore-gateway.
             known = {other.removeprefix(prefix): other for other in names}
@@ -299,6 +304,9 @@ def _to_problems(loaded: Loaded[Any], error: ValidationError) -> Iterator[Proble
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
     names = [field.alias or name for name, field in known.model_fields.items()] if known else []
+    for suffix, reference in (("_file", "${file:PATH}"), ("_env", "${NAME}")):
+        if (setting := key.removesuffix(suffix)) in names and setting != key:
+            return f"unknown key; write {setting}: {reference}"
     return "unknown key" + (did_you_mean(key, names) or f" (known here: {', '.join(names)})")
 
 
