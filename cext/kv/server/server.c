@@ -548,6 +548,8 @@ int fc_kvserver_stop(fc_kvserver *s)
 {
     if (!s->loop)
         return 0;
+    if (s->stopped)
+        return s->standalone && !s->standalone->log ? close_logs(s) : 0;
     fc_kvserver_drain(s);
     stop_accepting(s);
     fc_loop_timer_cancel(s->loop, &s->housekeeping);

@@ -289,7 +289,8 @@ class Node:
     def stop(self) -> None:
         """Close all connections and the write-ahead log. With write="memory", save a final snapshot.
 
-        Blocks until the data is on disk, and raises OSError if it cannot be written.
+        Blocks until the data is on disk, and raises OSError if it cannot be written. A further call only retries a
+        snapshot that has failed.
         """
     @property
     def id(self) -> str:

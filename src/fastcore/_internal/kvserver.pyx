@@ -598,12 +598,11 @@ cdef class Node:
     def stop(self):
         """Close all connections and the write-ahead log. With write="memory", save a final snapshot.
 
-        Blocks until the data is on disk, and raises OSError if it cannot be written.
+        Blocks until the data is on disk, and raises OSError if it cannot be written. A further call only retries a
+        snapshot that has failed.
         """
         cdef fc_kvserver *s = self.use()
         cdef int error
-        if self.stopped:
-            return
         self.stopped = True
         error = fc_kvserver_stop(s)
         if error < 0:

@@ -226,7 +226,7 @@ void fc_kvserver_drain(fc_kvserver *s);
  * moved to other nodes or the wait for that has timed out. */
 bool fc_kvserver_is_drained(const fc_kvserver *s);
 /* Closes all connections and the log, or writes a snapshot if there is no log. Blocks until the data is on disk.
- * Returns 0 or a negative error code. */
+ * Returns 0 or a negative error code. A further call only retries a snapshot that has failed. */
 int fc_kvserver_stop(fc_kvserver *s);
 /* Frees the server. If it was started, call fc_kvserver_stop and run one full loop iteration first. */
 void fc_kvserver_free(fc_kvserver *s);

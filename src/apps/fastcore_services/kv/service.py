@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import logging
+import math
 import socket
 import sys
 import time
@@ -48,6 +49,8 @@ WORKER_EXIT_SECONDS = 5.0  # An upper bound on the time that a drained worker ne
 HEARTBEAT_INTERVAL = 0.5
 """Seconds between worker heartbeats while the data loads, which may take longer than gunicorn's worker timeout."""
 SAVE_POLL_SECONDS = 0.1
+SAVE_RETRY_SECONDS = 2.0
+SUCCESSOR_SECONDS = 10.0  # An upper bound on the time from a reload's SIGTERM until the next worker has registered.
 SAVE_TIMEOUT = 600.0  # Seconds after which a reload stops waiting for its snapshot, and is refused.
 
 
@@ -94,9 +97,11 @@ class KvService:
             check_no_pending_repair(Path(self.settings.data))
             check_snapshot_versions(Path(self.settings.data))
             self._monitor.check_predecessor()
-            lock_timeout = 0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS
+            lock_timeout = self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS
+            if self.settings.write == "memory":  # The previous worker stays until it has saved the keys.
+                lock_timeout = math.inf
             with worker.interruptible(before_exit=self._monitor.record_interruption):
-                self.node = self._open(lock_timeout)
+                self.node = self._open(0.0 if worker.age == 1 else lock_timeout)
             self.cluster = create_runtime(self.settings, self.node) if clustered else None
         except BlockingIOError:
             log.critical(DIRECTORY_IN_USE, self.settings.data)
@@ -224,13 +229,31 @@ class KvService:
             self.cluster.stop()
         if self.node is not None:
             try:
-                self.node.stop()
+                self._close(self.node)
             except OSError as error:
                 log.error("cannot close the data directory %s cleanly: %s", self.settings.data, error.strerror)
                 unsaved_data.set_at_risk(True)
             else:
                 unsaved_data.set_at_risk(False)
         flush_events()
+
+    def _close(self, node: Node) -> None:
+        """Stop `node`, and retry a failed final snapshot for as long as another worker waits for the keys.
+
+        A stock gunicorn master cannot refuse a reload, and this process has the only copy of the keys.
+        """
+        deadline = time.monotonic() + SUCCESSOR_SECONDS
+        while True:
+            try:
+                return node.stop()
+            except OSError as error:
+                if self._worker.handoff.has_pending_successor(self._worker.generation):
+                    deadline = time.monotonic() + SUCCESSOR_SECONDS
+                if self.settings.write != "memory" or time.monotonic() > deadline:
+                    raise
+                log.error("the final snapshot failed, and will be retried: %s", error)
+            self._worker.notify()
+            gevent.sleep(SAVE_RETRY_SECONDS)
 
     def reopen_logs(self) -> None:
         pass  # This service logs only to standard error.

@@ -14,6 +14,7 @@ import redis
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from fastcore_services.cli.main import main
 from fastcore_services.common.process.process_directory import is_alive
+from fastcore_services.kv.service import SAVE_RETRY_SECONDS, SUCCESSOR_SECONDS
 from tests.kv.support.cluster import KvCluster, single_node_cluster
 from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
@@ -82,7 +83,7 @@ def test_unsaved_keys_refuse_a_reload_and_fail_a_shutdown(tmp_path: Path, disk: 
 
 
 @pytest.mark.full
-def test_unsaved_keys_make_stock_gunicorn_fail_on_a_reload(tmp_path: Path, disk: SmallDisk) -> None:
+def test_unsaved_keys_survive_a_reload_of_stock_gunicorn_and_fail_its_shutdown(tmp_path: Path, disk: SmallDisk) -> None:
     node = KvProcess(tmp_path, SMALL + "write: memory\n", data=disk.path, start=False)
     server = StockGunicorn("kv", node.file, node.control, ["--preload", "-b", f"127.0.0.1:{node.control}"])
     try:
@@ -90,6 +91,14 @@ def test_unsaved_keys_make_stock_gunicorn_fail_on_a_reload(tmp_path: Path, disk:
             client.set("key", VALUE)
         disk.fill()
         server.process.send_signal(signal.SIGHUP)
+        # A shutdown would have given up before this attempt.
+        server.wait_log("will be retried", times=2 + int(SUCCESSOR_SECONDS / SAVE_RETRY_SECONDS))
+        disk.free()
+        eventually(lambda: accepts_writes(node), "the new worker")
+        with node.client() as client:
+            assert client.get("key") == VALUE
+        disk.fill()
+        server.process.terminate()
         assert server.process.wait(SECONDS) != 0
         server.wait_log("stopped without writing all its data")
     finally:
