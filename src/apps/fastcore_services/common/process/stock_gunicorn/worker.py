@@ -38,6 +38,7 @@ log = logging.getLogger("fastcore")
 STORE_POLL_SECONDS = 1.0
 # How long a new worker waits for a running worker to restore the shared state after the fd store was killed.
 RESTORE_SECONDS = 3 * STORE_POLL_SECONDS
+CODE_IS_RELOADED = "gunicorn still replaces the workers, so none can start if the error is in code that they import"
 
 
 class StockWorker(FastcoreWorker):
@@ -232,7 +233,7 @@ class StockWorker(FastcoreWorker):
             if not isinstance(error, START_ERRORS):
                 log.exception("unexpected error while reading the settings")
             if state.plan:
-                state.roll_back(str(error))
+                state.roll_back(f"{error}\n{CODE_IS_RELOADED}")
                 return
             log.critical("the %s service cannot start:\n%s", service.name, error)
             # Record the failure, so that the other workers idle instead of also exiting with a boot error. A second
