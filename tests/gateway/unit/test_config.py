@@ -296,8 +296,8 @@ def test_unknown_environment_variable_is_a_warning() -> None:
 
 def test_other_spellings_of_a_secret_reference_are_errors_that_show_ours() -> None:
     assert problems(MINIMAL, {"FASTCORE_GATEWAY_CONTROL_TOKEN_FILE": "/run/secrets/token"}) == [
-        "environment FASTCORE_GATEWAY_CONTROL_TOKEN_FILE: not a setting; to read a file, set "
-        "FASTCORE_GATEWAY_CONTROL_TOKEN='${file:PATH}'"
+        "environment FASTCORE_GATEWAY_CONTROL_TOKEN_FILE: not a setting; to read a file, give "
+        "FASTCORE_GATEWAY_CONTROL_TOKEN the value ${file:PATH}"
     ]
     assert problems("control_token_file: /run/secrets/token")[0].endswith("write control_token: ${file:PATH}")
     assert problems("control_token_env: TOKEN")[0].endswith("write control_token: ${NAME}")

@@ -217,7 +217,7 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
                 continue
             # Many container images read a secret from NAME_FILE. Ignoring it would start the service without one.
             if (setting := name.removesuffix("_FILE")) in names:
-                message = f"not a setting; to read a file, set {setting}='${{file:PATH}}'"
+                message = f"not a setting; to read a file, give {setting} the value ${{file:PATH}}"
                 loaded.problems.append(Problem((), message, None, f"environment {name}"))
                 continue
             # An unknown environment variable is not an error, because Kubernetes sets variables such as
