@@ -99,7 +99,7 @@ struct Rewriter {
         for (StringPiece found[3]; token.Match(rest, 0, rest.size(), RE2::ANCHOR_START, found, 3);
              rest.remove_prefix(found[0].size())) {
             if (found[1].data())
-                append(RE2::QuoteMeta(found[1]));
+                append_quoted(found[1]);
             else if (found[2].data())
                 append_operator(found[0]);
             else if (ignores_literal_case)
@@ -107,6 +107,12 @@ struct Rewriter {
             else
                 pattern.append(found[0].data(), found[0].size());
         }
+    }
+
+    void append_quoted(StringPiece text)
+    {
+        pattern += R"(\Q\E)"; /* Keeps the text from becoming part of the token before it, as in a{\Q2\E}. */
+        append(RE2::QuoteMeta(text));
     }
 
     void append_operator(StringPiece name)

@@ -95,5 +95,10 @@ def test_unsupported_pattern_is_rejected_with_the_reason(pattern, message):
         Regex(pattern)
 
 
+@pytest.mark.parametrize(("pattern", "text"), [(r"\Qa.|{,1}\E+", b"a.|{,1}}"), (r"a{\Q2\E}", b"a{2}")])
+def test_quoted_text_is_literal(pattern, text):
+    assert Regex(pattern).matches(text)
+
+
 def test_group_names_are_reported_in_order():
     assert Regex(r"/(?P<id>\d+)(-)?").names == ("id", "")
