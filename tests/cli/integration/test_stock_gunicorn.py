@@ -319,8 +319,10 @@ def test_workers_start_again_once_a_hook_that_broke_a_reload_is_repaired(start: 
     hook.write_text("raise SystemExit('no database')")
     gateway.reload()
     gateway.wait_log("Exception in worker process")
+    gateway.wait_log("gunicorn still replaces the workers")
     hook.write_text(source % 202)
     assert request(port, "GET", "/")[0] == 202
+    gateway.log.clear()  # The hook's tracebacks are expected.
 
 
 @pytest.mark.full

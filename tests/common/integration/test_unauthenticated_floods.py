@@ -81,6 +81,7 @@ def test_flood_stays_within_the_shipped_memory_limit(tmp_path: Path, name: str, 
 
 
 @pytest.mark.full
+@pytest.mark.timeout(360)  # 11,000 handshakes take over two minutes on two busy cores.
 @pytest.mark.parametrize("attack", ["abandoned handshake", "unfinished hello"])
 @pytest.mark.parametrize("name", ["kv", "tasks"])
 def test_flood_of_tls_handshakes_stays_within_the_shipped_memory_limit(tmp_path: Path, name: str, attack: str) -> None:

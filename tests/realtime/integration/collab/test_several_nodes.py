@@ -18,7 +18,7 @@ from websockets.sync.client import connect
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.document_cache import DocumentCache
 from fastcore_services.realtime.collab.protocol import STEP1, UPDATE, awareness_message, sync_message
-from fastcore_services.realtime.collab.store.postgres import PostgresStore, _lock_key
+from fastcore_services.realtime.collab.store.postgres import CONNECTIONS_MAX, PostgresStore, _lock_key
 from fastcore_services.realtime.config.collab import Collab
 from tests.realtime.support.process import RealtimeProcess
 from tests.realtime.support.webhook_backend import WebhookBackend
@@ -221,7 +221,7 @@ def test_one_node_calls_the_change_webhook_and_retries_after_an_error(cluster: C
 
 
 def test_writes_that_wait_for_locked_rooms_do_not_block_their_worker(cluster: Cluster) -> None:
-    rooms, node = [f"held {number}" for number in range(8)], cluster.nodes[0]
+    rooms, node = [f"held {number}" for number in range(CONNECTIONS_MAX - 1)], cluster.nodes[0]
     write(node, "free", Typist().write("a"))
     with ThreadPoolExecutor(len(rooms)) as pool:
         with psycopg.connect(cluster.database.dsn) as frozen_node:
