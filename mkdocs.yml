@@ -38,7 +38,6 @@ extra:
     - fastcore.http
     - fastcore.jobindex
     - fastcore.limiter
-    - fastcore.limiter.redis
     - fastcore.lsm
     - fastcore.metrics
     - fastcore.reactor

@@ -1,4 +1,4 @@
-/* The decisions of the sliding window log. fastcore/limiter/redis_scripts.py implements the same ones in Lua. */
+/* The decisions of the sliding window log. */
 #include "fc/base/clock.h"
 #include "window_table.h"
 
