@@ -110,6 +110,7 @@ static bool await_space(fc_wal *w, int error)
 {
     pthread_mutex_lock(&w->lock);
     bool retry = error == -ENOSPC && waits_for_space(w) && !w->closing;
+    w->awaiting_space = retry;
     pthread_mutex_unlock(&w->lock);
     if (retry)
         usleep(SPACE_RETRY_US);

@@ -92,6 +92,7 @@ struct fc_wal {
     bool shrinking;            /* A spare segment that is larger than spare_target must be replaced. */
     bool maintenance_awaited;  /* fc_wal_await_maintenance waits for the maintenance thread to become idle. */
     bool full;                 /* The last segment allocation failed with -ENOSPC. */
+    bool awaiting_space;       /* The log thread cannot write accepted appends until disk space is freed. */
     /* The disk is full and its reserved space is in use, so only appends marked urgent are accepted. */
     bool urgent_only;
 

@@ -105,9 +105,7 @@ def test_burst_on_a_new_log_leaves_allocation_to_the_log_thread_which_waits_for_
         log.append_many(records)
         assert not [name for name in disk.list() if re.fullmatch(r"[0-9a-f]{16}\.tmp", name)]
         disk.faults(capacity=1)
-        # report().full stays false if the log still holds a spare segment that is too small for the burst.
-        faults = disk.stats().faults
-        eventually(lambda: disk.stats().faults > faults + 2 or log.durable == log.end, "the log to run out of space")
+        eventually(lambda: log.report().full or log.durable == log.end, "the log to run out of space")
         disk.faults()
         log.sync()
         assert [record.data for record in log.read_from()] == records
