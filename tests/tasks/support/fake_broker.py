@@ -31,7 +31,9 @@ class ServerConnection:
     def greet(self, hi: bytes = HI, reply: bytes = b"+OK\r\n") -> dict[str, Any]:
         """Perform the handshake and return the client's HELLO fields."""
         self.sock.sendall(hi)
-        command, _, hello = self.line().partition(b" ")
+        if not (line := self.line()):
+            raise ConnectionResetError("the client left before its HELLO, as it does when its call is cancelled")
+        command, _, hello = line.partition(b" ")
         assert command == b"HELLO"
         self.sock.sendall(reply)
         return dict(json.loads(hello))

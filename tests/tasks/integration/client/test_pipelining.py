@@ -137,16 +137,19 @@ def test_interrupted_caller_does_not_affect_other_callers(serve: Callable[..., F
 
 
 def test_pending_cancel_does_not_delay_an_async_enqueue(serve: Callable[..., FakeBroker]) -> None:
+    cancel_received = threading.Event()
+
     def never_cancels(connection: ServerConnection) -> None:
         connection.greet()
         while connection.line().startswith(b"PUSH"):
             connection.sock.sendall(b"+OK\r\n")
+        cancel_received.set()
         while connection.line():
             pass
 
     async def main(client: Client) -> None:
         cancelling = asyncio.create_task(client.acall("CANCEL", b"[]"))
-        await asyncio.sleep(0)  # Let the task start first.
+        assert await asyncio.to_thread(cancel_received.wait, SECONDS)
         assert await client.acall("PUSH", b"a") == b"OK"
         assert cancelling.cancel()
 
