@@ -198,7 +198,7 @@ static SSL_CTX *make_ctx(fc_tls *tls, char why[FC_TLS_ERROR_MAX])
         if (tls->alpn)
             SSL_CTX_set_alpn_select_cb(ctx, on_alpn, tls);
         if (tls->has_tickets)
-            ok = tls_use_tickets(tls, ctx);
+            ok = tls_use_tickets(ctx);
         else
             SSL_CTX_set_options(ctx, SSL_OP_NO_TICKET), ok = SSL_CTX_set_num_tickets(ctx, 0) == 1;
     } else if (ok) {

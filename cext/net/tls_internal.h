@@ -64,7 +64,7 @@ typedef struct tls_conn {
 } tls_conn;
 
 /* Enable session tickets with rotating keys on `ctx`. Returns false on failure. */
-bool tls_use_tickets(fc_tls *tls, SSL_CTX *ctx);
+bool tls_use_tickets(SSL_CTX *ctx);
 
 /* Create the OpenSSL BIO method for a tls_conn's socket. Returns NULL if out of memory. */
 BIO_METHOD *tls_socket_method(void);

@@ -14,6 +14,8 @@
 #include "tls_internal.h"
 
 #define KEY_BLOCK 32u
+/* Seconds between rotations of the key. Each key is accepted for two such periods. */
+#define ROTATION_SECONDS (12 * 3600)
 
 static bool derive(const fc_tls *tls, uint64_t epoch, unsigned char which, unsigned char out[KEY_BLOCK])
 {
@@ -55,8 +57,7 @@ static int on_ticket(SSL *ssl, unsigned char *name, unsigned char *iv, EVP_CIPHE
                      int encrypting)
 {
     fc_tls *tls = ((tls_conn *)SSL_get_app_data(ssl))->tls;
-    uint64_t period = 3600ull * (tls->options.ticket_hours ? tls->options.ticket_hours : 12);
-    uint64_t now = (uint64_t)time(NULL) / period;
+    uint64_t now = (uint64_t)time(NULL) / ROTATION_SECONDS;
     if (encrypting) {
         const tls_ticket_key *k = key_of(tls, now);
         if (!k || RAND_bytes(iv, EVP_CIPHER_get_iv_length(EVP_aes_256_cbc())) != 1)
@@ -77,9 +78,8 @@ static int on_ticket(SSL *ssl, unsigned char *name, unsigned char *iv, EVP_CIPHE
     return 0;
 }
 
-bool tls_use_tickets(fc_tls *tls, SSL_CTX *ctx)
+bool tls_use_tickets(SSL_CTX *ctx)
 {
-    long period = 3600l * (tls->options.ticket_hours ? (long)tls->options.ticket_hours : 12);
-    SSL_CTX_set_timeout(ctx, period);
+    SSL_CTX_set_timeout(ctx, ROTATION_SECONDS);
     return SSL_CTX_set_tlsext_ticket_key_evp_cb(ctx, on_ticket) == 1;
 }

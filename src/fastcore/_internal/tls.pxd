@@ -24,7 +24,6 @@ cdef extern from "fc/net/tls.h" nogil:
         size_t ca_certs_len
         uint32_t depth
         const unsigned char *ticket_secret
-        uint32_t ticket_hours
     ctypedef struct fc_tls_stats:
         uint64_t handshakes, resumed, failed
     ctypedef struct fc_tls_slot:

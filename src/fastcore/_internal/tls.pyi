@@ -48,7 +48,6 @@ class ServerContext(Context):
         client_ca_certs: CA certificates (PEM) that verify client certificates.
         depth: Maximum number of intermediate certificates in a client's chain.
         ticket_secret: 32 bytes. Contexts that share it resume each other's sessions. None disables session tickets.
-        ticket_hours: Rotation period of the ticket keys.
 
     Raises:
         TlsError: A certificate, key or setting is invalid.
@@ -64,7 +63,6 @@ class ServerContext(Context):
         client_ca_certs: bytes | None = None,
         depth: int = 8,
         ticket_secret: bytes | None = None,
-        ticket_hours: int = 12,
     ) -> None: ...
     def replace(
         self,
@@ -77,7 +75,6 @@ class ServerContext(Context):
         client_ca_certs: bytes | None = None,
         depth: int = 8,
         ticket_secret: bytes | None = None,
-        ticket_hours: int = 12,
     ) -> None:
         """Replace the configuration for new connections. Takes the same arguments as the constructor.
 

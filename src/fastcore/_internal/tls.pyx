@@ -109,21 +109,19 @@ cdef class ServerContext(Context):
         client_ca_certs: CA certificates (PEM) that verify client certificates.
         depth: Maximum number of intermediate certificates in a client's chain.
         ticket_secret: 32 bytes. Contexts that share it resume each other's sessions. None disables session tickets.
-        ticket_hours: Rotation period of the ticket keys.
 
     Raises:
         TlsError: A certificate, key or setting is invalid.
     """
 
     def __init__(self, certificates, *, minimum_version="1.2", ciphers=None, alpn=(), client_certificates="off",
-                 client_ca_certs=None, depth=8, ticket_secret=None, ticket_hours=12):
+                 client_ca_certs=None, depth=8, ticket_secret=None):
         self.replace(certificates, minimum_version=minimum_version, ciphers=ciphers, alpn=alpn,
                      client_certificates=client_certificates,
-                     client_ca_certs=client_ca_certs, depth=depth, ticket_secret=ticket_secret,
-                     ticket_hours=ticket_hours)
+                     client_ca_certs=client_ca_certs, depth=depth, ticket_secret=ticket_secret)
 
     def replace(self, certificates, *, minimum_version="1.2", ciphers=None, alpn=(), client_certificates="off",
-                client_ca_certs=None, depth=8, ticket_secret=None, ticket_hours=12):
+                client_ca_certs=None, depth=8, ticket_secret=None):
         """Replace the configuration for new connections. Takes the same arguments as the constructor.
 
         Raises:
@@ -144,7 +142,6 @@ cdef class ServerContext(Context):
         options.tls13_only = minimum_version == "1.3"
         options.verify = <fc_tls_verify><int>CLIENT_CERTIFICATES[client_certificates]
         options.depth = depth
-        options.ticket_hours = ticket_hours
         self.install(&options, certificates, ciphers, alpn, client_ca_certs if options.verify else None, ticket_secret)
 
 

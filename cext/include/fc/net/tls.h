@@ -41,8 +41,6 @@ typedef struct fc_tls_options {
     /* For servers: the secret (FC_TLS_SECRET_BYTES long) from which session ticket keys are derived. Workers that share
      * it can resume each other's sessions. NULL disables tickets. */
     const unsigned char *ticket_secret;
-    /* Hours between rotations of the session ticket key; 0 means 12. Each key is accepted for two such periods. */
-    uint32_t ticket_hours;
 } fc_tls_options;
 
 typedef struct fc_tls_stats {

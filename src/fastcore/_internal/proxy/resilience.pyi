@@ -15,9 +15,8 @@ class Breaker:
         failures: Consecutive failures that open the breaker. 0 disables this trigger.
         percent: Failure percentage within `window` seconds that opens the breaker. 0 disables this trigger.
         volume: Minimum number of requests in the window for `percent` to apply.
-        open: Seconds until an open breaker becomes half-open.
-        half_open_requests: Trial requests admitted while half-open.
-        half_open_timeout: Seconds after which an unfinished trial is replaced by another request.
+        open: Seconds until an open breaker becomes half-open. It then admits one trial request, and another if that
+            one has not finished after ten seconds.
     """
 
     failures: int = 5
@@ -25,8 +24,6 @@ class Breaker:
     volume: int = 20
     window: float = 10.0
     open: float = 10.0
-    half_open_requests: int = 1
-    half_open_timeout: float = 10.0
 
 @dataclass(frozen=True)
 class Outlier:

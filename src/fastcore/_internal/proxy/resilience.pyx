@@ -19,9 +19,8 @@ class Breaker:
         failures: Consecutive failures that open the breaker. 0 disables this trigger.
         percent: Failure percentage within `window` seconds that opens the breaker. 0 disables this trigger.
         volume: Minimum number of requests in the window for `percent` to apply.
-        open: Seconds until an open breaker becomes half-open.
-        half_open_requests: Trial requests admitted while half-open.
-        half_open_timeout: Seconds after which an unfinished trial is replaced by another request.
+        open: Seconds until an open breaker becomes half-open. It then admits one trial request, and another if that
+            one has not finished after ten seconds.
     """
 
     failures: int = 5
@@ -29,8 +28,6 @@ class Breaker:
     volume: int = 20
     window: float = 10.0
     open: float = 10.0
-    half_open_requests: int = 1
-    half_open_timeout: float = 10.0
 
 
 @dataclass(frozen=True)
@@ -127,8 +124,8 @@ cdef int _fill_breaker(fc_breaker_settings *s, object breaker) except -1:
     s.volume = _number(breaker.volume, "volume", 1, 1 << 19)
     s.window_ms = _ms(breaker.window, "window")
     s.open_ms = _ms(breaker.open, "open")
-    s.trials = _number(breaker.half_open_requests, "half_open_requests", 1, 1023)
-    s.trial_ms = _ms(breaker.half_open_timeout, "half_open_timeout")
+    s.trials = 1
+    s.trial_ms = 10_000
     if s.percent and s.window_ms < 100:
         raise ValueError(f"the circuit breaker's window must be at least 0.1 seconds, not {breaker.window!r}")
     return 0

@@ -90,7 +90,7 @@ def test_shared_memory_for_health_state_is_rejected_if_its_size_is_wrong() -> No
         {"panic_percent": 101},
         {"slow_start": -1},
         {"failures": (99,)},
-        {"breaker": Breaker(half_open_requests=0)},
+        {"breaker": Breaker(volume=0)},
         {"breaker": Breaker(percent=1, window=0.05)},
         {"breaker": Breaker(failures=1024)},
         {"outlier": Outlier(max_percent=101)},
