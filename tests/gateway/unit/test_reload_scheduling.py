@@ -12,6 +12,7 @@ from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.reload import idle_priority
 from fastcore_services.gateway.reload.compiler import Compiler
 from tests.support.processes import children
+from tests.support.waiting import SECONDS
 
 TEXT = "routes: [{path: /, respond: ok}]"
 
@@ -34,11 +35,13 @@ def test_starved_helper_is_replaced_by_one_with_normal_priority(
     while not (started := set(children(os.getpid())) - others) or os.sched_getscheduler(min(started)) != os.SCHED_IDLE:
         assert not compiling.ready(), "the helper never had idle priority"
         gevent.idle()
-    os.kill(min(started), signal.SIGSTOP)
+    starved = compiler._process
+    os.kill(starved.pid, signal.SIGSTOP)
     assert len(compiling.get().routes) == 1
     (replacement,) = set(children(os.getpid())) - others - started
     compiler.compile(TEXT)
     assert os.sched_getscheduler(replacement) == os.sched_getscheduler(0)
+    assert starved.wait(SECONDS) == -signal.SIGKILL  # At idle priority, it exits late on a busy machine.
 
 
 def test_pickled_route_omits_its_defaults_but_keeps_its_value() -> None:

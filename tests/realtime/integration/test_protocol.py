@@ -11,7 +11,7 @@ from typing import Any
 
 import picows
 import pytest
-from websockets.exceptions import ConnectionClosed
+from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 
 from tests.realtime.support.process import ALLOWED, OPEN, Client, RealtimeProcess
@@ -155,10 +155,9 @@ class TestUpgrade:
             assert self.status(server, Origin=origin, Connection="close") == 403
 
     def test_handshake_returns_503_at_connection_limit(self, server: RealtimeProcess) -> None:
-        with contextlib.ExitStack() as stack:
-            while self.status(server) == 101:
+        with contextlib.ExitStack() as stack, pytest.raises(InvalidStatus, match="HTTP 503"):
+            for _ in range(21):  # One more than limits.connections.
                 stack.enter_context(connect(server.url))
-            assert self.status(server) == 503
         eventually(lambda: self.status(server) == 101, "connections are accepted again")
 
 
