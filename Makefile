@@ -113,7 +113,7 @@ lint: dev ## verify formatting, import layers, types (mypy --strict) and the .py
 	$(VENV)/bin/lint-imports --no-cache
 	$(PY) tools/stub-docstrings --check
 	$(VENV)/bin/mypy
-	$(if $(STUBBED),MYPYPATH=src:src/apps $(PY) -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
+	$(if $(STUBBED),MYPYPATH=src:src/apps:src/client $(PY) -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
 
 format: dev ## format Python and C, and update the stubs' docstrings and the generated references
 	$(PY) tools/stub-docstrings

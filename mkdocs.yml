@@ -19,7 +19,7 @@ plugins:
   - mkdocstrings:
       handlers:
         python:
-          paths: [src]
+          paths: [src, src/client]
           options:
             allow_inspection: false  # The stubs have both the types and the docstrings.
             show_source: false
@@ -45,12 +45,12 @@ extra:
     - fastcore.sharedcache
     - fastcore.shm
     - fastcore.skiplist
-    - fastcore.tasks
-    - fastcore.tasks.testing
     - fastcore.timers
     - fastcore.wal
     - fastcore.websocket
     - fastcore.worker
+    - fastcore_client
+    - fastcore_client.testing
 nav:
   - Overview:
       - index.md

@@ -15,7 +15,7 @@ import redis
 import trustme
 from websockets.sync.client import connect
 
-from fastcore.tasks import App
+from fastcore_client import App
 from tests.support.container import CLIENT_ENVIRONMENT, Container
 from tests.support.installation import BUILD_SECONDS, Installation, request, run_checked
 from tests.support.ports import free_ports

@@ -114,7 +114,7 @@ class Installation:
 
     def link_source_tree(self) -> None:
         """Imitate `pip install .` without compiling or downloading: link the source tree and the core dependencies."""
-        targets = {ROOT / "src/fastcore", ROOT / "src/apps/fastcore_services"}
+        targets = {ROOT / "src/fastcore", ROOT / "src/client/fastcore_client", ROOT / "src/apps/fastcore_services"}
         for distribution in find_distributions(PYPROJECT["project"]["dependencies"]).values():
             names = {file.parts[0] for file in distribution.files or []} - {"..", "__pycache__"}
             targets |= {Path(distribution.locate_file(name)) for name in names}

@@ -14,7 +14,7 @@ import falcon
 import jwt
 import redis
 
-from fastcore.tasks import App, Exponential, UnavailableError
+from fastcore_client import App, Exponential, UnavailableError
 
 DAY = 86_400
 log = logging.getLogger(__name__)

@@ -14,7 +14,7 @@ import threading
 import time
 from typing import Any
 
-from fastcore.tasks import App, Task
+from fastcore_client import App, Task
 from perf.load.tasks import servers
 from perf.support import loadlib
 

@@ -1,140 +1,19 @@
-"""The log format of the services and of task workers: JSON lines for collectors, or text for a terminal.
-
-    {"time":"2026-01-31T23:59:59.123Z","level":"INFO","logger":"shop","pid":7,"message":"paid","job_id":"a1b2"}
-    2026-01-31T23:59:59.123Z [7] INFO paid job_id=a1b2
-
-A record can add fields with `log.info("paid", extra={"fields": {"order": 12}})`.
-"""
-
-import json
-import logging
-import math
-import os
-import re
-import sys
-import time
-from collections.abc import Callable, Mapping
-from typing import Literal, get_args
+"""Applies the log format of `fastcore_client._shared.logformat` to the lines of both Python and C code."""
 
 from fastcore._internal import logstream
+from fastcore_client._shared import logformat
+from fastcore_client._shared.logformat import FORMAT_VARIABLE, FORMATTER, LogFormat, LogLevel, resolve_format
 
-LogLevel = Literal["debug", "info", "warning", "error", "critical"]
-LogFormat = Literal["auto", "json", "console"]
-
-FORMAT_VARIABLE = "FASTCORE_LOG_FORMAT"
-FIELD_DEPTH_MAX = 4
-
-_TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-")
-_UNQUOTED_VALUE = re.compile(r"[\w./:@-]+")
-
-
-class LogFormatter(logging.Formatter):
-    """Formats a record with its UTC time, its level, its process ID and the IDs of the current request or job."""
-
-    is_json = False
-    context: Callable[[], Mapping[str, object]] = dict
-    """Returns the fields of the current request or job. Fields whose value is None are omitted."""
-    mask: Callable[[str], str] = str
-    """Removes secrets from the strings in fields."""
-
-    def _simplify(self, value: object, depth: int = 0) -> object:
-        """Convert a log field's value to JSON-serializable data, removing secrets from its strings.
-
-        Values that JSON cannot represent, and containers nested deeper than FIELD_DEPTH_MAX, are converted with str().
-        """
-        if value is None or isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
-            return value
-        if isinstance(value, dict) and depth < FIELD_DEPTH_MAX:
-            return {str(key): self._simplify(item, depth + 1) for key, item in value.items()}
-        if isinstance(value, list | tuple) and depth < FIELD_DEPTH_MAX:
-            return [self._simplify(item, depth + 1) for item in value]
-        return self.mask(str(value))
-
-    def format(self, record: logging.LogRecord) -> str:
-        timestamp = f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(record.created))}.{int(record.msecs):03d}Z"
-        extra = getattr(record, "fields", None)
-        merged = {**(self.context() or _current_span_fields()), **(extra if isinstance(extra, dict) else {})}
-        fields = {str(name): self._simplify(value) for name, value in merged.items() if value is not None}
-        exception = record.exc_text or (record.exc_info and self.formatException(record.exc_info))
-        stacks = {name: text for name, text in (("exception", exception), ("stack", record.stack_info)) if text}
-        if self.is_json:
-            standard = {
-                "time": timestamp,
-                "level": record.levelname,
-                "logger": record.name,
-                "pid": record.process,
-                "message": record.getMessage(),
-            }
-            # `standard` appears twice so that its keys come first and custom fields cannot override them.
-            return _to_json({**standard, **fields, **standard, **stacks})
-        pairs = "".join(
-            f" {name}={value if isinstance(value, str) and _UNQUOTED_VALUE.fullmatch(value) else _to_json(value)}"
-            for name, value in fields.items()
-        )
-        line = f"{timestamp} [{record.process}] {record.levelname} {record.getMessage()}{pairs}"
-        return "\n".join([line, *stacks.values()])
-
-
-FORMATTER = LogFormatter()
-"""The formatter that all of fastcore's handlers in this process share."""
-
-
-def resolve_format(log_format: LogFormat = "auto") -> LogFormat:
-    """Resolve `log_format` to "json" or "console".
-
-    For "auto", the environment variable FASTCORE_LOG_FORMAT decides. If that is unset or also "auto", the result is
-    "console" when standard error is a terminal, and "json" otherwise.
-
-    Raises:
-        ValueError: The environment variable has an invalid value.
-    """
-    name = (os.environ.get(FORMAT_VARIABLE) or "auto") if log_format == "auto" else log_format
-    if name not in get_args(LogFormat):
-        raise ValueError(f"{FORMAT_VARIABLE} must be auto, json or console, not {name!r}")
-    return "console" if name == "console" or (name == "auto" and os.isatty(2)) else "json"
+__all__ = ["FORMATTER", "FORMAT_VARIABLE", "LogFormat", "LogLevel", "configure", "resolve_format", "set_format"]
 
 
 def set_format(log_format: LogFormat) -> None:
-    """Select JSON or console format for log lines from both Python and C code.
-
-    Raises ValueError if the format is "auto" and FASTCORE_LOG_FORMAT has an invalid value.
-    """
-    FORMATTER.is_json = resolve_format(log_format) == "json"
+    """Select JSON or console format. Raises ValueError if it is "auto" and FASTCORE_LOG_FORMAT is invalid."""
+    logformat.set_format(log_format)
     logstream.use_json(FORMATTER.is_json)
 
 
 def configure(level: LogLevel = "info", log_format: LogFormat = "auto") -> None:
-    """Send log records and Python warnings to standard error. Call this again to change the level or the format.
-
-    If the application has already added a handler to the root logger, that handler keeps its format and this function
-    adds none.
-    """
+    """Send log records and Python warnings to standard error. Call this again to change the level or the format."""
+    logformat.configure(level, log_format)
     set_format(log_format)
-    handler = logging.StreamHandler()
-    handler.setFormatter(FORMATTER)
-    if not has_root_handler():
-        logging.root.addHandler(handler)
-    logging.root.setLevel(level.upper())
-    logging.captureWarnings(True)
-
-
-def has_root_handler() -> bool:
-    """Return whether the root logger has a handler, other than the one that OpenTelemetry adds to export records."""
-    return any(not type(handler).__module__.startswith("opentelemetry.") for handler in logging.root.handlers)
-
-
-def parse_trace_id(traceparent: object) -> str | None:
-    """Return the trace ID in a `traceparent` header (W3C Trace Context, section 3.2), or None if it has none."""
-    return match[1] if isinstance(traceparent, str) and (match := _TRACEPARENT.match(traceparent)) else None
-
-
-def _current_span_fields() -> dict[str, object]:
-    """Return the trace ID of the current span, if the program uses OpenTelemetry."""
-    if (get_span := getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)) is None:
-        return {}
-    context = get_span().get_span_context()
-    return {"trace_id": f"{context.trace_id:032x}"} if context.is_valid else {}
-
-
-def _to_json(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"))

@@ -389,7 +389,7 @@ def test_job_enqueued_before_a_reload_runs_after_it(start: Start, tmp_path: Path
     broker.post("/jobs", {"jid": "sum-1", "jobtype": "add", "args": [2, 3], "custom": {"track": 600}})
     broker.reload()
     (tmp_path / "jobs_app.py").write_text(
-        "from fastcore.tasks import App\napp = App()\n@app.task(name='add')\ndef add(a, b):\n    return a + b\n"
+        "from fastcore_client import App\napp = App()\n@app.task(name='add')\ndef add(a, b):\n    return a + b\n"
     )
     command = [sys.executable, "-m", "fastcore_services.cli.main", "worker", "jobs_app:app", "--pool", "threads"]
     environment = {**os.environ, "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{port}"}

@@ -13,7 +13,7 @@ import pytest
 import requests
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
-from fastcore._internal import trace_log
+from fastcore_client._shared import trace_log
 from fastcore_services.cli.up.app_trace_log import with_trace_log
 from fastcore_services.cli.up.tracing import application_variables
 from tests.support.otlp_collector import Collector

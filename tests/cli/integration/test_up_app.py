@@ -25,7 +25,7 @@ pytestmark = pytest.mark.full
 
 FLASK = """
 import os, flask, redis
-from fastcore.tasks import App
+from fastcore_client import App
 
 VERSION = "first"
 app, jobs = flask.Flask(__name__), App()
@@ -216,7 +216,7 @@ def test_django_project_gets_admin_files_and_closing_the_terminal_stops_everythi
     ) as process:
         try:
             os.close(side)
-            assert 'add "fastcore.tasks.django"' in next(line for line in process.stdout if "task worker" in line)
+            assert 'add "fastcore_client.django"' in next(line for line in process.stdout if "task worker" in line)
             process.stdout.close()
             url = f"http://127.0.0.1:{front}/static/admin/css/base.css"
             subprocess.run(["curl", "-sfo", os.devnull, url], check=True)

@@ -49,8 +49,8 @@ DOCUMENT_PATHS = (
 OPTIONAL_TASKS_SETTINGS = """
 from .base import INSTALLED_APPS
 
-INSTALLED_APPS += ["fastcore.tasks.django"]
-TASKS = {"default": {"BACKEND": "fastcore.tasks.django.backend.FastcoreBackend"}}
+INSTALLED_APPS += ["fastcore_client.django"]
+TASKS = {"default": {"BACKEND": "fastcore_client.django.backend.FastcoreBackend"}}
 
 # The rest enables Wagtail's optional tasks. A fixed rectangle stands in for OpenCV's face detection.
 import os

@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 from gunicorn.config import Chdir
 
-from fastcore.tasks import App
+from fastcore_client import App
 from fastcore_services.cli.up import app_probe, app_tasks, services
 from fastcore_services.cli.up.app_probe import AppInfo
 from fastcore_services.cli.up.application import Application
@@ -22,7 +22,7 @@ ADDRESS = Address("127.0.0.1", 1)
 TASK = "from site_jobs import jobs\n@jobs.task\ndef run(): ...\n"
 FILES = {
     "site_main.py": "def create_app(config=None):\n    import site_mail, site_orders\n    return lambda a, b: []\n",
-    "site_jobs.py": "from fastcore.tasks import App\njobs = App()\n",
+    "site_jobs.py": "from fastcore_client import App\njobs = App()\n",
     "site_mail.py": TASK,
     "site_orders.py": TASK,
 }

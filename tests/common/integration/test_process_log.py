@@ -150,7 +150,7 @@ def test_task_worker_and_grpc_server_log_json_with_job_ids(service: Service) -> 
     service.start("tasks", f"grpc: {{listen: ['127.0.0.1:{service.spare_port}']}}")
     (service.directory / "jobs.py").write_text(f"""\
 import logging
-from fastcore.tasks import App
+from fastcore_client import App
 app = App("tcp://127.0.0.1:{service.port}")
 
 @app.task(name="fail")
@@ -172,7 +172,7 @@ def test_job_that_crashes_its_worker_process_is_logged_with_its_id(service: Serv
     service.start("tasks")
     (service.directory / "jobs.py").write_text(f"""\
 import os
-from fastcore.tasks import App
+from fastcore_client import App
 app = App("tcp://127.0.0.1:{service.port}")
 
 @app.task(name="crash")

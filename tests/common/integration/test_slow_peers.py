@@ -14,7 +14,7 @@ from websockets.client import ClientProtocol
 from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
-from fastcore.tasks.client import Client
+from fastcore_client.client import Client
 from fastcore_services.kv.backup.client import Connection
 from tests.gateway.support import http2_frames
 from tests.gateway.support.process import Gateway

@@ -45,7 +45,7 @@ routes: [{{path: /down, upstream: down}}, {{path: /, respond: healthy}}]
 }
 JOBS = """\
 import logging, os
-from fastcore.tasks import App
+from fastcore_client import App
 app = App(os.environ["BROKER"])
 
 @app.task(name="noisy")

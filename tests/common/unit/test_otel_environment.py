@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 
-from fastcore._internal.auto_instrumentation import hide_exporter_credentials
+from fastcore_client._shared.auto_instrumentation import hide_exporter_credentials
 from fastcore_services.common.config import otel_environment
 from fastcore_services.gateway import config as gateway
 from fastcore_services.realtime.config import settings as realtime

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from fastcore.tasks._internal.address import read_addresses
+from fastcore_client._internal.address import read_addresses
 from fastcore_services.common.config.masking import mask_text
 from fastcore_services.gateway.config import load_settings
 from tests.support.waiting import SECONDS
@@ -43,7 +43,7 @@ ONLY_FOR_THE_EXPORTER = ["http://CANARY:a CANARY@HOST/v1?a CANARY", "http://a:\u
 APPLICATION = """\
 import json, logging, os, sys
 from opentelemetry.instrumentation import auto_instrumentation as sdk
-from fastcore._internal.auto_instrumentation import SDK_MODULE, instrument_if_requested
+from fastcore_client._shared.auto_instrumentation import SDK_MODULE, instrument_if_requested
 
 def export():
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter

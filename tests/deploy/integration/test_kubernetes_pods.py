@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
 
 PROBES = "startupProbe", "livenessProbe", "readinessProbe"
 APPLICATION = """
-from fastcore.tasks import App
+from fastcore_client import App
 
 jobs = App()
 

@@ -52,7 +52,7 @@ def test_users_package_named_apps_does_not_conflict_with_fastcore(
     if package_type == "regular":
         (tmp_path / "apps/__init__.py").touch()
     (tmp_path / "apps/shop/jobs.py").write_text(
-        "from fastcore.tasks import App\napp = App()\n@app.task\ndef send_invoice() -> None: ...\n"
+        "from fastcore_client import App\napp = App()\n@app.task\ndef send_invoice() -> None: ...\n"
     )
     installation.run("-c", "import apps.shop.jobs, fastcore_services.tasks.testing", cwd=tmp_path)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.tasks.client import Client
+from fastcore_client.client import Client
 from tests.support.chaos_report import FaultCounts, Report
 from tests.tasks.support import worker_jobs as jobs
 from tests.tasks.support.broker_process import BrokerProcess

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from asgiref.sync import async_to_sync
 
-from fastcore.tasks import (
+from fastcore_client import (
     App,
     BulkEnqueueError,
     JobFailedError,
@@ -26,10 +26,10 @@ from fastcore.tasks import (
     chord,
     current,
 )
-from fastcore.tasks._internal.execution import execute_async
-from fastcore.tasks.client import Client
-from fastcore.tasks.outcome import Done
-from fastcore.tasks.testing import work
+from fastcore_client._internal.execution import execute_async
+from fastcore_client.client import Client
+from fastcore_client.outcome import Done
+from fastcore_client.testing import work
 from tests.support.forks import run_in_child
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS
@@ -211,7 +211,7 @@ def test_results_of_many_jobs_are_fetched_in_bulk(
     monkeypatch.setattr(app.broker, "call", lambda *request: commands.append(request[0]) or call(*request))
     assert handles.get(SECONDS) == [*values, 1, 2]
     assert len(commands) < 10
-    monkeypatch.setattr("fastcore.tasks.handle.FIRST_STATUS_SECONDS", SECONDS)  # The machine may be busy.
+    monkeypatch.setattr("fastcore_client.handle.FIRST_STATUS_SECONDS", SECONDS)  # The machine may be busy.
     with pytest.raises(TimeoutError, match=r"workflow \w+ is still running"):
         chain(echo.job(1), echo.job()).enqueue().get(0)
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App, JobFailedError
+from fastcore_client import App, JobFailedError
 from tests.support.fragmenting import Pki
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
@@ -163,13 +163,13 @@ def test_own_app_gets_setup_autodiscovery_cleanup_and_logs(site: Project, app: A
 
 
 def test_check_sets_up_django_and_finds_all_tasks(site: Project) -> None:
-    output = without_manage(site).run(*FASTCORE, "worker", "--check", "fastcore.tasks.django.app")
+    output = without_manage(site).run(*FASTCORE, "worker", "--check", "fastcore_client.django.app")
     assert "shop.tasks.cleanup()" in output
     assert "crm.tasks.cleanup()" in output
 
 
 def test_check_fails_without_tasks(tmp_path: Path) -> None:
-    (tmp_path / "empty.py").write_text("from fastcore.tasks import App\napp = App()")
+    (tmp_path / "empty.py").write_text("from fastcore_client import App\napp = App()")
     assert "has no tasks" in Project(tmp_path).run(*FASTCORE, "worker", "--check", "empty:app", status=78)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from fastcore.disk import SimDisk
-from fastcore.tasks import App
+from fastcore_client import App
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.embedded import EmbeddedStore

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App, Handle, JobFailedError, SerializationError, TasksError, chain, chord, group
-from fastcore.tasks.client import Client
+from fastcore_client import App, Handle, JobFailedError, SerializationError, TasksError, chain, chord, group
+from fastcore_client.client import Client
 from fastcore_services.tasks.testing import Broker
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import trustme
 
-from fastcore.tasks.client import Client
+from fastcore_client.client import Client
 from fastcore_services.tasks.core.timestamps import format_time
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.ports import peer_uses_keepalive

@@ -39,7 +39,7 @@ def test_fixtures_work_under_pytest_django_with_postgresql(tmp_path: Path) -> No
 
 def test_plugin_imports_nothing_until_used_and_explains_a_missing_app(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(
-        "import sys\ndef test_unused(): assert 'fastcore' not in sys.modules\ndef test_used(task_broker): pass\n"
+        "import sys\ndef test_unused(): assert 'msgspec' not in sys.modules\ndef test_used(task_broker): pass\n"
     )
     output = Project(tmp_path).run(*PYTEST, status=1)
     assert "1 passed, 1 error" in output and "set `task_app = module:attribute`" in output

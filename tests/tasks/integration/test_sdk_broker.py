@@ -17,7 +17,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from fastcore.tasks import (
+from fastcore_client import (
     App,
     AuthenticationError,
     BulkEnqueueError,
@@ -32,9 +32,9 @@ from fastcore.tasks import (
     current,
     group,
 )
-from fastcore.tasks.client import Client
-from fastcore.tasks.context import active_contexts
-from fastcore.tasks.testing import work
+from fastcore_client.client import Client
+from fastcore_client.context import active_contexts
+from fastcore_client.testing import work
 from fastcore_services.tasks.store.interface import Filter
 from fastcore_services.tasks.store.postgres import PostgresStore
 from tests.support.postgres_server import PostgresServer
@@ -273,9 +273,9 @@ def test_sdk_job_is_plain_faktory_job_for_other_languages(app: App, broker: Brok
 
 
 WORKER = """
-from fastcore.tasks import App
-from fastcore.tasks.client import Client
-from fastcore.tasks.testing import work
+from fastcore_client import App
+from fastcore_client.client import Client
+from fastcore_client.testing import work
 
 work(App.load("jobs:app"), Client(wid="page"), wait=30)
 """

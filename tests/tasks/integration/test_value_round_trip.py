@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pydantic import SecretStr
 
-from fastcore.tasks import JobFailedError, chain, chord
-from fastcore.tasks.client import Client
+from fastcore_client import JobFailedError, chain, chord
+from fastcore_client.client import Client
 from tests.support.postgres_server import PostgresServer
 from tests.support.short_runs import runs
 from tests.support.waiting import SECONDS

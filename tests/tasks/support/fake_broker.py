@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks.client import Client
+from fastcore_client.client import Client
 from tests.support.waiting import SECONDS
 
 HI = b'+HI {"v":2,"fastcore":1}\r\n'

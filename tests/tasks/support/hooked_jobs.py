@@ -12,8 +12,8 @@ from pathlib import Path
 from asgiref.sync import sync_to_async
 from django.utils.asyncio import async_unsafe
 
-from fastcore.tasks import App, Fixed, ReceivedJob, current
-from fastcore.tasks.context import Context
+from fastcore_client import App, Fixed, ReceivedJob, current
+from fastcore_client.context import Context
 from tests.tasks.support.worker_jobs import note
 
 app = App()

@@ -7,7 +7,7 @@ from datetime import date
 from decimal import Decimal
 from typing import Any
 
-from fastcore.tasks import App, Discard, Retry, Snooze, SoftTimeLimitError, current
+from fastcore_client import App, Discard, Retry, Snooze, SoftTimeLimitError, current
 
 app = App()
 QUEUES = ["default", "other"]

@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-from fastcore.tasks import App, current
+from fastcore_client import App, current
 from tests.tasks.support.worker_jobs import note
 
 app = App()

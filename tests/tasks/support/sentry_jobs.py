@@ -5,7 +5,7 @@ import time
 
 import sentry_sdk
 
-from fastcore.tasks import App, Fixed, Retry, current
+from fastcore_client import App, Fixed, Retry, current
 
 sentry_sdk.init()
 app = App()

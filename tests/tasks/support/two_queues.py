@@ -2,8 +2,8 @@
 
 import time
 
-from fastcore.tasks import App
-from fastcore.tasks._worker.prefetch import WINDOW_SECONDS_MAX
+from fastcore_client import App
+from fastcore_client._worker.prefetch import WINDOW_SECONDS_MAX
 from tests.tasks.support.worker_jobs import note
 
 app = App()

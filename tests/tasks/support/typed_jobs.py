@@ -26,7 +26,7 @@ from pydantic import (
 )
 from pydantic.alias_generators import to_camel
 
-from fastcore.tasks import App
+from fastcore_client import App
 
 app = App()
 T = TypeVar("T")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks.client import Client
+from fastcore_client.client import Client
 from tests.support.waiting import eventually
 from tests.tasks.support import worker_jobs as jobs
 from tests.tasks.support.broker_process import BrokerProcess

@@ -10,7 +10,7 @@ import sys
 import time
 from pathlib import Path
 
-from fastcore.tasks import App, current
+from fastcore_client import App, current
 
 app = App()
 RAN = Path(os.environ.get("RAN", "ran"))

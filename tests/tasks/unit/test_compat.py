@@ -8,7 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from fastcore._compat import asgiref, django, gevent, sqlalchemy
+from fastcore._compat import gevent
+from fastcore_client._compat import asgiref, django, sqlalchemy
 
 BARE = SimpleNamespace()
 
@@ -55,6 +56,6 @@ def test_library_without_the_internal_name_is_reported(
 
 
 def test_importing_the_sdk_imports_no_optional_library() -> None:
-    program = "import sys, fastcore.tasks, fastcore.tasks.testing; print(*sys.modules)"
+    program = "import sys, fastcore_client.testing; from fastcore_client import App; print(*sys.modules)"
     imported = set(subprocess.check_output([sys.executable, "-c", program], text=True).split())
     assert not imported & {"asgiref", "django", "grpc", "opentelemetry", "psycopg", "sentry_sdk", "sqlalchemy"}

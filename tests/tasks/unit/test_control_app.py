@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from prometheus_client.openmetrics import parser as openmetrics
 
-from fastcore.tasks._internal.masking import MASKED, SECRET_PREFIX
+from fastcore_client._internal.masking import MASKED, SECRET_PREFIX
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.service import TasksApp
 from tests.tasks.support.control_plane import ControlPlane

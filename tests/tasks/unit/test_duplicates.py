@@ -6,7 +6,18 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App, BulkEnqueueError, IdInUseError, Job, RejectedError, Snooze, chain, chord, current, group
+from fastcore_client import (
+    App,
+    BulkEnqueueError,
+    IdInUseError,
+    Job,
+    RejectedError,
+    Snooze,
+    chain,
+    chord,
+    current,
+    group,
+)
 from fastcore_services.tasks.control import idempotency
 from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.testing import Broker

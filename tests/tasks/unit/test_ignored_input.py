@@ -11,11 +11,11 @@ import msgspec
 import pytest
 from pydantic import SecretStr
 
-from fastcore.tasks import App, Discard
-from fastcore.tasks._internal import eventloop
-from fastcore.tasks._internal.execution import execute, execute_async
-from fastcore.tasks.outcome import Failed
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App, Discard
+from fastcore_client._internal import eventloop
+from fastcore_client._internal.execution import execute, execute_async
+from fastcore_client.outcome import Failed
+from fastcore_client.received_job import ReceivedJob
 from fastcore_services.tasks.testing import Broker
 from tests.tasks.support import typed_jobs
 from tests.tasks.support.control_plane import ControlPlane

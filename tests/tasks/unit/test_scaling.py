@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fastcore.tasks._worker.stabilization import SCALE_DOWN_SECONDS, Stabilizer
+from fastcore_client._worker.stabilization import SCALE_DOWN_SECONDS, Stabilizer
 from fastcore_services.tasks.core.scaling import DecayingRate, Load, wanted, workers
 
 START = 1_700_000_000_000  # Unix milliseconds.

@@ -7,8 +7,8 @@ from urllib.parse import quote
 import msgspec
 import pytest
 
-from fastcore.tasks import App, RejectedError
-from fastcore.tasks.job import WORKFLOW_JOBTYPE
+from fastcore_client import App, RejectedError
+from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.cron import Schedule, _tick
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.testing import Broker

@@ -13,20 +13,20 @@ from unittest.mock import Mock
 import pytest
 
 from fastcore._internal.cpus import available_cpus
-from fastcore._internal.file_watcher import FileWatcher
-from fastcore.tasks import App
-from fastcore.tasks._internal import eventloop
-from fastcore.tasks._worker import guardian, messages, process_tree
-from fastcore.tasks._worker.asyncio_pool import AsyncioPool
-from fastcore.tasks._worker.autoscaler import ScaleReply
-from fastcore.tasks._worker.crash_report import Tail, describe_exit
-from fastcore.tasks._worker.heartbeat import Heartbeat, Report
-from fastcore.tasks._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
-from fastcore.tasks._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch
-from fastcore.tasks._worker.settings import GroupConfig, Settings
-from fastcore.tasks._worker.supervisor import Supervisor
-from fastcore.tasks.outcome import Done, Released
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App
+from fastcore_client._internal import eventloop
+from fastcore_client._shared.file_watcher import FileWatcher
+from fastcore_client._worker import guardian, messages, process_tree
+from fastcore_client._worker.asyncio_pool import AsyncioPool
+from fastcore_client._worker.autoscaler import ScaleReply
+from fastcore_client._worker.crash_report import Tail, describe_exit
+from fastcore_client._worker.heartbeat import Heartbeat, Report
+from fastcore_client._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
+from fastcore_client._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch
+from fastcore_client._worker.settings import GroupConfig, Settings
+from fastcore_client._worker.supervisor import Supervisor
+from fastcore_client.outcome import Done, Released
+from fastcore_client.received_job import ReceivedJob
 from fastcore_services.cli.commands.worker import settings
 from fastcore_services.cli.main import main, parser
 from fastcore_services.common.process.exits import CommandError
@@ -286,7 +286,7 @@ def test_heartbeat_indicates_pending_job_updates_until_the_broker_has_acknowledg
 ) -> None:
     broker_responds = threading.Event()
     client = Mock(beat=lambda rss_kb: ("", []), report=lambda *_: broker_responds.wait())
-    monkeypatch.setattr("fastcore.tasks._worker.heartbeat.Client", Mock(return_value=client))
+    monkeypatch.setattr("fastcore_client._worker.heartbeat.Client", Mock(return_value=client))
     heartbeat = Heartbeat([], "w", 1, 60.0, lambda: 0)
     heartbeat.report(Report(released=[Released("a", 1)]))
     heartbeat.report(Report(last=True, has_jobs=False))

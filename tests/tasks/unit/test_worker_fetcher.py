@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from fastcore.tasks._worker import fetcher
-from fastcore.tasks._worker.job_table import CAPACITY
-from fastcore.tasks._worker.prefetch import Prefetch
+from fastcore_client._worker import fetcher
+from fastcore_client._worker.job_table import CAPACITY
+from fastcore_client._worker.prefetch import Prefetch
 from tests.support.waiting import eventually
 
 

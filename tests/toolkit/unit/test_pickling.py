@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 import fastcore
+import fastcore_client
 from fastcore import hashing, hooks, http, limiter, lsm, resp, tasks, websocket
 from fastcore.cache import LRUCache, SharedCache, TTLCache
 from fastcore.jobindex import JobIndex
@@ -19,11 +20,11 @@ from fastcore.metrics import Metrics
 from fastcore.reactor import Protocol
 from fastcore.shm import Region
 from fastcore.skiplist import SharedSkipList, SkipList
-from fastcore.tasks.client import Client
-from fastcore.tasks.handle import Handles
 from fastcore.timers import TimerWheel
+from fastcore_client.client import Client
+from fastcore_client.handle import Handles
 
-SKIPPED = ("fastcore.tasks.django",)  # Importing it requires Django settings.
+SKIPPED = ("fastcore_client.django", "fastcore.tasks.django")  # Importing these requires Django settings.
 SKIPPED += ("fastcore.worker.",)  # Applications do not import these modules.
 
 COPIERS = [copy.copy, copy.deepcopy] + [
@@ -42,12 +43,12 @@ NO_VALUE = {
     "fastcore.metrics.statsd": "Flusher",
     "fastcore._compat.redis": "Parser",
     "fastcore.resp.redis": "Connection Packer",
-    "fastcore.tasks.codecs": "Encoder Decoder",
-    "fastcore.tasks.commands": "Commands Transport TransportAdapter",
-    "fastcore.tasks.context": "Context",
-    "fastcore.tasks.options": "OptionArgs",
-    "fastcore.tasks.shared": "SharedTask",
-    "fastcore.tasks.testing": "EagerMode",
+    "fastcore_client.codecs": "Encoder Decoder",
+    "fastcore_client.commands": "Commands Transport TransportAdapter",
+    "fastcore_client.context": "Context",
+    "fastcore_client.options": "OptionArgs",
+    "fastcore_client.shared": "SharedTask",
+    "fastcore_client.testing": "EagerMode",
     "fastcore.worker._worker": "FastcoreWorker Service",
     "fastcore.worker.logger": "Logger",
 }
@@ -55,7 +56,10 @@ NO_VALUE = {
 
 def public_classes():
     found = {}
-    for info in pkgutil.walk_packages(fastcore.__path__, "fastcore."):
+    packages = (fastcore, fastcore_client)
+    for info in (
+        each for package in packages for each in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
+    ):
         if "._" in info.name or info.name.startswith(SKIPPED):
             continue
         module = importlib.import_module(info.name)
@@ -168,7 +172,7 @@ CLASSES = public_classes()
 
 @pytest.mark.parametrize("cls", CLASSES, ids=CLASSES.values())
 def test_public_class_survives_pickling_and_copying_or_raises_type_error(cls, values, handles):
-    assert cls.__module__.startswith("fastcore.")
+    assert cls.__module__.startswith(("fastcore.", "fastcore_client."))
     assert copy.deepcopy(cls) is COPIERS[-1](cls) is cls
     samples = [value for value in values if type(value) is cls]
     if not samples and (

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from opentelemetry import trace
 
-from fastcore._internal import logformat, trace_log
+from fastcore_client._shared import logformat, trace_log
 
 TRACE, SPAN = "a" * 32, "b" * 16
 

@@ -1,6 +1,6 @@
 import os
 
-from fastcore.tasks import App
+from fastcore_client import App
 from perf.load.tasks.noop import record_start
 
 app = App(os.environ["TASKS_URL"])

@@ -16,7 +16,7 @@ import falcon
 from msgspec import Meta, Struct
 
 from fastcore.limiter import RateLimiter
-from fastcore.tasks import UnavailableError
+from fastcore_client import UnavailableError
 from fastcore_services.demo import tasks
 from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.bodies import read

@@ -3,7 +3,7 @@
 import os
 import time
 
-from fastcore.tasks import App, Retry, chord, current
+from fastcore_client import App, Retry, chord, current
 from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.settings import from_environment
 

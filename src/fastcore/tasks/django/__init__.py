@@ -1,6 +1,5 @@
-"""Django integration. Add "fastcore.tasks.django" to INSTALLED_APPS. See docs/tasks/django.md."""
+"""Another name for `fastcore_client.django`."""
 
-from fastcore.tasks.django.app import app
-from fastcore.tasks.django.transactions import enqueue_mode
+from fastcore_client.django import app, enqueue_mode
 
 __all__ = ["app", "enqueue_mode"]

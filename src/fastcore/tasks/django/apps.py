@@ -1,37 +1,3 @@
-"""The Django application and its system checks."""
+"""Makes "fastcore.tasks.django" in INSTALLED_APPS install `fastcore_client.django`."""
 
-from typing import Any
-
-from django.apps import AppConfig
-from django.core import checks
-from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
-
-from fastcore.tasks.django.app import app
-from fastcore.tasks.django.backend import check_backend
-from fastcore.tasks.django.settings import NAME, own_backends
-
-
-class FastcoreTasksConfig(AppConfig):
-    name = "fastcore.tasks.django"
-    label = "fastcore_tasks"
-    verbose_name = "fastcore tasks"
-
-    def ready(self) -> None:
-        checks.register(check_settings)
-        app.import_tasks()
-        app.reload_settings()
-
-
-def check_settings(**_: Any) -> list[checks.CheckMessage]:
-    """Report the errors in FASTCORE_TASKS and TASKS."""
-    try:
-        settings = app.settings
-        app.declare_configured_schedules()
-    except ImproperlyConfigured as error:
-        return [checks.Error(str(error), id="fastcore_tasks.E001")]
-    errors = [error for alias, params in own_backends().items() for error in check_backend(alias, params)]
-    if settings.enqueue == "transactional" and (vendor := connections[settings.database].vendor) != "postgresql":
-        message = f"{NAME}['ENQUEUE'] = 'transactional' requires PostgreSQL, but {settings.database!r} is {vendor}"
-        errors.append(checks.Error(message, id="fastcore_tasks.E002"))
-    return errors
+from fastcore_client.django.apps import FastcoreTasksConfig as FastcoreTasksConfig

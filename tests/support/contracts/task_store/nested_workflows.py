@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from msgspec import Raw
 
-from fastcore.tasks import App, chain, chord, group
-from fastcore.tasks._internal.values import to_json
-from fastcore.tasks.workflow import Part
+from fastcore_client import App, chain, chord, group
+from fastcore_client._internal.values import to_json
+from fastcore_client.workflow import Part
 from fastcore_services.tasks.core.reports import Done, Failed
 from fastcore_services.tasks.store import workflow_changes
 from tests.support.contracts.task_store.harness import Contract, StoreHarness

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec import Raw
 
-from fastcore.tasks.job import WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
+from fastcore_client.job import WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
 from fastcore_services.tasks.core import workflow_run
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group

@@ -9,10 +9,10 @@ from collections.abc import Callable
 
 import pytest
 
-from fastcore.tasks import AuthenticationError, RejectedError, UnavailableError
-from fastcore.tasks._internal.handshake import ConnectionLostError
-from fastcore.tasks.client import Client
-from fastcore.tasks.errors import NotUniqueError
+from fastcore_client import AuthenticationError, RejectedError, UnavailableError
+from fastcore_client._internal.handshake import ConnectionLostError
+from fastcore_client.client import Client
+from fastcore_client.errors import NotUniqueError
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS
 from tests.tasks.support.fake_broker import (

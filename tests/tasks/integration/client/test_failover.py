@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App, UnavailableError
-from fastcore.tasks.client import Client
+from fastcore_client import App, UnavailableError
+from fastcore_client.client import Client
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS
 from tests.tasks.support.fake_broker import (

@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-from fastcore.tasks.client import Client
-from fastcore.tasks.errors import NotUniqueError
+from fastcore_client.client import Client
+from fastcore_client.errors import NotUniqueError
 from tests.support.waiting import SECONDS
 from tests.tasks.support.fake_broker import (
     FakeBroker,
@@ -19,8 +19,8 @@ from tests.tasks.support.fake_broker import (
 
 CONCURRENT_CALLERS = """
 import sys, threading
-from fastcore.tasks.client import Client
-from fastcore.tasks import RejectedError
+from fastcore_client.client import Client
+from fastcore_client import RejectedError
 
 client = Client(sys.argv[1])
 wrong = []
@@ -89,7 +89,7 @@ INTERRUPTED = (
     + """
 import sys
 import gevent
-from fastcore.tasks.client import Client
+from fastcore_client.client import Client
 
 client = Client(sys.argv[1])
 client.call("ECHO", b"first")

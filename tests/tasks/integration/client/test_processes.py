@@ -7,8 +7,8 @@ import sys
 import threading
 from collections.abc import Callable
 
-from fastcore.tasks._internal.connection import Connection
-from fastcore.tasks.client import Client
+from fastcore_client._internal.connection import Connection
+from fastcore_client.client import Client
 from tests.support.forks import run_in_child
 from tests.support.waiting import SECONDS
 from tests.tasks.support.fake_broker import (
@@ -39,7 +39,7 @@ def test_forked_child_opens_its_own_connection(serve: Callable[..., FakeBroker])
 
 FORK_AND_EXIT = """
 import os, sys, threading
-from fastcore.tasks.client import Client
+from fastcore_client.client import Client
 
 client = Client(sys.argv[1])
 threading.Thread(target=client.fetch, args=[["a"]]).start()

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from fastcore.tasks import UnavailableError
-from fastcore.tasks.client import Client
+from fastcore_client import UnavailableError
+from fastcore_client.client import Client
 from tests.support.fragmenting import Pki
 from tests.support.waiting import SECONDS
 from tests.tasks.support.fake_broker import (

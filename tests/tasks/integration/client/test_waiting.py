@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from fastcore.tasks import App
-from fastcore.tasks.handle import Handles
+from fastcore_client import App
+from fastcore_client.handle import Handles
 from tests.support.waiting import SECONDS
 from tests.tasks.support.fake_broker import (
     FakeBroker,

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App
+from fastcore_client import App
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support.migration.deployment import Deployment, kill

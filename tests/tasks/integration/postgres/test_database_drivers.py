@@ -20,7 +20,7 @@ from psycopg.rows import class_row
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from fastcore.tasks import App, RejectedError, Task, TooLargeError, chain
+from fastcore_client import App, RejectedError, Task, TooLargeError, chain
 from fastcore_services.tasks.core.job import read_job
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
@@ -226,8 +226,8 @@ def test_invalid_metadata_raises_rejected_error_in_a_transaction(url: str, task:
 CLIENT = """
 import asyncio, json, sys, threading, urllib.request
 import asyncpg, uvicorn
-from fastcore.tasks.client import Client
-from fastcore.tasks.testing import work
+from fastcore_client.client import Client
+from fastcore_client.testing import work
 import jobs, signup, web
 
 def request(method, path):

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from fastcore.tasks.job import WORKFLOW_JOBTYPE
+from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.common.clients.postgres.pool import ConnectionPool
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done

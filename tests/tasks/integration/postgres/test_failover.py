@@ -16,8 +16,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from fastcore.tasks import UnavailableError, chain, chord
-from fastcore.tasks.client import Client
+from fastcore_client import UnavailableError, chain, chord
+from fastcore_client.client import Client
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer, binary
 from tests.support.waiting import SECONDS, eventually

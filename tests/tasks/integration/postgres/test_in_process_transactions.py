@@ -12,7 +12,7 @@ import sqlalchemy
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 
-from fastcore.tasks import App, RejectedError
+from fastcore_client import App, RejectedError
 from fastcore_services.tasks.testing import Broker
 from tests.support.postgres_server import PostgresServer
 

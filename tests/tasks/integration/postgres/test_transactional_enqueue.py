@@ -14,10 +14,10 @@ import psycopg
 import pytest
 from psycopg.rows import dict_row
 
-from fastcore.tasks import App, TasksError, UnavailableError
-from fastcore.tasks.client import Client
-from fastcore.tasks.commands import TransportAdapter
-from fastcore.tasks.testing import work
+from fastcore_client import App, TasksError, UnavailableError
+from fastcore_client.client import Client
+from fastcore_client.commands import TransportAdapter
+from fastcore_client.testing import work
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.testing import Broker

@@ -14,7 +14,7 @@ PROJECT = """
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection
-from fastcore.tasks import App
+from fastcore_client import App
 from tests.tasks.support.worker_jobs import note
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}})

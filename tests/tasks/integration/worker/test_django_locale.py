@@ -17,7 +17,7 @@ PROJECT = """
 import django
 from django.conf import settings
 from django.utils import timezone, translation
-from fastcore.tasks import App
+from fastcore_client import App
 from tests.tasks.support.worker_jobs import note
 
 settings.configure(LANGUAGE_CODE="fr", TIME_ZONE="Europe/Paris")

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.tasks._internal.address import read_addresses
-from fastcore.tasks._worker.fetcher import Fetcher
-from fastcore.tasks._worker.inflight import InFlightJobs
-from fastcore.tasks._worker.job_table import JobTable
-from fastcore.tasks._worker.prefetch import Prefetch
-from fastcore.tasks.client import Client
-from fastcore.tasks.errors import UnavailableError
+from fastcore_client._internal.address import read_addresses
+from fastcore_client._worker.fetcher import Fetcher
+from fastcore_client._worker.inflight import InFlightJobs
+from fastcore_client._worker.job_table import JobTable
+from fastcore_client._worker.prefetch import Prefetch
+from fastcore_client.client import Client
+from fastcore_client.errors import UnavailableError
 from tests.support.ports import free_ports
 from tests.support.sanitizers.environment import expect_segfaults
 from tests.support.waiting import SECONDS, eventually
@@ -158,7 +158,7 @@ class TestOneChild:
 @pytest.mark.full
 def test_child_process_that_stops_fetching_jobs_is_replaced(start: Start) -> None:
     worker = start(
-        *SINGLE_PROCESS, before="from fastcore.tasks._worker import child_handle; child_handle.STUCK_SECONDS = 2"
+        *SINGLE_PROCESS, before="from fastcore_client._worker import child_handle; child_handle.STUCK_SECONDS = 2"
     )
     jobs.quick.enqueue(1)
     worker.wait_for_line("quick 1")

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.tasks.client import Client
-from fastcore.tasks.job import DEAD_LETTER_SUFFIX
+from fastcore_client.client import Client
+from fastcore_client.job import DEAD_LETTER_SUFFIX
 from tests.support.sanitizers.environment import expect_segfaults
 from tests.support.waiting import eventually
 from tests.tasks.support import hooked_jobs as jobs
@@ -188,7 +188,7 @@ def test_cancellation_wakes_a_waiting_worker(broker: BrokerProcess) -> None:
 
 def test_failure_of_an_internal_thread_is_logged_and_ends_the_process() -> None:
     code = (
-        "import logging; logging.basicConfig(); from fastcore.tasks._worker.critical_thread import critical_thread;"
+        "import logging; logging.basicConfig(); from fastcore_client._worker.critical_thread import critical_thread;"
         "(thread := critical_thread(lambda: 1 / 0, 'fetcher')).start(); thread.join()"
     )
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from fastcore.tasks.client import Client
+from fastcore_client.client import Client
 from tests.support.fragmenting import Pki
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
@@ -82,7 +82,7 @@ def test_worker_connects_to_broker_with_mutual_tls(tmp_path: Path, start: Start)
     (tmp_path / "secure.py").write_text(f"""
 import ssl
 from tests.tasks.support.worker_jobs import note
-from fastcore.tasks import App
+from fastcore_client import App
 tls = ssl.create_default_context(cafile="ca.pem")
 tls.load_cert_chain("worker.pem")
 app = App("tls://localhost:{own_broker.port}", tls=tls)
@@ -171,7 +171,7 @@ def test_job_metrics_include_jobs_run_by_child_processes_that_have_exited(broker
 
 class TestLoadFailure:
     def test_worker_exits_if_app_fails_to_load_at_startup(self, start: Start, tmp_path: Path) -> None:
-        (tmp_path / "broken.py").write_text("from fastcore.tasks import App\napp = App()\nnonsense\n")
+        (tmp_path / "broken.py").write_text("from fastcore_client import App\napp = App()\nnonsense\n")
         worker = start("--concurrency", "2", app="broken:app")
         assert worker.wait() == 78
         assert "broken.py" in worker.text and "NameError: name 'nonsense' is not defined" in worker.text
@@ -213,7 +213,7 @@ def test_check_flag_lists_tasks_and_reports_missing_app(broker: BrokerProcess) -
     assert good.stdout.endswith(f"the broker at tcp://127.0.0.1:{broker.port} is reachable)\n")
     bad = fastcore(broker, "worker", "--check", "tests.tasks.support.worker_jobs:none")
     assert bad.returncode == 78
-    assert bad.stderr.endswith("worker_jobs has no fastcore.tasks.App called 'none'\n")
+    assert bad.stderr.endswith("worker_jobs has no fastcore_client.App called 'none'\n")
 
 
 def test_autoscaling_starts_more_child_processes_when_many_jobs_are_waiting(

@@ -16,14 +16,14 @@ from tests.tasks.support.broker_process import BrokerProcess, Peer
 from tests.tasks.support.worker_fixtures import run_broker
 
 WORKER = """
-from fastcore.tasks._worker import messages
+from fastcore_client._worker import messages
 from fastcore_services.cli.main import main
 messages.LOG_BURST_WAIT = 60  # The results must not depend on the machine's load.
 main()
 """
 JOBS = """
 import os, sys, tempfile
-from fastcore.tasks import App
+from fastcore_client import App
 app = App()
 
 @app.task(name="run", queue=os.environ["QUEUE"])

@@ -7,7 +7,7 @@ NAMESPACE = ["unshare", "--map-root-user", "--pid", "--fork"]
 
 PRELUDE = """
 import os, subprocess
-from fastcore.tasks._worker import crash_report, process_tree
+from fastcore_client._worker import crash_report, process_tree
 """
 
 # In /proc, this process has the id of the job's subprocess, and one of its children has that of an unrelated one.

@@ -13,7 +13,7 @@ from tests.tasks.support.worker_fixtures import SINGLE_PROCESS, Start, run_broke
 broker = pytest.fixture(scope="module")(run_broker)
 start = pytest.fixture(worker_factory)
 
-HEADER = "from fastcore.tasks import App\napp = App()\n"
+HEADER = "from fastcore_client import App\napp = App()\n"
 
 
 def periodic(function: str, every: int = 86_400, parameters: str = "") -> str:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.tasks.client import Client
-from fastcore.tasks.errors import JobFailedError
+from fastcore_client.client import Client
+from fastcore_client.errors import JobFailedError
 from tests.support.waiting import eventually
 from tests.tasks.support import process_jobs as jobs
 from tests.tasks.support.broker_process import BrokerProcess

@@ -17,7 +17,7 @@ PARENT = "b7ad6b7169203331"
 JOBS = """
 import logging
 import redis
-from fastcore.tasks import App
+from fastcore_client import App
 
 app = App()
 # The instrumentations of SQLAlchemy and psycopg affect only the connections that are created after they have started.

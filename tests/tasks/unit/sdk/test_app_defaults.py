@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App, JobFailedError
+from fastcore_client import App, JobFailedError
 from fastcore_services.tasks.testing import Broker
 
 

@@ -12,7 +12,7 @@ import anyio.from_thread
 import pytest
 from fastapi import FastAPI
 
-from fastcore.tasks import App, JobFailedError, NotUniqueError, Retry, Snooze, SoftTimeLimitError, chain, current
+from fastcore_client import App, JobFailedError, NotUniqueError, Retry, Snooze, SoftTimeLimitError, chain, current
 from fastcore_services.tasks.testing import Broker, eager
 from tests.support.waiting import SECONDS
 

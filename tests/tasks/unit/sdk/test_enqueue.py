@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from fastcore.tasks import (
+from fastcore_client import (
     App,
     Codec,
     Context,
@@ -33,7 +33,7 @@ from fastcore.tasks import (
     current,
     group,
 )
-from fastcore.tasks.errors import SerializationError
+from fastcore_client.errors import SerializationError
 
 NOW = 1_800_000_000.0
 
@@ -564,12 +564,12 @@ def test_aenqueue_and_aget_return_result(app: App) -> None:
 
 
 def test_load_imports_app_from_working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "sdk_example_jobs.py").write_text("from fastcore.tasks import App\napp = App()\nother = 5\n")
-    program = "from fastcore.tasks import App; print(App.load('sdk_example_jobs:app') is App.load('sdk_example_jobs'))"
+    (tmp_path / "sdk_example_jobs.py").write_text("from fastcore_client import App\napp = App()\nother = 5\n")
+    program = "from fastcore_client import App; print(App.load('sdk_example_jobs:app') is App.load('sdk_example_jobs'))"
     ran = subprocess.run([sys.executable, "-P", "-c", program], cwd=tmp_path, capture_output=True, text=True)
     assert ran.stdout == "True\n", ran.stderr
     monkeypatch.syspath_prepend(tmp_path)
-    with pytest.raises(ValueError, match=r"sdk_example_jobs has no fastcore\.tasks\.App called 'other'"):
+    with pytest.raises(ValueError, match=r"sdk_example_jobs has no fastcore_client\.App called 'other'"):
         App.load("sdk_example_jobs:other")
 
 

@@ -13,12 +13,12 @@ import msgspec
 import pytest
 from greenlet import GreenletExit
 
-from fastcore.tasks import App, Discard, Retry, Snooze, UnavailableError, current
-from fastcore.tasks._internal import eventloop
-from fastcore.tasks._internal.execution import execute, execute_async
-from fastcore.tasks.context import active_contexts
-from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App, Discard, Retry, Snooze, UnavailableError, current
+from fastcore_client._internal import eventloop
+from fastcore_client._internal.execution import execute, execute_async
+from fastcore_client.context import active_contexts
+from fastcore_client.outcome import Done, Failed, Released
+from fastcore_client.received_job import ReceivedJob
 
 SECONDS = 20.0
 
@@ -74,7 +74,7 @@ def test_failure_has_truncated_traceback_without_sdk_frames(app: App) -> None:
     assert (outcome.errtype, len(outcome.message), outcome.token, outcome.final) == ("KeyError", 1000, 7, False)
     trace = "\n".join(outcome.backtrace)
     assert "invalid literal for int()" in trace and "in outer" in trace
-    assert "fastcore/tasks" not in trace and all(len(line) <= 1000 for line in outcome.backtrace)
+    assert "fastcore_client" not in trace and all(len(line) <= 1000 for line in outcome.backtrace)
 
     @app.task(name="deep")
     def deep(n: int) -> None:
@@ -238,11 +238,11 @@ def test_async_tasks_in_threads_share_one_event_loop(app: App) -> None:
 GREENLETS = """
 from gevent import monkey; monkey.patch_all()
 import asyncio, threading, gevent
-from fastcore.tasks import App
-from fastcore.tasks import current
-from fastcore.tasks._internal import eventloop
-from fastcore.tasks._internal.execution import execute
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App
+from fastcore_client import current
+from fastcore_client._internal import eventloop
+from fastcore_client._internal.execution import execute
+from fastcore_client.received_job import ReceivedJob
 
 app = App()
 ids = set()
@@ -319,7 +319,7 @@ def test_async_jobs_have_separate_contexts_and_raise_cancelled_error_only_if_the
 
 WITHOUT_OPENTELEMETRY = """
 import sys
-from fastcore.tasks import App
+from fastcore_client import App
 app = App()
 
 @app.task
@@ -328,8 +328,8 @@ def second(): pass
 @app.task
 def first(): second.enqueue()
 
-from fastcore.tasks._internal.execution import execute
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client._internal.execution import execute
+from fastcore_client.received_job import ReceivedJob
 with app.eager() as broker:
     execute(app, ReceivedJob("1", first.name, [], custom={"traceparent": "00-%s-%s-01" % ("a" * 32, "b" * 16)}))
 assert "opentelemetry" not in sys.modules and "pydantic" not in sys.modules

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from fastcore.tasks import App, Discard, ReceivedJob, Retry, Snooze
-from fastcore.tasks._internal import eventloop
+from fastcore_client import App, Discard, ReceivedJob, Retry, Snooze
+from fastcore_client._internal import eventloop
 from fastcore_services.tasks.testing import Broker
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.tasks import App, JobFailedError, NotUniqueError, Snooze, chain, current
+from fastcore_client import App, JobFailedError, NotUniqueError, Snooze, chain, current
 from fastcore_services.tasks.testing import Broker
 from tests.support.processes import ROOT
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App, JobFailedError, NotUniqueError, Task, chain
+from fastcore_client import App, JobFailedError, NotUniqueError, Task, chain
 from fastcore_services.tasks.testing import Broker
 
 DAY = date(2027, 1, 1)

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App, Discard, JobFailedError, Retry
-from fastcore.tasks._internal.execution import execute_async
-from fastcore.tasks.outcome import Failed
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App, Discard, JobFailedError, Retry
+from fastcore_client._internal.execution import execute_async
+from fastcore_client.outcome import Failed
+from fastcore_client.received_job import ReceivedJob
 from fastcore_services.tasks.testing import Broker
 
 

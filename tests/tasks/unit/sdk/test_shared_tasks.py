@@ -4,7 +4,7 @@ import weakref
 
 import pytest
 
-from fastcore.tasks import App, shared, shared_task
+from fastcore_client import App, shared, shared_task
 
 
 @pytest.fixture(autouse=True)
@@ -19,7 +19,7 @@ def test_task_declared_before_the_app_can_be_enqueued_once_one_exists() -> None:
         return a + b
 
     assert add(1, 2) == 3
-    with pytest.raises(AttributeError, match=r"requires a fastcore\.tasks\.App"):
+    with pytest.raises(AttributeError, match=r"requires a fastcore_client\.App"):
         add.enqueue(1, 2)
     app = App()
     with app.eager():

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from fastcore.tasks import App, Task
+from fastcore_client import App, Task
 
 
 def register_cleanup(app: App, module: str) -> Task[..., Any]:
@@ -23,5 +23,5 @@ def test_functions_with_the_same_name_in_different_modules_are_different_tasks()
 
 def test_task_in_a_script_has_the_name_under_which_a_worker_imports_it(tmp_path: Path) -> None:
     script = tmp_path / "jobs.py"
-    script.write_text("from fastcore.tasks import App\n@App().task\ndef add(): ...\nprint(add.name)\n")
+    script.write_text("from fastcore_client import App\n@App().task\ndef add(): ...\nprint(add.name)\n")
     assert subprocess.check_output([sys.executable, script], text=True) == "jobs.add\n"

@@ -13,9 +13,9 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from fastcore.tasks import App, Retry, chain, chord, current, group
-from fastcore.tasks._internal import eventloop
-from fastcore.tasks._internal.tracing import _propagator
+from fastcore_client import App, Retry, chain, chord, current, group
+from fastcore_client._internal import eventloop
+from fastcore_client._internal.tracing import _propagator
 from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
 from fastcore_services.tasks.testing import Broker
 

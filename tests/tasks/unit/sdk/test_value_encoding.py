@@ -23,10 +23,10 @@ from django.utils.safestring import SafeString
 from hypothesis import given, settings
 from pydantic import BaseModel, ConfigDict, EmailStr, Field, SecretStr, create_model
 
-from fastcore.tasks import App, Codec, Job, JobFailedError, SerializationError, chain
-from fastcore.tasks._internal.execution import execute
-from fastcore.tasks.outcome import Done, Failed
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App, Codec, Job, JobFailedError, SerializationError, chain
+from fastcore_client._internal.execution import execute
+from fastcore_client.outcome import Done, Failed
+from fastcore_client.received_job import ReceivedJob
 from fastcore_services.tasks.testing import Broker
 from tests.support.short_runs import runs
 from tests.tasks.support import typed_jobs as jobs

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import (
+from fastcore_client import (
     App,
     Context,
     IdInUseError,

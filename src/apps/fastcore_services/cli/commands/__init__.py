@@ -3,7 +3,7 @@
 SUMMARIES = {
     "gateway": "Run the API gateway.",
     "tasks": "Run the Faktory-compatible task queue broker.",
-    "worker": "Run the jobs of a fastcore.tasks App.",
+    "worker": "Run the jobs of a fastcore_client App.",
     "realtime": "Run the real-time server (Centrifugo and Yjs protocols).",
     "kv": "Run the Redis-compatible key-value store.",
     "up": "Run all services on this machine, with your application or demos.",

@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from fastcore._internal.urls import mask_url
+from fastcore_client._shared.urls import mask_url
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
 from fastcore_services.common.config.units import parse_address

@@ -54,7 +54,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         "--worker",
         metavar="MODULE:APP",
         type=_worker_target,
-        help="the fastcore.tasks App to run, with any options of `fastcore worker` (default: the application's App)",
+        help="the fastcore_client App to run, with any options of `fastcore worker` (default: the application's App)",
     )
     worker.add_argument("--no-worker", action="store_true", help="run no task worker")
     for flag, text in (

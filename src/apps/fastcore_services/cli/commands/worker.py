@@ -1,4 +1,4 @@
-"""`fastcore worker`: runs the jobs of a program that uses fastcore.tasks."""
+"""`fastcore worker`: runs the jobs of a program that uses fastcore_client."""
 
 import argparse
 import inspect
@@ -17,7 +17,7 @@ from fastcore_services.common.process.exits import CONFIG, OK, UNAVAILABLE, USAG
 
 if TYPE_CHECKING:
     from fastcore._internal.tls import ServerContext
-    from fastcore.tasks._worker.settings import GroupConfig, Pool, Settings
+    from fastcore_client._worker.settings import GroupConfig, Pool, Settings
 
 
 ENV_PREFIX = "FASTCORE_WORKER_"
@@ -188,7 +188,7 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from fastcore.tasks._internal.address import read_addresses
+    from fastcore_client._internal.address import read_addresses
 
     arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{ENV_PREFIX}BROKER")
     if arguments.broker:
@@ -198,7 +198,7 @@ def run(arguments: argparse.Namespace) -> int:
             raise CommandError(f"invalid address for --broker: {error}", USAGE) from None
     if arguments.check:
         return check(arguments.app, arguments.broker)
-    from fastcore.tasks._worker.service import serve
+    from fastcore_client._worker.service import serve
 
     try:
         return serve(settings(arguments), health_tls(arguments))
@@ -227,7 +227,7 @@ def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | N
 
 def settings(arguments: argparse.Namespace) -> "Settings":
     """Build the worker's settings from its flags. Raises CommandError if the flags are invalid or conflict."""
-    from fastcore.tasks._worker.settings import Settings
+    from fastcore_client._worker.settings import Settings
 
     if arguments.health_tls is not None and arguments.health is None:
         raise CommandError("TLS is configured for the health endpoint, but --health HOST:PORT is missing", USAGE)
@@ -295,8 +295,8 @@ def _group(
     `jobs`, `workers` and `scale` are the values of --concurrency, --workers and --autoscale.
     """
     from fastcore._internal.cpus import available_cpus
-    from fastcore.tasks._worker.job_table import SLOTS_MAX
-    from fastcore.tasks._worker.settings import GroupConfig
+    from fastcore_client._worker.job_table import SLOTS_MAX
+    from fastcore_client._worker.settings import GroupConfig
 
     if pool not in SLOTS:
         raise CommandError(f"pool must be one of {', '.join(SLOTS)}, not {pool!r}", USAGE)
@@ -323,9 +323,9 @@ def check(target: str, urls: str | None) -> int:
     """
     from msgspec import json, structs
 
-    from fastcore.tasks import App, TasksError
-    from fastcore.tasks._internal.schedules import build_manifest
-    from fastcore.tasks._worker.child import select_brokers
+    from fastcore_client import App, TasksError
+    from fastcore_client._internal.schedules import build_manifest
+    from fastcore_client._worker.child import select_brokers
     from fastcore_services.tasks.core.cron import ScheduleTable
     from fastcore_services.tasks.core.declarations import Manifest, reconcile
     from fastcore_services.tasks.core.timestamps import now_ms

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
 
-from fastcore._internal.urls import is_well_formed
+from fastcore_client._shared.urls import is_well_formed
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.backup import add_connection_flags, connect, load_tls
 from fastcore_services.cli.kv.node_directory import read_password

@@ -16,11 +16,11 @@ from typing import Any
 from gunicorn.errors import AppImportError
 
 from fastcore._internal import durable
-from fastcore._internal.auto_instrumentation import SDK_MODULE
+from fastcore_client._shared.auto_instrumentation import SDK_MODULE
 from fastcore_services.cli.up.app_server import AppServer, django_settings
 from fastcore_services.cli.up.app_tasks import find_task_apps
 
-DJANGO_TASKS = "fastcore.tasks.django"
+DJANGO_TASKS = "fastcore_client.django"
 # The subdirectories of MEDIA_ROOT that Wagtail links to directly.
 WAGTAIL_PUBLIC = "images", "original_images", "avatar_images"
 

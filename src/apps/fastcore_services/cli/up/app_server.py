@@ -10,8 +10,8 @@ from typing import Any
 
 from gunicorn.app.wsgiapp import WSGIApplication
 
-from fastcore._internal import trace_log
-from fastcore._internal.auto_instrumentation import instrument_if_requested
+from fastcore_client._shared import trace_log
+from fastcore_client._shared.auto_instrumentation import instrument_if_requested
 from fastcore_services.cli.up.app_trace_log import with_trace_log
 
 THREADS = 8

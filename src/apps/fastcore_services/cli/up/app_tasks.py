@@ -15,16 +15,16 @@ APPLICATION_VARIABLE = "FASTCORE_UP_APPLICATION"
 
 def find_task_apps() -> dict[str, Any]:
     """Return each task App that has been imported, by its `MODULE:APP`."""
-    if "fastcore.tasks" not in sys.modules:
+    if "fastcore_client.app" not in sys.modules:
         return {}
-    from fastcore.tasks import App
+    from fastcore_client import App
 
     # A module is moved to the end of `sys.modules` when its import finishes. The last module that has an App is
     # therefore the most likely one to import the modules that add tasks to it.
     found = {
         id(value): (f"{module_name}:{name}", value)
         for module_name, module in list(sys.modules.items())
-        if module_name.partition(".")[0] != "fastcore"
+        if module_name.partition(".")[0] not in ("fastcore", "fastcore_client")
         for name, value in list(getattr(module, "__dict__", {}).items())
         if issubclass(type(value), App)
     }

@@ -3,7 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
-from fastcore._internal import logformat, trace_log
+from fastcore._internal import logformat
+from fastcore_client._shared import trace_log
 
 PATH_MAX = 255
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from fastcore._internal import auto_instrumentation
+from fastcore_client._shared import auto_instrumentation
 from fastcore_services.cli.supervisor import Child, Supervisor, describe_exit, has_worker, passes_readyz
 from fastcore_services.cli.up import app_tasks, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
@@ -121,4 +121,4 @@ def explain_missing_worker(info: AppInfo) -> str:
         return f"the application has several task apps ({', '.join(info.task_apps)}); choose one with --worker"
     if info.is_django:
         return f'add "{DJANGO_TASKS}" to INSTALLED_APPS, or pass --worker MODULE:APP or --no-worker'
-    return "the application imports no fastcore.tasks.App; pass --worker MODULE:APP or --no-worker"
+    return "the application imports no fastcore_client.App; pass --worker MODULE:APP or --no-worker"

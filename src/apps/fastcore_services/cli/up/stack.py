@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from fastcore._internal import logformat, logstream
-from fastcore._internal.file_watcher import FileWatcher
+from fastcore_client._shared.file_watcher import FileWatcher
 from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.settings_errors import translate_settings_errors

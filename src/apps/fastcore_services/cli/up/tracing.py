@@ -4,7 +4,7 @@ import importlib.util
 import os
 import re
 
-from fastcore._internal import auto_instrumentation, trace_log
+from fastcore_client._shared import auto_instrumentation, trace_log
 from fastcore_services.common.config.otel_environment import PROTOCOL, endpoint_variable, service_name
 
 

@@ -14,8 +14,8 @@ from typing import Any, Self
 
 from pydantic import BaseModel, WrapSerializer
 
-from fastcore._internal.urls import MASK as MASK
-from fastcore._internal.urls import mask_url as mask_url
+from fastcore_client._shared.urls import MASK as MASK
+from fastcore_client._shared.urls import mask_url as mask_url
 
 SECRET_PARAMETERS = (
     *("token", "secret", "password", "passwd", "pwd", "apikey", "accesskey", "key"),

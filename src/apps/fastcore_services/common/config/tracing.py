@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, SecretStr
 
-from fastcore._internal import urls
+from fastcore_client._shared import urls
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Finding, Section, split_url
 from fastcore_services.common.config.units import Timeout

@@ -8,6 +8,7 @@ from typing import Any
 
 from fastcore._compat.gevent import report_uncaught_exceptions
 from fastcore._internal import logformat
+from fastcore_client._shared.logformat import parse_trace_id
 from fastcore_services.common.config import masking
 
 REQUEST_ID_LENGTH_MAX = 128
@@ -46,7 +47,7 @@ def _current_request_fields() -> dict[str, object]:
         return request_fields.get({})
     return {
         "request_id": environ.get("HTTP_X_REQUEST_ID", "")[:REQUEST_ID_LENGTH_MAX] or None,
-        "trace_id": logformat.parse_trace_id(environ.get("HTTP_TRACEPARENT")),
+        "trace_id": parse_trace_id(environ.get("HTTP_TRACEPARENT")),
     }
 
 

@@ -20,9 +20,9 @@ from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
 from fastcore import __version__
-from fastcore._internal.auto_instrumentation import hide_exporter_credentials
 from fastcore._internal.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region
+from fastcore_client._shared.auto_instrumentation import hide_exporter_credentials
 from fastcore_services.common.process.helper_process import configure_helper_logging
 
 BATCH_SIZE = 512

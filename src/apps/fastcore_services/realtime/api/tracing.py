@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 import falcon
 import msgspec
 
-from fastcore._internal.trace_log import Parent, log_step, sampled_parent
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
+from fastcore_client._shared.trace_log import Parent, log_step, sampled_parent
 from fastcore_services.common.control.openapi import Handler
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.client_address import client_address

@@ -16,7 +16,7 @@ import falcon
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore.tasks.job import new_jid
+from fastcore_client.job import new_jid
 from fastcore_services.common.control.openapi import Endpoint, Handler
 from fastcore_services.tasks.control.store_access import StoreAccess, read_body
 from fastcore_services.tasks.core.job import to_json

@@ -5,8 +5,8 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore.tasks._internal.masking import MASKED
-from fastcore.tasks.job import WORKFLOW_JOBTYPE
+from fastcore_client._internal.masking import MASKED
+from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.finished import TRACK_STATES, FinishedJob, Outcome
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import format_time

@@ -6,7 +6,7 @@ import falcon
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore.tasks._internal.masking import MASKED, mask_secrets
+from fastcore_client._internal.masking import MASKED, mask_secrets
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import check_job_request

@@ -5,7 +5,7 @@ from typing import Any, get_args
 import falcon
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore.tasks.job import WORKFLOW_BYTES_MAX, WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
+from fastcore_client.job import WORKFLOW_BYTES_MAX, WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job

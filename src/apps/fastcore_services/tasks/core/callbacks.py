@@ -3,7 +3,7 @@
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore.tasks.job import new_jid
+from fastcore_client.job import new_jid
 
 _members = msgspec.json.Decoder(dict[str, Raw]).decode
 _encode = msgspec.json.encode

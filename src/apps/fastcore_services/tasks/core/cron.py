@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from msgspec import Meta, Raw, Struct
 
-from fastcore.tasks._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
+from fastcore_client._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
 

@@ -1,6 +1,6 @@
 """Dead-letter notices: jobs that tell the application about the death of another job."""
 
-from fastcore.tasks.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, new_jid
+from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, new_jid
 from fastcore_services.tasks.core.job import Job, build_job, to_json
 
 

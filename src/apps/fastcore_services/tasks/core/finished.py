@@ -5,7 +5,7 @@ from typing import Literal
 import msgspec
 from msgspec import Struct
 
-from fastcore.tasks._internal.masking import mask_secrets
+from fastcore_client._internal.masking import mask_secrets
 from fastcore_services.tasks.core.job import Failure, Job
 
 Outcome = Literal["success", "failed", "cancelled", "expired", "discarded"]

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from fastcore.tasks.job import DEAD_LETTER_TASK, WORKFLOW_JOBTYPE
+from fastcore_client.job import DEAD_LETTER_TASK, WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core import retry_backoff
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep

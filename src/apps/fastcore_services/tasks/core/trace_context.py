@@ -5,8 +5,8 @@ from collections.abc import Callable
 import msgspec
 from msgspec import Raw
 
-from fastcore._internal.logformat import parse_trace_id
-from fastcore.tasks.job import TRACE_FIELDS, WORKFLOW_JOBTYPE
+from fastcore_client._shared.logformat import parse_trace_id
+from fastcore_client.job import TRACE_FIELDS, WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.job import to_json
 
 FIELD_BYTES_MAX = {"traceparent": 128, "tracestate": 1024, "baggage": 8192}

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta, Raw, Struct
 from msgspec.structs import replace
 
-from fastcore.tasks.job import WORKFLOW_BYTES_MAX, WORKFLOW_STEPS_MAX, new_jid
+from fastcore_client.job import WORKFLOW_BYTES_MAX, WORKFLOW_STEPS_MAX, new_jid
 from fastcore_services.tasks.core.callbacks import encode_step
 from fastcore_services.tasks.core.job import (
     DEFAULT_PRIORITY,

@@ -7,7 +7,7 @@ from typing import Literal, Protocol
 import msgspec
 from msgspec import Struct
 
-from fastcore.tasks.job import WORKFLOW_BYTES_MAX
+from fastcore_client.job import WORKFLOW_BYTES_MAX
 from fastcore_services.tasks.core.finished import Ending, FinishedJob
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job, to_json
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import gevent
 
 from fastcore.reactor import Connection, Protocol, WriteState
-from fastcore.tasks._internal.handshake import WORKFLOW_PUSH
-from fastcore.tasks.job import WORKFLOW_BYTES_MAX
+from fastcore_client._internal.handshake import WORKFLOW_PUSH
+from fastcore_client.job import WORKFLOW_BYTES_MAX
 from fastcore_services.common.runtime.budget import account_of
 from fastcore_services.common.runtime.time_slice import yield_to_loop
 from fastcore_services.tasks.core.job import to_json

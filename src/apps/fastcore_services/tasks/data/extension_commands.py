@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from msgspec import Meta, Raw, Struct
 
-from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_jid
+from fastcore_client.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core import callbacks
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest

@@ -6,9 +6,9 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from fastcore.tasks._internal.address import Address
-from fastcore.tasks.client import Client
-from fastcore.tasks.errors import RejectedError, UnavailableError
+from fastcore_client._internal.address import Address
+from fastcore_client.client import Client
+from fastcore_client.errors import RejectedError, UnavailableError
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
 

@@ -6,7 +6,7 @@ import grpc
 from google.protobuf import any_pb2
 from google.rpc import error_details_pb2, status_pb2
 
-from fastcore.tasks.errors import RejectedError
+from fastcore_client.errors import RejectedError
 from fastcore_services.tasks.rpc.messages import pb
 
 DOMAIN = "fastcore.tasks"

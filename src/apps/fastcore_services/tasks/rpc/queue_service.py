@@ -8,8 +8,8 @@ import grpc
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore.tasks.errors import RejectedError
-from fastcore.tasks.job import new_enqueue_token, new_jid
+from fastcore_client.errors import RejectedError
+from fastcore_client.job import new_enqueue_token, new_jid
 from fastcore_services.tasks.core.trace_context import with_trace_context
 from fastcore_services.tasks.rpc.broker_client import TIMEOUT_SECONDS, BrokerClient
 from fastcore_services.tasks.rpc.chunking import split_by_size

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import grpc
 import msgspec
 
-from fastcore.tasks.job import new_jid
+from fastcore_client.job import new_jid
 from fastcore_services.tasks.core.job import NAME_MAX
 from fastcore_services.tasks.rpc.broker_client import BrokerClient, BrokerEndpoint
 from fastcore_services.tasks.rpc.chunking import split_by_size

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_enqueue_token, new_jid
+from fastcore_client.job import WORKFLOW_JOBTYPE, new_enqueue_token, new_jid
 from fastcore_services.tasks.core.trace_context import with_trace_context
 from fastcore_services.tasks.rpc.broker_client import TIMEOUT_SECONDS, BrokerClient
 from fastcore_services.tasks.rpc.errors import CallError

@@ -9,7 +9,7 @@ import logging
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore.tasks.job import new_jid
+from fastcore_client.job import new_jid
 from fastcore_services.tasks.core.job import Custom, Failure, Job, to_json
 from fastcore_services.tasks.core.workflow_records import Workflow
 from fastcore_services.tasks.store.interface import RejectedError

@@ -14,7 +14,7 @@ from typing import Any, Literal, Protocol
 from msgspec import Struct
 
 from fastcore._internal import redis_glob
-from fastcore.tasks._internal.masking import mask_secrets
+from fastcore_client._internal.masking import mask_secrets
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError as StoreUnavailableError
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from fastcore._internal.trace_log import log_step, sampled_parent
+from fastcore_client._shared.trace_log import log_step, sampled_parent
 from fastcore_services.tasks.core.job import Job
 
 TRACE_MARKER = b'"traceparent"'

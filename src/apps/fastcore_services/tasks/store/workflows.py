@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from fastcore.tasks.job import new_jid
+from fastcore_client.job import new_jid
 from fastcore_services.tasks.core.finished import FinishedJob
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time

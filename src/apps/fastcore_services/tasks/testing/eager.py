@@ -12,15 +12,15 @@ from contextvars import ContextVar
 
 import msgspec
 
-from fastcore.tasks import App, JobFailedError, RejectedError, Retry
-from fastcore.tasks._internal.execution import outcome_from_error
-from fastcore.tasks.outcome import Failed, Outcome
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App, JobFailedError, RejectedError, Retry
+from fastcore_client._internal.execution import outcome_from_error
+from fastcore_client.outcome import Failed, Outcome
+from fastcore_client.received_job import ReceivedJob
+from fastcore_client.testing._threads import await_off_loop, call_off_loop
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.store.interface import StoreRules
 from fastcore_services.tasks.testing.in_process import InProcessBroker, to_received
-from fastcore_services.tasks.testing.threads import await_off_loop, call_off_loop
 
 # Limits that end loops. They apply to one line of descent: a job, its later attempts, and the jobs that it enqueues.
 DELAYS_MAX, GENERATIONS_MAX = 100, 10_000
@@ -42,8 +42,8 @@ class _Run:
         """Jobs that were set aside for this run, so that a run in another thread does not take them."""
 
 
-_current_run: ContextVar[_Run | None] = ContextVar("fastcore.tasks.eager.run", default=None)
-_lineage: ContextVar[tuple[int, int]] = ContextVar("fastcore.tasks.eager.lineage", default=(0, 0))
+_current_run: ContextVar[_Run | None] = ContextVar("fastcore_client.eager.run", default=None)
+_lineage: ContextVar[tuple[int, int]] = ContextVar("fastcore_client.eager.lineage", default=(0, 0))
 """The numbers of generations and of skipped delays that have led to the running job."""
 
 

@@ -11,18 +11,22 @@ from contextvars import copy_context
 from typing import Any
 
 from fastcore.resp import Reader
-from fastcore.tasks import App, RejectedError
-from fastcore.tasks._internal import execution, sentry
-from fastcore.tasks._internal.handshake import check_long_request
-from fastcore.tasks._internal.operation import Operation
-from fastcore.tasks._internal.values import to_json
-from fastcore.tasks.commands import Commands, JobStatus, from_json
-from fastcore.tasks.context import Context, active_contexts, running
-from fastcore.tasks.errors import TooLargeError
-from fastcore.tasks.job import WORKFLOW_JOBTYPE
-from fastcore.tasks.job import Job as NewJob
-from fastcore.tasks.outcome import Done, Failed, Outcome, Released
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App, RejectedError
+from fastcore_client._internal import execution, sentry
+from fastcore_client._internal.handshake import check_long_request
+from fastcore_client._internal.operation import Operation
+from fastcore_client._internal.values import to_json
+from fastcore_client.commands import Commands, JobStatus, from_json
+from fastcore_client.context import Context, active_contexts, running
+from fastcore_client.errors import TooLargeError
+from fastcore_client.job import WORKFLOW_JOBTYPE
+from fastcore_client.job import Job as NewJob
+from fastcore_client.outcome import Done, Failed, Outcome, Released
+from fastcore_client.received_job import ReceivedJob
+from fastcore_client.testing import _django_commits as django_commits
+from fastcore_client.testing._commits import after_commit_op
+from fastcore_client.testing._threads import await_off_loop, call_off_loop
+from fastcore_client.testing._time_limits import time_limit
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workers import QUEUES_MAX
 from fastcore_services.tasks.data.connection import ClientConnection
@@ -30,11 +34,7 @@ from fastcore_services.tasks.data.dispatch import BEAT_TIMEOUT_MAX, Dispatcher
 from fastcore_services.tasks.data.replies import DeferredReply
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.interface import StoreRules
-from fastcore_services.tasks.testing import django_commits
-from fastcore_services.tasks.testing.commits import after_commit_op
 from fastcore_services.tasks.testing.store import MemoryStore, StoreResizedError
-from fastcore_services.tasks.testing.threads import await_off_loop, call_off_loop
-from fastcore_services.tasks.testing.time_limits import time_limit
 
 
 class _UncommittedId:

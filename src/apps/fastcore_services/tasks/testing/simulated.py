@@ -7,12 +7,12 @@ from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from typing import Self
 
-from fastcore.tasks import App, SoftTimeLimitError
-from fastcore.tasks.context import running
-from fastcore.tasks.received_job import ReceivedJob
+from fastcore_client import App, SoftTimeLimitError
+from fastcore_client.context import running
+from fastcore_client.received_job import ReceivedJob
+from fastcore_client.testing._threads import call_off_loop
 from fastcore_services.tasks.store.interface import Filter, State, StoreRules, all_jobs
 from fastcore_services.tasks.testing.in_process import InProcessBroker, to_received
-from fastcore_services.tasks.testing.threads import call_off_loop
 
 YEAR_MS = 366 * 86_400_000
 

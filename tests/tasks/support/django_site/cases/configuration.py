@@ -10,9 +10,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 from shop import tasks as shop
 
-from fastcore.tasks import App
-from fastcore.tasks.client import Client
-from fastcore.tasks.django import app
+from fastcore_client import App
+from fastcore_client.client import Client
+from fastcore_client.django import app
 
 
 def errors() -> str:

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import django
 import pytest
 
-from fastcore.tasks.client import Client
-from fastcore.tasks.django import app
+from fastcore_client.client import Client
+from fastcore_client.django import app
 
 django.setup()
 

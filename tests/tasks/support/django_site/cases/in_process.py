@@ -14,8 +14,8 @@ from django.urls import path
 from django_tasks import task
 from shop.models import Order
 
-from fastcore.tasks import JobFailedError, SoftTimeLimitError, shared_task
-from fastcore.tasks.django import app
+from fastcore_client import JobFailedError, SoftTimeLimitError, shared_task
+from fastcore_client.django import app
 
 pytestmark = pytest.mark.urls(__name__)
 seen: list[Any] = []

@@ -17,10 +17,10 @@ from shop import reports, tasks
 from shop.models import Order
 from shop.reports import api
 
-from fastcore.tasks import JobFailedError
-from fastcore.tasks.client import Client
-from fastcore.tasks.django import api_tasks, app
-from fastcore.tasks.outcome import Failed
+from fastcore_client import JobFailedError
+from fastcore_client.client import Client
+from fastcore_client.django import api_tasks, app
+from fastcore_client.outcome import Failed
 from tests.support.waiting import eventually
 
 exceptions = importlib.import_module(f"{api.__name__}.exceptions")

@@ -15,9 +15,9 @@ from django.test import Client as Browser
 from shop.models import Order
 from shop.tasks import echo, fail, query
 
-from fastcore.tasks import RejectedError, SerializationError, TooLargeError, UnavailableError, chain, chord, group
-from fastcore.tasks.client import Client
-from fastcore.tasks.django import app, enqueue_mode
+from fastcore_client import RejectedError, SerializationError, TooLargeError, UnavailableError, chain, chord, group
+from fastcore_client.client import Client
+from fastcore_client.django import app, enqueue_mode
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
 

@@ -6,7 +6,7 @@ import os
 SECRET_KEY = "not secret"
 ALLOWED_HOSTS = ["testserver"]
 ROOT_URLCONF = "mysite.urls"
-INSTALLED_APPS = ["fastcore.tasks.django", "shop", "crm"]
+INSTALLED_APPS = ["fastcore_client.django", "shop", "crm"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {
     "default": {
@@ -20,7 +20,7 @@ DATABASES = {
     },
     "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
 }
-BACKEND = "fastcore.tasks.django.backend.FastcoreBackend"
+BACKEND = "fastcore_client.django.backend.FastcoreBackend"
 TASKS = {
     "default": {"BACKEND": BACKEND, "QUEUES": ["default", "reports"]},
     "retrying": {"BACKEND": BACKEND, "OPTIONS": {"RETRIES": 2, "BACKOFF": 0.001}},

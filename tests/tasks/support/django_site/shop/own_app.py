@@ -2,7 +2,7 @@
 
 import os
 
-from fastcore.tasks import App
+from fastcore_client import App
 from shop.models import Order
 
 app = App(os.environ["SITE_BROKER"])

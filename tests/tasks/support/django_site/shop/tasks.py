@@ -4,7 +4,7 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 
-from fastcore.tasks import shared_task
+from fastcore_client import shared_task
 from shop.models import Order
 
 

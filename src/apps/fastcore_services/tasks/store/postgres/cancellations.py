@@ -7,7 +7,7 @@ it therefore also inserts a receipt under a random id, which proves that the tra
 from collections import OrderedDict
 from collections.abc import Iterable
 
-from fastcore.tasks.job import new_jid
+from fastcore_client.job import new_jid
 from fastcore_services.tasks.store.postgres.ids import CANCEL_RECEIPT_PREFIX
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.transaction import Transaction

@@ -6,7 +6,7 @@ from typing import LiteralString
 import msgspec
 from msgspec import Raw
 
-from fastcore.tasks.job import WORKFLOW_JOBTYPE, new_jid
+from fastcore_client.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.store.duplicates import DUPLICATE, dead_letter_under_new_id

@@ -1,4 +1,4 @@
-from fastcore.tasks import shared_task
+from fastcore_client import shared_task
 
 
 @shared_task(queue="crm")

@@ -2,7 +2,7 @@ import os
 
 from mysite.base_settings import *  # noqa: F403
 
-INSTALLED_APPS = ["shop", "fastcore.tasks.django"]
+INSTALLED_APPS = ["shop", "fastcore_client.django"]
 
 FASTCORE_TASKS = {
     "URL": os.environ["BROKER_URL"],

@@ -1,8 +1,7 @@
 """The views' calls to the task queue."""
 
-from fastcore.tasks import JobFailedError, chain, group
-from fastcore.tasks.django import app
-
+from fastcore_client import JobFailedError, chain, group
+from fastcore_client.django import app
 from shop import tasks
 
 

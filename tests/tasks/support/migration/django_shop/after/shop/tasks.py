@@ -1,5 +1,4 @@
-from fastcore.tasks import SoftTimeLimitError, shared_task
-
+from fastcore_client import SoftTimeLimitError, shared_task
 from shop import services
 
 

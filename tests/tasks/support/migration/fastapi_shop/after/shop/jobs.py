@@ -2,8 +2,7 @@
 
 from contextlib import asynccontextmanager
 
-from fastcore.tasks import JobFailedError, chain, group
-
+from fastcore_client import JobFailedError, chain, group
 from shop import tasks
 
 

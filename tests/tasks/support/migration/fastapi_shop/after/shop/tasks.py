@@ -1,8 +1,7 @@
 import os
 from decimal import Decimal
 
-from fastcore.tasks import App, SoftTimeLimitError
-
+from fastcore_client import App, SoftTimeLimitError
 from shop import services
 
 app = App(os.environ["BROKER_URL"], name="shop", defaults={"retry": 0, "track": 86400, "timeout": 86400})

@@ -1,0 +1,291 @@
+"""Type annotations: resolving them, checking values against them, and converting other clients' JSON to them."""
+
+import contextlib
+import functools
+import inspect
+import itertools
+import sys
+import types
+import typing
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Literal, get_args, get_origin
+
+import msgspec
+
+from fastcore._internal.plainjson import has_shape
+from fastcore_client._internal.converters import derive_converter, type_name
+from fastcore_client._internal.values import ValuePathError, to_json
+
+# Maximum container nesting for the compiled type check `has_shape`. A limit is needed because type aliases can be
+# recursive; deeper values are checked in Python.
+SHAPE_DEPTH_MAX = 4
+
+_UNIONS = (typing.Union, types.UnionType)
+# As in PEP 484, an int is accepted for a float, and both are accepted for a complex.
+_PROMOTIONS: dict[Any, Any] = {float: (float, int), complex: (complex, float, int)}
+_CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
+
+
+def resolve(annotation: Any, namespace: dict[str, Any]) -> Any:
+    """Evaluate one type annotation in `namespace`, resolving forward references. Errors from `eval` propagate."""
+    holder = types.SimpleNamespace(__annotations__={"value": annotation})
+    return typing.get_type_hints(holder, namespace)["value"]
+
+
+@functools.lru_cache(maxsize=1024)
+def _field_annotations(cls: type) -> dict[str, Any]:
+    """Return the field annotations of a class and its bases. Annotations that cannot be resolved become `Any`."""
+    found = {}
+    for base in reversed(cls.__mro__):
+        if base.__module__.partition(".")[0] == "pydantic":
+            continue
+        namespace = {**vars(base), **getattr(sys.modules.get(base.__module__), "__dict__", {}), base.__name__: base}
+        # Python 3.14 evaluates annotations lazily, so an undefined name raises NameError only here.
+        with contextlib.suppress(NameError):
+            for name, annotation in inspect.get_annotations(base).items():
+                try:
+                    found[name] = resolve(annotation, namespace)
+                except Exception:
+                    found[name] = Any
+    return found
+
+
+def _unwrap(annotation: Any) -> Any:
+    """Strip NewType, type aliases, TypeVar and wrappers such as Annotated or Final from an annotation."""
+    while True:
+        origin = get_origin(annotation)
+        if isinstance(annotation, typing.NewType):
+            annotation = annotation.__supertype__
+        elif type(annotation).__name__ == "TypeAliasType":
+            # Compare by name, because typing and typing_extensions each define their own TypeAliasType.
+            annotation = annotation.__value__
+        elif isinstance(annotation, typing.TypeVar):
+            choices = annotation.__constraints__ or (annotation.__bound__ or Any,)
+            annotation = typing.Union[choices]  # noqa: UP007 (built at run time)
+        elif origin in (typing.Annotated, typing.Required, typing.NotRequired, typing.Final):
+            annotation = get_args(annotation)[0]
+        else:
+            return types.NoneType if annotation is None else annotation
+
+
+def _is_typed_dict(cls: Any) -> bool:
+    return isinstance(cls, type) and issubclass(cls, dict) and hasattr(cls, "__required_keys__")
+
+
+def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
+    """Yield the classes that `annotations` name, directly or in the fields of such classes."""
+    pending, seen = list(annotations), {}
+    while pending:
+        annotation = _unwrap(pending.pop())
+        if id(annotation) in seen:
+            continue
+        seen[id(annotation)] = annotation
+        if get_origin(annotation) is Literal:
+            pending += map(type, get_args(annotation))
+        elif get_origin(annotation) is not None:
+            pending += [get_origin(annotation), *get_args(annotation)]
+        elif isinstance(annotation, type) and annotation.__module__ != "builtins":
+            yield annotation
+            if _is_typed_dict(annotation) or derive_converter(annotation) is not None:
+                pending += _field_annotations(annotation).values()
+                pending += [field.annotation for field in getattr(annotation, "__pydantic_fields__", {}).values()]
+                pending += getattr(annotation, "__orig_bases__", ())
+
+
+def shape_of(annotation: Any, depth: int = 0) -> Any:
+    """Convert a type annotation to a pattern for `has_shape`, the fast type check that is implemented in Cython.
+
+    The pattern never accepts an invalid value. It may reject valid ones, so rejected values must be checked again with
+    the slower `compile_check`.
+    """
+    annotation = _unwrap(annotation)
+    origin, args = get_origin(annotation), get_args(annotation)
+    if origin in _UNIONS:
+        return tuple(shape_of(arg, depth) for arg in args)
+    if origin is None and not _is_typed_dict(annotation):
+        return _checked_class(annotation)
+    if depth < SHAPE_DEPTH_MAX:
+        if origin in (list, Sequence, Collection, Iterable) and len(args) == 1:
+            return [shape_of(args[0], depth + 1)]
+        if origin in (dict, Mapping) and len(args) == 2 and args[0] in (str, Any):
+            return {str: shape_of(args[1], depth + 1)}
+    return ()
+
+
+def _checked_class(cls: Any) -> Any:
+    """Return the `isinstance` argument for the annotation `cls`, or `object` if it cannot be checked at run time."""
+    if cls is Any or not isinstance(cls, type) or getattr(cls, "_is_protocol", False):
+        return object
+    if cls.__module__.startswith("pydantic") and derive_converter(cls) is None:
+        # Accept any value: pydantic types such as EmailStr exist only for annotations, so `isinstance` would always
+        # fail.
+        return object
+    return _PROMOTIONS.get(cls, cls)
+
+
+Check = Callable[[Any], None]
+
+
+def compile_check(annotation: Any, compiled: dict[int, tuple[Any, Check]] | None = None) -> Check:
+    """Return a function that raises ValuePathError if its argument does not match `annotation`.
+
+    It checks the items of containers, but not the fields of objects, which are their class's responsibility.
+    """
+    compiled = {} if compiled is None else compiled
+    key = id(annotation)
+    if key not in compiled:
+        # Register a forwarding function first, so that compiling an annotation that refers to itself does not recurse
+        # forever.
+        compiled[key] = annotation, lambda value: compiled[key][1](value)
+        compiled[key] = annotation, _compile(_unwrap(annotation), lambda inner: compile_check(inner, compiled))
+    return compiled[key][1]
+
+
+def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
+    origin, args = get_origin(annotation), get_args(annotation)
+    cls = origin or annotation
+    classes = dict if _is_typed_dict(cls) else _checked_class(cls)
+
+    def mismatch(value: Any) -> ValuePathError:
+        expected = type_name(annotation) if origin is None else str(annotation).replace("typing.", "")
+        return ValuePathError(f"must be {expected} as annotated, not {type_name(type(value))}")
+
+    if origin is Literal:
+
+        def check_literal(value: Any) -> None:
+            if not any(type(value) is type(choice) and value == choice for choice in args):
+                raise ValuePathError(
+                    f"the value must be one of {', '.join(map(repr, args))}, as listed in its Literal annotation"
+                )
+
+        return check_literal
+
+    if origin in _UNIONS:
+        choices, simple = [compile_inner(arg) for arg in args], shape_of(annotation)
+
+        def check_union(value: Any) -> None:
+            if has_shape(value, simple):
+                return None
+            deepest = None
+            for choice in choices:
+                try:
+                    return choice(value)
+                except ValuePathError as error:
+                    deepest = error if error.path else deepest
+            raise deepest or mismatch(value)
+
+        return check_union
+
+    check_items = _compile_items(cls, args, compile_inner) if classes is not object else None
+
+    def check(value: Any) -> None:
+        if not isinstance(value, classes):
+            raise mismatch(value)
+        if check_items is not None:
+            check_items(value)
+
+    return check
+
+
+def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any], Check]) -> Check | None:
+    if _is_typed_dict(cls):
+        fields = {name: compile_inner(annotation) for name, annotation in _field_annotations(cls).items()}
+        # If annotations are strings, TypedDict wrongly lists NotRequired keys in `__required_keys__`. Exclude those
+        # keys by searching each annotation for the word "NotRequired".
+        required = [key for key in sorted(cls.__required_keys__) if "NotRequired" not in str(cls.__annotations__[key])]
+
+        def check_fields(value: dict[Any, Any]) -> None:
+            if missing := [key for key in required if key not in value]:
+                raise ValuePathError(
+                    f"the dict must have the key {missing[0]!r}, which its TypedDict annotation requires"
+                )
+            _check_each((key, item, fields[key]) for key, item in value.items() if key in fields)
+
+        return check_fields
+    if not args or cls.__module__ not in _CONTAINER_MODULES or not issubclass(cls, Iterable):
+        return None
+    if any(get_origin(arg) is typing.Unpack or getattr(arg, "__unpacked__", False) for arg in args):
+        return None
+    checks = [compile_inner(arg) for arg in args]
+    first = shape_of(args[0])
+
+    def check_tuple(value: tuple[Any, ...]) -> None:
+        if len(value) != len(checks):
+            raise ValuePathError(f"the tuple must have {len(checks)} items to match its annotation, not {len(value)}")
+        _check_each(zip(range(len(value)), value, checks, strict=True))
+
+    def check_items(value: Any) -> None:
+        if first is not object and isinstance(value, Collection) and not _all_have_shape(value, first):
+            _check_each((index, item, checks[0]) for index, item in enumerate(value))
+
+    def check_mapping(value: Mapping[Any, Any]) -> None:
+        if not _all_have_shape(value, first):
+            try:
+                _check_each((key, key, checks[0]) for key in value)
+            except ValuePathError as error:
+                raise ValuePathError(
+                    f"a key of the mapping does not match the annotated key type: {error.reason}"
+                ) from None
+        if second is not object and not _all_have_shape(value.values(), second):
+            _check_each((key, item, checks[1]) for key, item in value.items())
+
+    if cls is tuple and args[-1] is not Ellipsis:
+        return check_tuple
+    if issubclass(cls, Mapping):
+        second = shape_of(args[1]) if len(args) == 2 else object
+        return check_mapping
+    return check_items
+
+
+def _all_have_shape(values: Iterable[Any], shape: Any) -> bool:
+    return all(map(has_shape, values, itertools.repeat(shape)))
+
+
+def _check_each(items: Iterable[tuple[Any, Any, Check]]) -> None:
+    for key, item, check in items:
+        try:
+            check(item)
+        except ValuePathError as error:
+            raise error.inside(key) from None
+
+
+def convert(value: Any, annotation: Any, load_registered: Mapping[type, Callable[[Any], Any]]) -> Any:
+    """Convert a plain JSON value, as sent by a non-Python producer, to the annotated type. Raises ValuePathError."""
+
+    def convert_other(cls: Any, value: Any) -> Any:
+        if cls in load_registered:
+            return load_registered[cls](value)
+        if isinstance(cls, type) and issubclass(cls, str) and isinstance(value, str):
+            return cls(value)
+        return _validate(cls, value)
+
+    try:
+        try:
+            return msgspec.convert(value, annotation, str_keys=True, dec_hook=convert_other)
+        except TypeError:
+            # Fall back to pydantic for annotations that msgspec does not support, such as a union of two pydantic
+            # models.
+            return _validate(annotation, value)
+    except (msgspec.ValidationError, ValuePathError) as error:
+        reason = str(error)
+    except Exception as error:
+        reason = type_name(type(error))
+    raise ValuePathError(f"the value cannot be converted to its annotated type: {reason}")
+
+
+def _validate(annotation: Any, value: Any) -> Any:
+    from pydantic import ValidationError
+
+    try:
+        return _adapter(annotation).validate_json(to_json(value), by_alias=True, by_name=True)
+    except ValidationError as error:
+        # Build a new message, because pydantic's own message quotes the input, which may contain secrets.
+        reason = "; ".join(f"{'.'.join(map(str, one['loc']))}: {one['msg']}".lstrip(": ") for one in error.errors())
+    raise ValuePathError(reason)
+
+
+@functools.lru_cache(maxsize=1024)
+def _adapter(annotation: Any) -> Any:
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(annotation)

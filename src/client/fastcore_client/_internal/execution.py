@@ -1,0 +1,266 @@
+"""Runs a job with its context and middleware, and converts the result or exception to an outcome."""
+
+import asyncio
+import inspect
+import sys
+import traceback
+import types
+from collections.abc import Callable
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from greenlet import GreenletExit
+from msgspec import Raw
+
+from fastcore_client._internal import django_project, eventloop, sentry
+from fastcore_client._internal.failures import log_failure
+from fastcore_client._internal.forks import exit_process
+from fastcore_client._internal.masking import mask_secrets
+from fastcore_client._internal.middleware import RunMiddleware, apply_middleware
+from fastcore_client._internal.tracing import job_span
+from fastcore_client._internal.values import to_json
+from fastcore_client.context import Context, Discard, Retry, Snooze
+from fastcore_client.errors import SerializationError
+from fastcore_client.job import DEAD_LETTER_TASK
+from fastcore_client.outcome import Done, Failed, Outcome, Released
+from fastcore_client.received_job import ReceivedJob
+from fastcore_client.task import Task
+
+if TYPE_CHECKING:
+    from fastcore_client.app import App
+
+# Limits for reporting a failed job to the broker: the length of the exception's name, the length of its message, the
+# number of backtrace lines, and the length of each line.
+ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
+
+# These exceptions signal a worker shutdown, not a task failure.
+_SHUTDOWN_EXCEPTIONS = (KeyboardInterrupt, SystemExit, GreenletExit)
+_COMMON_RESULTS = frozenset((type(None), bool, int, float, str, list, dict))
+_GENERATORS = (types.GeneratorType, types.AsyncGeneratorType)
+_SDK_PACKAGE = "fastcore_client"
+_NULL_CONTEXT: AbstractContextManager[Any] = nullcontext()
+
+
+class UnknownTaskError(Exception):
+    """The App has no task for the job's type."""
+
+
+class _UnserializableResultError(SerializationError):
+    """The task has succeeded, so it must not be retried."""
+
+
+def execute(app: "App", job: ReceivedJob) -> Outcome:
+    """Run a job in the calling thread or greenlet and return its outcome.
+
+    An `async def` task runs on the shared event loop while the caller blocks. Only KeyboardInterrupt, SystemExit and
+    GreenletExit propagate; other exceptions become outcomes.
+    """
+    with Context(app, job) as context, sentry.job_scope(job):
+        try:
+            return attempt(app, context)
+        except _SHUTDOWN_EXCEPTIONS:
+            raise
+        except BaseException as error:
+            # Catch BaseException so that gevent.Timeout, which does not derive from Exception, also fails the job.
+            return fail(app, context, error)
+
+
+async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
+    """Run a job on the current event loop and return its outcome.
+
+    A synchronous task blocks the loop; see `is_async`. If this coroutine is cancelled, CancelledError propagates.
+    """
+    with Context(app, job) as context, sentry.job_scope(job):
+        try:
+            task = find_task(app, job)
+            return outcome_from_result(task, job, await _run_async(task, context))
+        except _SHUTDOWN_EXCEPTIONS:
+            raise
+        except asyncio.CancelledError as error:
+            if (current_task := asyncio.current_task()) is not None and current_task.cancelling():
+                raise
+            # The job itself was not cancelled, so the CancelledError came from something that the task awaited. Treat
+            # it as an ordinary failure.
+            return await fail_async(app, context, error)
+        except BaseException as error:
+            return await fail_async(app, context, error)
+
+
+def attempt(app: "App", context: Context) -> Outcome:
+    """Run the job of an entered context, and return its outcome if it succeeds. Exceptions propagate."""
+    job = context.job
+    if job.jobtype == DEAD_LETTER_TASK:
+        dead = msgspec.convert(job.args[0], ReceivedJob)
+        if not app.hooks.dead_letter:  # The notice is retried, so that a worker with the hook can receive it.
+            raise UnknownTaskError(
+                f"{dead.jobtype} job {dead.jid} is dead, but this worker's app has no on_dead_letter hook; "
+                f"register one in every app that serves the queue {job.queue!r}"
+            )
+        app.hooks.run_dead_letter(dead)
+        return Done(job.jid, job.token)
+    task = find_task(app, job)
+    return outcome_from_result(task, job, run(task, context))
+
+
+def fail(app: "App", context: Context, error: BaseException) -> Outcome:
+    """Log an attempt that raised `error`, call the failure hooks, and return the attempt's outcome."""
+    outcome = _outcome_of_attempt(app, context.job, error)
+    if isinstance(outcome, Failed):
+        log_failure(context, outcome, error)
+        app.hooks.run_failure(context.job, _cause(error))
+    return outcome
+
+
+async def fail_async(app: "App", context: Context, error: BaseException) -> Outcome:
+    """Handle a failure like `fail`, without running synchronous hooks on the event loop."""
+    outcome = _outcome_of_attempt(app, context.job, error)
+    if isinstance(outcome, Failed):
+        log_failure(context, outcome, error)
+        if app.hooks.failure:
+            with suppress(asyncio.CancelledError):  # The time limit ends the wait, but the job has failed already.
+                await asyncio.to_thread(app.hooks.run_failure, context.job, _cause(error))
+    return outcome
+
+
+def _outcome_of_attempt(app: "App", job: ReceivedJob, error: BaseException) -> Outcome:
+    """Return the outcome of an attempt that raised `error`. It is final if `retry_for` excludes the error."""
+    outcome = outcome_from_error(job, error)
+    if isinstance(outcome, Failed) and not isinstance(error, Retry):
+        with suppress(KeyError):  # A worker of another release may know the task.
+            if not isinstance(error, app.tasks[job.jobtype].retry_for):
+                return msgspec.structs.replace(outcome, final=True)
+    return outcome
+
+
+def _cause(error: BaseException) -> BaseException:
+    return error.__cause__ or error if isinstance(error, Retry) else error
+
+
+def is_async(app: "App", job: ReceivedJob) -> bool:
+    """Return whether the job's task is an `async def` function."""
+    try:
+        return find_task(app, job).signature.is_async
+    except UnknownTaskError:
+        return False
+
+
+def run(task: Task[..., Any], context: Context) -> Any:
+    """Call the task through its middleware and return its result. Exceptions propagate."""
+    if task.signature.is_async:
+        return eventloop.run(_run_async(task, context))
+    args, kwargs = task.signature.decode(context.job)
+    middleware = task.app.run_middleware
+    result = None  # Middleware may suppress the task's exception.
+    with (
+        job_span(context.job) or _NULL_CONTEXT,
+        apply_middleware([each.around_sync for each in middleware], [context]) if middleware else _NULL_CONTEXT,
+    ):
+        try:
+            result = task.function(*args, **kwargs)
+        finally:
+            if context.is_fork:
+                exit_process(sys.exception())
+        if type(result) not in _COMMON_RESULTS and (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
+            # A decorator has hidden that the task is async, so the async forms of the middleware have not run yet.
+            pending, result = result, None
+            result = eventloop.run(_call_async(lambda: pending, [m for m in middleware if m.has_two_forms], context))
+    return result
+
+
+async def _run_async(task: Task[..., Any], context: Context) -> Any:
+    args, kwargs = task.signature.decode(context.job)
+    with job_span(context.job) or _NULL_CONTEXT:
+        if not task.app.run_middleware:
+            return await _finish(task.function(*args, **kwargs), context)
+        return await _call_async(lambda: task.function(*args, **kwargs), task.app.run_middleware, context)
+
+
+async def _call_async(call: Callable[[], Any], middleware: list[RunMiddleware[Context]], context: Context) -> Any:
+    async with AsyncExitStack() as stack:
+        for each in middleware:
+            await each.enter_async(stack, context)
+        return await _finish(call(), context)
+
+
+async def _finish(result: Any, context: Context) -> Any:
+    """Await a task's return value until it is no longer awaitable, and return it. Raise Discard if it is a generator.
+
+    The value is inspected instead of the function, because a decorator can hide that a function is async or a
+    generator.
+    """
+    try:
+        while inspect.isawaitable(result):
+            result = await result
+    finally:
+        if context.is_fork:
+            exit_process(sys.exception())
+    if isinstance(result, _GENERATORS):
+        raise Discard("the task returned a generator, whose body has not run; a task must not be a generator")
+    return result
+
+
+def find_task(app: "App", job: ReceivedJob) -> Task[..., Any]:
+    try:
+        return app.tasks[job.jobtype]
+    except KeyError:
+        if django_project.load_task(job):
+            return app.tasks[job.jobtype]
+        known = ", ".join(sorted(app.tasks)[:10]) or "none"
+        raise UnknownTaskError(f"unknown task {job.jobtype!r}; registered tasks: {known}") from None
+
+
+def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> Outcome:
+    """Return the outcome to report to the broker for a task that returned `result`.
+
+    The result is included only if it can be read later: the job has the `track` option or is part of a workflow.
+    Raises SerializationError if it cannot be encoded.
+    """
+    custom = job.custom
+    if not ("track" in custom or "workflow_id" in custom or "bid" in custom):
+        return Done(job.jid, job.token)
+    try:
+        encoded = task.signature.encode_result(result, custom.get("codec", task.job_options.codec))
+        return Done(job.jid, job.token, Raw(to_json(encoded)))
+    except Exception as error:  # A codec may raise any exception.
+        reason = f"the task succeeded, but its result cannot be serialized: {error}"
+        raise _UnserializableResultError(reason) from error
+
+
+def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
+    """Return the outcome of a task that raised `error`."""
+    if isinstance(error, Snooze):
+        return Released(job.jid, job.token, error.seconds)
+    if isinstance(error, _UnserializableResultError):
+        return Failed(job.jid, job.token, "SerializationError", _sanitize(str(error), MESSAGE_MAX), final=True)
+    retry_in = error.in_ if isinstance(error, Retry) else None
+    error = _cause(error)
+    kind = type(error)
+    omit_module = kind.__module__ == "builtins" or kind.__module__.startswith(_SDK_PACKAGE)
+    name = kind.__qualname__ if omit_module else f"{kind.__module__}.{kind.__qualname__}"
+    trace = error.__traceback__
+    while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith(_SDK_PACKAGE):
+        trace = trace.tb_next  # Omit the SDK's own frames.
+    formatted = traceback.format_exception(kind, error, trace)
+    lines = [line for text in formatted for line in text.rstrip("\n").split("\n")]
+    try:
+        message = str(error)
+    except Exception as problem:
+        message = f"str() of the exception failed: {problem!r}"
+    return Failed(
+        job.jid,
+        job.token,
+        _sanitize(name[-ERRTYPE_MAX:], ERRTYPE_MAX),
+        _sanitize(message, MESSAGE_MAX),
+        [_sanitize(line, LINE_MAX) for line in lines[-BACKTRACE_MAX:]],
+        retry_in,
+        isinstance(error, Discard),
+    )
+
+
+def _sanitize(text: str, max_length: int) -> str:
+    """Prepare error text for the broker: mask secrets, truncate it to `max_length`, and replace invalid Unicode.
+
+    Job outcomes are sent in batches, so one string that cannot be encoded would make the whole batch fail.
+    """
+    return mask_secrets(text)[:max_length].encode("utf-8", "replace").decode()

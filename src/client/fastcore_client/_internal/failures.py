@@ -1,0 +1,51 @@
+"""The logging of failed attempts."""
+
+import logging
+
+from fastcore_client._internal import sentry
+from fastcore_client._shared import logformat
+from fastcore_client.context import Context, Retry
+from fastcore_client.outcome import Failed
+from fastcore_client.received_job import ReceivedJob
+
+log = logging.getLogger("fastcore.tasks.worker")
+
+DEFAULT_RETRIES = 25  # The broker's default.
+RETRIED, DEAD, CANCELLED = "will be retried", "is dead", "was cancelled"
+
+
+def log_failure(context: Context, outcome: Failed, error: BaseException) -> None:
+    """Log a failed attempt, and send it to Sentry. A retry that the task has requested is not an error."""
+    fate = CANCELLED if context.cancelled else _predict_fate(context.job, outcome)
+    if isinstance(error, Retry) and fate.startswith(RETRIED):
+        _log(logging.INFO, context.job, outcome, fate)
+    else:
+        sentry.capture(error)
+        _log(logging.ERROR, context.job, outcome, fate, error)
+
+
+def log_final_failure(job: ReceivedJob, outcome: Failed) -> None:
+    """Log a permanent failure for which there is no exception."""
+    _log(logging.ERROR, job, outcome, DEAD)
+
+
+def _predict_fate(job: ReceivedJob, outcome: Failed) -> str:
+    """Describe what the broker will do with a failed job. Waiting for its reply would delay the log in an outage."""
+    if job.retry == 0 and not outcome.final:
+        return "is discarded"
+    if outcome.final or job.failures >= (DEFAULT_RETRIES if job.retry is None else job.retry):
+        return DEAD
+    if (job.custom.get("backoff") or {}).get("max_age") is not None:
+        return f"{RETRIED} unless that exceeds its max_age"
+    return RETRIED
+
+
+def _log(level: int, job: ReceivedJob, outcome: Failed, fate: str, error: BaseException | None = None) -> None:
+    fields = {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}
+    log.log(
+        level,
+        "%s %s failed on attempt %d and %s: %s: %s",
+        *(job.jobtype, job.jid, job.attempt, fate, outcome.errtype, outcome.message),
+        exc_info=error,
+        extra={"fields": fields},
+    )

@@ -1,0 +1,215 @@
+"""The part of a broker connection that blocking and asyncio clients share: TLS, the handshake and the size limits."""
+
+import asyncio
+import contextlib
+import hashlib
+import math
+import os
+import socket
+import ssl
+import weakref
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from fastcore.resp import ProtocolError, Reader
+from fastcore_client._internal.address import Address
+from fastcore_client._internal.operation import Operation, step
+from fastcore_client._internal.tls import TlsSession
+from fastcore_client.errors import AuthenticationError, RejectedError, TooLargeError, UnavailableError
+from fastcore_client.job import WORKFLOW_BYTES_MAX
+
+CHUNK = 1 << 18
+# Maximum unsent bytes in the kernel's socket buffer. A small buffer makes send() follow the real upload speed, so that
+# a slow upload is not mistaken for a broker that does not reply.
+UNSENT_MAX = 1 << 15
+TCP_NOTSENT_LOWAT = 25  # From <linux/tcp.h>. The socket module lacks it in builds of Python against old headers.
+REPLY_MAX = 1 << 30
+ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
+KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
+WORKFLOW_PUSH = b"WORKFLOW PUSH "
+RESPONSIVE_SECONDS = 1.0  # A broker counts as responsive for this long after it has sent data.
+
+PENDING: Any = object()
+"""Stands for a reply that has not arrived yet."""
+
+
+class ConnectionLostError(Exception):
+    """The connection failed or was closed. The request may or may not have been executed."""
+
+
+def describe_error(error: Exception) -> str:
+    if isinstance(error, ConnectionError) and error.errno:
+        return os.strerror(error.errno)  # asyncio replaces `strerror` with a message that omits the cause.
+    return getattr(error, "strerror", None) or str(error) or "timed out"
+
+
+def check_long_request(request: bytes, line_bytes: int, result_bytes: int) -> None:
+    """Raise TooLargeError for a request of more than `line_bytes`, unless it is an allowed result or workflow.
+
+    The broker would close the connection on such a request, which other callers share.
+    """
+    if request.startswith(WORKFLOW_PUSH):
+        if (size := len(request) - len(WORKFLOW_PUSH) - len(b"\r\n")) > WORKFLOW_BYTES_MAX:
+            raise TooLargeError(f"a workflow must have at most {WORKFLOW_BYTES_MAX} bytes, not {size}")
+        return
+    subject, setting, limit = "job" if request.startswith(b"PUSH") else "request", "line_bytes", line_bytes
+    if result_bytes and request.startswith(b"REPORT "):
+        if len(request) <= line_bytes + result_bytes:
+            return
+        subject, setting, limit = "result", "result_bytes", result_bytes
+    raise TooLargeError(
+        f"the {subject} has {len(request)} bytes, but the broker accepts at most {limit} (limits.{setting}); store "
+        "large data elsewhere and pass a reference to it, or raise the limit"
+    )
+
+
+class BaseConnection:
+    """A connection that opens on first use and never reopens. It fails if the broker stalls for `timeout` seconds."""
+
+    def __init__(self, address: Address, hello: Mapping[str, Any], timeout: float):
+        self.address = address
+        self.error: Exception | None = None
+        self.greeting: dict[str, Any] = {}
+        """The fields of HI, the greeting that the broker sends when a client connects."""
+        self.responsive_until = -math.inf
+        """The monotonic time before which no caller's deadline interrupts a request, because replies are arriving."""
+        self._hello, self._timeout = hello, timeout
+        self._line_bytes = math.inf
+        self._sock: socket.socket | None = None
+        self._reset_stream()
+
+    def _reset_stream(self) -> None:
+        self._tls: TlsSession | None = None
+        self._reader = Reader(replyError=RejectedError.from_reply, notEnoughData=PENDING, max_string=REPLY_MAX)
+
+    @property
+    def was_opened(self) -> bool:
+        """Whether the handshake succeeded. If not, no request has been sent."""
+        return self._sock is not None
+
+    def close_after_fork(self) -> None:
+        """Close the socket that a forked child has inherited.
+
+        Otherwise the connection would stay open after the parent dies, and the broker would not notice the death.
+        """
+        if self._sock is not None and self._sock.fileno() >= 0:
+            os.close(self._sock.detach())
+
+    def __del__(self) -> None:
+        if self._sock is not None:
+            self._sock.close()
+
+    def _check_long_request(self, request: bytes) -> None:
+        check_long_request(request, self.greeting["line_bytes"], self.greeting.get("result_bytes", 0))
+
+    # --- opening ---
+
+    @contextlib.contextmanager
+    def _recording_open_error(self) -> Iterator[None]:
+        """Store a failure to connect in `error`, so that all callers of this connection get it."""
+        try:
+            yield
+        except RejectedError as error:
+            self.error = error
+        except ssl.SSLCertVerificationError as error:
+            self.error = UnavailableError(f"{self.address}: {error.verify_message}")
+        except (OSError, ProtocolError, msgspec.DecodeError, ConnectionLostError) as error:
+            self.error = ConnectionLostError(describe_error(error))
+        except BaseException:
+            self.error = ConnectionLostError("a caller was interrupted while connecting")
+            raise
+
+    def _set_tcp_options(self, sock: socket.socket) -> None:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_MAX)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in KEEPALIVE:
+            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+        # Drop the connection if sent data is unacknowledged for half the request timeout (the option is in
+        # milliseconds). This leaves the other half for reconnecting.
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self._timeout * 500))
+
+    def _handshake_op(self, sock: socket.socket) -> Operation[None]:
+        """Authenticate on a connected socket and adopt it, or close it if that fails."""
+        try:
+            if not self.address.path:
+                self._set_tcp_options(sock)
+            if self.address.tls is not None:
+                yield from self._start_tls_op(sock, TlsSession(self.address.tls, self.address.host))
+            yield from self._hello_op(sock)
+        except BaseException:
+            sock.close()
+            raise
+        self._sock = sock
+        # In a reference cycle, the socket could be finalized before `__del__` runs, and emit a ResourceWarning.
+        weakref.finalize(self, sock.close).atexit = False  # Other exit handlers may still enqueue jobs.
+
+    def _start_tls_op(self, sock: socket.socket, tls: TlsSession) -> Operation[None]:
+        data = b""
+        try:
+            while not tls.continue_handshake(data):
+                yield from _send_op(sock, tls.outgoing())
+                if not (data := (yield from _receive_op(sock))):
+                    raise ConnectionError("connection closed during the TLS handshake; check that the broker uses TLS")
+        except ssl.SSLError:
+            yield from _send_op(sock, tls.outgoing())  # Send the TLS alert to the broker.
+            raise
+        yield from _send_op(sock, tls.outgoing())
+        self._tls = tls
+        # Decrypt any buffered data, because the broker's greeting may have arrived with the last TLS handshake message.
+        self._feed(b"")
+
+    def _hello_op(self, sock: socket.socket) -> Operation[None]:
+        greeting = yield from self._read_reply_op(sock)
+        if not isinstance(greeting, bytes) or not greeting.startswith(b"HI "):
+            raise ConnectionLostError(f"the server is not a task broker: expected a HI greeting, got {greeting!r}")
+        self.greeting = msgspec.json.decode(greeting[3:], type=dict[str, Any])
+        self._line_bytes = self.greeting.get("line_bytes", math.inf)
+        hello = {**self._hello, **self._password_hash()}
+        yield from _send_op(sock, self._encrypt(b"HELLO %b\r\n" % msgspec.json.encode(hello)))
+        reply = yield from self._read_reply_op(sock)
+        if isinstance(reply, RejectedError):
+            if reply.code == "UNAVAILABLE":
+                raise ConnectionLostError(str(reply))
+            raise AuthenticationError(f"{self.address}: {reply}") if "pwdhash" in hello else reply
+
+    def _password_hash(self) -> dict[str, str]:
+        """Return HELLO's `pwdhash` field, the iterated SHA-256 of password and salt, if the broker requires it."""
+        salt, rounds = self.greeting.get("s"), int(self.greeting.get("i", 1))
+        if salt is None:
+            return {}
+        if not self.address.password:
+            raise AuthenticationError(
+                f"{self.address} requires a password; add it to the URL, as in tcp://:password@host:7419"
+            )
+        if not 1 <= rounds <= ROUNDS_MAX:
+            raise ConnectionLostError(
+                f"the broker's password hash iteration count must be from 1 to {ROUNDS_MAX}, not {rounds}"
+            )
+        digest = f"{self.address.password}{salt}".encode()
+        for _ in range(rounds):
+            digest = hashlib.sha256(digest).digest()
+        return {"pwdhash": digest.hex()}
+
+    def _read_reply_op(self, sock: socket.socket) -> Operation[Any]:
+        while (reply := self._reader.gets()) is PENDING:
+            if not (data := (yield from _receive_op(sock))):
+                raise ConnectionLostError("the broker closed the connection during the handshake")
+            self._feed(data)
+        return reply
+
+    def _encrypt(self, data: bytes) -> bytes:
+        return data if self._tls is None else self._tls.encrypt(data)
+
+    def _feed(self, data: bytes) -> None:
+        self._reader.feed(data if self._tls is None else self._tls.decrypt(data))
+
+
+def _send_op(sock: socket.socket, data: bytes) -> Operation[None]:
+    return step(sock.sendall, lambda data: asyncio.get_running_loop().sock_sendall(sock, data), data)
+
+
+def _receive_op(sock: socket.socket) -> Operation[bytes]:
+    return step(sock.recv, lambda size: asyncio.get_running_loop().sock_recv(sock, size), CHUNK)

@@ -1,0 +1,72 @@
+"""Converts an application's schedules to the form that the broker accepts."""
+
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from fastcore_client._internal.timing import check_schedule
+from fastcore_client._internal.values import to_json
+from fastcore_client.commands import from_json
+from fastcore_client.task import Task
+from fastcore_client.workflow import Part, Workflow
+
+if TYPE_CHECKING:
+    from fastcore_client.app import App
+
+
+@dataclass
+class Schedule:
+    """A periodic job. The constructor raises ValueError if a field is invalid; see `App.schedule`."""
+
+    name: str
+    job: Task[..., Any] | Part[Any]
+    cron: str | None
+    every: int | timedelta | None
+    tz: str
+    missed: int
+
+    def __post_init__(self) -> None:
+        try:
+            check_schedule(self.name, self.cron, self._seconds(), self.tz, self.missed)
+            for step in self._draft().calls():
+                if step.task.job_options.expires is not None:
+                    raise ValueError("the job must not use expires=, because all runs would share one expiry time")
+                if step.task.job_options.id is not None:
+                    raise ValueError("the job must not have an id, because a new one is generated for each run")
+            if isinstance(self.job, Workflow) and self.job.workflow_options and self.job.workflow_options.id:
+                raise ValueError("the workflow must not have an id, because a new one is generated for each run")
+        except ValueError as error:
+            raise ValueError(f"schedule {self.name!r}: {error}") from None
+
+    def _draft(self) -> Part[Any]:
+        return self.job.job() if isinstance(self.job, Task) else self.job
+
+    def _seconds(self) -> Any:
+        seconds = self.every.total_seconds() if isinstance(self.every, timedelta) else self.every
+        return int(seconds) if isinstance(seconds, float) and seconds.is_integer() else seconds
+
+    def to_wire(self) -> dict[str, Any]:
+        """Return the schedule's protocol fields. Raises the errors of `Task.enqueue` for invalid arguments."""
+        template = from_json(to_json(self._draft().build()[0]), type=dict[str, Any])
+        steps = template["args"] if isinstance(self.job, Workflow) else []
+        for step in (template, *(step["job"] for step in steps if "job" in step)):
+            del step["jid"]  # The broker generates a new job ID for each run.
+            for member in ("enqueue_token", "enqueue_token_ttl"):
+                step.get("custom", {}).pop(member, None)
+        timing = {"cron": self.cron, "tz": self.tz} if self.cron else {"every": self._seconds()}
+        return {"name": self.name, "job": template, **timing, "missed": self.missed}
+
+
+def build_manifest(app: "App") -> dict[str, Any]:
+    """Return the argument of the CRON DECLARE command, which lists the schedules that the App declares.
+
+    Raises ValueError if the job of a schedule cannot be built. Unlike the timing, it cannot be checked at import,
+    because the types of its arguments may be defined or registered later.
+    """
+    schedules = []
+    for schedule in app.declared_schedules.values():
+        try:
+            schedules.append(schedule.to_wire())
+        except Exception as error:
+            raise ValueError(f"schedule {schedule.name!r}: {error}") from error
+    return {"app": app.name, "queues": app.queues, "schedules": schedules}

@@ -1,0 +1,246 @@
+"""A task's parameters and result: which calls are valid, and how their values are encoded and restored."""
+
+import inspect
+import logging
+import sys
+import typing
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from inspect import Parameter
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from fastcore._internal.plainjson import TAG, are_plain, have_shapes
+from fastcore_client._internal.annotations import Check, compile_check, convert, resolve, shape_of
+from fastcore_client._internal.type_registry import TypeRegistry
+from fastcore_client._internal.values import ValuePathError
+from fastcore_client.codecs import CODEC_TAG, Decoder, Encoder
+from fastcore_client.errors import SerializationError
+from fastcore_client.received_job import ReceivedJob
+
+if TYPE_CHECKING:
+    from fastcore_client.app import App
+
+log = logging.getLogger("fastcore.tasks")
+
+Arguments = tuple[Sequence[Any], Mapping[str, Any]]
+
+# Calls with more values in *args than this skip the compiled type check and are checked in Python.
+VARIADIC_FAST_MAX = 16
+
+
+class _Slot(NamedTuple):
+    """The name, annotation and type check of one task parameter, or of the task's return value."""
+
+    name: str
+    annotation: Any
+    check: Check
+
+
+class _Annotations(NamedTuple):
+    positional: list[_Slot]
+    variadic: _Slot
+    keyword: dict[str, _Slot]
+    variadic_keyword: _Slot
+    result: _Slot
+    types: TypeRegistry
+
+    def at(self, index: int) -> _Slot:
+        return self.positional[index] if index < len(self.positional) else self.variadic
+
+    def named(self, name: str) -> _Slot:
+        return self.keyword.get(name) or self.variadic_keyword._replace(name=name)
+
+
+class Signature:
+    def __init__(self, app: "App", function: Callable[..., Any], name: str):
+        self._app, self._function, self._name = app, function, name
+        self._signature = inspect.signature(function)
+        self.is_async = inspect.iscoroutinefunction(function)
+        parameters = self._signature.parameters.values()
+        self._positional = [
+            param for param in parameters if param.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+        ]
+        self.positional_names = [param.name for param in self._positional]
+        # A call with only positional arguments is valid if it has between `min_args` and `_max_args` of them. Checking
+        # that is faster than inspect.Signature.bind.
+        self.min_args = sum(param.default is Parameter.empty for param in self._positional)
+        is_variadic = any(param.kind is Parameter.VAR_POSITIONAL for param in parameters)
+        self._max_args = sys.maxsize if is_variadic else len(self._positional)
+        if any(param.kind is Parameter.KEYWORD_ONLY and param.default is Parameter.empty for param in parameters):
+            self.min_args = sys.maxsize
+        self._resolved: _Annotations | None = None
+        self.shapes: tuple[Any, ...] = ()
+        """The type pattern of each positional parameter, for the compiled type check. Empty until annotations are
+        resolved.
+        """
+
+    @property
+    def types(self) -> TypeRegistry:
+        return self._annotations.types
+
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int = 0) -> Arguments:
+        """Validate a call's arguments, and return (args, kwargs) with keyword arguments made positional where possible.
+
+        That form is only for key functions. A job keeps the names, because a deploy may move the parameters.
+
+        Args:
+            injected: The number of leading arguments that the broker will add, such as the previous job's result.
+
+        Raises:
+            TypeError: The arguments do not fit the parameters.
+        """
+        if not kwargs and self.min_args <= len(args) + injected <= self._max_args:
+            return args, kwargs
+        try:
+            bound = self._signature.bind(*[None] * injected, *args, **kwargs)
+        except TypeError as error:
+            raise TypeError(f"{self._name}{self._signature}: {error}") from None
+        return bound.args[injected:], bound.kwargs
+
+    def encode(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int, codec: str | None
+    ) -> tuple[Sequence[Any], dict[str, Any]]:
+        """Serialize a call's arguments. Return the job's `args`, and the `custom` fields needed to decode them.
+
+        `injected` is the number of leading arguments that the broker will add. Raises SerializationError.
+        """
+        annotations = self._annotations
+        encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
+        positional = [self._encode(encoder, annotations.at(index), value) for index, value in enumerate(args, injected)]
+        keyword = {name: self._encode(encoder, annotations.named(name), value) for name, value in kwargs.items()}
+        if not are_plain(keyword):
+            raise SerializationError(f"task {self._name}: keyword argument names must be encodable as UTF-8")
+        if codec is not None:
+            return [encoder.pack([positional, keyword])], {"codec": codec}
+        custom: dict[str, Any] = {"kwargs": keyword} if keyword else {}
+        if not (are_plain(positional) and are_plain(keyword.values())):
+            custom["typed"] = True
+        return positional, custom
+
+    def decode(self, job: ReceivedJob) -> Arguments:
+        """Decode a job's arguments, and return (args, kwargs) for the task. Raises TypeError, or the codec's own
+        errors.
+        """
+        args, custom = job.args, job.custom
+        if _ENCODING_MEMBERS.isdisjoint(custom) and have_shapes(args, self.shapes):
+            return args, _NO_KEYWORDS
+        annotations, kwargs = self._annotations, custom.get("kwargs") or {}
+        decoder = Decoder(annotations.types, self._app.codec)
+        if "codec" in custom:
+            own, kwargs = decoder.unpack(custom["codec"], args[-1])
+            args = [*args[:-1], *own]
+        # Non-JSON values, such as dates, arrive tagged with their type and need the decoder. Use it for all arguments
+        # if the job's metadata has `codec` or `typed`. Always use it for a first argument that is the result of the
+        # previous workflow step.
+        typed = decoder if "codec" in custom or custom.get("typed") else None
+        first = decoder if custom.get("takes_result") else typed
+        return (
+            [self._decode(typed if index else first, annotations.at(index), value) for index, value in enumerate(args)],
+            {name: self._decode(typed, annotations.named(name), value) for name, value in kwargs.items()},
+        )
+
+    def encode_result(self, result: Any, codec: str | None) -> Any:
+        """Serialize a task's return value for JSON, or raise SerializationError.
+
+        `codec` names the codec to use, if any. Its name is stored in the output, so that readers can decode it.
+        """
+        annotations = self._annotations
+        encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
+        encoded = self._encode(encoder, annotations.result, result)
+        return encoded if codec is None else {TAG: CODEC_TAG, "value": [codec, encoder.pack(encoded)]}
+
+    def decode_result(self, result: Any) -> Any:
+        """Decode a job's result. Raises TypeError, or the codec's own errors."""
+        annotations = self._annotations
+        return self._decode(Decoder(annotations.types, self._app.codec), annotations.result, result)
+
+    def _encode(self, encoder: Encoder, slot: _Slot, value: Any) -> Any:
+        try:
+            # Encode before checking the type. Encoding rejects circular references, on which the type check could
+            # recurse forever.
+            encoded = encoder.encode(value)
+            slot.check(value)
+        except ValuePathError as error:
+            raise SerializationError(self._describe(error, slot)) from None
+        return encoded
+
+    def _decode(self, decoder: Decoder | None, slot: _Slot, value: Any) -> Any:
+        try:
+            value, had_tags = (value, False) if decoder is None else decoder.decode(value)
+            try:
+                slot.check(value)
+            except ValuePathError:
+                # The value does not have its annotated type. If the sender recorded Python types in it (`had_tags`),
+                # the wrong type was sent, so fail. Otherwise it is plain JSON, which is converted below.
+                if had_tags:
+                    raise
+            else:
+                return value
+            return convert(value, slot.annotation, self.types.custom_loaders)
+        except ValuePathError as error:
+            message = self._describe(error, slot)
+        raise TypeError(message)
+
+    def _describe(self, error: ValuePathError, slot: _Slot) -> str:
+        if slot is self._annotations.result:
+            return error.describe(f"{self._name}: result", "result")
+        return error.describe(f"{self._name}: argument {slot.name!r}", slot.name)
+
+    @property
+    def _annotations(self) -> _Annotations:
+        """The task's type annotations, resolved on first use so that forward references work.
+
+        Two threads may both resolve them, which is harmless. A lock is avoided because it could stay locked after a
+        fork.
+        """
+        if self._resolved is None:
+            self._resolved = self._resolve()
+        return self._resolved
+
+    def _resolve(self) -> _Annotations:
+        parameters = self._signature.parameters
+        slots = {
+            name: self._slot(name, param.annotation, is_optional=param.default is None)
+            for name, param in parameters.items()
+        }
+        by_kind = {param.kind: slots[name] for name, param in parameters.items()}
+        unannotated = self._slot("args", Any)
+        positional = [slots[param.name] for param in self._positional]
+        variadic = by_kind.get(Parameter.VAR_POSITIONAL, unannotated)
+        keyword_kinds = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+        result = self._slot("return", self._signature.return_annotation)
+        if typing.get_origin(result.annotation) in (Awaitable, Coroutine):
+            result = self._slot("return", (typing.get_args(result.annotation) or [Any])[-1])
+        types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
+        types.add_annotations([slot.annotation for slot in (*slots.values(), result)])
+        by_position = [*positional, *[variadic] * VARIADIC_FAST_MAX][: self._max_args]
+        self.shapes = tuple(shape_of(slot.annotation) for slot in by_position)
+        return _Annotations(
+            positional,
+            variadic,
+            {name: slots[name] for name, param in parameters.items() if param.kind in keyword_kinds},
+            by_kind.get(Parameter.VAR_KEYWORD, unannotated),
+            result,
+            types,
+        )
+
+    def _slot(self, name: str, annotation: Any, is_optional: bool = False) -> _Slot:
+        function = inspect.unwrap(getattr(self._function, "func", self._function))  # Also unwraps functools.partial.
+        module = sys.modules.get(getattr(function, "__module__", ""))
+        namespace = getattr(function, "__globals__", None) or getattr(module, "__dict__", {})
+        try:
+            annotation = Any if annotation is Parameter.empty else resolve(annotation, namespace)
+        except Exception as error:
+            log.warning(
+                "task %s: %r is treated as unannotated, because its type annotation cannot be evaluated: %s",
+                self._name,
+                name,
+                error,
+            )
+            annotation = Any
+        if is_optional and annotation is not Any:
+            annotation = typing.Optional[annotation]  # noqa: UP045 (built at run time)
+        return _Slot(name, annotation, compile_check(annotation))
+
+
+_ENCODING_MEMBERS = frozenset(("kwargs", "codec", "typed", "takes_result"))
+_NO_KEYWORDS: Mapping[str, Any] = {}

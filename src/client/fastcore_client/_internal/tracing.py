@@ -1,0 +1,137 @@
+"""Propagation of W3C Trace Context and Baggage, and spans that follow OpenTelemetry's messaging conventions.
+
+OpenTelemetry is used only if the application has already imported it. Without it, a job passes its trace context on to
+the jobs that it enqueues.
+"""
+
+import contextlib
+import functools
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager
+from typing import Any
+
+from fastcore_client._shared.trace_log import log_step, sampled_parent
+from fastcore_client.context import Retry, Snooze, running
+from fastcore_client.job import TRACE_FIELDS, Job, task_jobs
+from fastcore_client.received_job import ReceivedJob
+
+API, TRACER = "opentelemetry.trace", "fastcore.tasks"
+# The limit for the copies of `tracestate` and `baggage` in one request. Both may come from an untrusted client, which
+# could otherwise make a workflow too large to be accepted.
+COPIED_BYTES_MAX = 1 << 20
+
+
+def traceparent() -> str | None:
+    """Return the `traceparent` of the current span, falling back to that of the running job."""
+    api: Any = sys.modules.get(API)
+    if api is not None:
+        span = api.get_current_span().get_span_context()
+        if span.is_valid:
+            return f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
+    context = running()
+    return None if context is None else context.traceparent
+
+
+def is_tracing() -> bool:
+    """Return whether jobs that are enqueued now need `send_span`."""
+    api: Any = sys.modules.get(API)
+    if api is not None and (
+        sys.modules["opentelemetry.context"].get_current() or not isinstance(api.get_tracer(TRACER), api.ProxyTracer)
+    ):
+        return True
+    context = running()
+    return context is not None and bool(_carrier_of(context.job))
+
+
+@contextlib.contextmanager
+def send_span(jobs: Sequence[Job]) -> Iterator[None]:
+    """Enclose the sending of `jobs` in a producer span, and store its trace context in them and in their steps."""
+    carrier: dict[str, str] = {}
+    steps = task_jobs(jobs)
+    with _span("send", steps) if API in sys.modules else contextlib.nullcontext():
+        if API in sys.modules:
+            _propagator().inject(carrier)
+        elif (context := running()) is not None:
+            carrier = _carrier_of(context.job)
+        if len(steps) * sum(len(value) for name, value in carrier.items() if name != "traceparent") > COPIED_BYTES_MAX:
+            carrier = {name: value for name, value in carrier.items() if name == "traceparent"}
+        for job in (*jobs, *steps) if carrier else ():
+            job.custom = carrier | job.custom
+        yield
+
+
+def job_span(job: ReceivedJob) -> AbstractContextManager[None] | None:
+    """Return a consumer span that is a child of the producer's span, or None if OpenTelemetry is not in use.
+
+    The start of a job that belongs to a sampled trace is logged in either case.
+    """
+    if API in sys.modules:
+        return _process_span(job)
+    if "traceparent" in job.custom:
+        _log_start(job)
+    return None
+
+
+def _log_start(job: ReceivedJob) -> None:
+    if parent := sampled_parent(job.custom.get("traceparent")):
+        log_step(parent.trace_id, f"{job.jobtype} {job.jid} started attempt {job.attempt}", queue=job.queue)
+
+
+@contextlib.contextmanager
+def _process_span(job: ReceivedJob) -> Iterator[None]:
+    from opentelemetry import context
+
+    token = context.attach(_propagator().extract(_carrier_of(job), context.Context()))
+    try:
+        with _span("process", [job]):
+            _log_start(job)  # Inside the span, so that OpenTelemetry's own log format also has the trace ID.
+            yield
+    finally:
+        context.detach(token)
+
+
+@contextlib.contextmanager
+def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> Iterator[None]:
+    api: Any = sys.modules[API]
+    name = operation
+    attributes: dict[str, str | int] = {
+        "messaging.system": "fastcore",
+        "messaging.operation.type": operation,
+        "messaging.operation.name": operation,
+    }
+    if len({job.queue for job in jobs}) == 1:
+        name = f"{operation} {jobs[0].queue}"
+        attributes["messaging.destination.name"] = jobs[0].queue
+    if len({job.jobtype for job in jobs}) == 1:
+        attributes["messaging.fastcore.task"] = jobs[0].jobtype
+    if len(jobs) == 1:
+        attributes["messaging.message.id"] = jobs[0].jid
+    else:
+        attributes["messaging.batch.message_count"] = len(jobs)
+    kind = api.SpanKind.PRODUCER if operation == "send" else api.SpanKind.CONSUMER
+    with api.get_tracer(TRACER).start_as_current_span(
+        name, kind=kind, attributes=attributes, record_exception=False, set_status_on_exception=False
+    ) as span:
+        try:
+            yield
+        except (Retry, Snooze, GeneratorExit):
+            raise
+        except BaseException as error:
+            span.record_exception(error)
+            span.set_attribute("error.type", type(error).__qualname__)
+            span.set_status(api.Status(api.StatusCode.ERROR, type(error).__qualname__))
+            raise
+
+
+def _carrier_of(job: ReceivedJob) -> dict[str, str]:
+    return {name: value for name in TRACE_FIELDS if isinstance(value := job.custom.get(name), str)}
+
+
+@functools.cache
+def _propagator() -> Any:
+    from opentelemetry.baggage.propagation import W3CBaggagePropagator
+    from opentelemetry.propagators.composite import CompositePropagator
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    return CompositePropagator([TraceContextTextMapPropagator(), W3CBaggagePropagator()])

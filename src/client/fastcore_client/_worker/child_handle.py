@@ -1,0 +1,356 @@
+"""The supervisor's side of a child process: starting, monitoring, stopping and reaping it."""
+
+import contextlib
+import logging
+import os
+import secrets
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Sequence
+
+import msgspec
+from msgspec import Struct
+
+from fastcore._internal.logstream import LineWriter
+from fastcore_client._internal.address import Brokers
+from fastcore_client._internal.masking import mask_secrets
+from fastcore_client._shared import logformat
+from fastcore_client._worker import crash_report, messages, process_tree
+from fastcore_client._worker.heartbeat import Heartbeat, Report
+from fastcore_client._worker.isolation import REQUEUE_SECONDS
+from fastcore_client._worker.job_table import (
+    CAPACITY,
+    DONE,
+    FETCHED,
+    FREE,
+    ISOLATED,
+    OVERDUE,
+    RUNNING,
+    Entry,
+    JobPipe,
+    JobTable,
+)
+from fastcore_client._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL, ChildConfig, Crash, Start, Stop
+from fastcore_client._worker.settings import GroupConfig, Settings
+from fastcore_client.outcome import Done, Failed, Released
+
+log = logging.getLogger("fastcore.tasks.worker")
+
+CHUNK = 1 << 16
+CRASH_CHARACTERS = 4096  # Limit of the standard error in a Crash message, which must fit into one packet.
+STUCK_SECONDS = 60.0  # A child is stuck if it neither runs nor fetches a job for this long.
+MODULE = "fastcore_client._worker.child"
+STACK_SECONDS = 0.2  # Time for a child to dump its stacks before it is killed.
+
+
+class ExitCause(Struct, frozen=True):
+    """Why a child exited or was killed, and how that affects its running jobs."""
+
+    errtype: str
+    reason: str
+    culprit: int | None = None
+    """Job table index of the job that caused the exit; only that job fails. None means that all running jobs fail."""
+    crash: bool = False
+    """Whether the failure is reported as a process crash. The broker stops retrying a job that crashes too often."""
+    fails_jobs: bool = True
+    """Whether running jobs are reported as failed. If not, they are requeued."""
+
+
+STOPPED = ExitCause("Stopped", "the worker was stopped", fails_jobs=False)
+
+
+class ExitInfo(Struct, frozen=True):
+    status: int
+    """The exit status, as in `Popen.returncode`."""
+    cause: ExitCause
+    running: list[Entry]
+    counts: list[int]
+    """The numbers of jobs that succeeded, failed and were requeued over the child process's lifetime."""
+
+    def __str__(self) -> str:
+        culprit_first = sorted(self.running, key=lambda job: job.table_index != self.cause.culprit)
+        jobs = ", ".join(f"{job.jobtype} {job.jid}" for job in culprit_first[:3])
+        more = f" and {len(self.running) - 3} more" if len(self.running) > 3 else ""
+        return self.cause.reason + (f"; running jobs: {jobs}{more}" if jobs else "")
+
+    def describe_crash(self, stderr: list[str]) -> Crash:
+        """Return the message that reports this exit. `stderr` has the last lines of the child's standard error."""
+        suspects = [job for job in self.running if self.cause.culprit in (None, job.table_index)]
+        jid, jobtype = (suspects[0].jid, suspects[0].jobtype) if len(suspects) == 1 else (None, None)
+        return Crash(self.cause.errtype, str(self), jid, jobtype, mask_secrets("\n".join(stderr))[-CRASH_CHARACTERS:])
+
+
+class Isolation(Struct, frozen=True):
+    """The one job of an isolated child."""
+
+    owner: "ChildHandle"
+    """The child that has fetched the job, and under whose worker id it runs."""
+    job: Entry
+    """The job's entry in the owner's table."""
+    json: int
+    """File descriptor with the job's JSON. It is valid until the child has started."""
+
+
+def _watch_exit(pid: int) -> int:
+    """Return a file descriptor that becomes readable when the child `pid` exits.
+
+    This replaces os.pidfd_open, which some CPython builds and kernels lack. The child is not reaped here, so its pid
+    cannot be reused, and is safe to signal, until `ChildHandle.reap` reaps it.
+    """
+    read, write = os.pipe()
+
+    def wait() -> None:
+        with contextlib.suppress(ChildProcessError):
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        os.close(write)
+
+    threading.Thread(target=wait, name=f"wait-{pid}", daemon=True).start()
+    return read
+
+
+class ChildHandle:
+    """The supervisor's handle for starting, monitoring and stopping one child process.
+
+    `excluded_queues` lists queues that other children serve. This child skips them unless its group names them.
+    """
+
+    def __init__(
+        self, settings: Settings, group: GroupConfig, excluded_queues: Sequence[str], isolation: Isolation | None = None
+    ):
+        self.group, self.isolation = group, isolation
+        self.wid: str = (
+            isolation.owner.wid if isolation else f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
+        )
+        self.tag = secrets.token_hex(8)
+        """Marks the environment of the child's subprocesses."""
+        self.started = self._busy_at = time.monotonic()
+        self.is_active = False
+        """Whether the child has been allowed to fetch jobs."""
+        self.retire_reason = ""
+        """Why the child process is to be stopped or replaced, such as "scaling down". Empty if it should keep
+        running.
+        """
+        self.stop_requested = isolation is not None
+        self.killed: ExitCause | None = None
+        self.heartbeat: Heartbeat | None = None
+        self.manifest = ""
+        """The JSON that lists the declared schedules of the App that this child loaded."""
+        self.tail = crash_report.Tail()
+        self.log = LineWriter(sys.stderr)
+        """Receives the child's standard error. Each child has its own writer, so that incomplete lines do not mix."""
+        self.flush_at: float | None = None
+        """Monotonic time at which to flush an unterminated line of the child's standard error, or None."""
+        self._cleanup, self._timeout = settings.cleanup_timeout, settings.heartbeat_timeout
+        self._timed_out: dict[int, int] = {}
+        """The jobs for which a timeout signal was already sent, as {job table index: fencing token of that attempt}."""
+        self._dumped_token = 0
+        self._oom_kills = crash_report.oom_kills()
+        self._start(settings, excluded_queues)
+        self.pid: int = self._process.pid
+        self.process = process_tree.find(self.pid) or process_tree.Process(self.pid, 0)
+        if isolation is not None:
+            self.retire_reason = "it has run its isolated job"
+            assert isolation.owner.heartbeat is not None
+            isolation.owner.heartbeat.controls[self.control] = isolation.job.jid
+
+    def _start(self, settings: Settings, excluded_queues: Sequence[str]) -> None:
+        group, isolation = self.group, self.isolation
+        self.control, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.control.setblocking(False)
+        memory = JobTable.create()
+        read, self._write = os.pipe()
+        fds = child_socket.fileno(), memory, read, self._write, *([isolation.json] if isolation else [])
+        config = ChildConfig(
+            app=settings.app,
+            wid=self.wid,
+            timeout=settings.heartbeat_timeout,
+            queues=group.queues,
+            excluded_queues=tuple(excluded_queues),
+            weights=group.weights,
+            pool=group.pool,
+            slots=1 if isolation else group.slots,
+            max_jobs=settings.max_jobs,
+            control=fds[0],
+            table=memory,
+            pipe=(read, self._write),
+            supervisor=os.getpid(),
+            suspect=isolation.json if isolation else None,
+            owner=isolation.owner.pid if isolation else None,
+            log_level=settings.log_level,
+            log_format=logformat.resolve_format(settings.log_format),
+        )
+        # gevent must patch the standard library before anything is imported.
+        patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
+        command = [sys.executable, "-P", "-m", *patched, MODULE, msgspec.json.encode(config).decode()]
+        environment = {**os.environ, process_tree.TAG_VARIABLE: self.tag}
+        if settings.broker:
+            environment[messages.BROKER_VARIABLE] = settings.broker
+        self._process = subprocess.Popen(
+            command, stderr=subprocess.PIPE, pass_fds=fds, start_new_session=True, env=environment
+        )
+        assert self._process.stderr is not None
+        self.stderr = self._process.stderr.fileno()
+        os.set_blocking(self.stderr, False)
+        self.exit = _watch_exit(self._process.pid)
+        self.table, self._pipe = JobTable(memory), JobPipe(read, self._write)
+        child_socket.close()
+        os.close(memory)
+        os.close(read)
+
+    # --- reading from the child ---
+
+    def receive(self) -> tuple[messages.FromChild | None, list[int]]:
+        """Read one message and its file descriptors from the readable control socket. It is None at end of file."""
+        try:
+            packet, fds, _, _ = socket.recv_fds(self.control, messages.PACKET_MAX, 1)
+        except ConnectionResetError:
+            return None, []
+        return messages.from_child(packet) if packet else None, fds
+
+    def read_stderr(self) -> bytes:
+        """Return the available standard error output, and keep its last lines for a crash report."""
+        try:
+            data = os.read(self.stderr, CHUNK)
+        except BlockingIOError:
+            return b""
+        self.tail.feed(data)
+        return data
+
+    # --- controlling the child ---
+
+    def start_heartbeat(self, brokers: Brokers, wid: str) -> Heartbeat:
+        """Start sending heartbeats for the child. It may fetch jobs once the first heartbeat succeeds."""
+        self.wid = wid
+        self.heartbeat = Heartbeat(
+            brokers, wid, self.pid, self._timeout, lambda: crash_report.resident_bytes(self.pid) // 1024
+        )
+        self.heartbeat.controls[self.control] = None
+        return self.heartbeat
+
+    def stop(self) -> None:
+        """Request a graceful stop: the child exits after its running jobs finish."""
+        if not self.stop_requested:
+            self.stop_requested = True
+            self._busy_at = time.monotonic()  # The time for the stop hooks starts now, however long the child was idle.
+            if self.is_active:
+                messages.send(self.control, Stop())
+            else:
+                self.kill(STOPPED)  # Killing the child process is safe, because it has not fetched any jobs yet.
+
+    def kill(self, cause: ExitCause) -> None:
+        if self.killed is None:
+            self.killed = cause
+            # While the child exists, subprocesses that have left its session can still be found through their parent.
+            os.kill(self.pid, signal.SIGSTOP)
+            process_tree.kill_tree([self.process], self.tag, self.process.started, spare=self.pid)
+            os.kill(self.pid, signal.SIGKILL)
+
+    # --- monitoring ---
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the child has fetched jobs within the last second."""
+        return self.table.times[OVERDUE] > time.monotonic() - 1.0
+
+    def idle_seconds(self, now: float) -> float:
+        """Return the seconds since the child last ran a job or completed a fetch."""
+        return now - max(self._busy_at, self.table.times[FETCHED])
+
+    def is_stuck(self, now: float) -> bool:
+        """Return whether the child has stopped fetching. Only meaningful while the broker is reachable."""
+        return self.is_active and self.idle_seconds(now) > STUCK_SECONDS
+
+    def poll(self, now: float) -> None:
+        """Run the periodic checks on the child process at monotonic time `now`.
+
+        Lets it start fetching after its first successful heartbeat, requeues fetched jobs that have waited too long to
+        start, and enforces job timeouts.
+        """
+        if self.killed is not None or self.heartbeat is None:
+            return
+        if not self.is_active and self.heartbeat.last_reply_at is not None:
+            self.is_active = True
+            self.table.times[FETCHED] = now
+            messages.send(self.control, Start())
+        if self.table.times[OVERDUE] < now and (indexes := self._pipe.reclaim()):
+            self.release(indexes)
+        if self.table.count(ISOLATED):  # These may occupy all slots, so that the child does not fetch.
+            self._busy_at = now
+        for index in self.table.indexes(RUNNING):
+            self._busy_at = now
+            if now >= self.table.deadlines[index]:
+                self._enforce_timeout(self.table.read(index), now - self.table.deadlines[index], self.heartbeat)
+
+    def release(self, indexes: list[int], delay: float = 0.0) -> None:
+        """Return the fetched but unstarted jobs at the job table `indexes` to the broker, so that other workers run
+        them.
+        """
+        jobs = [self.table.read(index) for index in indexes]
+        assert self.heartbeat is not None
+        self.heartbeat.report(Report(released=[Released(job.jid, job.token, delay) for job in jobs]))
+        for index in indexes:
+            self.table.states[index] = FREE
+
+    def _enforce_timeout(self, job: Entry, seconds: float, heartbeat: Heartbeat) -> None:
+        """Handle a job that is `seconds` past its deadline: signal the child, then dump its stacks, then kill it."""
+        if self._timed_out.get(job.table_index) != job.token:
+            self._timed_out[job.table_index] = job.token
+            heartbeat.extend_lease(job.jid, self._cleanup)
+            os.kill(self.pid, TIMEOUT_SIGNAL)
+        elif seconds >= self._cleanup + STACK_SECONDS:
+            reason = f"job was still running {self._cleanup:g} s after its timeout"
+            self.kill(ExitCause("HardTimeLimit", reason, culprit=job.table_index))
+        elif seconds >= self._cleanup and self._dumped_token != job.token:
+            self._dumped_token = job.token
+            os.kill(self.pid, DUMP_STACKS_SIGNAL)
+
+    # --- exit ---
+
+    def reap(self) -> ExitInfo:
+        """Reap the exited child, kill its subprocesses, report its jobs to the broker, and return how it exited."""
+        process_tree.kill_tree([self.process], self.tag, self.process.started)
+        _, status, usage = os.wait4(self.pid, 0)
+        self._process.returncode = os.waitstatus_to_exitcode(status)
+        running = [self.table.read(index) for index in self.table.indexes(RUNNING)]
+        cause = self.killed
+        if cause is None:
+            kills = crash_report.oom_kills() - self._oom_kills
+            cause = ExitCause(*crash_report.describe_exit(self._process.returncode, usage.ru_maxrss, kills), crash=True)
+        if (heartbeat := (self.isolation.owner if self.isolation else self).heartbeat) is not None:
+            del heartbeat.controls[self.control]
+            heartbeat.report(self._final_report(cause, running, list(heartbeat.controls.values())))
+        if self.isolation is not None:
+            self.isolation.owner.table.states[self.isolation.job.table_index] = FREE
+        counts = self.table.counts.tolist()
+        self._close()
+        return ExitInfo(self._process.returncode, cause, running, counts)
+
+    def _final_report(self, cause: ExitCause, running: list[Entry], others: list[str | None]) -> Report:
+        """Return the report for an exited child. `others` has the isolated job of each process with its worker id."""
+        done = [Done(job.jid, job.token) for job in map(self.table.read, self.table.indexes(DONE))]
+        tail, shared = self.tail.lines(), cause.crash and len(running) > 1
+        failed = [
+            Failed(
+                job.jid, job.token, cause.errtype, cause.reason, tail, crash=cause.crash, isolate=True, shared=shared
+            )
+            for job in running
+            if cause.fails_jobs and cause.culprit in (None, job.table_index)
+        ]
+        if self.isolation is None:
+            # Unfinished jobs need not be listed: the broker requeues all but those that still run in isolation.
+            holds = [jid for jid in others if jid is not None]
+            return Report(done, failed, (), not others, self.table.count(FREE) < CAPACITY, holds)
+        job, is_reported = self.isolation.job, done or failed or any(self.table.counts)
+        return Report(done, failed, () if is_reported else [Released(job.jid, job.token, REQUEUE_SECONDS)], not others)
+
+    def _close(self) -> None:
+        self.control.close()
+        self._pipe.close()
+        os.close(self._write)
+        os.close(self.exit)
+        assert self._process.stderr is not None
+        self._process.stderr.close()

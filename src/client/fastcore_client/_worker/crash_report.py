@@ -1,0 +1,62 @@
+"""Diagnostics for a child process that died: exit reason, memory use and the tail of its standard error."""
+
+import resource
+import signal
+from collections import deque
+from pathlib import Path
+
+from fastcore_client._worker.process_tree import has_own_proc
+
+LINES = 50  # Lines of standard error to keep. Matches the broker's backtrace limit.
+LINE_MAX = 1000
+PAGE = resource.getpagesize()
+
+
+class Tail:
+    """Keeps the last lines of a byte stream."""
+
+    def __init__(self) -> None:
+        self._lines: deque[bytes] = deque([b""], maxlen=LINES + 1)
+
+    def feed(self, data: bytes) -> None:
+        first, *others = data.split(b"\n")
+        self._lines[-1] = (self._lines[-1] + first)[-LINE_MAX:]
+        self._lines.extend(line[-LINE_MAX:] for line in others)
+
+    def lines(self) -> list[str]:
+        return [line.decode("utf-8", "replace") for line in self._lines if line][-LINES:]
+
+
+def describe_exit(status: int, peak_kb: int, oom_kills: int) -> tuple[str, str]:
+    """Return an error type and a message that describe a process's exit.
+
+    Args:
+        status: The exit status, as in `Popen.returncode`.
+        oom_kills: OOM kills on this machine during the process's lifetime.
+    """
+    memory = f"peak memory {peak_kb // 1024} MB"
+    if status >= 0:
+        return "ProcessExited", f"worker process exited with status {status}; {memory}"
+    name = signal.Signals(-status).name if -status in signal.Signals.__members__.values() else f"signal {-status}"
+    if -status == signal.SIGKILL and oom_kills:
+        memory += f"; the OOM killer killed {oom_kills} process{'es' * (oom_kills > 1)} on this machine"
+    return name, f"worker process was killed by {name}; {memory}"
+
+
+def resident_bytes(pid: int) -> int:
+    """Return a process's resident memory in bytes, or 0 if it has exited or /proc does not describe it."""
+    if not has_own_proc():
+        return 0
+    try:
+        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE
+    except (OSError, IndexError):
+        return 0
+
+
+def oom_kills() -> int:
+    """Return the number of OOM kills on this machine since boot."""
+    try:
+        text = Path("/proc/vmstat").read_text()
+    except OSError:
+        return 0
+    return next((int(line.split()[1]) for line in text.splitlines() if line.startswith("oom_kill ")), 0)

@@ -1,0 +1,133 @@
+"""The control protocol between the supervisor and a child. Each message is one packet."""
+
+import contextlib
+import select
+import signal
+import socket
+
+import msgspec
+from msgspec import Struct
+
+from fastcore_client._shared.logformat import LogFormat, LogLevel
+
+PACKET_MAX = 1 << 16
+PART_CHARACTERS = PACKET_MAX // 8  # In JSON, a character takes at most six bytes.
+
+TIMEOUT_SIGNAL = signal.SIGRTMIN + 5
+"""Notifies a child that a job has timed out. Unlike a message, a signal interrupts blocking calls."""
+DUMP_STACKS_SIGNAL = signal.SIGRTMIN + 6
+"""Makes a child dump its stacks to standard error with faulthandler, which works even if the interpreter hangs."""
+BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
+"""The environment variable that passes broker URLs to a child process, overriding those of the App.
+
+The URLs may contain passwords, so they must not appear on the child's command line.
+"""
+# Maximum seconds that a log call may block when messages are logged faster than they can be written. The wait is short
+# enough not to cause a heartbeat timeout. It does not apply to child processes that run an event loop.
+LOG_BURST_WAIT = 0.5
+EXIT_LOAD_FAILED = 78
+"""Exit status of a child whose App cannot be imported: EX_CONFIG."""
+
+
+class Ready(Struct, tag=True):
+    """The child has loaded the App."""
+
+    wid: str
+    """The worker id that the child uses. It depends on the App's hooks."""
+    brokers: list[tuple[str, int, str, str, bool]]
+    """For each broker: host, port, Unix socket path, password, and whether it uses TLS."""
+    queues: tuple[str, ...]
+
+
+class ManifestPart(Struct, tag=True):
+    """A part of the JSON that lists the App's declared schedules. All parts are sent before Ready."""
+
+    text: str
+
+
+class Retiring(Struct, tag=True):
+    """The child has stopped fetching of its own accord, and must be replaced."""
+
+    reason: str
+
+
+class Suspect(Struct, tag=True):
+    """The child has fetched a job that needs a process to itself. The packet carries a descriptor with its JSON."""
+
+    table_index: int
+    timeout: float
+    """The job's timeout, in seconds."""
+
+
+class Start(Struct, tag=True):
+    """The child is registered with the broker and may start fetching."""
+
+
+class Stop(Struct, tag=True):
+    """The child must stop fetching, finish its running jobs and exit."""
+
+
+class Cancelled(Struct, tag=True):
+    jid: str
+
+
+class Crash(Struct, tag=True):
+    """Another child has died while it ran jobs. The recipient reports this to the application's error tracker."""
+
+    errtype: str
+    message: str
+    jid: str | None
+    jobtype: str | None
+    """Like `jid`, None if any of several jobs may be at fault."""
+    stderr: str
+
+
+FromChild = Ready | ManifestPart | Retiring | Suspect
+ToChild = Start | Stop | Cancelled | Crash
+
+_encode = msgspec.json.Encoder().encode
+from_child = msgspec.json.Decoder(FromChild).decode
+to_child = msgspec.json.Decoder(ToChild).decode
+
+
+class ChildConfig(Struct, kw_only=True):
+    """A child's configuration, passed as JSON in its only command-line argument."""
+
+    app: str
+    wid: str
+    timeout: float
+    """Seconds without a heartbeat after which the broker considers the child dead."""
+    queues: tuple[str, ...]
+    excluded_queues: tuple[str, ...]
+    """Queues that other process groups serve. If `queues` is empty, the child serves all of the App's queues but
+    these.
+    """
+    weights: dict[str, int] | None
+    pool: str
+    slots: int
+    max_jobs: int | None
+    control: int
+    """File descriptor of the socket to the supervisor. The fields `table` and `pipe` are inherited descriptors too."""
+    table: int
+    pipe: tuple[int, int]
+    supervisor: int
+    """The supervisor's process id."""
+    suspect: int | None = None
+    """File descriptor with the JSON of the only job to run. None if the child fetches jobs."""
+    owner: int | None = None
+    """The id of the process that has fetched that job. Both processes are one worker to the broker."""
+    log_level: LogLevel = "info"
+    log_format: LogFormat = "auto"
+
+
+def has_capacity(sock: socket.socket) -> bool:
+    """Return whether a Unix socket is writable, which means that at most a quarter of its send buffer is in use."""
+    poller = select.poll()
+    poller.register(sock, select.POLLOUT)
+    return bool(poller.poll(0))
+
+
+def send(sock: socket.socket, message: FromChild | ToChild) -> None:
+    """Send a message. It is dropped if the peer has exited or the non-blocking socket is full."""
+    with contextlib.suppress(BrokenPipeError, ConnectionResetError, BlockingIOError):
+        sock.send(_encode(message))

@@ -1,0 +1,135 @@
+"""The thread that reports job outcomes to the broker.
+
+Outcomes that arrive during a request are batched into the next one, so batching adds no delay at low load.
+"""
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+
+from fastcore_client._internal.failures import log_final_failure
+from fastcore_client._internal.values import to_json
+from fastcore_client._shared import logformat
+from fastcore_client._worker.critical_thread import critical_thread
+from fastcore_client._worker.inflight import InFlightJobs
+from fastcore_client._worker.job_table import DONE, ENDED, FREE
+from fastcore_client._worker.prefetch import Prefetch
+from fastcore_client.client import Client
+from fastcore_client.commands import FRAME_BYTES, from_json
+from fastcore_client.errors import RejectedError, TooLargeError, UnavailableError
+from fastcore_client.outcome import Done, Failed, Outcome, Released
+
+log = logging.getLogger("fastcore.tasks.worker")
+
+KINDS = {Done: ("done", 0), Failed: ("failed", 1), Released: ("released", 2)}
+"""Maps each outcome class to (its JSON key in the broker's REPORT command, its index in `JobTable.counts`)."""
+RETRY_DELAY = 1.0  # Seconds to wait before resending job outcomes after the broker has rejected the request.
+
+FinishedJob = tuple[int, Outcome, float]
+"""A job's table index, outcome and run time in seconds."""
+
+
+class Reporter:
+    """Reports outcomes in batches, and calls `on_reported` after freeing their job table entries."""
+
+    def __init__(self, client: Client, inflight: InFlightJobs, prefetch: Prefetch, on_reported: Callable[[], None]):
+        self._client, self._inflight, self._prefetch, self._on_reported = client, inflight, prefetch, on_reported
+        self._states = inflight.table.states
+        self._pending: deque[FinishedJob] = deque()
+        self._wake = threading.Event()
+        self._waiting = self._stopping = False
+        self._thread = critical_thread(self._run, "reporter")
+        self._thread.start()
+
+    def put(self, index: int, outcome: Outcome, seconds: float) -> None:
+        """Queue an outcome for reporting. Thread-safe."""
+        self._states[index] = DONE if type(outcome) is Done and outcome.result is None else ENDED
+        self._pending.append((index, outcome, seconds))
+        if self._waiting:
+            self._wake.set()
+
+    def finish(self) -> None:
+        """Report all pending outcomes and stop the thread."""
+        self._stopping = True
+        self._wake.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        while True:
+            finished = [self._pending.popleft() for _ in range(len(self._pending))]
+            if finished:
+                self._send(finished)
+            elif self._stopping:
+                return
+            else:
+                self._wait()
+
+    def _wait(self) -> None:
+        self._waiting = True
+        self._wake.clear()
+        if not self._pending and not self._stopping:
+            self._wake.wait()
+        self._waiting = False
+
+    def _send(self, finished: list[FinishedJob]) -> None:
+        """Report outcomes, retrying indefinitely while the broker is unreachable."""
+        text = _encode_report(finished)
+        try:
+            reply = self._call_with_retry(text) if len(text) <= FRAME_BYTES or len(finished) == 1 else None
+        except TooLargeError as error:
+            if len(finished) > 1:
+                reply = None
+            elif isinstance(done := finished[0][1], Done):
+                failed = Failed(done.jid, done.token, "ResultTooLarge", f"the task succeeded, but {error}", final=True)
+                if (job := self._inflight.jobs[finished[0][0]]) is not None:
+                    log_final_failure(job, failed)
+                self._send([(finished[0][0], failed, finished[0][2])])
+                return
+            else:  # Sending it again cannot succeed. The broker fails the job when its lease expires.
+                reply = to_json({finished[0][1].jid: str(error)})
+        if reply is None:
+            half = len(finished) // 2
+            self._send(finished[:half])
+            self._send(finished[half:])
+            return
+        rejected = from_json(reply, type=dict[str, str])
+        for index, outcome, _ in finished:
+            self._count_and_log(index, outcome, rejected)
+            self._states[index] = FREE
+        self._on_reported()
+
+    def _call_with_retry(self, text: bytes) -> bytes:
+        while True:
+            started = time.monotonic()
+            try:
+                reply = self._client.call("REPORT", text)
+            except UnavailableError:
+                continue  # Retry without sleeping, because the failed call has already waited for its full timeout.
+            except TooLargeError:
+                raise
+            except RejectedError as rejected:
+                log.error("the broker rejected a report of job results: %s", rejected)
+                time.sleep(RETRY_DELAY)
+                continue
+            self._prefetch.record_round_trip(time.monotonic() - started)
+            return reply or b"{}"
+
+    def _count_and_log(self, index: int, outcome: Outcome, rejected: dict[str, str]) -> None:
+        self._inflight.table.counts[KINDS[type(outcome)][1]] += 1
+        if outcome.jid in rejected:
+            job = self._inflight.jobs[index]
+            assert job is not None
+            fields = {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}
+            message = "%s %s: outcome reported after the lease ended: %s"
+            log.warning(message, job.jobtype, job.jid, rejected[job.jid], extra={"fields": fields})
+
+
+def _encode_report(finished: list[FinishedJob]) -> bytes:
+    by_kind: dict[str, list[Outcome]] = {}
+    for _, outcome, seconds in finished:
+        if not isinstance(outcome, Released):
+            outcome.ran = round(seconds, 6)
+        by_kind.setdefault(KINDS[type(outcome)][0], []).append(outcome)
+    return to_json(by_kind)

@@ -1,0 +1,404 @@
+"""Network client for the broker, with automatic reconnection and failover."""
+
+import asyncio
+import math
+import os
+import random
+import socket
+import ssl
+import threading
+import time
+import weakref
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from typing import Any, NoReturn, TypeVar
+
+from fastcore_client._internal.address import Address, Brokers, describe, read_addresses
+from fastcore_client._internal.async_connection import AsyncConnection
+from fastcore_client._internal.connection import Connection
+from fastcore_client._internal.handshake import (
+    RESPONSIVE_SECONDS,
+    BaseConnection,
+    ConnectionLostError,
+    check_long_request,
+)
+from fastcore_client._internal.operation import Operation, arun, run, step
+from fastcore_client._internal.values import to_json
+from fastcore_client._internal.watcher import Watcher
+from fastcore_client.commands import WAIT_SECONDS, Commands, JobStatus, from_json
+from fastcore_client.errors import RejectedError, UnavailableError
+from fastcore_client.job import WORKFLOW_JOBTYPE, Job
+
+# For each long-polling command, the maximum seconds for which the broker may delay its reply.
+BLOCKING_SECONDS = {"FETCHB": 30.0, "CANCELLED": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS, "WATCH": WAIT_SECONDS}
+# Fetch commands are not retried after a lost reply. The broker may already have reserved jobs for this worker, and a
+# silent retry would hide from the caller that those jobs were never received.
+NON_RETRYABLE = ("FETCHB", "FETCH")
+RETRY_DELAYS = 0.05, 1.0  # Initial and maximum delay between connection attempts, in seconds.
+# Minimum seconds allowed for each broker when the client's timeout is divided among several broker addresses.
+ATTEMPT_SECONDS_MIN = 2.0
+# A cancelled caller that has been connecting for this many seconds makes later calls try the next broker. Otherwise,
+# callers whose own timeouts are shorter than the client's would never fail over.
+STALLED_SECONDS = 0.5
+LATE_SECONDS = 0.25  # A timer that runs this many seconds late shows that its event loop is busy.
+# Maximum connections that block while waiting for job results. Beyond that, callers poll the job's status instead.
+WAIT_CONNECTIONS_MAX = 64
+LARGE_JOB_BYTES = 64 << 10
+POLL_SECONDS = 0.1
+# On each event loop, these commands have a connection of their own, so that a burst of them delays no enqueue.
+SEPARATE_COMMANDS = ("CANCEL", "TRACK", "WATCH")
+_LINE_FEED = ord("\n")
+
+AsyncConnections = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], AsyncConnection]
+T = TypeVar("T")
+
+_deadline: ContextVar[float | None] = ContextVar("fastcore_client.deadline", default=None)
+"""The monotonic time at which blocking calls raise TimeoutError, inside `Client.within_op`."""
+
+
+class Client(Commands):
+    """A thread-safe connection to a task broker, which reconnects and fails over to the next broker address.
+
+    Concurrent calls share the connection and get their replies in order. A blocking fetch therefore delays all later
+    calls, so use a separate client for fetching. A forked child opens its own connection. So does each
+    event loop; its connections are closed with it.
+
+    Args:
+        url: One broker URL or a list of them, such as `tcp://:password@host:7419`. Defaults to FASTCORE_TASKS_URL, then
+            to localhost.
+        wid: The worker ID, which is required for fetching jobs. Several clients may share it.
+        hello: Extra fields for the connection handshake, or a function that returns them for each new connection.
+        timeout: Seconds that a call retries before it raises UnavailableError.
+        tls: The context that verifies the brokers' certificates.
+    """
+
+    def __init__(
+        self,
+        url: Brokers = None,
+        *,
+        wid: str | None = None,
+        hello: Mapping[str, Any] | Callable[[], Mapping[str, Any]] | None = None,
+        timeout: float = 10.0,
+        tls: ssl.SSLContext | None = None,
+    ):
+        self.addresses = read_addresses(url, tls)
+        """The broker addresses in failover order, starting with the one in use."""
+        self.wid, self.timeout, self.tls = wid, timeout, tls
+        self._hello = hello or {}
+        self._connection: Connection | None = None
+        self._mutex = threading.Lock()
+        self._idle_wait_clients: list[Client] = []
+        self._waiting = 0
+        self._async_connections = AsyncConnections()
+        """The connections of each event loop. The loops own them; see `async_connection.py`."""
+        self._watchers = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, Watcher]()
+        weakref.finalize(self, _shut_down, self._async_connections).atexit = False
+        _clients.add(self)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle 'Client' object: it holds connections to the broker")
+
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Send a command and return its reply. If the broker or its database is down, retry until the timeout.
+
+        Raises:
+            RejectedError: The broker rejected the command.
+            UnavailableError: No broker executed the command within the timeout, or the reply to a fetch was lost.
+        """
+        request, started, retries = _encode_request(command, argument), time.monotonic(), None
+        wait, deadline = BLOCKING_SECONDS.get(command, 0.0), _deadline.get()
+        while True:
+            connection = self._get_connection()
+            try:
+                reply: bytes | Exception | None = connection.request(request, wait, deadline)
+            except (ConnectionLostError, UnavailableError) as error:
+                reply = error
+            except TimeoutError:
+                self._fail_over(connection)
+                raise
+            if not isinstance(reply, Exception):
+                return reply
+            retries = retries or _Retries(self, command, started, connection.was_opened)
+            pause = retries.after(connection, reply)
+            if deadline is not None and (remaining := deadline - time.monotonic()) <= pause:
+                time.sleep(max(remaining, 0))
+                raise TimeoutError(str(reply))
+            if pause:
+                time.sleep(pause)
+
+    async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Send a command like `call`, on the running event loop. A cancelled command may still be executed."""
+        return await self._acall(command, lambda _: argument)
+
+    async def _acall(self, command: str, argument_for: Callable[[AsyncConnection], bytes]) -> bytes | None:
+        started, retries = time.monotonic(), None
+        while True:
+            connection = self._get_async_connection(command)
+            request = _encode_request(command, argument_for(connection))
+            try:
+                reply: bytes | Exception | None = await connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
+            except (ConnectionLostError, UnavailableError) as error:
+                reply = error.with_traceback(None)  # Its traceback would keep the connection alive in a cycle.
+            except asyncio.CancelledError:
+                if not connection.was_opened and time.monotonic() - started >= STALLED_SECONDS:
+                    self._fail_over(connection)
+                raise
+            if not isinstance(reply, Exception):
+                return reply
+            retries = retries or _Retries(self, command, started, connection.was_opened)
+            await asyncio.sleep(retries.after(connection, reply))
+
+    def within_op(self, seconds: float, operation: Operation[T]) -> Operation[T]:
+        """Execute an operation, and raise TimeoutError if it still waits for a silent broker after `seconds`."""
+        return operation if seconds == math.inf else step(_run_within, self._arun_within, seconds, operation)
+
+    async def _arun_within(self, seconds: float, operation: Operation[T]) -> T:
+        loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
+
+        def expire(due: float) -> None:
+            nonlocal timer
+            connection = self._async_connections.get((loop, "TRACK"))
+            extra = 0.0 if connection is None else connection.responsive_until - time.monotonic()
+            if loop.time() - due > LATE_SECONDS:  # The loop is busy, so the broker may not be at fault.
+                extra = RESPONSIVE_SECONDS
+            if extra > 0:
+                timer = loop.call_later(extra, expire, loop.time() + extra)
+            else:
+                timeout.reschedule(loop.time())
+
+        async with asyncio.timeout(None) as timeout:
+            timer = loop.call_later(seconds, expire, loop.time() + seconds)
+            try:
+                return await arun(operation)
+            finally:
+                timer.cancel()
+
+    def _fail_over(self, connection: BaseConnection) -> None:
+        """Switch to the next broker after `connection` has failed, unless another caller has already switched.
+
+        Calls that are pending on the old connection can still get their replies.
+        """
+        with self._mutex:
+            if self._connection is connection:
+                self._connection = None
+                self._advance(connection)
+            for key, current in list(self._async_connections.items()):
+                if current is connection:
+                    del self._async_connections[key]
+                    self._advance(current)
+                    current.retire()
+
+    def _advance(self, failed: BaseConnection) -> None:
+        if self.addresses[0] is failed.address:
+            self.addresses = (*self.addresses[1:], self.addresses[0])
+
+    def beat(self, state: str = "", rss_kb: int = 0) -> tuple[str, list[str]]:
+        """Send a worker heartbeat.
+
+        Args:
+            state: "quiet" if the worker has stopped fetching jobs, otherwise "".
+            rss_kb: The worker's resident memory in KiB.
+
+        Returns:
+            The broker's instruction, and the ids of the worker's jobs that were cancelled. The instruction is ""
+            (continue), "quiet" (stop fetching) or "terminate" (exit).
+        """
+        request = to_json({"wid": self.wid, "current_state": state, "rss_kb": rss_kb})
+        reply = self.call("BEAT", request)
+        if not reply or reply == b"OK":
+            return "", []
+        fields = from_json(reply, type=dict[str, Any])
+        return fields.get("state", ""), fields.get("cancelled", [])
+
+    def wait(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
+        """Wait up to `timeout` seconds for a job to end, and return its status. May return before the job has ended.
+
+        The wait uses a dedicated connection, because it would delay all later replies on the shared one.
+        """
+        if timeout < WAIT_SECONDS:
+            return super().wait(jid, timeout)
+        with self._mutex:
+            wait_client = self._idle_wait_clients.pop() if self._idle_wait_clients else None
+            has_capacity = self._waiting < WAIT_CONNECTIONS_MAX
+            self._waiting += has_capacity
+        if not has_capacity:
+            time.sleep(POLL_SECONDS)
+            return self.track(jid)
+        wait_client = wait_client or Client(self.addresses, timeout=self.timeout)
+        try:
+            return Commands.wait(wait_client, jid)
+        finally:
+            with self._mutex:
+                self._waiting -= 1
+                self._idle_wait_clients.append(wait_client)
+
+    async def await_job(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
+        """Wait for a job to end like `wait`. All waiters of an event loop share one connection, and use no thread."""
+        loop = asyncio.get_running_loop()
+        with self._mutex:
+            if (watcher := self._watchers.get(loop)) is None:
+                watcher = self._watchers[loop] = Watcher(self._acall)
+        try:
+            if (status := await watcher.wait(jid, timeout)) is not None:
+                return status
+        except RejectedError:  # The broker watches too many jobs. Poll instead.
+            await asyncio.sleep(min(timeout, WAIT_SECONDS) * random.uniform(0.5, 1.0))  # noqa: S311
+        return await arun(self.track_op(jid))
+
+    def bye(self) -> None:
+        """Deregister the worker and disconnect. The broker immediately requeues the worker's remaining jobs."""
+        self.call("BYE")
+        self.close()
+
+    def close(self) -> None:
+        """Close the connections to the broker, including those of event loops. This does not block.
+
+        A `fetch` that is waiting for jobs raises UnavailableError. The client stays usable: the next call reconnects.
+        """
+        with self._mutex:
+            connection, self._connection = self._connection, None
+            wait_clients, self._idle_wait_clients = self._idle_wait_clients, []
+            _shut_down(self._async_connections)
+        if connection is not None:
+            connection.close("the client closed the connection")
+        for client in wait_clients:
+            client.close()
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def check_size(self, job: Job) -> None:
+        """Raise TooLargeError if the broker would reject `job` for its size, without sending it.
+
+        The broker announces its limit when a client connects. Only a large job makes the client connect to learn it.
+        """
+        request = _encode_request("WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else "PUSH", to_json(job))
+        if len(request) > LARGE_JOB_BYTES and not self._get_connection().greeting:
+            self.call("TRACK", b"GET " + job.jid.encode())
+        limit = self._get_connection().greeting.get("line_bytes")
+        if limit is not None and len(request) > limit + 1:  # The broker does not count the line feed.
+            check_long_request(request, limit, 0)
+
+    def _get_connection(self) -> Connection:
+        with self._mutex:
+            if self._connection is not None and self._connection.error is not None:
+                self._advance(self._connection)
+                self._connection = None
+            if self._connection is None:
+                self._connection = Connection(*self._connection_settings())
+            return self._connection
+
+    def _get_async_connection(self, command: str) -> AsyncConnection:
+        key = asyncio.get_running_loop(), command if command in SEPARATE_COMMANDS else ""
+        with self._mutex:
+            connection = self._async_connections.get(key)
+            if connection is not None and connection.error is not None:
+                self._advance(connection)
+                connection = None
+            if connection is None:
+                for other in list(self._async_connections.values()):
+                    other.close_if_abandoned()
+                connection = self._async_connections[key] = AsyncConnection(*self._connection_settings())
+            return connection
+
+    def _connection_settings(self) -> tuple[Address, dict[str, Any], float]:
+        hello = {
+            "v": 2,
+            "fastcore": 1,
+            "hostname": socket.gethostname(),
+            "pid": os.getpid(),
+            "labels": ["python"],
+            **({"wid": self.wid} if self.wid else {}),
+            **(self._hello() if callable(self._hello) else self._hello),
+        }
+        # Split the timeout among the brokers, so that one unresponsive broker leaves time to try the others.
+        timeout = max(self.timeout / len(self.addresses), min(self.timeout / 2, ATTEMPT_SECONDS_MIN))
+        return self.addresses[0], hello, timeout
+
+    def _after_fork(self) -> None:
+        self._mutex = threading.Lock()  # Another thread may have held the lock during the fork.
+        self._idle_wait_clients, self._waiting = [], 0
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close_after_fork()
+        for inherited in list(self._async_connections.values()):
+            inherited.close_after_fork()
+        self._async_connections.clear()
+        self._watchers.clear()
+
+
+class _Retries:
+    """Decides whether and when a failed call is repeated.
+
+    Args:
+        started: The monotonic time of the first attempt.
+        was_sent: Whether that attempt reached a broker.
+    """
+
+    def __init__(self, client: Client, command: str, started: float, was_sent: bool):
+        if was_sent:  # The time for which a healthy broker may hold the request does not count against the timeout.
+            started = min(time.monotonic(), started + BLOCKING_SECONDS.get(command, 0.0))
+        self._client, self._command, self._deadline = client, command, started + client.timeout
+        self._failures = 0
+        # Retry immediately the first time, because the failure may only mean that the connection was stale.
+        self._pause = 0.0
+
+    def after(self, connection: BaseConnection, error: Exception) -> float:
+        """Fail over, and return the seconds to wait before the next attempt. Raise if there must be none."""
+        if isinstance(error, RejectedError) and error.code != "UNAVAILABLE":
+            raise error
+        client, pause = self._client, self._pause
+        client._fail_over(connection)
+        self._failures += 1
+        if isinstance(error, UnavailableError):
+            # This broker's TLS certificate is invalid. Try the remaining brokers once each, and then give up.
+            if self._failures >= len(client.addresses):
+                raise error
+            return 0.0
+        tried_all = self._failures % len(client.addresses) == 0
+        if time.monotonic() + pause * tried_all >= self._deadline or (
+            self._command in NON_RETRYABLE and (connection.was_opened or tried_all)
+        ):
+            brokers = describe(sorted(client.addresses, key=str))
+            raise UnavailableError(f"no response from the task queue at {brokers}: {error}")
+        if not tried_all:
+            return 0.0
+        self._pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
+        # Random jitter keeps clients from reconnecting at the same time. It need not be cryptographically secure.
+        return pause * random.uniform(0.5, 1.0)  # noqa: S311
+
+
+def _run_within(seconds: float, operation: Operation[T]) -> T:
+    token = _deadline.set(time.monotonic() + seconds)
+    try:
+        return run(operation)
+    finally:
+        _deadline.reset(token)
+
+
+def _encode_request(command: str, argument: bytes) -> bytes:
+    # A line break would start a second request, whose reply another caller would receive.
+    if _LINE_FEED in argument:
+        raise RejectedError(f"an id or name must not contain a line break: {command} {argument[:100]!r}")
+    return b"%b %b\r\n" % (command.encode(), argument)
+
+
+def _shut_down(connections: AsyncConnections) -> None:
+    for connection in list(connections.values()):
+        connection.shut_down()
+    connections.clear()
+
+
+_clients: "weakref.WeakSet[Client]" = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    for client in list(_clients):
+        client._after_fork()
+
+
+os.register_at_fork(after_in_child=_after_fork)

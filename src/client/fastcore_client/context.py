@@ -1,0 +1,159 @@
+"""The context of a running job, and the exceptions with which a task controls retries."""
+
+import asyncio
+import time
+from contextvars import ContextVar, Token
+from typing import TYPE_CHECKING
+
+from fastcore_client._internal.durations import Duration, to_seconds
+from fastcore_client._internal.operation import Operation, arun, run
+from fastcore_client._internal.pickling import reduce_exception
+from fastcore_client.errors import TasksError
+from fastcore_client.received_job import ReceivedJob
+
+if TYPE_CHECKING:
+    from fastcore_client.app import App
+
+RESERVE_SECONDS = 1800  # Seconds that a job may run if it does not set the `timeout` option.
+PROGRESS_SECONDS = 0.5  # Minimum interval between progress updates, so that tasks can report in a tight loop.
+PROGRESS_BACKOFF_SECONDS = 30.0  # How long progress updates are suspended after one has failed.
+
+
+class Retry(Exception):
+    """Raise in a task to fail the job and retry it after `in_` seconds, overriding its backoff policy.
+
+    This uses up one retry; with none left, the job fails permanently. `raise Retry(in_=30) from error` records `error`
+    as the failure.
+    """
+
+    def __init__(self, reason: str = "", *, in_: Duration = 0.0):
+        super().__init__(reason)
+        self.in_ = max(0.0, to_seconds(in_, "the retry delay"))
+
+
+class Discard(Exception):
+    """Raise in a task to fail the job permanently, without further retries."""
+
+
+class Snooze(Exception):
+    """Raise in a task to run the job again after `seconds`, without recording a failure or using up a retry."""
+
+    def __init__(self, seconds: Duration):
+        self.seconds = max(0.0, to_seconds(seconds, "the snooze delay"))
+        super().__init__(f"{self.seconds:g} s")
+
+    __reduce__ = reduce_exception
+
+
+class Context:
+    """Information about one attempt of a job. Tasks obtain it from `current()`."""
+
+    __slots__ = ("_app", "_next_progress", "_reset_token", "cancelled", "is_fork", "job", "started")
+
+    def __init__(self, app: "App | None", job: ReceivedJob):
+        self._app, self.job = app, job
+        self.started = time.time() if app is None else app.clock()
+        self.cancelled = False
+        """Whether cancellation was requested. The task should then return or raise as soon as it can."""
+        self.is_fork = False
+        """Whether this process was forked by the task. It exits when the task returns or raises."""
+        self._next_progress = 0.0
+        self._reset_token: Token[Context | None]
+
+    @property
+    def id(self) -> str:
+        """The job's id."""
+        return self.job.jid
+
+    @property
+    def workflow_id(self) -> str | None:
+        """The id of the workflow that the job is a step of, or None."""
+        return self.job.custom.get("workflow_id")
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, starting at 1."""
+        return self.job.attempt
+
+    @property
+    def deadline(self) -> float:
+        """The Unix time, in seconds, at which the job's timeout expires."""
+        return self.started + (self.job.reserve_for or RESERVE_SECONDS)
+
+    @property
+    def fencing_token(self) -> int:
+        """A number that increases with every attempt.
+
+        External systems can reject tokens lower than the highest they have seen, to fence off an attempt whose lease
+        has expired.
+        """
+        return self.job.token or 0
+
+    @property
+    def traceparent(self) -> str | None:
+        """The producer's W3C `traceparent`, or None if the job is not traced."""
+        return self.job.custom.get("traceparent")
+
+    def progress(self, percent: float, desc: str | None = None) -> None:
+        """Report progress for `Handle.progress` and the web console. Broker errors are ignored.
+
+        At most two updates per second are sent, but 100 percent is always sent. In an `async def` task, the update is
+        sent in the background, once the task awaits something; see `aprogress`.
+
+        Args:
+            percent: From 0 to 100.
+            desc: A description of the current step.
+        """
+        if (app := self._app) is None or not self._is_progress_due(app, percent):
+            return
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            run(self._progress_op(app, int(percent), desc))
+        else:
+            sending = loop.create_task(arun(self._progress_op(app, int(percent), desc)))
+            _progress_tasks.add(sending)
+            sending.add_done_callback(_progress_tasks.discard)
+
+    async def aprogress(self, percent: float, desc: str | None = None) -> None:
+        """Report progress like `progress`, and wait until the broker has received it."""
+        if (app := self._app) is not None and self._is_progress_due(app, percent):
+            await arun(self._progress_op(app, int(percent), desc))
+
+    def _is_progress_due(self, app: "App", percent: float) -> bool:
+        if percent < 100 and app.timer() < self._next_progress:
+            return False
+        self._next_progress = app.timer() + PROGRESS_SECONDS
+        return True
+
+    def _progress_op(self, app: "App", percent: int, desc: str | None) -> Operation[None]:
+        try:
+            yield from app.broker.progress_op(self.job.jid, percent, desc)
+        except TasksError:  # A failed progress update must not fail the job.
+            self._next_progress = app.timer() + PROGRESS_BACKOFF_SECONDS
+
+    def __enter__(self) -> "Context":
+        """Make `current()` return this context until the `with` block ends."""
+        active_contexts[self.job.jid] = self
+        self._reset_token = _running.set(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        _running.reset(self._reset_token)
+        # If this attempt outlived its lease, the broker may have given the same job to this process again. Do not
+        # remove the context of that newer attempt.
+        if active_contexts.get(self.job.jid) is self:
+            del active_contexts[self.job.jid]
+
+
+_progress_tasks: set[asyncio.Task[None]] = set()  # An event loop keeps only weak references to its tasks.
+_running: ContextVar[Context | None] = ContextVar("fastcore_client.context", default=None)
+running = _running.get
+
+active_contexts: dict[str, Context] = {}
+"""The contexts of this process's running jobs, by jid. The worker uses them to deliver cancellations."""
+
+
+def current() -> Context:
+    """Return the running job's context. Outside a job, return a placeholder that ignores progress updates."""
+    return running() or Context(None, ReceivedJob("", "", []))

@@ -1,0 +1,73 @@
+"""The job that a producer sends to the broker, and helpers for its fields."""
+
+import math
+import os
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+from msgspec import Struct
+
+from fastcore_client._internal.masking import masked_repr
+
+WORKFLOW_JOBTYPE = "fastcore.workflow"
+"""The type of a job that describes a workflow. Its id is the workflow's id, and its arguments are the steps."""
+WORKFLOW_STEPS_MAX = 25_000
+"""Maximum number of steps in a workflow. Each job is a step, and so is the end of each group."""
+WORKFLOW_BYTES_MAX = 8 << 20
+"""Maximum size of a workflow's JSON, and of the combined results of a group."""
+TRACE_FIELDS = ("traceparent", "tracestate", "baggage")
+"""The fields of `custom` that hold the W3C headers of the same names."""
+DEAD_LETTER_TASK = "fastcore.dead_letter"
+"""The type of the job that the broker enqueues to report another job's death. Its one argument is the dead job."""
+DEAD_LETTER_SUFFIX = "+dead-letters"
+"""The suffix of a worker id that requests such a job for each job that dies while it is leased to the worker."""
+
+
+class Job(Struct, omit_defaults=True, kw_only=True):
+    """A job in Faktory's wire format. Enqueue middleware receives it before it is sent."""
+
+    jid: str
+    jobtype: str
+    """The task's name."""
+    args: Sequence[Any]
+    queue: str = "default"
+    at: str | None = None
+    reserve_for: float | None = None
+    retry: int | None = None
+    custom: dict[str, Any] = {}
+    """Job metadata. Jobs of one task may share this dictionary, so copy it before modifying it outside middleware."""
+
+    __repr__ = masked_repr
+
+
+def task_jobs(jobs: Iterable[Job]) -> list[Job]:
+    """Return `jobs` with each workflow replaced by the jobs of its steps."""
+    found: list[Job] = []
+    for job in jobs:
+        found += [step["job"] for step in job.args if "job" in step] if job.jobtype == WORKFLOW_JOBTYPE else [job]
+    return found
+
+
+def new_jid() -> str:
+    """Return a job id of 96 random bits, in hexadecimal.
+
+    Applications hand ids to browsers for status polling, so one id must reveal nothing about another.
+    """
+    return os.urandom(12).hex()
+
+
+def new_enqueue_token(timeout: float) -> dict[str, Any]:
+    """Return job metadata fields that hold a random idempotency token and its lifetime in seconds.
+
+    The token lets the broker recognize a resent enqueue request. `timeout` is the number of seconds for which the
+    client may resend it. The lifetime is `timeout`, capped at one day, plus one minute.
+    """
+    return {"enqueue_token": new_jid(), "enqueue_token_ttl": 60 + math.ceil(min(timeout, 86_400))}
+
+
+def format_time(moment: datetime | float) -> str:
+    """Format a datetime or Unix time as RFC 3339 with milliseconds. A naive datetime is local time."""
+    if isinstance(moment, datetime):
+        moment = moment.timestamp()
+    return datetime.fromtimestamp(moment, UTC).isoformat(timespec="milliseconds")

@@ -1,0 +1,81 @@
+"""Applies a job's `timeout` option, in real time, to a task that runs in the application's own process."""
+
+import asyncio
+import contextlib
+import ctypes
+import signal
+import threading
+import time
+from collections.abc import Coroutine, Iterator
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+from fastcore_client import SoftTimeLimitError
+from fastcore_client._worker.messages import TIMEOUT_SIGNAL
+
+R = TypeVar("R")
+
+_deadline: ContextVar[float | None] = ContextVar("fastcore_client.testing.deadline", default=None)
+"""The `time.monotonic()` at which the running async task times out."""
+
+
+@contextlib.contextmanager
+def time_limit(seconds: float | None, is_async: bool) -> Iterator[None]:
+    """Raise SoftTimeLimitError in the block after `seconds`. For an async task, `until_deadline` does that."""
+    _deadline.set(time.monotonic() + seconds if is_async and seconds is not None else None)
+    with contextlib.nullcontext() if is_async or seconds is None else _interrupt_after(seconds):
+        yield
+
+
+def until_deadline(coroutine: Coroutine[Any, Any, R]) -> Coroutine[Any, Any, R]:
+    """Wrap the coroutine of the running job, so that it is cancelled when the job times out."""
+    deadline = _deadline.get()
+    return coroutine if deadline is None else _cancel_after(deadline - time.monotonic(), coroutine)
+
+
+async def _cancel_after(seconds: float, coroutine: Coroutine[Any, Any, R]) -> R:
+    try:
+        async with asyncio.timeout(seconds) as timeout:
+            return await coroutine
+    except TimeoutError:
+        if timeout.expired():
+            raise SoftTimeLimitError from None
+        raise
+
+
+@contextlib.contextmanager
+def _interrupt_after(seconds: float) -> Iterator[None]:
+    """Interrupt the calling thread as the worker's pools do. Only on the main thread does that end a system call."""
+    thread = threading.get_ident()
+    is_main = threading.current_thread() is threading.main_thread()
+    expired, is_armed = threading.Event(), True
+
+    def on_signal(*_: object) -> None:
+        if is_armed and expired.is_set():
+            raise SoftTimeLimitError
+
+    def interrupt() -> None:
+        expired.set()
+        if is_main:
+            signal.pthread_kill(thread, TIMEOUT_SIGNAL)
+        else:
+            _set_pending_exception(thread, SoftTimeLimitError)
+
+    timer = threading.Timer(seconds, interrupt)
+    timer.daemon = True
+    with contextlib.ExitStack() as stack:
+        if is_main:
+            stack.callback(signal.signal, TIMEOUT_SIGNAL, signal.signal(TIMEOUT_SIGNAL, on_signal))
+        else:
+            stack.callback(lambda: _set_pending_exception(thread, None) if expired.is_set() else None)
+        timer.start()
+        stack.callback(timer.join)
+        stack.callback(timer.cancel)
+        try:
+            yield
+        finally:
+            is_armed = False
+
+
+def _set_pending_exception(thread: int, error: type[BaseException] | None) -> None:
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(error) if error else None)
