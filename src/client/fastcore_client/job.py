@@ -22,6 +22,7 @@ DEAD_LETTER_TASK = "fastcore.dead_letter"
 """The type of the job that the broker enqueues to report another job's death. Its one argument is the dead job."""
 DEAD_LETTER_SUFFIX = "+dead-letters"
 """The suffix of a worker id that requests such a job for each job that dies while it is leased to the worker."""
+_VARIANTS = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 
 
 class Job(Struct, omit_defaults=True, kw_only=True):
@@ -50,11 +51,12 @@ def task_jobs(jobs: Iterable[Job]) -> list[Job]:
 
 
 def new_jid() -> str:
-    """Return a job id of 96 random bits, in hexadecimal.
+    """Return a job id: the text of a random UUID (RFC 9562, section 5.4), at a third of the cost of `uuid.uuid4`.
 
     Applications hand ids to browsers for status polling, so one id must reveal nothing about another.
     """
-    return os.urandom(12).hex()
+    digits = os.urandom(16).hex()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{_VARIANTS[digits[16]]}{digits[17:20]}-{digits[20:]}"
 
 
 def new_enqueue_token(timeout: float) -> dict[str, Any]:

@@ -60,7 +60,7 @@ def rejection(enqueue: Callable[[], object]) -> tuple[str, str]:
 
 def without_sizes(error: Exception) -> str:
     """Return an error's message without the job ids and actual sizes, which differ between runs."""
-    return re.sub(r"[0-9a-f]{24}|(?<=has )\d+(?= bytes)|(?<=of )\d+(?= bytes)", "_", str(error))
+    return re.sub(r"[0-9a-f-]{36}|(?<=has )\d+(?= bytes)|(?<=of )\d+(?= bytes)", "_", str(error))
 
 
 def serialization() -> Any:

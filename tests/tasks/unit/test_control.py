@@ -2,6 +2,7 @@
 
 import json
 import re
+import uuid
 from typing import Any
 
 import pytest
@@ -24,7 +25,7 @@ def jids(api: ControlPlane, path: str) -> list[str]:
 
 def test_post_jobs_accepts_single_job_and_array(api: ControlPlane) -> None:
     created = api.request("POST", "/jobs", {"jobtype": "t", "args": [1]}).json
-    assert created["created"] == 1 and re.fullmatch("[0-9a-f]{24}", created["jids"][0])
+    assert created["created"] == 1 and uuid.UUID(created["jids"][0]).version == 4
     body = api.request("POST", "/jobs", [{"jid": "a", "jobtype": "t", "args": []}, {"jid": "b"}, 5]).json
     assert (body["created"], body["jids"]) == (1, ["a", None, None])
     assert "jobtype" in body["errors"]["1"] and "object" in body["errors"]["2"]
