@@ -72,15 +72,15 @@ def transport(app: App) -> Iterator[RecordingTransport]:
 # --- wire format ---
 
 
-def test_job_ids_cannot_be_guessed_from_earlier_ones(app: App, transport: RecordingTransport) -> None:
+def test_job_ids_are_uuids_that_cannot_be_guessed_from_earlier_ones(app: App, transport: RecordingTransport) -> None:
     @app.task
     def mail() -> None: ...
 
     ids = [mail.enqueue().id for _ in range(200)]
     # A counter, a timestamp or a per-process prefix would keep some digits constant.
     variety = [len(set(digits)) for digits in zip(*ids, strict=False)]
-    assert len(variety) >= 24
-    assert min(variety) > 8
+    assert sum(count > 8 for count in variety) == 30
+    assert all(str(uuid.UUID(id, version=4)) == id for id in ids)
 
 
 def test_simple_call_is_sent_as_minimal_faktory_job(app: App, transport: RecordingTransport) -> None:
