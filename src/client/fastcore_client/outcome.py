@@ -43,6 +43,8 @@ class Released(Struct, omit_defaults=True):
     token: int | None = None
     delay: float = 0.0
     """Seconds until the job is ready again."""
+    interrupted: bool = False
+    """Whether the job had started, and a shutdown stopped it. Its later attempts then see `Context.redelivered`."""
 
 
 Outcome = Done | Failed | Released

@@ -56,6 +56,8 @@ class Released(Struct):
     token: int | None = None
     delay: float = 0.0
     """Seconds until the job is due again."""
+    interrupted: bool = False
+    """Whether the job had started, and the worker's shutdown stopped it."""
 
 
 class Report(Struct):
