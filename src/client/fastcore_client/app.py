@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
+from uuid import UUID
 
 from fastcore_client._internal import django_project, transactional
 from fastcore_client._internal.hooks import Hooks
@@ -218,10 +219,10 @@ class App:
 
         return Task(self, function, name, Options()).options(**options)
 
-    def handle(self, id: str) -> Handle[Any]:
+    def handle(self, id: str | UUID) -> Handle[Any]:
         """Return a handle for the job with this id, whatever its task.
 
-        Unlike that of `Task.handle`, its result is not checked against an annotation, and may contain only built-in
+        Unlike that of `Task.handle`, its result may contain only built-in
         types and those passed to `register_type`.
         """
         return self.external_task("an unspecified task", track=True).handle(id)
@@ -342,9 +343,9 @@ class App:
             handle.created = is_new
         return Handles(handle for _, handle in built)
 
-    def workflow(self, id: str) -> WorkflowHandle[Any]:
+    def workflow(self, id: str | UUID) -> WorkflowHandle[Any]:
         """Return a handle for the existing workflow with this id, which another process may have enqueued."""
-        return WorkflowHandle(self, id)
+        return WorkflowHandle(self, str(id))
 
     def submit_op(
         self, jobs: Sequence[Job], delivery: Operation[list[bool]], connection: Any = None

@@ -16,6 +16,7 @@ from typing import Any, NoReturn, TypeVar
 from fastcore_client._internal.address import Address, Brokers, describe, read_addresses
 from fastcore_client._internal.async_connection import AsyncConnection
 from fastcore_client._internal.connection import Connection
+from fastcore_client._internal.forks import after_fork
 from fastcore_client._internal.handshake import (
     RESPONSIVE_SECONDS,
     BaseConnection,
@@ -128,6 +129,8 @@ class Client(Commands):
 
     async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
         """Send a command like `call`, on the running event loop. A cancelled command may still be executed."""
+        if _lacks_readers(asyncio.get_running_loop()):
+            return await asyncio.to_thread(self.call, command, argument)
         return await self._acall(command, lambda _: argument)
 
     async def _acall(self, command: str, argument_for: Callable[[AsyncConnection], bytes]) -> bytes | None:
@@ -236,6 +239,8 @@ class Client(Commands):
     async def await_job(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
         """Wait for a job to end like `wait`. All waiters of an event loop share one connection, and use no thread."""
         loop = asyncio.get_running_loop()
+        if _lacks_readers(loop):
+            return await asyncio.to_thread(self.wait, jid, timeout)
         with self._mutex:
             if (watcher := self._watchers.get(loop)) is None:
                 watcher = self._watchers[loop] = Watcher(self._acall)
@@ -372,6 +377,11 @@ class _Retries:
         return pause * random.uniform(0.5, 1.0)  # noqa: S311
 
 
+def _lacks_readers(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether `loop` cannot watch a socket, like the default loop on Windows. Calls then use threads."""
+    return type(loop).add_reader is asyncio.AbstractEventLoop.add_reader
+
+
 def _run_within(seconds: float, operation: Operation[T]) -> T:
     token = _deadline.set(time.monotonic() + seconds)
     try:
@@ -401,4 +411,4 @@ def _after_fork() -> None:
         client._after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+after_fork(_after_fork)

@@ -1,21 +1,30 @@
 """Encoding of arguments and results, so that they arrive equal and with the same types.
 
+An instance of an unknown subclass of a supported type arrives as that type.
+
 A value that the format cannot represent is replaced by a type tag: `{"$fastcore": name, "value": state}` in JSON, and
 extension type 1 with the contents `[name, state]` in MessagePack. PROTOCOL.md specifies both.
 """
 
+import sys
 from base64 import b64decode, b64encode
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-import msgpack
 import msgspec
+from msgspec import msgpack
 
-from fastcore._internal.plainjson import MAX_DEPTH, TAG, is_plain
-from fastcore_client._internal.converters import Converter, UnsupportedValueError, type_name
+from fastcore_client._internal.converters import (
+    BUILTIN_BY_CLASS,
+    DEFAULT_FACTORIES,
+    Converter,
+    UnsupportedValueError,
+    type_name,
+)
 from fastcore_client._internal.masking import MASKED, SECRET_PREFIX
 from fastcore_client._internal.type_registry import TypeRegistry
-from fastcore_client._internal.values import ValuePathError, to_json
+from fastcore_client._internal.values import MAX_DEPTH, TAG, ValuePathError, is_plain, to_json
 
 EXTENSION_TYPE = 1
 CODEC_TAG = "codec"
@@ -25,6 +34,14 @@ Such a result is stored as {"$fastcore": "codec", "value": [codec name, Base64 t
 """
 JSON_INTEGERS = range(-(10**300), 10**300)  # The broker refuses numbers beyond the range of a double.
 MSGPACK_INTEGERS = range(-(2**63), 2**64)
+# These bypass a subclass's own `__str__` and the like, as the json module does.
+_AS_JSON_TYPE: dict[type, Callable[[Any], Any]] = {
+    str: str.__str__,
+    int: int.__int__,
+    float: float.__float__,
+    list: list,
+    dict: lambda value: dict(value.items()),
+}
 
 
 class Codec(NamedTuple):
@@ -38,10 +55,7 @@ class Codec(NamedTuple):
     decode: Callable[[bytes], Any]
 
 
-MSGPACK = Codec(
-    lambda value: msgpack.packb(value, buf_size=1024),
-    lambda data: msgpack.unpackb(data, timestamp=3, strict_map_key=False),
-)
+MSGPACK = Codec(msgpack.encode, msgpack.decode)
 
 
 def _explain(error: Exception) -> str:
@@ -63,6 +77,8 @@ class Encoder:
         self._types, self._codec = types, codec
         self._is_binary = codec is MSGPACK
         self._has_secrets = False
+        self.has_tags = False
+        """Whether `encode` has produced a type tag."""
 
     def encode(self, value: Any) -> Any:
         """Replace each object in `value` that JSON or the codec cannot represent, and return the result.
@@ -105,18 +121,31 @@ class Encoder:
             return items
         if cls is dict:
             return self._encode_dict(value, depth)
-        converter = self._types.for_class(cls)
-        if converter is not None:
+        if isinstance(value, defaultdict) and value.default_factory not in DEFAULT_FACTORIES.values():
+            return self._encode_dict(value, depth)
+        if (converter := self._types.for_class(cls)) is not None:
             return self._encode_object(converter, value, depth)
-        if isinstance(value, str):
-            return self._encode(str.__str__(value), depth)
-        if self._codec is None or self._is_binary or not self._codec_preserves(self._codec, value):
-            raise ValuePathError(
-                f"the type {type_name(cls)} is not supported in task arguments or results; register it with "
-                "App.register_type. An enum, dataclass, named tuple, Struct or pydantic model is registered "
-                "automatically if the task's annotations name it"
-            )
-        return value
+        if self._codec is not None and not self._is_binary and self._codec_preserves(self._codec, value):
+            return value
+        return self._encode_unknown(value, depth)
+
+    def _encode_unknown(self, value: Any, depth: int) -> Any:
+        """Encode an instance of an unregistered class as the supported type that it extends or stands for."""
+        cls = type(value)
+        for base in cls.__mro__:
+            if base in _AS_JSON_TYPE:
+                return self._encode(_AS_JSON_TYPE[base](value), depth)
+            if (converter := BUILTIN_BY_CLASS.get(base)) is not None:
+                return self._encode_object(converter, value, depth)
+        if isinstance(value, getattr(sys.modules.get("django.utils.functional"), "Promise", ())):
+            return self._encode(str(value), depth)
+        if hasattr(cls, "__json__"):  # Celery's serializer calls this method.
+            return self._encode(value.__json__(), depth + 1)
+        raise ValuePathError(
+            f"the type {type_name(cls)} is not supported in task arguments or results; register it with "
+            "App.register_type. An enum, dataclass, named tuple, Struct or pydantic model is registered "
+            "automatically if the task's annotations name it"
+        )
 
     def _is_native(self, value: Any) -> bool:
         if type(value) is int:
@@ -167,8 +196,9 @@ class Encoder:
         return self._tag(converter.name, state)
 
     def _tag(self, name: str, state: Any) -> Any:
+        self.has_tags = True
         if self._is_binary:
-            return msgpack.ExtType(EXTENSION_TYPE, MSGPACK.encode([name, state]))
+            return msgpack.Ext(EXTENSION_TYPE, MSGPACK.encode([name, state]))
         return {TAG: name, "value": state}
 
 
@@ -206,7 +236,7 @@ class Decoder:
 
     def _decode(self, value: Any) -> Any:
         cls = type(value)
-        if cls is msgpack.ExtType:
+        if cls is msgpack.Ext:
             if value.code != EXTENSION_TYPE:
                 raise ValuePathError(f"the encoded value has the unknown MessagePack extension type {value.code}")
             return self._decode_tag(MSGPACK.decode(value.data))

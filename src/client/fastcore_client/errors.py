@@ -95,7 +95,7 @@ class JobFailedError(TasksError):
 
 
 class SerializationError(TypeError):
-    """An argument or result cannot be serialized without loss, or does not match its annotation."""
+    """An argument or result cannot be serialized, or does not match its annotation in a `strict` task."""
 
 
 class SoftTimeLimitError(Exception):

@@ -5,6 +5,7 @@ import math
 from collections import deque
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from uuid import UUID
 
 from fastcore_client._internal.durations import Duration, to_seconds
 from fastcore_client._internal.operation import Operation, arun, run
@@ -36,8 +37,8 @@ class Handle(Generic[R]):
 
     __slots__ = ("_task", "created", "id")
 
-    def __init__(self, task: "Task[..., R]", id: str, created: bool | None = None):
-        self._task, self.id = task, id
+    def __init__(self, task: "Task[..., R]", id: str | UUID, created: bool | None = None):
+        self._task, self.id = task, str(id)
         self.created = created
         """True if enqueuing created a new job, and False if the job was a duplicate of an existing one.
 
@@ -182,7 +183,7 @@ class Handle(Generic[R]):
             )
 
     def _decode(self, result: Any) -> Any:
-        return self._task.signature.decode_result(result)
+        return self._task.signature.decode_result(result, self._task.job_options.strict)
 
 
 class Handles(list[Handle[R]]):

@@ -1,16 +1,18 @@
 """Task and job options, their validation and their wire encoding."""
 
 import math
+import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Literal, TypedDict
+from fractions import Fraction
+from typing import Any, Literal, TypedDict, cast
+from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
-from fastcore._internal.plainjson import is_plain
-from fastcore.limiter.quota import Quota
 from fastcore_client._internal.durations import YEAR, Duration, to_seconds, to_timestamp
+from fastcore_client._internal.values import is_plain
 from fastcore_client.retry_policies import Backoff, parse_backoff
 
 NAME_MAX = 255
@@ -24,11 +26,19 @@ FairnessKey = str | Callable[..., object]
 """A string, or a function of the task's arguments. Its result is converted with `str`, and None means no key."""
 FAIRNESS_KEY_MAX = 255
 
+_RATE = re.compile(r"\s*([\d.]+)\s*(?:/|per)\s*([\d.]*)\s*([a-z]+)\s*")
+_RATE_UNITS = {
+    name: seconds
+    for seconds, names in {1: "second sec", 60: "minute min", 3600: "hour hr", 86_400: "day", 604_800: "week"}.items()
+    for word in names.split()
+    for name in (word[0], word, f"{word}s")
+}
+
 
 class OptionArgs(TypedDict, total=False):
     """The keyword arguments of `App.task` and `Task.options`. `Options` documents them."""
 
-    id: str | None
+    id: str | UUID | None
     dedupe_for: Duration | None
     queue: str
     priority: int | None
@@ -46,6 +56,7 @@ class OptionArgs(TypedDict, total=False):
     track: bool | Duration
     takes_result: bool
     codec: str | None
+    strict: bool
     custom: Mapping[str, Any]
 
 
@@ -56,7 +67,7 @@ class Options(Struct, frozen=True, kw_only=True):
     """
 
     id: str | None = None
-    """The job's id; the default is a random one. While the job exists, enqueuing the same id creates no second job."""
+    """The job's id; the default is a random UUID. While the job exists, the same id creates no second job."""
     dedupe_for: float | None = None
     """Seconds after the job has succeeded during which enqueuing the same `id` still creates no new job."""
     queue: str = "default"
@@ -99,6 +110,8 @@ class Options(Struct, frozen=True, kw_only=True):
     """Whether a chain step or chord callback receives the preceding result as its first argument."""
     codec: str | None = None
     """Codec for arguments and results: "msgpack" or a name in `App(codecs=...)`. The default is JSON."""
+    strict: bool = False
+    """Whether arguments and results must match the task's annotations."""
     custom: Mapping[str, Any] = {}
     """Additional entries for the job's `custom` metadata, for middleware or other programs."""
 
@@ -106,6 +119,8 @@ class Options(Struct, frozen=True, kw_only=True):
         self._check_numbers()
         if self.unique_until not in ("success", "start", "end"):
             raise ValueError(f"unique_until must be 'success', 'start' or 'end', not {self.unique_until!r}")
+        if isinstance(id := cast(object, self.id), UUID):
+            force_setattr(self, "id", str(id))
         if self.id == "":
             raise ValueError("the job id must not be empty")
         if self.id is not None:
@@ -230,17 +245,17 @@ def check_defaults(defaults: Mapping[str, Any]) -> Options:
 def parse_rate(rate: float | str) -> tuple[int, float]:
     """Parse a rate, given as jobs per second or as text such as "100/minute", into (job count, period in seconds).
 
-    Raises ValueError if the rate is invalid or specifies a burst.
+    Raises ValueError if the rate is invalid.
     """
-    quota = Quota.parse(rate) if isinstance(rate, str) else Quota(rate)
-    if not quota.rate:
+    count, period = rate, 1.0
+    if isinstance(rate, str):
+        if (found := _RATE.fullmatch(rate.lower())) is None or found[3] not in _RATE_UNITS:
+            raise ValueError(f"rate must be like '100/minute' or '10 per 15 s', in s, m, h, d or w, not {rate!r}")
+        count, period = found[1], float(found[2] or 1) * _RATE_UNITS[found[3]]
+    if not (0 < float(count) < math.inf and period):
         raise ValueError(f"the task's rate must be positive, not {rate!r}")
-    if quota.burst not in (0, quota.rate):
-        raise ValueError(
-            f"the task's rate limit {rate!r} must not specify a burst size; give only the number of jobs per period, "
-            "such as '5/s'"
-        )
-    count, nanoseconds = quota.as_ratio()
-    if count > RATE_JOBS_MAX or nanoseconds > YEAR * 1e9:
+    # A fraction becomes whole jobs in a longer period: 0.1 per second is one in ten seconds.
+    jobs, periods = Fraction(count).limit_denominator(RATE_JOBS_MAX).as_integer_ratio()
+    if not 0 < jobs <= RATE_JOBS_MAX or period * periods > YEAR:
         raise ValueError(f"rate must allow at most {RATE_JOBS_MAX} jobs in a period of at most 366 days, not {rate!r}")
-    return count, nanoseconds / 1e9
+    return jobs, period * periods

@@ -8,10 +8,10 @@ from datetime import datetime
 from itertools import repeat
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, Unpack
+from uuid import UUID
 
 import msgspec
 
-from fastcore._internal.plainjson import have_plain_shapes
 from fastcore_client._internal.converters import module_name
 from fastcore_client._internal.durations import Duration, time_after, to_timestamp
 from fastcore_client._internal.operation import Operation, arun, run
@@ -62,7 +62,7 @@ class Task(Generic[P, R]):
         if job_options.unique_for is not None and job_options.unique_key is None and self.signature.positional_names:
             # The broker then compares arguments by name: f(1) equals f(a=1), also after a deploy has moved `a`.
             self._custom["arg_names"] = self.signature.positional_names
-        self._varies = job_options.varies or job_options.codec is not None
+        self._varies = job_options.varies or job_options.codec is not None or job_options.strict
         # In the Faktory protocol, both 0 and -1 disable retries, but 0 deletes a failed job, whereas -1 keeps it for
         # inspection. Send -1 so that the job is kept.
         self._retry = -1 if job_options.retry == 0 else job_options.retry
@@ -94,7 +94,7 @@ class Task(Generic[P, R]):
 
         Raises:
             TypeError: The arguments do not fit the parameters.
-            SerializationError: An argument does not match its annotation, or cannot be serialized without loss.
+            SerializationError: An argument cannot be serialized, or the task is `strict` and an annotation is violated.
             RejectedError: The broker rejected the job, for example as NotUniqueError or TooLargeError.
             UnavailableError: No broker responded in time.
         """
@@ -195,7 +195,7 @@ class Task(Generic[P, R]):
         """
         return Draft(self, args, kwargs)
 
-    def handle(self, id: str) -> Handle[R]:
+    def handle(self, id: str | UUID) -> Handle[R]:
         """Return a handle for the existing job with this id, which another process may have enqueued."""
         return Handle(self, id)
 
@@ -210,8 +210,8 @@ class Task(Generic[P, R]):
             at: Unix time at which the job runs.
             injected: The number of leading arguments that the broker will add, such as a previous job's result.
         """
-        custom, signature = self._custom, self.signature
-        if kwargs or injected or self._varies or not have_plain_shapes(args, signature.shapes, signature.min_args):
+        custom = self._custom
+        if kwargs or injected or self._varies or not self.signature.is_plain_call(args):
             args, custom = self._encode(args, kwargs, at, injected)
         job_options = self.job_options
         return Job(
@@ -231,7 +231,7 @@ class Task(Generic[P, R]):
         """Serialize a call, and return the job's `args` and its `custom` metadata."""
         job_options = self.job_options
         key_args, key_kwargs = self.signature.bind(args, kwargs, injected)
-        encoded, custom = self.signature.encode(args, kwargs, injected, job_options.codec)
+        encoded, custom = self.signature.encode(args, kwargs, injected, job_options.codec, job_options.strict)
         custom = self._custom | custom
         if job_options.id is not None:
             custom |= new_enqueue_token(self.app.timeout)

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
+from uuid import UUID
 
 from fastcore_client._internal.durations import Duration, time_after, to_timestamp
 from fastcore_client._internal.operation import Operation, arun, run
@@ -162,7 +163,7 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
     def options(
         self,
         *,
-        id: str | None = None,
+        id: str | UUID | None = None,
         name: str | None = None,
         track: Duration | None = None,
         dedupe_for: Duration | None = None,

@@ -117,7 +117,7 @@ class WorkflowHandle(Handle[R]):
         """Do nothing, because a workflow always keeps its result."""
 
     def _decode(self, result: Any) -> Any:
-        return Signature(self._app, lambda: None, self._subject).decode_result(result)
+        return Signature(self._app, lambda: None, self._subject).decode_result(result, is_strict=False)
 
 
 class _EmptyWorkflowHandle(WorkflowHandle[Any]):

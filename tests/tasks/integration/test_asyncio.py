@@ -212,7 +212,7 @@ def test_results_of_many_jobs_are_fetched_in_bulk(
     assert handles.get(SECONDS) == [*values, 1, 2]
     assert len(commands) < 10
     monkeypatch.setattr("fastcore_client.handle.FIRST_STATUS_SECONDS", SECONDS)  # The machine may be busy.
-    with pytest.raises(TimeoutError, match=r"workflow \w+ is still running"):
+    with pytest.raises(TimeoutError, match=r"workflow \S+ is still running"):
         chain(echo.job(1), echo.job()).enqueue().get(0)
 
 

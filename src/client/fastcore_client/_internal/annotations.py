@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import inspect
-import itertools
 import sys
 import types
 import typing
@@ -12,17 +11,13 @@ from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
-from fastcore._internal.plainjson import has_shape
 from fastcore_client._internal.converters import derive_converter, type_name
 from fastcore_client._internal.values import ValuePathError, to_json
-
-# Maximum container nesting for the compiled type check `has_shape`. A limit is needed because type aliases can be
-# recursive; deeper values are checked in Python.
-SHAPE_DEPTH_MAX = 4
 
 _UNIONS = (typing.Union, types.UnionType)
 # As in PEP 484, an int is accepted for a float, and both are accepted for a complex.
 _PROMOTIONS: dict[Any, Any] = {float: (float, int), complex: (complex, float, int)}
+_JSON_CLASSES = (Any, object, str, int, float, bool, type(None), list, dict, Sequence, Collection, Iterable, Mapping)
 _CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
 
 
@@ -92,24 +87,14 @@ def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
                 pending += getattr(annotation, "__orig_bases__", ())
 
 
-def shape_of(annotation: Any, depth: int = 0) -> Any:
-    """Convert a type annotation to a pattern for `has_shape`, the fast type check that is implemented in Cython.
-
-    The pattern never accepts an invalid value. It may reject valid ones, so rejected values must be checked again with
-    the slower `compile_check`.
-    """
+def is_json_type(annotation: Any, depth: int = 0) -> bool:
+    """Return whether JSON has the annotated type, so that `convert` would never change a value."""
     annotation = _unwrap(annotation)
     origin, args = get_origin(annotation), get_args(annotation)
-    if origin in _UNIONS:
-        return tuple(shape_of(arg, depth) for arg in args)
-    if origin is None and not _is_typed_dict(annotation):
-        return _checked_class(annotation)
-    if depth < SHAPE_DEPTH_MAX:
-        if origin in (list, Sequence, Collection, Iterable) and len(args) == 1:
-            return [shape_of(args[0], depth + 1)]
-        if origin in (dict, Mapping) and len(args) == 2 and args[0] in (str, Any):
-            return {str: shape_of(args[1], depth + 1)}
-    return ()
+    if origin in (dict, Mapping) and args and args[0] not in (str, Any):
+        return False
+    is_json = origin in _UNIONS or (origin or annotation) in _JSON_CLASSES
+    return is_json and depth < 8 and all(is_json_type(arg, depth + 1) for arg in args)  # An alias may be recursive.
 
 
 def _checked_class(cls: Any) -> Any:
@@ -161,11 +146,9 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
         return check_literal
 
     if origin in _UNIONS:
-        choices, simple = [compile_inner(arg) for arg in args], shape_of(annotation)
+        choices = [compile_inner(arg) for arg in args]
 
         def check_union(value: Any) -> None:
-            if has_shape(value, simple):
-                return None
             deepest = None
             for choice in choices:
                 try:
@@ -207,7 +190,6 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
     if any(get_origin(arg) is typing.Unpack or getattr(arg, "__unpacked__", False) for arg in args):
         return None
     checks = [compile_inner(arg) for arg in args]
-    first = shape_of(args[0])
 
     def check_tuple(value: tuple[Any, ...]) -> None:
         if len(value) != len(checks):
@@ -215,30 +197,24 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
         _check_each(zip(range(len(value)), value, checks, strict=True))
 
     def check_items(value: Any) -> None:
-        if first is not object and isinstance(value, Collection) and not _all_have_shape(value, first):
+        if isinstance(value, Collection):
             _check_each((index, item, checks[0]) for index, item in enumerate(value))
 
     def check_mapping(value: Mapping[Any, Any]) -> None:
-        if not _all_have_shape(value, first):
-            try:
-                _check_each((key, key, checks[0]) for key in value)
-            except ValuePathError as error:
-                raise ValuePathError(
-                    f"a key of the mapping does not match the annotated key type: {error.reason}"
-                ) from None
-        if second is not object and not _all_have_shape(value.values(), second):
+        try:
+            _check_each((key, key, checks[0]) for key in value)
+        except ValuePathError as error:
+            raise ValuePathError(
+                f"a key of the mapping does not match the annotated key type: {error.reason}"
+            ) from None
+        if len(checks) == 2:
             _check_each((key, item, checks[1]) for key, item in value.items())
 
     if cls is tuple and args[-1] is not Ellipsis:
         return check_tuple
     if issubclass(cls, Mapping):
-        second = shape_of(args[1]) if len(args) == 2 else object
         return check_mapping
     return check_items
-
-
-def _all_have_shape(values: Iterable[Any], shape: Any) -> bool:
-    return all(map(has_shape, values, itertools.repeat(shape)))
 
 
 def _check_each(items: Iterable[tuple[Any, Any, Check]]) -> None:

@@ -20,17 +20,16 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
-from fastcore.resp import ProtocolError
 from fastcore_client._internal.address import Address
 from fastcore_client._internal.handshake import (
     CHUNK,
-    PENDING,
     RESPONSIVE_SECONDS,
     BaseConnection,
     ConnectionLostError,
     describe_error,
 )
 from fastcore_client._internal.operation import arun
+from fastcore_client._internal.replies import PENDING, ProtocolError
 
 
 class _Socket(socket.socket):
@@ -194,7 +193,7 @@ class AsyncConnection(BaseConnection):
             self._progress_at = self._loop.time()
             self.responsive_until = time.monotonic() + RESPONSIVE_SECONDS
             self._feed(data)
-            while self._calls and (reply := self._reader.gets()) is not PENDING:
+            while self._calls and (reply := self._reader.next_reply()) is not PENDING:
                 self._deliver(reply)
         except BlockingIOError:
             return

@@ -15,7 +15,7 @@ No caller blocks while holding the mutex, so greenlets never contend for it and 
 
 import contextlib
 import math
-import select
+import selectors
 import socket
 import ssl
 import threading
@@ -24,17 +24,16 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
-from fastcore.resp import ProtocolError
 from fastcore_client._internal.address import Address
 from fastcore_client._internal.handshake import (
     CHUNK,
-    PENDING,
     RESPONSIVE_SECONDS,
     BaseConnection,
     ConnectionLostError,
     describe_error,
 )
 from fastcore_client._internal.operation import run
+from fastcore_client._internal.replies import PENDING, ProtocolError
 
 
 class _Call:
@@ -219,10 +218,11 @@ class Connection(BaseConnection):
     def _poll(self, seconds: float) -> None:
         """Raise TimeoutError unless data arrives within `seconds`."""
         assert self._sock is not None
-        poller = select.poll()
-        poller.register(self._sock, select.POLLIN)
-        if not poller.poll(seconds * 1000):
-            raise TimeoutError
+        # On POSIX systems, `select` cannot watch a descriptor above 1023. Windows has no `poll`.
+        with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
+            selector.register(self._sock, selectors.EVENT_READ)
+            if not selector.select(seconds):
+                raise TimeoutError
 
     def _read(self, call: _Call, wait: float) -> float:
         """Read from the socket once, and hand each complete reply to its caller.
@@ -250,7 +250,7 @@ class Connection(BaseConnection):
                     self._feed(data)
                 else:
                     self._fail(ConnectionLostError("the broker closed the connection"))
-                while self._calls and (reply := self._reader.gets()) is not PENDING:
+                while self._calls and (reply := self._reader.next_reply()) is not PENDING:
                     self._deliver(self._calls.popleft(), reply)
             except BaseException as error:
                 # After an error during parsing, replies can no longer be matched to their requests, so fail the whole

@@ -18,14 +18,14 @@ from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
 from inspect import ismemberdescriptor
-from pathlib import Path, PosixPath, PurePosixPath, PureWindowsPath
+from pathlib import Path, PosixPath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
 
-_DEFAULT_FACTORIES = {"none": None, **{cls.__name__: cls for cls in (list, dict, set, int, float, str, bool)}}
+DEFAULT_FACTORIES = {"none": None, **{cls.__name__: cls for cls in (list, dict, set, int, float, str, bool)}}
 
 
 class Converter(NamedTuple):
@@ -49,13 +49,9 @@ def _dump_bytes(value: bytes) -> str:
 def _dump_datetime(value: datetime | time) -> Any:
     """Encode a datetime or time as ISO 8601 text, or as [text, tzinfo, fold] if text alone would be lossy."""
     zone = value.tzinfo
-    if zone is not None and type(zone) not in (timezone, ZoneInfo):
-        offset = zone.utcoffset(None)  # Only fixed-offset zones, such as pydantic's or pytz.UTC, return a value.
-        if offset is None:
-            raise UnsupportedValueError(
-                f"unsupported time zone: its tzinfo must be a ZoneInfo or a fixed offset, not {type_name(type(zone))}"
-            )
-        zone = timezone(offset)
+    if zone is not None and type(zone) is not timezone and not (isinstance(zone, ZoneInfo) and zone.key):
+        # Other zones, such as those of pytz and dateutil, are reduced to their offset at this moment.
+        zone = None if (offset := value.utcoffset()) is None else timezone(offset)
         value = value.replace(tzinfo=zone)
     is_simple = zone is None or (type(zone) is timezone and len(_dump_timezone(zone)) == 1)
     if is_simple and not value.fold and not (value.utcoffset() or timedelta()).microseconds:
@@ -84,12 +80,8 @@ def _dump_zone_info(zone: ZoneInfo) -> str:
 
 
 def _dump_defaultdict(value: defaultdict[Any, Any]) -> list[Any]:
-    for name, factory in _DEFAULT_FACTORIES.items():
-        if factory is value.default_factory:
-            return [name, dict(value)]
-    raise UnsupportedValueError(
-        "to serialize a defaultdict, its default_factory must be list, dict, set, int, float, str or bool"
-    )
+    name = next(name for name, factory in DEFAULT_FACTORIES.items() if factory is value.default_factory)
+    return [name, dict(value)]
 
 
 def _builtin(cls: type, dump: Callable[[Any], Any], load: Callable[[Any], Any] | None = None) -> Converter:
@@ -127,7 +119,10 @@ BUILTIN_CONVERTERS = [
         lambda pairs: dict(_require(list, pair) for pair in pairs),
     ),
     *(_collection(cls, list) for cls in (tuple, set, frozenset)),
-    *(_builtin(cls, str) for cls in (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)),
+    *(
+        _builtin(cls, str)
+        for cls in (Decimal, UUID, PosixPath, WindowsPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)
+    ),
     _builtin(bytes, _dump_bytes, b64decode),
     # Decode through memoryview, which accepts only bytes-like data. Otherwise a crafted job could pass a huge integer,
     # and bytearray() would allocate that many bytes.
@@ -144,11 +139,12 @@ BUILTIN_CONVERTERS = [
     _builtin(
         defaultdict,
         _dump_defaultdict,
-        lambda parts: defaultdict(_DEFAULT_FACTORIES[parts[0]], _require(dict, parts[1])),
+        lambda parts: defaultdict(DEFAULT_FACTORIES[parts[0]], _require(dict, parts[1])),
     ),
     _builtin(deque, lambda value: [list(value), value.maxlen], lambda parts: deque(_require(list, parts[0]), parts[1])),
     _builtin(msgspec.UnsetType, lambda _: None, lambda _: msgspec.UNSET),
 ]
+BUILTIN_BY_CLASS = {converter.cls: converter for converter in BUILTIN_CONVERTERS}
 
 
 @functools.cache

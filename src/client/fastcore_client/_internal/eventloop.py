@@ -7,12 +7,11 @@ provides its own loop. Otherwise the loop runs on its own thread, which is a gre
 import asyncio
 import contextlib
 import contextvars
-import os
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
 
-from fastcore_client._internal.forks import ForkBoundary
+from fastcore_client._internal.forks import ForkBoundary, after_fork
 
 R = TypeVar("R")
 
@@ -136,4 +135,4 @@ def _after_fork() -> None:
     _mutex, _loop, _thread = threading.Lock(), None, None
 
 
-os.register_at_fork(after_in_child=_after_fork)
+after_fork(_after_fork)

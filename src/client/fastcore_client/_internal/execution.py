@@ -10,12 +10,11 @@ from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, supp
 from typing import TYPE_CHECKING, Any
 
 import msgspec
-from greenlet import GreenletExit
 from msgspec import Raw
 
 from fastcore_client._internal import django_project, eventloop, sentry
 from fastcore_client._internal.failures import log_failure
-from fastcore_client._internal.forks import exit_process
+from fastcore_client._internal.forks import exit_process, is_greenlet_exit
 from fastcore_client._internal.masking import mask_secrets
 from fastcore_client._internal.middleware import RunMiddleware, apply_middleware
 from fastcore_client._internal.tracing import job_span
@@ -35,7 +34,7 @@ if TYPE_CHECKING:
 ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
 
 # These exceptions signal a worker shutdown, not a task failure.
-_SHUTDOWN_EXCEPTIONS = (KeyboardInterrupt, SystemExit, GreenletExit)
+_SHUTDOWN_EXCEPTIONS = (KeyboardInterrupt, SystemExit)
 _COMMON_RESULTS = frozenset((type(None), bool, int, float, str, list, dict))
 _GENERATORS = (types.GeneratorType, types.AsyncGeneratorType)
 _SDK_PACKAGE = "fastcore_client"
@@ -62,6 +61,8 @@ def execute(app: "App", job: ReceivedJob) -> Outcome:
         except _SHUTDOWN_EXCEPTIONS:
             raise
         except BaseException as error:
+            if is_greenlet_exit(error):
+                raise
             # Catch BaseException so that gevent.Timeout, which does not derive from Exception, also fails the job.
             return fail(app, context, error)
 
@@ -84,6 +85,8 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
             # it as an ordinary failure.
             return await fail_async(app, context, error)
         except BaseException as error:
+            if is_greenlet_exit(error):
+                raise
             return await fail_async(app, context, error)
 
 
@@ -149,7 +152,7 @@ def run(task: Task[..., Any], context: Context) -> Any:
     """Call the task through its middleware and return its result. Exceptions propagate."""
     if task.signature.is_async:
         return eventloop.run(_run_async(task, context))
-    args, kwargs = task.signature.decode(context.job)
+    args, kwargs = task.signature.decode(context.job, task.job_options.strict)
     middleware = task.app.run_middleware
     result = None  # Middleware may suppress the task's exception.
     with (
@@ -169,7 +172,7 @@ def run(task: Task[..., Any], context: Context) -> Any:
 
 
 async def _run_async(task: Task[..., Any], context: Context) -> Any:
-    args, kwargs = task.signature.decode(context.job)
+    args, kwargs = task.signature.decode(context.job, task.job_options.strict)
     with job_span(context.job) or _NULL_CONTEXT:
         if not task.app.run_middleware:
             return await _finish(task.function(*args, **kwargs), context)
@@ -220,7 +223,8 @@ def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> 
     if not ("track" in custom or "workflow_id" in custom or "bid" in custom):
         return Done(job.jid, job.token)
     try:
-        encoded = task.signature.encode_result(result, custom.get("codec", task.job_options.codec))
+        options = task.job_options
+        encoded = task.signature.encode_result(result, custom.get("codec", options.codec), options.strict)
         return Done(job.jid, job.token, Raw(to_json(encoded)))
     except Exception as error:  # A codec may raise any exception.
         reason = f"the task succeeded, but its result cannot be serialized: {error}"

@@ -3,10 +3,20 @@
 import os
 import sys
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn
 
-from greenlet import GreenletExit
+
+def after_fork(function: Callable[[], None]) -> None:
+    """Call `function` in each forked child, on the systems that can fork."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=function)
+
+
+def is_greenlet_exit(error: BaseException | None) -> bool:
+    """Return whether `error` is the exception that kills a greenlet, without importing the optional library."""
+    return isinstance(error, getattr(sys.modules.get("greenlet"), "GreenletExit", ()))
 
 
 def exit_process(error: BaseException | None) -> NoReturn:
@@ -35,5 +45,5 @@ class ForkBoundary:
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         # A process that was forked elsewhere raises these two when it collects the coroutine or greenlet of the block.
-        if os.getpid() != self._pid and not isinstance(error, GeneratorExit | GreenletExit):
+        if os.getpid() != self._pid and not isinstance(error, GeneratorExit) and not is_greenlet_exit(error):
             exit_process(error)

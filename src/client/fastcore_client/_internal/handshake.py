@@ -7,15 +7,16 @@ import math
 import os
 import socket
 import ssl
+import sys
 import weakref
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
 
-from fastcore.resp import ProtocolError, Reader
 from fastcore_client._internal.address import Address
 from fastcore_client._internal.operation import Operation, step
+from fastcore_client._internal.replies import PENDING, ProtocolError, ReplyReader
 from fastcore_client._internal.tls import TlsSession
 from fastcore_client.errors import AuthenticationError, RejectedError, TooLargeError, UnavailableError
 from fastcore_client.job import WORKFLOW_BYTES_MAX
@@ -25,14 +26,10 @@ CHUNK = 1 << 18
 # a slow upload is not mistaken for a broker that does not reply.
 UNSENT_MAX = 1 << 15
 TCP_NOTSENT_LOWAT = 25  # From <linux/tcp.h>. The socket module lacks it in builds of Python against old headers.
-REPLY_MAX = 1 << 30
 ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
-KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
+KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 WORKFLOW_PUSH = b"WORKFLOW PUSH "
 RESPONSIVE_SECONDS = 1.0  # A broker counts as responsive for this long after it has sent data.
-
-PENDING: Any = object()
-"""Stands for a reply that has not arrived yet."""
 
 
 class ConnectionLostError(Exception):
@@ -82,7 +79,7 @@ class BaseConnection:
 
     def _reset_stream(self) -> None:
         self._tls: TlsSession | None = None
-        self._reader = Reader(replyError=RejectedError.from_reply, notEnoughData=PENDING, max_string=REPLY_MAX)
+        self._reader = ReplyReader()
 
     @property
     def was_opened(self) -> bool:
@@ -123,13 +120,14 @@ class BaseConnection:
 
     def _set_tcp_options(self, sock: socket.socket) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_MAX)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in KEEPALIVE:
-            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+        if sys.platform == "linux":
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_MAX)
         # Drop the connection if sent data is unacknowledged for half the request timeout (the option is in
         # milliseconds). This leaves the other half for reconnecting.
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self._timeout * 500))
+        for name, value in {**KEEPALIVE, "TCP_USER_TIMEOUT": int(self._timeout * 500)}.items():
+            if hasattr(socket, name):
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
     def _handshake_op(self, sock: socket.socket) -> Operation[None]:
         """Authenticate on a connected socket and adopt it, or close it if that fails."""
@@ -194,7 +192,7 @@ class BaseConnection:
         return {"pwdhash": digest.hex()}
 
     def _read_reply_op(self, sock: socket.socket) -> Operation[Any]:
-        while (reply := self._reader.gets()) is PENDING:
+        while (reply := self._reader.next_reply()) is PENDING:
             if not (data := (yield from _receive_op(sock))):
                 raise ConnectionLostError("the broker closed the connection during the handshake")
             self._feed(data)

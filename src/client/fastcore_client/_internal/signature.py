@@ -8,10 +8,9 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from fastcore._internal.plainjson import TAG, are_plain, have_shapes
-from fastcore_client._internal.annotations import Check, compile_check, convert, resolve, shape_of
+from fastcore_client._internal.annotations import Check, compile_check, convert, is_json_type, resolve
 from fastcore_client._internal.type_registry import TypeRegistry
-from fastcore_client._internal.values import ValuePathError
+from fastcore_client._internal.values import TAG, ValuePathError, are_plain
 from fastcore_client.codecs import CODEC_TAG, Decoder, Encoder
 from fastcore_client.errors import SerializationError
 from fastcore_client.received_job import ReceivedJob
@@ -23,9 +22,6 @@ log = logging.getLogger("fastcore.tasks")
 
 Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 
-# Calls with more values in *args than this skip the compiled type check and are checked in Python.
-VARIADIC_FAST_MAX = 16
-
 
 class _Slot(NamedTuple):
     """The name, annotation and type check of one task parameter, or of the task's return value."""
@@ -33,6 +29,8 @@ class _Slot(NamedTuple):
     name: str
     annotation: Any
     check: Check
+    is_json: bool
+    """Whether JSON has the annotated type, so that another producer's value needs no conversion."""
 
 
 class _Annotations(NamedTuple):
@@ -60,18 +58,20 @@ class Signature:
             param for param in parameters if param.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
         ]
         self.positional_names = [param.name for param in self._positional]
-        # A call with only positional arguments is valid if it has between `min_args` and `_max_args` of them. Checking
+        # A call with only positional arguments is valid if it has between `_min_args` and `_max_args` of them. Checking
         # that is faster than inspect.Signature.bind.
-        self.min_args = sum(param.default is Parameter.empty for param in self._positional)
+        self._min_args = sum(param.default is Parameter.empty for param in self._positional)
         is_variadic = any(param.kind is Parameter.VAR_POSITIONAL for param in parameters)
         self._max_args = sys.maxsize if is_variadic else len(self._positional)
         if any(param.kind is Parameter.KEYWORD_ONLY and param.default is Parameter.empty for param in parameters):
-            self.min_args = sys.maxsize
+            self._min_args = sys.maxsize
         self._resolved: _Annotations | None = None
-        self.shapes: tuple[Any, ...] = ()
-        """The type pattern of each positional parameter, for the compiled type check. Empty until annotations are
-        resolved.
-        """
+        self._takes_json = False
+        """Whether the annotations have been resolved, and all parameters have JSON's types."""
+
+    def is_plain_call(self, args: Sequence[Any]) -> bool:
+        """Return whether a call with only these positional arguments is valid, and can be sent as it is."""
+        return self._takes_json and self._min_args <= len(args) <= self._max_args and are_plain(args)
 
     @property
     def types(self) -> TypeRegistry:
@@ -88,7 +88,7 @@ class Signature:
         Raises:
             TypeError: The arguments do not fit the parameters.
         """
-        if not kwargs and self.min_args <= len(args) + injected <= self._max_args:
+        if not kwargs and self._min_args <= len(args) + injected <= self._max_args:
             return args, kwargs
         try:
             bound = self._signature.bind(*[None] * injected, *args, **kwargs)
@@ -97,7 +97,7 @@ class Signature:
         return bound.args[injected:], bound.kwargs
 
     def encode(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int, codec: str | None
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int, codec: str | None, is_strict: bool
     ) -> tuple[Sequence[Any], dict[str, Any]]:
         """Serialize a call's arguments. Return the job's `args`, and the `custom` fields needed to decode them.
 
@@ -105,69 +105,77 @@ class Signature:
         """
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
-        positional = [self._encode(encoder, annotations.at(index), value) for index, value in enumerate(args, injected)]
-        keyword = {name: self._encode(encoder, annotations.named(name), value) for name, value in kwargs.items()}
+        positional = [
+            self._encode(encoder, annotations.at(index), value, is_strict) for index, value in enumerate(args, injected)
+        ]
+        keyword = {
+            name: self._encode(encoder, annotations.named(name), value, is_strict) for name, value in kwargs.items()
+        }
         if not are_plain(keyword):
             raise SerializationError(f"task {self._name}: keyword argument names must be encodable as UTF-8")
         if codec is not None:
             return [encoder.pack([positional, keyword])], {"codec": codec}
         custom: dict[str, Any] = {"kwargs": keyword} if keyword else {}
-        if not (are_plain(positional) and are_plain(keyword.values())):
+        # `typed` also keeps the worker from converting a value that contradicts its annotation.
+        if encoder.has_tags or not self._takes_json:
             custom["typed"] = True
         return positional, custom
 
-    def decode(self, job: ReceivedJob) -> Arguments:
-        """Decode a job's arguments, and return (args, kwargs) for the task. Raises TypeError, or the codec's own
-        errors.
-        """
+    def decode(self, job: ReceivedJob, is_strict: bool) -> Arguments:
+        """Return a job's (args, kwargs) for the task. Raises TypeError, or the codec's own errors."""
         args, custom = job.args, job.custom
-        if _ENCODING_MEMBERS.isdisjoint(custom) and have_shapes(args, self.shapes):
-            return args, _NO_KEYWORDS
+        if self._takes_json and not is_strict and _ENCODING_MEMBERS.isdisjoint(custom):
+            return args, custom.get("kwargs") or _NO_KEYWORDS
         annotations, kwargs = self._annotations, custom.get("kwargs") or {}
         decoder = Decoder(annotations.types, self._app.codec)
         if "codec" in custom:
             own, kwargs = decoder.unpack(custom["codec"], args[-1])
             args = [*args[:-1], *own]
-        # Non-JSON values, such as dates, arrive tagged with their type and need the decoder. Use it for all arguments
-        # if the job's metadata has `codec` or `typed`. Always use it for a first argument that is the result of the
-        # previous workflow step.
-        typed = decoder if "codec" in custom or custom.get("typed") else None
-        first = decoder if custom.get("takes_result") else typed
+        is_typed = "codec" in custom or bool(custom.get("typed"))
+
+        def restore(slot: _Slot, value: Any, is_result: bool = False) -> Any:
+            # The result of the previous workflow step may have type tags, whoever has enqueued the workflow.
+            must_match = is_strict or not (is_typed or slot.is_json)
+            return self._decode(decoder if is_typed or is_result else None, slot, value, must_match)
+
+        first = 0 if custom.get("takes_result") else None
         return (
-            [self._decode(typed if index else first, annotations.at(index), value) for index, value in enumerate(args)],
-            {name: self._decode(typed, annotations.named(name), value) for name, value in kwargs.items()},
+            [restore(annotations.at(index), value, index == first) for index, value in enumerate(args)],
+            {name: restore(annotations.named(name), value) for name, value in kwargs.items()},
         )
 
-    def encode_result(self, result: Any, codec: str | None) -> Any:
+    def encode_result(self, result: Any, codec: str | None, is_strict: bool) -> Any:
         """Serialize a task's return value for JSON, or raise SerializationError.
 
         `codec` names the codec to use, if any. Its name is stored in the output, so that readers can decode it.
         """
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
-        encoded = self._encode(encoder, annotations.result, result)
+        encoded = self._encode(encoder, annotations.result, result, is_strict)
         return encoded if codec is None else {TAG: CODEC_TAG, "value": [codec, encoder.pack(encoded)]}
 
-    def decode_result(self, result: Any) -> Any:
+    def decode_result(self, result: Any, is_strict: bool) -> Any:
         """Decode a job's result. Raises TypeError, or the codec's own errors."""
         annotations = self._annotations
-        return self._decode(Decoder(annotations.types, self._app.codec), annotations.result, result)
+        return self._decode(Decoder(annotations.types, self._app.codec), annotations.result, result, is_strict)
 
-    def _encode(self, encoder: Encoder, slot: _Slot, value: Any) -> Any:
+    def _encode(self, encoder: Encoder, slot: _Slot, value: Any, must_match: bool) -> Any:
         try:
             # Encode before checking the type. Encoding rejects circular references, on which the type check could
             # recurse forever.
             encoded = encoder.encode(value)
-            slot.check(value)
+            if must_match:
+                slot.check(value)
         except ValuePathError as error:
             raise SerializationError(self._describe(error, slot)) from None
         return encoded
 
-    def _decode(self, decoder: Decoder | None, slot: _Slot, value: Any) -> Any:
+    def _decode(self, decoder: Decoder | None, slot: _Slot, value: Any, must_match: bool) -> Any:
         try:
             value, had_tags = (value, False) if decoder is None else decoder.decode(value)
             try:
-                slot.check(value)
+                if must_match:
+                    slot.check(value)
             except ValuePathError:
                 # The value does not have its annotated type. If the sender recorded Python types in it (`had_tags`),
                 # the wrong type was sent, so fail. Otherwise it is plain JSON, which is converted below.
@@ -212,8 +220,7 @@ class Signature:
             result = self._slot("return", (typing.get_args(result.annotation) or [Any])[-1])
         types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
         types.add_annotations([slot.annotation for slot in (*slots.values(), result)])
-        by_position = [*positional, *[variadic] * VARIADIC_FAST_MAX][: self._max_args]
-        self.shapes = tuple(shape_of(slot.annotation) for slot in by_position)
+        self._takes_json = all(slot.is_json for slot in slots.values())
         return _Annotations(
             positional,
             variadic,
@@ -230,7 +237,7 @@ class Signature:
         try:
             annotation = Any if annotation is Parameter.empty else resolve(annotation, namespace)
         except Exception as error:
-            log.warning(
+            log.debug(  # Names that are imported only for type checkers are common.
                 "task %s: %r is treated as unannotated, because its type annotation cannot be evaluated: %s",
                 self._name,
                 name,
@@ -239,8 +246,8 @@ class Signature:
             annotation = Any
         if is_optional and annotation is not Any:
             annotation = typing.Optional[annotation]  # noqa: UP045 (built at run time)
-        return _Slot(name, annotation, compile_check(annotation))
+        return _Slot(name, annotation, compile_check(annotation), is_json_type(annotation))
 
 
-_ENCODING_MEMBERS = frozenset(("kwargs", "codec", "typed", "takes_result"))
+_ENCODING_MEMBERS = frozenset(("codec", "typed", "takes_result"))
 _NO_KEYWORDS: Mapping[str, Any] = {}

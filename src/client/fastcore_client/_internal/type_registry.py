@@ -8,6 +8,7 @@ from typing import Any
 
 from fastcore_client._internal.annotations import find_classes
 from fastcore_client._internal.converters import (
+    BUILTIN_BY_CLASS,
     BUILTIN_CONVERTERS,
     Converter,
     derive_converter,
@@ -43,7 +44,7 @@ class TypeRegistry:
             raise TypeError(
                 "to register a type with custom serialization, the functions encode and decode must be given together"
             )
-        if cls in _BUILTIN_BY_CLASS or cls in (list, bool, type(None)):
+        if cls in BUILTIN_BY_CLASS or cls in (list, bool, type(None)):
             raise ValueError(
                 f"{cls.__name__} is built in and must not be registered with App.register_type; tasks already support "
                 "this type"
@@ -74,7 +75,7 @@ class TypeRegistry:
 
         Also returns None if another class is registered under the same name, because values would decode as that class.
         """
-        if (converter := _BUILTIN_BY_CLASS.get(cls)) is not None:
+        if (converter := BUILTIN_BY_CLASS.get(cls)) is not None:
             return converter
         if cls.__module__ == "pydantic.types" and (
             found := [secret for secret in secret_converters() if secret.cls is cls]
@@ -102,5 +103,4 @@ class TypeRegistry:
         return None
 
 
-_BUILTIN_BY_CLASS = {converter.cls: converter for converter in BUILTIN_CONVERTERS}
 _BUILTIN_BY_NAME = {converter.name: converter for converter in BUILTIN_CONVERTERS}

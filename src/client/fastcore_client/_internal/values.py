@@ -1,5 +1,8 @@
-"""JSON encoding of requests, and errors that locate an invalid item in a nested value."""
+"""Plain JSON values and their encoding, and errors that locate an invalid item in a nested value."""
 
+import math
+import re
+from collections.abc import Iterable
 from typing import Any, Self
 
 import msgspec
@@ -7,7 +10,12 @@ import msgspec
 from fastcore_client.errors import SerializationError
 
 PATH_MAX = 12  # Maximum number of keys and indexes that an error message shows to locate an item inside a nested value.
+MAX_DEPTH = 200
+TAG = "$fastcore"
+"""The key that marks a JSON object as a type tag."""
 
+_INT64 = range(-(2**63), 2**63)
+_has_surrogates = re.compile(r"[\ud800-\udfff]").search
 _encode = msgspec.json.Encoder().encode
 
 
@@ -33,6 +41,33 @@ class ValuePathError(ValueError):
         """Format the error as "SUBJECT: at ROOT.path[0]: reason", where `root` is the name of the outermost value."""
         path = "".join(self.path[:PATH_MAX]) + ("..." if len(self.path) > PATH_MAX else "")
         return f"{subject}: {f'at {root}{path}: ' if path else ''}{self.reason}"
+
+
+def is_plain(value: Any) -> bool:
+    """Return whether `value` survives a JSON or MessagePack round trip, and has no dict with the key TAG."""
+    return are_plain((value,))
+
+
+def are_plain(values: Iterable[Any], depth: int = 0) -> bool:
+    """Return whether `is_plain` holds for each of `values`. It is one loop, because every enqueue runs it."""
+    for value in values:
+        cls = type(value)
+        if cls is str:
+            if not value.isascii() and _has_surrogates(value):
+                return False
+        elif cls is int:
+            if value not in _INT64:
+                return False
+        elif cls is list or cls is dict:
+            if cls is dict:
+                if TAG in value or not ({*map(type, value)} <= {str} and are_plain(value)):
+                    return False
+                value = value.values()
+            if depth >= MAX_DEPTH or not are_plain(value, depth + 1):
+                return False
+        elif not (value is None or cls is bool or (cls is float and math.isfinite(value))):
+            return False
+    return True
 
 
 def to_json(value: Any) -> bytes:

@@ -103,7 +103,7 @@ class Record(Struct):
     def of_job(cls, job: ReceivedJob) -> "Record":
         """Describe a job and its failed attempts."""
         call = msgspec.convert(job.custom.get(TASK_MEMBER, {}), Call)
-        args, kwargs = _registered(job.jobtype).signature.decode(job)
+        args, kwargs = _registered(job.jobtype).signature.decode(job, is_strict=False)
         record = cls(job.jobtype, call, list(args), dict(kwargs), job.created_at, failure=job.failure)
         if job.failure is not None:
             record.worker_ids = [UNKNOWN_WORKER] * (job.attempt - 1)

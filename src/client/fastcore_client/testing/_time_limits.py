@@ -10,8 +10,7 @@ from collections.abc import Coroutine, Iterator
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from fastcore_client import SoftTimeLimitError
-from fastcore_client._worker.messages import TIMEOUT_SIGNAL
+from fastcore_client.errors import SoftTimeLimitError
 
 R = TypeVar("R")
 
@@ -47,7 +46,7 @@ async def _cancel_after(seconds: float, coroutine: Coroutine[Any, Any, R]) -> R:
 def _interrupt_after(seconds: float) -> Iterator[None]:
     """Interrupt the calling thread as the worker's pools do. Only on the main thread does that end a system call."""
     thread = threading.get_ident()
-    is_main = threading.current_thread() is threading.main_thread()
+    is_main = threading.current_thread() is threading.main_thread() and hasattr(signal, "pthread_kill")
     expired, is_armed = threading.Event(), True
 
     def on_signal(*_: object) -> None:
@@ -57,7 +56,7 @@ def _interrupt_after(seconds: float) -> Iterator[None]:
     def interrupt() -> None:
         expired.set()
         if is_main:
-            signal.pthread_kill(thread, TIMEOUT_SIGNAL)
+            signal.pthread_kill(thread, signal.SIGVTALRM)
         else:
             _set_pending_exception(thread, SoftTimeLimitError)
 
@@ -65,7 +64,7 @@ def _interrupt_after(seconds: float) -> Iterator[None]:
     timer.daemon = True
     with contextlib.ExitStack() as stack:
         if is_main:
-            stack.callback(signal.signal, TIMEOUT_SIGNAL, signal.signal(TIMEOUT_SIGNAL, on_signal))
+            stack.callback(signal.signal, signal.SIGVTALRM, signal.signal(signal.SIGVTALRM, on_signal))
         else:
             stack.callback(lambda: _set_pending_exception(thread, None) if expired.is_set() else None)
         timer.start()

@@ -176,7 +176,7 @@ def test_limit_and_unique_keys_are_computed_from_arguments(app: App, transport: 
         ({"unique_until": "now"}, "unique_until"),
         ({"rate": "5/fortnight"}, "fortnight"),
         ({"rate": 0}, "rate must be positive"),
-        ({"rate": "5/s burst 9"}, "must not specify a burst"),
+        ({"rate": "5/s burst 9"}, "rate must be like '100/minute'"),
         ({"codec": "pickle"}, "codecs"),
         ({"codec": "msgpack", "unique_for": 5}, "unique_key"),
         ({"limit_key": "k"}, "rate or concurrency"),

@@ -5,9 +5,10 @@ import dataclasses
 import enum
 import json
 import pickle
+import re
 import sys
 import tracemalloc
-from collections import defaultdict
+from collections import defaultdict, namedtuple
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
@@ -16,9 +17,13 @@ from types import SimpleNamespace
 from typing import Any, Literal, NewType
 from uuid import UUID
 
+import kombu.utils.json
 import msgpack
 import msgspec
 import pytest
+from django.db.models import IntegerChoices
+from django.utils.datastructures import MultiValueDict
+from django.utils.functional import lazy
 from django.utils.safestring import SafeString
 from hypothesis import given, settings
 from pydantic import BaseModel, ConfigDict, EmailStr, Field, SecretStr, create_model
@@ -127,7 +132,7 @@ def test_str_subclass_reaches_the_task_as_plain_str_unless_the_parameter_is_anno
     ids=range(10),
 )
 def test_value_that_already_matches_its_annotation_is_not_converted(annotation: Any, value: Any) -> None:
-    assert describe(Receiver(annotation).send(value)) == describe(value)
+    assert describe(Receiver(annotation, strict=True).send(value)) == describe(value)
 
 
 class Seasonal(tzinfo):
@@ -166,11 +171,8 @@ REFUSED: dict[str, tuple[Any, Callable[[], Any], str]] = {
     "missing key": (jobs.Line, dict, "must have the key 'price'"),
     "dict for model": (jobs.Request, lambda: {"userId": 1}, "must be .*Request"),
     "unknown subclass": (jobs.Request, lambda: jobs.UrgentRequest(userId=1), "UrgentRequest is not supported"),
-    "unknown enum": (int, lambda: jobs.Level.LOW, "Level is not supported"),
-    "list subclass": (list[int], Numbers, "Numbers is not supported"),
+    "unknown enum": (Any, lambda: enum.Enum("Kind", "A").A, "Kind is not supported"),
     "object": (jobs.Box, lambda: jobs.Box([1, {"f": print}]), r"at value\.content\[1\]\.f: the type builtin_"),
-    "time zone": (Any, lambda: datetime(2026, 1, 1, tzinfo=Seasonal()), "tzinfo must be a ZoneInfo or a fixed"),
-    "factory": (Any, lambda: defaultdict(lambda: 1), "default_factory must be"),
     "cycle": (jobs.Box, cycle, r"at value\.content\.again.*must not contain itself"),
     "depth": (Any, lambda: nested(201), "more than 200 levels"),
 }
@@ -178,16 +180,75 @@ REFUSED: dict[str, tuple[Any, Callable[[], Any], str]] = {
 
 @pytest.mark.parametrize("codec", [None, "msgpack"])
 @pytest.mark.parametrize("case", REFUSED)
-def test_enqueue_error_names_an_argument_that_has_the_wrong_type_or_would_lose_data(
-    case: str, codec: str | None
-) -> None:
+def test_strict_task_names_an_argument_that_has_the_wrong_type_or_cannot_be_sent(case: str, codec: str | None) -> None:
     annotation, make, message = REFUSED[case]
-    receiver = Receiver(annotation, codec=codec)
+    receiver = Receiver(annotation, codec=codec, strict=True)
     with receiver.app.eager() as broker:
         for _ in range(2):  # The first call of a task resolves its annotations, and later ones take a shortcut.
             with pytest.raises(SerializationError, match=f"^take: argument 'value': .*{message}"):
                 receiver.task.enqueue(make())
     assert broker.jobs == []
+
+
+@pytest.mark.parametrize("case", [case for case in REFUSED if re.search("must (be|have)", REFUSED[case][2])])
+def test_value_that_contradicts_its_annotation_arrives_unchanged(case: str) -> None:
+    annotation, make, _ = REFUSED[case]
+    receiver = Receiver(annotation)
+    for _ in range(2):
+        assert describe(receiver.send(make())) == describe(make())
+
+
+class Status(IntegerChoices):
+    OPEN = 1
+
+
+class SerializerData(dict[str, Any]):
+    """Like the `data` of a Django REST framework serializer, this cannot be created from its items alone."""
+
+    def __init__(self, serializer: object, **items: Any):
+        super().__init__(items)
+
+
+class Money:
+    def __json__(self) -> Any:
+        return {"amount": Decimal(5)}
+
+
+def subclass(base: Any, *args: Any) -> Any:
+    return type("Subclass", (base,), {})(*args)
+
+
+@pytest.mark.parametrize("codec", [None, "msgpack"])
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (SerializerData(None, status=Status.OPEN, ids=Numbers([1])), {"status": 1, "ids": [1]}),
+        ({Status.OPEN: lazy(lambda: "open", str)()}, {1: "open"}),
+        (MultiValueDict({"a": [1, 2]}), {"a": 2}),
+        (defaultdict(lambda: 1, a=2), {"a": 2}),
+        (namedtuple("Pair", "a b")(1, 2), (1, 2)),
+        (subclass(float, 1.5), 1.5),
+        (subclass(bytes, b"a"), b"a"),
+        (subclass(UUID, str(ID)), ID),
+        (subclass(datetime, 2026, 1, 2), datetime(2026, 1, 2)),
+        (datetime(2026, 1, 1, tzinfo=Seasonal()), datetime.fromisoformat("2026-01-01T00:00+01:00")),
+        (Money(), {"amount": Decimal(5)}),
+    ],
+    ids=range(11),
+)
+def test_value_that_celery_can_send_arrives_as_the_type_that_it_extends_or_stands_for(
+    value: Any, expected: Any, codec: str | None
+) -> None:
+    kombu.utils.json.dumps(value)
+    assert describe(Receiver(codec=codec).send(value)) == describe(expected)
+
+
+def test_uuid_serves_as_the_id_of_a_job_or_workflow() -> None:
+    with jobs.app.eager():
+        assert jobs.identity.options(id=ID).enqueue(1).id == str(ID)
+        assert jobs.app.handle(ID).get() == jobs.identity.handle(ID).get() == 1
+        chain(jobs.identity.job(2)).options(id=UUID(int=6)).enqueue()
+        assert jobs.app.workflow(UUID(int=6)).get() == 2
 
 
 def test_values_at_the_maximum_nesting_depth_survive_serialization() -> None:
@@ -217,10 +278,10 @@ def test_value_is_refused_rather_than_decoded_as_another_class_with_the_same_nam
     assert outcomes == {True, "refused"}
 
 
-def test_result_that_contradicts_its_annotation_fails_the_job() -> None:
+def test_result_that_contradicts_its_annotation_fails_only_a_strict_job() -> None:
     app = App()
 
-    @app.task(track=True)
+    @app.task(track=True, strict=True)
     def lookup() -> list[UUID]:
         return [str(ID)]  # type: ignore[list-item]
 
@@ -229,6 +290,8 @@ def test_result_that_contradicts_its_annotation_fails_the_job() -> None:
         lookup.enqueue().get()
     with app.eager(), pytest.raises(SerializationError, match=message):
         lookup.enqueue()
+    with app.eager():
+        assert app.task(name="lenient", track=True)(lookup.function).enqueue().get() == [str(ID)]
 
 
 def test_task_result_is_not_coerced_to_the_parameter_type_of_the_next_chain_step() -> None:
@@ -238,7 +301,7 @@ def test_task_result_is_not_coerced_to_the_parameter_type_of_the_next_chain_step
     def first() -> tuple[jobs.Point]:
         return (jobs.Point(1.0),)
 
-    wants_list, unannotated = Receiver(list[jobs.Point], app), Receiver(Any, app, name="unannotated")
+    wants_list, unannotated = Receiver(list[jobs.Point], app, strict=True), Receiver(Any, app, name="unannotated")
     with app.eager():
         chain(first.job(), unannotated.task.job()).enqueue()
         with pytest.raises(TypeError, match="take: argument 'value': must be list"):

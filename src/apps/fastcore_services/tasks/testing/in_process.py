@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from typing import Any
 
-from fastcore.resp import Reader
 from fastcore_client import App, RejectedError
 from fastcore_client._internal import execution, sentry
 from fastcore_client._internal.handshake import check_long_request
 from fastcore_client._internal.operation import Operation
+from fastcore_client._internal.replies import ReplyReader
 from fastcore_client._internal.values import to_json
 from fastcore_client.commands import Commands, JobStatus, from_json
 from fastcore_client.context import Context, active_contexts, running
@@ -110,9 +110,9 @@ class InProcessBroker(Commands):
             for jid in self._client.worker.cancelled if self._client.worker else ():
                 if (context := active_contexts.get(jid)) is not None:
                     context.cancelled = True
-        reader = Reader(replyError=RejectedError.from_reply)
+        reader = ReplyReader()
         reader.feed(raw.timeout_reply if isinstance(raw, DeferredReply) else raw)
-        reply: bytes | RejectedError | None = reader.gets()
+        reply: bytes | RejectedError | None = reader.next_reply()
         if isinstance(reply, RejectedError):
             raise reply
         return reply
