@@ -38,7 +38,7 @@ from fastcore_client.options import OptionArgs, Options, check_defaults
 from fastcore_client.received_job import ReceivedJob
 from fastcore_client.shared import add_shared_tasks
 from fastcore_client.task import ExceptionTypes, Task
-from fastcore_client.testing import EagerMode, load_eager_mode
+from fastcore_client.testing import EagerMode
 from fastcore_client.workflow import Part
 from fastcore_client.workflow_handle import WorkflowHandle
 
@@ -561,8 +561,8 @@ class App:
     def eager(self, *, run: bool = True, raises: bool = True) -> Iterator[EagerMode]:
         """Run jobs as soon as they are enqueued, for the duration of a `with` block. For tests and development.
 
-        The real broker runs in this process, so validation, size limits, uniqueness and retries apply. Delays and rate
-        limits are skipped, and schedules do not fire. A job that another job enqueues runs when that job ends or waits
+        Serialization, duplicate ids, uniqueness, retries and workflows apply. Delays and limits on rate and concurrency
+        are skipped, and schedules do not fire. A job that another job enqueues runs when that job ends or waits
         for it. The yielded object records the enqueued jobs in `jobs`. See docs/tasks/testing.md.
 
         Args:
@@ -571,7 +571,7 @@ class App:
                 only if it raises Retry or has the option `retry` or `backoff`. If false, failures are only reported
                 through the job's handle.
         """
-        with contextlib.closing(load_eager_mode()(self, run, raises)) as broker, self.using(broker):
+        with contextlib.closing(EagerMode(self, run, raises)) as broker, self.using(broker):
             yield broker
 
     def close(self) -> None:

@@ -3,6 +3,7 @@
 Every pytest run loads this module, so it must import the task queue only inside the fixtures.
 """
 
+import importlib.util
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -12,7 +13,6 @@ import pytest
 if TYPE_CHECKING:
     from fastcore_client import App
     from fastcore_client.testing import EagerMode
-    from fastcore_services.tasks.testing import Broker
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -44,12 +44,12 @@ def task_app(pytestconfig: pytest.Config) -> "App":
 
 
 @pytest.fixture
-def task_broker(request: pytest.FixtureRequest, task_app: "App") -> "Iterator[Broker]":
+def task_broker(request: pytest.FixtureRequest, task_app: "App") -> Iterator[Any]:
     """An empty in-process broker with a simulated clock. Jobs run when the test waits or advances the clock."""
-    from fastcore_services.tasks.testing import Broker
-
+    if importlib.util.find_spec("fastcore_services") is None:
+        pytest.fail("task_broker requires fastcore-services; with fastcore-client, use eager_tasks", pytrace=False)
     args, kwargs = _marker_arguments(request, "task_broker")
-    with Broker(task_app, *args, **kwargs) as broker:
+    with importlib.import_module("fastcore_services.tasks.testing").Broker(task_app, *args, **kwargs) as broker:
         yield broker
 
 

@@ -121,6 +121,21 @@ def workflows() -> Any:
     )
 
 
+def workflow_callbacks_and_resumption() -> Any:
+    failing = group(jobs.echo.job(1), jobs.give_up.job("discard")) | jobs.total.job()
+    handle = failing.on_error(jobs.echo.job()).enqueue()
+    result(handle)
+    failure = jobs.app.handle(handle.steps()[-1].id).get(SECONDS)
+    steps = [(step.task, step.state, step.errtype) for step in handle.steps()]
+    unneeded = jobs.echo.job(1).on_error(jobs.echo.job()).enqueue()
+    complete = chord([jobs.echo.job(1)], jobs.total.job(), complete=jobs.echo.job("end")).enqueue()
+    return (
+        (steps, handle.state, failure["jobtype"], failure["errtype"], failure.keys(), handle.resume(), result(handle)),
+        (result(unneeded), [step.state for step in unneeded.steps()], unneeded.progress, unneeded.cancel()),
+        (result(complete), jobs.app.handle(complete.steps()[1].id).get(SECONDS)),
+    )
+
+
 def time_limits() -> Any:
     return [result(handle) for handle in (jobs.hang.enqueue(True), jobs.hang.enqueue(False), jobs.hang_async.enqueue())]
 
@@ -154,6 +169,7 @@ def async_caller() -> Any:
         large_jobs,
         job_enqueued_by_a_job,
         workflows,
+        workflow_callbacks_and_resumption,
         time_limits,
         cancellation_while_running,
         async_caller,
@@ -163,9 +179,9 @@ def test_in_process_brokers_match_a_real_broker_and_worker(
     scenario: Callable[[], Any], client: Client, task_broker: Broker
 ) -> None:
     simulated = scenario()
-    with jobs.app.eager(raises=False):
-        eager = scenario()
     with jobs.app.using(client, time.time):
         real = scenario()
     assert simulated == real
-    assert eager == real
+    if scenario not in (invalid_jobs, large_results):  # Eager mode leaves these checks to the broker.
+        with jobs.app.eager(raises=False):
+            assert scenario() == real

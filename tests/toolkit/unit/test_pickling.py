@@ -48,7 +48,8 @@ NO_VALUE = {
     "fastcore_client.context": "Context",
     "fastcore_client.options": "OptionArgs",
     "fastcore_client.shared": "SharedTask",
-    "fastcore_client.testing": "EagerMode",
+    "fastcore_client.testing.eager": "EagerMode",
+    "fastcore_client.testing.local_broker": "LocalBroker",
     "fastcore.worker._worker": "FastcoreWorker Service",
     "fastcore.worker.logger": "Logger",
 }

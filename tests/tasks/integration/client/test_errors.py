@@ -128,7 +128,10 @@ def test_non_broker_server_causes_protocol_error(serve: Callable[..., FakeBroker
         connection.sock.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
         connection.line()
 
-    with client_class(serve(http).url, timeout=0.8) as client, pytest.raises(UnavailableError, match="a reply must be a line"):
+    with (
+        client_class(serve(http).url, timeout=0.8) as client,
+        pytest.raises(UnavailableError, match="a reply must be a line"),
+    ):
         client.call("PUSH")
 
 

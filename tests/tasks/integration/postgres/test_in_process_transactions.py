@@ -154,8 +154,9 @@ def test_bad_connection_or_job_is_rejected_before_the_commit(server: PostgresSer
     with psycopg.connect(server.dsn) as connection:
         with pytest.raises(TypeError, match="synchronous"):
             asyncio.run(jobs.task.aenqueue_with(connection, 1))
-        with pytest.raises(RejectedError, match="priority"):
-            jobs.task.options(custom={"priority": 999}).enqueue_with(connection, 1)
+        if isinstance(jobs.task.app.broker, Broker):  # Eager mode does not validate `custom`.
+            with pytest.raises(RejectedError, match="priority"):
+                jobs.task.options(custom={"priority": 999}).enqueue_with(connection, 1)
         with pytest.raises(RejectedError, match="line_bytes"):
             jobs.task.enqueue_with(connection, "x" * 2_000_000)
     assert jobs.ran() == []

@@ -13,7 +13,8 @@ import pytest
 from fastapi import FastAPI
 
 from fastcore_client import App, JobFailedError, NotUniqueError, Retry, Snooze, SoftTimeLimitError, chain, current
-from fastcore_services.tasks.testing import Broker, eager
+from fastcore_client.testing import eager
+from fastcore_services.tasks.testing import Broker
 from tests.support.waiting import SECONDS
 
 
@@ -99,12 +100,9 @@ def test_endless_loop_is_stopped(app: App, loop: str, monkeypatch: pytest.Monkey
     assert len(runs) == (300 if loop == "recurse" else 100)
 
 
-def test_schedules_do_not_fire(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    now = [round(time.time() * 1000)]
-    monkeypatch.setattr(eager, "now_ms", lambda: now[0])
+def test_schedules_are_accepted_and_do_not_fire(app: App) -> None:
     with app.eager() as broker:
         app.schedule("tick", app.task(name="tick")(lambda: None), every=1)
-        now[0] += 10_000
         app.task(name="other")(lambda: None).enqueue()
     assert [job.jobtype for job in broker.jobs] == ["other"]
 

@@ -34,6 +34,7 @@ from fastcore_client import (
     group,
 )
 from fastcore_client.errors import SerializationError
+from fastcore_services.tasks.testing import Broker
 
 NOW = 1_800_000_000.0
 
@@ -424,7 +425,7 @@ def test_schedules_are_set_and_removed_on_broker(app: App) -> None:
     @app.task(expires=60)
     def short() -> None: ...
 
-    with app.eager():
+    with Broker(app):
         app.set_schedules()
         app.schedule("hourly", chain(report.job("now"), report.options(takes_result=False).job()), every=3600, missed=0)
         schedules = {schedule["name"]: schedule for schedule in app.broker.schedules()}

@@ -1,32 +1,23 @@
-"""The broker's real command handlers and a minimal worker, shared by the test broker and eager mode."""
+"""The broker's real command handlers and a minimal worker, inside the process of an application's tests."""
 
-import functools
-import logging
 import math
 import os
 import threading
-import weakref
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
-from typing import Any
 
 from fastcore_client import App, RejectedError
-from fastcore_client._internal import execution, sentry
 from fastcore_client._internal.handshake import check_long_request
-from fastcore_client._internal.operation import Operation
 from fastcore_client._internal.replies import ReplyReader
 from fastcore_client._internal.values import to_json
-from fastcore_client.commands import Commands, JobStatus, from_json
-from fastcore_client.context import Context, active_contexts, running
+from fastcore_client.commands import JobStatus, from_json
+from fastcore_client.context import active_contexts, running
 from fastcore_client.errors import TooLargeError
 from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_client.job import Job as NewJob
-from fastcore_client.outcome import Done, Failed, Outcome, Released
+from fastcore_client.outcome import Done, Failed, Released
 from fastcore_client.received_job import ReceivedJob
-from fastcore_client.testing import _django_commits as django_commits
-from fastcore_client.testing._commits import after_commit_op
-from fastcore_client.testing._threads import await_off_loop, call_off_loop
-from fastcore_client.testing._time_limits import time_limit
+from fastcore_client.testing.local_broker import LocalBroker
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workers import QUEUES_MAX
 from fastcore_services.tasks.data.connection import ClientConnection
@@ -37,17 +28,8 @@ from fastcore_services.tasks.store.interface import StoreRules
 from fastcore_services.tasks.testing.store import MemoryStore, StoreResizedError
 
 
-class _UncommittedId:
-    """Shared by the uncommitted jobs that have the same id, of which only the first to commit is enqueued."""
-
-    is_delivered = False
-
-
-log = logging.getLogger("fastcore.tasks")
-
-
-class InProcessBroker(Commands):
-    """An in-memory broker that runs the app's jobs itself. Subclasses decide when they run, and how time passes.
+class InProcessBroker(LocalBroker):
+    """An in-memory broker that runs the app's jobs itself. A subclass decides how time passes.
 
     Args:
         now: Returns the time in Unix milliseconds.
@@ -55,11 +37,10 @@ class InProcessBroker(Commands):
     """
 
     def __init__(self, app: App, now: Callable[[], int], rules: StoreRules, queues: Sequence[str] | None = None):
-        self._app, self._now, self._rules = app, now, rules
+        super().__init__(app)
+        self._now, self._rules = now, rules
         self._fixed_queues = None if queues is None else tuple(queues)
-        self._is_closed = False
         self._open()
-        django_commits.observe_atomic_blocks(self)
 
     def _open(self) -> None:
         self._pid = os.getpid()
@@ -69,8 +50,6 @@ class InProcessBroker(Commands):
         """The types of the jobs that have been enqueued, by queue."""
         self._busy: set[str] = set()
         """The ids of the jobs that are running, and that are not waiting for another job."""
-        self._uncommitted: weakref.WeakValueDictionary[str, _UncommittedId] = weakref.WeakValueDictionary()
-        """The ids of the jobs that wait for a transaction to commit. A rollback drops the strong references."""
         self._store = MemoryStore(self._rules, self._now(), self._on_waiting)
         self._server = TaskServer(self._store, clock=self._now)
         self._dispatcher = Dispatcher(self._store, self._server)
@@ -82,8 +61,7 @@ class InProcessBroker(Commands):
 
     def close(self) -> None:
         """Discard all jobs and free the broker's memory."""
-        self._is_closed = True
-        django_commits.stop_observing(self)
+        super().close()
         if self._pid == os.getpid():
             with self._mutex:
                 self._store.close()
@@ -121,36 +99,14 @@ class InProcessBroker(Commands):
         if len(request) >= self._server.line_bytes:
             check_long_request(request, self._server.line_bytes, self._server.result_bytes)
 
-    def push_with_op(self, connection: Any, jobs: Sequence[NewJob], schema: str | None) -> Operation[list[bool]]:
-        """Enqueue jobs when the transaction of `connection` commits, and return whether each will be created."""
-        texts = [to_json(job) for job in jobs]
-        created, pending = [], []
-        for new, text in zip(jobs, texts, strict=True):
-            self._check_size((b"WORKFLOW PUSH " if new.jobtype == WORKFLOW_JOBTYPE else b"PUSH ") + text)
+    def _is_duplicate(self, job: NewJob) -> bool:
+        text = to_json(job)
+        self._check_size((b"WORKFLOW PUSH " if job.jobtype == WORKFLOW_JOBTYPE else b"PUSH ") + text)
         with self._mutex:
             try:
-                stored = [read_job(text, self._now()) for text in texts]
+                return self._store.is_duplicate(read_job(text, self._now()), self._now())
             except InvalidJobError as error:
                 raise RejectedError.from_reply(f"ERR {error}") from None
-            for job, text in zip(stored, texts, strict=True):
-                is_duplicate = self._store.is_duplicate(job, self._now())
-                created.append(not is_duplicate and job.jid not in self._uncommitted)
-                if not is_duplicate:
-                    pending.append((text, self._uncommitted.setdefault(job.jid, _UncommittedId())))
-
-        def delivery() -> Operation[None]:
-            first = []
-            for text, uncommitted in pending:
-                if not uncommitted.is_delivered and not self._is_closed:
-                    uncommitted.is_delivered = True
-                    first.append(from_json(text, type=NewJob))
-                    self._uncommitted.pop(first[-1].jid, None)
-            # As with a real broker, the application has committed and cannot receive these errors.
-            for jid, error in (yield from self.push_many_op(first)).items():
-                log.warning("job %s was not enqueued after the commit: %s", jid, error)
-
-        yield from after_commit_op(connection, delivery)
-        return created
 
     def _on_waiting(self, job: Job) -> None:
         self._job_types.setdefault(job.queue, set()).add(job.jobtype)
@@ -162,22 +118,7 @@ class InProcessBroker(Commands):
         names = (queue for queue, types in self._job_types.items() if any(map(self._has_task, types)))
         return sorted({*self._app.queues, *names})
 
-    def _has_task(self, name: str) -> bool:
-        try:
-            self._app.tasks[name]
-        except KeyError:
-            return False
-        return True
-
     # --- running jobs ---
-
-    def run_until_idle(self) -> int:
-        """Run all due jobs, including those that they enqueue, and return how many ran."""
-        return call_off_loop(self._drain)
-
-    async def arun_until_idle(self) -> int:
-        """Run jobs like `run_until_idle`, without blocking the event loop. Async tasks run on the caller's loop."""
-        return await await_off_loop(self._drain)
 
     def _drain(self) -> int:
         count = 0
@@ -204,22 +145,11 @@ class InProcessBroker(Commands):
         return None
 
     def _process(self, job: ReceivedJob) -> None:
-        self._finish(job, *self._attempt(job))
-
-    def _attempt(self, job: ReceivedJob) -> tuple[Outcome, BaseException | None]:
-        """Run a job, and return its outcome and the exception that it raised."""
-        with Context(self._app, job) as context, sentry.job_scope(job):
-            try:
-                with time_limit(job.reserve_for, execution.is_async(self._app, job)):
-                    return execution.attempt(self._app, context), None
-            except KeyboardInterrupt:
-                self.report(released=[Released(job.jid, job.token)])
-                raise
-            except BaseException as error:
-                return execution.fail(self._app, context, error), error
-
-    def _finish(self, job: ReceivedJob, outcome: Outcome, error: BaseException | None) -> None:
-        """Report a job's outcome to the broker."""
+        try:
+            outcome, _ = self._attempt(job)
+        except KeyboardInterrupt:
+            self.report(released=[Released(job.jid, job.token)])
+            raise
         if isinstance(outcome, Done):
             try:
                 self.report(done=[outcome])
@@ -232,18 +162,6 @@ class InProcessBroker(Commands):
             self.report(failed=[outcome])
 
     # --- waiting ---
-
-    def wait(self, jid: str, timeout: float = math.inf) -> JobStatus:
-        """Run jobs until this one ends or `timeout` seconds have passed, and return its status.
-
-        Raises:
-            RuntimeError: No timeout was given, and the job cannot end.
-        """
-        return call_off_loop(functools.partial(self._wait, jid, timeout))
-
-    async def await_job(self, jid: str, timeout: float = math.inf) -> JobStatus:
-        """Wait for a job like `wait`, without blocking the event loop."""
-        return await await_off_loop(functools.partial(self._wait, jid, timeout))
 
     def _wait(self, jid: str, timeout: float) -> JobStatus:
         with self._mutex:

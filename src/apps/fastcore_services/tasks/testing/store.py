@@ -28,8 +28,6 @@ class StoreResizedError(StoreUnavailableError):
 class MemoryStore(EmbeddedStore):
     """An embedded store that calls `on_waiting` with each job that is enqueued, or requeued for another attempt."""
 
-    runs_schedules = True
-
     def __init__(self, rules: StoreRules, now: int, on_waiting: Callable[[Job], None]):
         # A fixed seed makes test runs reproducible.
         rng = random.Random(0).random  # noqa: S311
@@ -59,8 +57,6 @@ class MemoryStore(EmbeddedStore):
             raise StoreResizedError("the in-memory store has grown; repeat the operation") from None
 
     def tick(self, now: int) -> None:
-        if not self.runs_schedules:
-            self._next_tick = None
         try:
             super().tick(now)
         except StoreResizedError:
@@ -84,11 +80,3 @@ class MemoryStore(EmbeddedStore):
         """Do the clean-up that a real broker leaves to its executor and to the storage engine's threads."""
         self.ended.clear()
         self._db.store.step()
-
-    def reset_rate_limits(self, now: int) -> None:
-        """Forget recent job starts, so that no job has to wait for a rate limit."""
-        waiting = self._memory.waiting
-        for key, limit_state in list(waiting.key_limits.items()):
-            if limit_state.usage.starts:
-                limit_state.usage.starts = []
-                waiting.recheck(key, now)

@@ -1,0 +1,363 @@
+"""Eager mode: runs each job before the call that enqueued it returns. See `App.eager`."""
+
+import functools
+import heapq
+import itertools
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextvars import ContextVar, copy_context
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from fastcore_client._internal.execution import outcome_from_error
+from fastcore_client._internal.failures import DEFAULT_RETRIES
+from fastcore_client._internal.handshake import check_long_request
+from fastcore_client._internal.values import to_json
+from fastcore_client.commands import JobStatus, from_json
+from fastcore_client.context import Retry, active_contexts
+from fastcore_client.errors import JobFailedError, RejectedError
+from fastcore_client.job import WORKFLOW_JOBTYPE, Job, format_time
+from fastcore_client.outcome import Done, Failed, Outcome
+from fastcore_client.received_job import Failure, ReceivedJob
+from fastcore_client.testing._eager_jobs import EagerJob, EagerWorkflow
+from fastcore_client.testing._threads import await_off_loop, call_off_loop
+from fastcore_client.testing.local_broker import LocalBroker
+
+if TYPE_CHECKING:
+    from fastcore_client.app import App
+
+# Limits that end loops. They apply to one line of descent: a job, its later attempts, and the jobs that it enqueues.
+DELAYS_MAX, GENERATIONS_MAX = 100, 10_000
+# Limits on memory use, for development servers that stay in eager mode.
+HISTORY_JOBS_MAX, HISTORY_BYTES_MAX = 10_000, 32 << 20
+LINE_BYTES = 1 << 20  # The broker's default limit for a job.
+
+
+class _Run:
+    """One call by the application, such as `enqueue`, and the jobs that it runs."""
+
+    def __init__(self) -> None:
+        self.queue: list[tuple[float, int, int, EagerJob]] = []
+        """A heap by start time, which is 0 without a delay, then by priority and arrival."""
+        self.error: BaseException | None = None
+
+
+_current_run: ContextVar[_Run | None] = ContextVar("fastcore_client.eager.run", default=None)
+_parent: ContextVar[EagerJob | None] = ContextVar("fastcore_client.eager.parent", default=None)
+
+
+class EagerMode(LocalBroker):
+    """The broker that `App.eager` yields. It keeps real time and skips all waits."""
+
+    def __init__(self, app: "App", run: bool, raises: bool):
+        super().__init__(app)
+        self._runs_jobs, self._raises = run, raises
+        self.jobs: list[ReceivedJob] = []
+        """The enqueued jobs, in order. At most the last 10,000 jobs or 32 MiB are kept."""
+        self._history: deque[tuple[EagerJob, int]] = deque()
+        self._history_bytes = 0
+        self._by_id: dict[str, EagerJob] = {}
+        self._unique: dict[bytes, tuple[EagerJob, float]] = {}
+        """The latest job with each unique key, and the time at which its lock expires."""
+        self._held = _Run()
+        """The jobs that wait for `run_until_idle`."""
+        self._runs: set[_Run] = set()
+        self._mutex = threading.Condition()
+        self._sequence = itertools.count(1)
+
+    # --- commands ---
+
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Execute a protocol command, run the jobs that it enqueues, and return the broker's reply."""
+        if self._starts_run(command):
+            return call_off_loop(functools.partial(self._call_in_run, command, argument))
+        _check_size(request := b"%b %b" % (command.encode(), argument))
+        with self._mutex:
+            reply = self._execute(request.decode().split(" ", 2 if argument[:1].isalpha() else 1))
+        return reply if reply is None or isinstance(reply, bytes) else to_json(reply)
+
+    async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Execute a command like `call`, without blocking the event loop."""
+        if self._starts_run(command):
+            return await await_off_loop(functools.partial(self._call_in_run, command, argument))
+        return self.call(command, argument)
+
+    def _execute(self, words: list[str]) -> Any:
+        match words:
+            case ["PUSH", text] | ["WORKFLOW", "PUSH", text]:
+                return b"OK" if self._push(from_json(text)) else b"DUPLICATE"
+            case ["PUSHB", text]:
+                return {job["jid"]: error for job in from_json(text) if (error := self._try_push(job))}
+            case ["CANCEL", text]:
+                return {jid: self._cancel(self._by_id.get(jid)) for jid in from_json(text)}
+            case ["TRACK", "GET", jid]:
+                return self._status(jid)
+            case ["TRACK", "MANY", text]:
+                return [self._status(jid) for jid in from_json(text)]
+            case ["TRACK", "JOB", jid]:
+                return None if self._status(jid).state in ("unknown", "success", "cancelled") else self._by_id[jid].job
+            case ["TRACK", "SET", text]:
+                update = from_json(text)
+                status = self._status(update["jid"])
+                status.percent, status.desc = update["percent"], update["desc"]
+            case ["WORKFLOW", "GET", text]:
+                return (workflow := self._workflow(from_json(text)["id"])) and workflow.describe_steps()
+            case ["WORKFLOW", "CANCEL", id]:
+                return self._cancel(self._by_id[id] if self._workflow(id) else None).encode()
+            case ["WORKFLOW", "RESUME", id]:
+                return self._resume(id)
+            case ["CRON", *_]:
+                pass
+            case _:
+                raise RejectedError(f"unknown command {words[0]} in eager mode")
+        return None
+
+    def _status(self, jid: str) -> JobStatus:
+        return self._by_id[jid].status if jid in self._by_id else JobStatus("unknown")
+
+    def _workflow(self, id: str) -> EagerWorkflow | None:
+        found = self._by_id.get(id)
+        return found.workflow if found is not None and found.job.jobtype == WORKFLOW_JOBTYPE else None
+
+    def _is_duplicate(self, job: Job) -> bool:
+        _check_size(b"%b %b" % (b"WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else b"PUSH", to_json(job)))
+        return self._holds_id(job)
+
+    def _holds_id(self, job: Job | ReceivedJob) -> bool:
+        if (other := self._by_id.get(job.jid)) is None or other.status.state == "cancelled":
+            return False
+        return other.status.state != "success" or time.time() < other.ended_at + other.job.custom.get("dedupe_for", 0)
+
+    def _try_push(self, fields: dict[str, Any]) -> str:
+        try:
+            return "" if self._push(fields) else "DUPLICATE a job with this id exists"
+        except RejectedError as error:
+            return f"{error.code} {error}"
+
+    def _push(self, fields: dict[str, Any]) -> bool:
+        job = msgspec.convert(fields, ReceivedJob)
+        if self._status(job.jid).state == "dead":
+            raise RejectedError.from_reply(
+                f"IDINUSE job {job.jid} is dead; retry it, or delete it before you reuse its id"
+            )
+        if self._holds_id(job):
+            return False
+        start = _unix_time(fields.get("at"), 0.0)
+        if job.jobtype == WORKFLOW_JOBTYPE:
+            workflow = EagerWorkflow(job)
+            self._by_id |= {each.job.jid: each for each in (workflow.whole, *workflow.jobs)}
+            self._advance(workflow, start)
+        else:
+            self._lock(new := EagerJob(job))
+            self._by_id[job.jid] = new
+            self._start(new, start)
+        return True
+
+    def _lock(self, new: EagerJob) -> None:
+        """Take the uniqueness lock of a job that has `unique_for`, or raise NotUniqueError."""
+        if "unique_for" not in new.job.custom:
+            return
+        holder, expires = self._unique.get(key := _unique_key(new.job), (new, 0.0))
+        until, state = holder.job.custom.get("unique_until", "success"), holder.status.state
+        has_started = state not in ("scheduled", "enqueued")
+        is_released = has_started if until == "start" else until == "success" and state in ("success", "cancelled")
+        if time.time() < expires and not is_released:
+            raise RejectedError.from_reply(
+                f"NOTUNIQUE job is not unique: the unique key is held by job {holder.job.jid}"
+            )
+        self._unique[key] = new, time.time() + new.job.custom["unique_for"]
+
+    def _cancel(self, target: EagerJob | None) -> str:
+        if target is None or target.status.is_final:
+            return "unknown"
+        workflow, outcome = target.workflow, "cancelled"
+        for each in (target, *(workflow.jobs if workflow and target is workflow.whole else ())):
+            each.is_cancelled = True
+            if (context := active_contexts.get(each.job.jid)) is not None:
+                context.cancelled, outcome = True, "told"
+            elif not each.status.is_final:
+                each.status.state = "cancelled"
+        self._advance(workflow)
+        return outcome
+
+    def _resume(self, id: str) -> int:
+        if (workflow := self._workflow(id)) is None or workflow.whole.is_cancelled:
+            raise RejectedError(f"workflow {id} is unknown or was cancelled")
+        failed = [step for step in workflow.jobs if step.status.state in ("dead", "cancelled") and not step.cause]
+        for step in failed:
+            step.is_cancelled, step.job.failure = False, None
+            step.job.custom.pop("expires_at", None)
+            if step.is_started:
+                self._enqueue(step, 0.0)
+        self._advance(workflow)
+        return len(failed)
+
+    # --- waiting jobs ---
+
+    def _advance(self, workflow: EagerWorkflow | None, start: float = 0.0) -> None:
+        if workflow is not None:
+            for step in workflow.advance():
+                self._start(step, start)
+            workflow.whole.ended_at = time.time()
+
+    def _start(self, new: EagerJob, start: float) -> None:
+        """Enqueue a job for the first time, and forget the oldest ones."""
+        new.is_started, new.job.created_at = True, format_time(time.time())
+        self._enqueue(new, start if start > time.time() else 0.0)
+        text = to_json(new.job)
+        self.jobs.append(from_json(text, type=ReceivedJob))
+        self._history.append((new, len(text)))
+        self._history_bytes += len(text)
+        while len(self._history) > HISTORY_JOBS_MAX or self._history_bytes > HISTORY_BYTES_MAX:
+            old, size = self._history.popleft()
+            self._history_bytes -= size
+            if old.status.is_final:
+                self._forget(old)
+        del self.jobs[: -len(self._history)]
+
+    def _forget(self, old: EagerJob) -> None:
+        for each in (old, old.workflow.whole) if old.workflow and old.workflow.whole.status.is_final else (old,):
+            if self._by_id.get(each.job.jid) is each:
+                del self._by_id[each.job.jid]
+        if "unique_for" in old.job.custom:
+            self._unique.pop(_unique_key(old.job), None)
+
+    def _enqueue(self, waiting: EagerJob, start: float, state: str = "") -> None:
+        parent = _parent.get() or waiting
+        waiting.generations, waiting.delays = parent.generations + 1, parent.delays + bool(start)
+        waiting.status.state = state or ("scheduled" if start else "enqueued")
+        waiting.job.enqueued_at = format_time(time.time())
+        if self._has_task(waiting.job.jobtype):  # Another program's job keeps waiting.
+            entry = start, -waiting.job.custom.get("priority", 128), next(self._sequence), waiting
+            heapq.heappush((self._run() or self._held).queue, entry)
+
+    # --- running jobs ---
+
+    def _run(self) -> _Run | None:
+        return run if (run := _current_run.get()) in self._runs else None
+
+    def _starts_run(self, command: str) -> bool:
+        return self._runs_jobs and command != "TRACK" and self._run() is None
+
+    def _call_in_run(self, command: str, argument: bytes) -> bytes | None:
+        replies = []
+        self._drain(lambda: replies.append(self.call(command, argument)))
+        return replies[0]
+
+    def _drain(self, start: Callable[[], None] = lambda: None) -> int:
+        """Call `start`, run jobs until none is left, and then raise the first error. Return how many jobs ran."""
+        if (run := self._run()) is not None:
+            return self._run_jobs(run)
+        with self._mutex:
+            run, self._held = self._held, _Run()
+            self._runs.add(run)
+        _current_run.set(run)
+        try:
+            start()
+            count = self._run_jobs(run)
+        finally:
+            with self._mutex:
+                self._runs.remove(run)
+                self._mutex.notify_all()
+        if isinstance(run.error, RejectedError):
+            # The caller would take it for the rejection of its own job, and might ignore it or send the job again.
+            raise JobFailedError("dead", type(run.error).__name__, str(run.error), []) from run.error
+        if run.error is not None:
+            raise run.error
+        return count
+
+    def _run_jobs(self, run: _Run) -> int:
+        count = 0
+        while (taken := self._take(run)) is not None:
+            copy_context().run(self._process, run, taken)
+            count += 1
+        return count
+
+    def _take(self, run: _Run) -> EagerJob | None:
+        with self._mutex:
+            while run.queue:
+                if not (taken := heapq.heappop(run.queue)[-1]).status.is_final:
+                    taken.status.state = "working"
+                    return taken
+        return None
+
+    def _process(self, run: _Run, taken: EagerJob) -> None:
+        _parent.set(taken)
+        taken.job.custom["fencing_token"] = next(self._sequence)
+        job = from_json(to_json(taken.job), type=ReceivedJob)  # An attempt may modify its arguments.
+        error: BaseException | None = None
+        outcome: Outcome | None = None
+        if taken.generations > GENERATIONS_MAX or taken.delays >= DELAYS_MAX:
+            error = RuntimeError(
+                f"giving up on task {job.jobtype}: eager mode allows {DELAYS_MAX} retries, snoozes or delayed jobs in "
+                f"a row, and {GENERATIONS_MAX} jobs that each enqueue the next; use the test broker's simulated clock"
+            )
+            outcome = msgspec.structs.replace(outcome_from_error(job, error), final=True)
+        elif time.time() < _unix_time(job.custom.get("expires_at"), math.inf):
+            outcome, error = self._attempt(job)
+        with self._mutex:
+            self._finish(taken, outcome, error)
+            # Advancing visits every step, so it waits for the last of the workflow's jobs that are ready.
+            following = run.queue[0][-1] if run.queue else taken
+            if following is taken or following.workflow is not taken.workflow or following.status.state != "enqueued":
+                self._advance(taken.workflow)
+            self._mutex.notify_all()
+        if taken.status.state == "dead":
+            run.error = run.error or (error if self._raises else None)
+            self._app.hooks.run_dead_letter(taken.job)
+
+    def _finish(self, ended: EagerJob, outcome: Outcome | None, error: BaseException | None) -> None:
+        """Apply the outcome of an attempt. It is None if the job has expired."""
+        job, status = ended.job, ended.status
+        now = ended.ended_at = time.time()
+        status.updated_at = format_time(now)
+        if outcome is None or ended.is_cancelled:
+            status.state = "cancelled"
+        elif isinstance(outcome, Done):
+            status.state, status.percent, status.failure = "success", 100, None
+            status.result = outcome.result and from_json(outcome.result)
+        elif isinstance(outcome, Failed):
+            # Unless the test asks for retries, a bug would be repeated 25 times before the test sees it.
+            wants_retries = not self._raises or "backoff" in job.custom or isinstance(error, Retry)
+            retries = DEFAULT_RETRIES * wants_retries if job.retry is None else job.retry
+            job.failure = Failure(job.failures, outcome.errtype, outcome.message, status.updated_at, outcome.backtrace)
+            status.state, status.failure = "dead", msgspec.to_builtins(job.failure)
+            if not outcome.final and job.failures <= retries:
+                self._enqueue(ended, now + (outcome.retry_in or 0), "failed")
+        else:
+            self._enqueue(ended, now + outcome.delay)
+
+    def _wait(self, jid: str, timeout: float) -> JobStatus:
+        if (run := self._run()) is not None:
+            self._run_jobs(run)
+        with self._mutex:
+            # Only another thread can still end the job.
+            self._mutex.wait_for(
+                lambda: self._status(jid).is_final or (timeout == math.inf and self._runs <= {run}),
+                min(timeout, threading.TIMEOUT_MAX),
+            )
+        if not (status := self.track(jid)).is_final and timeout == math.inf:
+            raise RuntimeError(
+                f"job {jid} would never finish: it waits for run_until_idle(), for its caller or for another program"
+            )
+        return status
+
+
+def _check_size(request: bytes) -> None:
+    if len(request) >= LINE_BYTES:
+        check_long_request(request, LINE_BYTES, 0)
+
+
+def _unix_time(text: str | None, default: float) -> float:
+    return default if text is None else datetime.fromisoformat(text).timestamp()
+
+
+def _unique_key(job: ReceivedJob) -> bytes:
+    names = job.custom.get("arg_names", ())
+    arguments = job.args[len(names) :], dict(zip(names, job.args, strict=False)) | job.custom.get("kwargs", {})
+    return msgspec.json.encode([job.jobtype, job.custom.get("unique_key") or [job.queue, arguments]], order="sorted")
